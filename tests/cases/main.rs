@@ -2,9 +2,12 @@
 //!
 //! Clusters run one at a time (see `Permit`), whatever the number of test threads.
 
+mod admin_api;
 mod adopt;
 mod bad_input;
 mod cli;
+mod cli_cluster;
+mod cli_records;
 mod compaction;
 mod configs;
 mod consumer_groups;
@@ -29,17 +32,20 @@ mod kafka_tool_set;
 mod kafka_tools;
 mod librdkafka;
 mod log_files;
+mod logs;
 mod loss;
 mod many;
 mod map;
 mod metrics;
 mod node;
+mod outages;
 mod produce_fetch;
 mod python;
 mod quorum;
 mod reassignment;
 mod refusals;
 mod remade_topics;
+mod report;
 mod restart;
 mod tidy;
 mod transactions;

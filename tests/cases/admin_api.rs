@@ -1,0 +1,1 @@
+//! The admin API, as other programs call it.

@@ -1,0 +1,1 @@
+//! The command line's commands on records and their rates.

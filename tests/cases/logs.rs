@@ -1,0 +1,1 @@
+//! The nodes' own logs: formats, levels, and users' text in them.

@@ -1,0 +1,1 @@
+//! Outages, and the lines that the nodes' logs have for them.

@@ -1,0 +1,1 @@
+//! Diagnosis of running nodes: reports, signals and log files.
