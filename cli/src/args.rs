@@ -3,7 +3,7 @@
 pub mod log;
 mod partitions;
 mod perf;
-mod records;
+pub mod records;
 
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -119,6 +119,10 @@ pub enum Command {
     /// Measure the throughput and latency of a cluster.
     #[command(subcommand)]
     Perf(PerfCommand),
+    #[command(flatten)]
+    Top(crate::commands::top::TopCommand),
+    #[command(flatten)]
+    Report(crate::commands::report::ReportCommand),
     /// Print a script that completes this command line in a shell.
     #[command(after_help = "\
 To install it:
@@ -186,6 +190,8 @@ Examples:
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
         partition: Vec<i32>,
     },
+    #[command(flatten)]
+    Copy(crate::commands::copy::CopyCommand),
     /// Delete a topic with all its records.
     Delete {
         topic: String,

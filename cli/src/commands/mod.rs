@@ -5,6 +5,7 @@ mod broker;
 mod completions;
 mod config;
 mod consume;
+pub mod copy;
 mod decommission;
 mod elect;
 mod group;
@@ -16,7 +17,9 @@ mod produce;
 mod quorum;
 mod reassign;
 mod records;
+pub mod report;
 mod storage;
+pub mod top;
 mod topic;
 mod txn;
 
@@ -37,6 +40,10 @@ pub struct Context {
 }
 
 impl Context {
+    pub fn new(global: GlobalArgs) -> Self {
+        Self { world: World::real(), global }
+    }
+
     pub fn admin(&self) -> Result<Admin, CliError> {
         let controllers = self.find(ADMIN, self.global.admin.as_deref())?;
         Ok(Admin::new(&self.world, controllers, self.global.timeout))
@@ -54,7 +61,7 @@ impl Context {
 }
 
 pub async fn execute(args: Args) -> Result<(), CliError> {
-    let context = Context { world: World::real(), global: args.global };
+    let context = Context::new(args.global);
     match args.command {
         Command::Topic(command) => topic::execute(&context, command).await,
         Command::Config(command) => config::execute(&context, command).await,
@@ -71,6 +78,8 @@ pub async fn execute(args: Args) -> Result<(), CliError> {
         Command::Produce(command) => produce::execute(&context, command).await,
         Command::Consume(command) => consume::execute(&context, command).await,
         Command::Perf(command) => perf::execute(&context, command).await,
+        Command::Top(command) => top::execute(&context, command).await,
+        Command::Report(command) => report::execute(&context, command).await,
         Command::Completions { shell } => completions::execute(shell),
     }
 }

@@ -24,6 +24,7 @@ pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), Cli
         TopicCommand::Alter(command) => alter(context, command).await,
         TopicCommand::Offsets { topic, at, partition } => partitions::offsets(context, &topic, at, &partition).await,
         TopicCommand::Producers { topic, partition } => partitions::producers(context, &topic, &partition).await,
+        TopicCommand::Copy(command) => super::copy::execute(context, command).await,
         TopicCommand::Delete { topic, if_exists } => delete(context, topic, if_exists).await,
     }
 }
