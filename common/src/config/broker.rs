@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::definition::items;
 use super::dynamic::DynamicConfigs;
 use super::listener::{self, HostPort, Listener, Voter};
+use super::logging::LoggingConfig;
 use super::node::{check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters};
 use super::properties::Properties;
 use super::reader::{ConfigError, ConfigErrors, ConfigReader, ConfigWarning};
@@ -39,6 +40,7 @@ pub struct BrokerConfig {
     pub log_dirs: Vec<PathBuf>,
     /// `odradek.metrics.listener`: where metrics are served over HTTP, if anywhere.
     pub metrics_listener: Option<HostPort>,
+    pub logging: LoggingConfig,
     pub network: NetworkConfig,
     /// Limits set with the prefix `listener.name.<name>.`, by listener name.
     pub listener_limits: BTreeMap<String, ListenerLimits>,
@@ -84,6 +86,7 @@ impl BrokerConfig {
             voters: voters.clone(),
             log_dirs: log_dirs(&mut reader),
             metrics_listener: metrics_listener(&mut reader),
+            logging: LoggingConfig::read(&mut reader),
             network: network(&mut reader),
             listener_limits: listener_limits(&reader),
             log: LogManagerConfig::read(&mut reader),

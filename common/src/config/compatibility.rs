@@ -89,6 +89,7 @@ fn all_configs_listed_as_honoured_are_read() {
         OffsetsConfig::NAMES,
         TransactionConfig::NAMES,
         LifeConfig::NAMES,
+        LoggingConfig::NAMES,
         ControllerConfig::NAMES,
         QuorumConfig::NAMES,
         BrokersConfig::NAMES,

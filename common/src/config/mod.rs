@@ -16,6 +16,7 @@ mod definition;
 mod dynamic;
 mod group;
 mod listener;
+mod logging;
 mod misfit;
 mod node;
 mod own;
@@ -38,6 +39,7 @@ pub use definition::{
 pub use dynamic::{DynamicConfigs, Overrides, check_dynamic, without_effect};
 pub use group::{GroupLimits, group_synonym};
 pub use listener::{HostPort, Listener, SecurityProtocol, Voter};
+pub use logging::LoggingConfig;
 pub use misfit::Misfit;
 pub use properties::{Properties, Property, PropertyPosition};
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};

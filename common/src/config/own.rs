@@ -108,6 +108,35 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          cannot fill the memory.",
     ),
     own(
+        "odradek.logging.file",
+        ConfigType::String,
+        "",
+        "",
+        "The file for the node's log output. The node rotates it, and reopens it on SIGHUP. Empty stands for standard \
+         error.",
+    ),
+    own(
+        "odradek.logging.file.bytes.max",
+        ConfigType::Long,
+        "10485760",
+        "[131072,...]",
+        "The size at which odradek.logging.file is renamed to FILE.1 and a new file begins.",
+    ),
+    own(
+        "odradek.logging.files.max",
+        ConfigType::Int,
+        "5",
+        "[2,...,1000]",
+        "How many files of log output are kept, the current one included. The oldest is deleted first.",
+    ),
+    own(
+        "odradek.logging.format",
+        ConfigType::String,
+        "text",
+        "[text, json]",
+        "The format of the node's log output: text, or one JSON object on each line.",
+    ),
+    own(
         "odradek.memory.request.bytes",
         ConfigType::Long,
         "16777216",

@@ -22,6 +22,11 @@ pub const MARKER_DECISION: u32 = 10_003;
 /// In a topic of a marker of WriteTxnMarkers: the leader epoch of each partition that the marker is sent to. A leader with
 /// another epoch refuses it with FENCED_LEADER_EPOCH or UNKNOWN_LEADER_EPOCH.
 pub const MARKER_LEADER_EPOCHS: u32 = 10_004;
+/// In DescribeCluster, to a broker or a controller: a query about the node's process, and its answer.
+/// `odradek_node::diagnostics` defines both.
+pub const DIAGNOSTICS: u32 = 10_005;
+/// In DescribeCluster, to a broker. The response has the broker's counters of bytes and records by topic and client.
+pub const TRAFFIC: u32 = 10_006;
 /// In a record of `__transaction_state`: the previous producer epoch, one number, if the same producer was assigned the
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
