@@ -1,0 +1,75 @@
+//! The macro `commit!()`, which names the git commit that a program is built from.
+//!
+//! Only the `main.rs` of each program calls it, so a new commit recompiles those files and no library. A build script would
+//! recompile its whole package and every package that depends on it.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use proc_macro::TokenStream;
+
+/// Expands to a `&'static str`: twelve digits of the commit, with `-modified` if tracked files differ from it.
+///
+/// `ODRADEK_COMMIT` in the build's environment takes precedence. Without it and without git, the text is `unknown`.
+#[proc_macro]
+pub fn commit(_: TokenStream) -> TokenStream {
+    // The calling package is a directory at the top of the source tree.
+    let root = PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default()).join("..");
+    let commit = describe(&root).unwrap_or_else(|| "unknown".to_owned());
+    // Cargo recompiles the caller when an included file changes. The unused constants do not reach the program.
+    let include = |file: &PathBuf| Some(format!("const _: &[u8] = include_bytes!({:?});", file.to_str()?));
+    let includes: String = head_files(&root).iter().filter_map(include).collect();
+    let code = format!("{{ {includes} option_env!(\"ODRADEK_COMMIT\").unwrap_or({commit:?}) }}");
+    code.parse().expect("strings in debug format are valid literals")
+}
+
+fn describe(root: &Path) -> Option<String> {
+    let commit = git(root, &["rev-parse", "--short=12", "HEAD"])?;
+    let changes = git(root, &["status", "--porcelain", "--untracked-files=no"])?;
+    Some(if changes.is_empty() { commit } else { format!("{commit}-modified") })
+}
+
+/// The files that change when HEAD moves.
+fn head_files(root: &Path) -> Vec<PathBuf> {
+    let branch = git(root, &["symbolic-ref", "HEAD"]);
+    let names = ["HEAD", "logs/HEAD", "reftable/tables.list"].into_iter().chain(branch.as_deref());
+    let paths = names.filter_map(|name| git(root, &["rev-parse", "--git-path", name]));
+    paths.map(|path| root.join(path)).filter(|path| path.is_file()).collect()
+}
+
+fn git(root: &Path, arguments: &[&str]) -> Option<String> {
+    // A source archive may be unpacked inside another project's repository.
+    if !root.join(".git").exists() {
+        return None;
+    }
+    let output = Command::new("git").arg("--no-optional-locks").args(arguments).current_dir(root).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn only_the_trees_own_repository_is_described() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (root, unpacked) = (dir.path(), dir.path().join("unpacked"));
+        fs::create_dir(root.join(".git")).and_then(|()| fs::create_dir(&unpacked)).expect("created");
+        let run = |line: &str| git(root, &line.split(' ').collect::<Vec<_>>()).expect(line);
+        run("init");
+        assert_eq!(describe(root), None);
+
+        fs::write(root.join("file"), "1").expect("written");
+        run("add file");
+        run("-c user.name=a -c user.email=a@example.org -c commit.gpgsign=false commit -m first");
+        let commit = run("rev-parse HEAD")[..12].to_owned();
+        assert_eq!(describe(root), Some(commit.clone()));
+        assert!(head_files(root).len() > 1);
+        assert_eq!((describe(&unpacked), head_files(&unpacked)), (None, Vec::new()));
+
+        fs::write(root.join("file"), "22").expect("written");
+        assert_eq!(describe(root), Some(format!("{commit}-modified")));
+    }
+}
