@@ -7,6 +7,7 @@ use odradek_common::rng::Rng;
 use odradek_metadata::Image;
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
+use odradek_wire::{RawTaggedField, own};
 
 use super::authorizer::authorized_operations;
 use super::dispatch::ClientRequest;
@@ -66,6 +67,9 @@ impl Api {
         if request.include_cluster_authorized_operations {
             response.cluster_authorized_operations =
                 authorized_operations(&*self.authorizer, context, Resource::Cluster);
+        }
+        if own::field(&request.unknown_tagged_fields, own::TRAFFIC).is_some() {
+            response.unknown_tagged_fields.push(RawTaggedField { tag: own::TRAFFIC, data: self.describe_traffic() });
         }
         response
     }

@@ -23,6 +23,7 @@ mod describe_groups;
 mod describe_log_dirs;
 mod describe_producers;
 mod describe_topic_partitions;
+mod describe_traffic;
 mod describe_transactions;
 mod dispatch;
 mod end_txn;
@@ -51,6 +52,7 @@ mod shared_responses;
 mod sync_group;
 mod table;
 mod topic_name;
+mod traffic;
 mod txn_offset_commit;
 mod write_txn_markers;
 
@@ -92,6 +94,7 @@ pub struct Api {
     producer_ids: Arc<ProducerIds>,
     topics_in_creation: TopicsInCreation,
     shared_responses: SharedResponses,
+    traffic: traffic::TrafficCounters,
 }
 
 /// Arguments of `Api::new`.
@@ -118,6 +121,7 @@ impl Api {
             fetch_sessions: Mutex::new(FetchSessionCache::new(parts.config.network.fetch_session_slots)),
             topics_in_creation: TopicsInCreation::default(),
             shared_responses: SharedResponses::default(),
+            traffic: traffic::TrafficCounters::new(parts.world.now()),
             cluster_id: parts.cluster_id.into(),
             world: parts.world,
             config: parts.config,

@@ -12,6 +12,7 @@ pub mod metrics;
 pub mod shutdown;
 pub mod standstill;
 pub mod telemetry;
+pub mod traffic;
 pub mod version;
 pub mod world;
 

@@ -5,6 +5,7 @@
 //! `std::fs`, `std::thread` or a clock. (`tokio::sync` and `tokio::select!` are pure and allowed.)
 
 mod lanes;
+pub mod log_clock;
 mod output;
 mod real;
 mod socket;
