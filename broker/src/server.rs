@@ -43,6 +43,7 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 /// The cause that keeps it from starting or going on: a log directory of another node or cluster, a port in use, an id that
 /// another live process has, controllers of another cluster.
 pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyhow::Result<()> {
+    telemetry::declare_loggers(include_str!(concat!(env!("OUT_DIR"), "/loggers.txt")));
     let config = Arc::new(config);
     let broker_epoch = CurrentBrokerEpoch::default();
     let start = usize::try_from(config.node_id.0).unwrap_or(0);

@@ -35,8 +35,9 @@ pub struct MetaProperties {
 #[derive(Debug, thiserror::Error)]
 pub enum MetaPropertiesError {
     #[error(
-        "{}: the directory is not formatted; run `odradek storage format --cluster-id ID --config FILE` with the id of \
-         the cluster (a new one is made by `odradek storage random-uuid`)", .dir.display()
+        "{}: the directory is not formatted, or its disk is not mounted (it has no meta.properties). If this node has \
+         run before, mount the disk or correct log.dirs, and do not format: the node would start without its data. Only \
+         a new node or a new disk needs `odradek storage format --cluster-id ID --config FILE`", .dir.display()
     )]
     NotFormatted { dir: PathBuf },
     #[error("{}: {source}", .path.display())]

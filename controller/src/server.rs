@@ -13,7 +13,7 @@ use odradek_common::config::ControllerConfig;
 use odradek_common::meta_properties;
 use odradek_controller_core::Settings;
 use odradek_metadata::{Image, bootstrap};
-use odradek_node::{Shutdown, World};
+use odradek_node::{Shutdown, World, telemetry};
 use tokio::sync::oneshot;
 use tonic::transport::Server;
 
@@ -58,6 +58,7 @@ pub async fn run(
     options: ControllerOptions,
     shutdown: Shutdown,
 ) -> anyhow::Result<()> {
+    telemetry::declare_loggers(include_str!(concat!(env!("OUT_DIR"), "/loggers.txt")));
     let dir = config.metadata_log_dir.clone();
     let (cluster_id, bootstrap, lock) = world
         .on_disk({

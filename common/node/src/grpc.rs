@@ -46,10 +46,10 @@ pub fn incoming(world: World, listener: Arc<dyn Listener>) -> impl futures::Stre
     futures::stream::unfold((world, listener), |(world, listener)| async move {
         loop {
             match listener.accept().await {
-                Ok(socket) => return Some((Ok(ServerSocket(socket)), (world, listener))),
+                Ok(socket) => return Some((Ok(ServerSocket { socket, is_new: true }), (world, listener))),
                 Err(error) => {
                     // No free descriptor, or a peer that closed at once. The pause avoids a busy loop.
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    crate::telemetry::accept_failed("gRPC", &error);
                     world.sleep(Duration::from_millis(20)).await;
                 }
             }
@@ -58,25 +58,39 @@ pub fn incoming(world: World, listener: Arc<dyn Listener>) -> impl futures::Stre
 }
 
 /// An accepted connection.
-pub struct ServerSocket(Socket);
+pub struct ServerSocket {
+    socket: Socket,
+    /// No byte has arrived yet.
+    is_new: bool,
+}
 
 impl Connected for ServerSocket {
     type ConnectInfo = std::net::SocketAddr;
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        self.0.peer
+        self.socket.peer
     }
 }
 
 impl AsyncRead for ServerSocket {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        let before = buffer.filled().len();
+        std::task::ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
+        // HTTP/2 begins with "PRI". The server closes other connections without a log line.
+        if std::mem::take(&mut self.is_new) && buffer.filled().get(before).is_some_and(|first| *first != b'P') {
+            tracing::warn!(
+                event = "listener.wrong_protocol", recurring = "", peer = %self.socket.peer,
+                remedy = "give Kafka clients the address of a broker; use gRPC without TLS here",
+                "a client does not speak gRPC to this controller's port"
+            );
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for ServerSocket {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buffer)
+        Pin::new(&mut self.socket).poll_write(cx, buffer)
     }
 
     fn poll_write_vectored(
@@ -84,18 +98,18 @@ impl AsyncWrite for ServerSocket {
         cx: &mut Context<'_>,
         buffers: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, buffers)
+        Pin::new(&mut self.socket).poll_write_vectored(cx, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.socket.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.socket).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        Pin::new(&mut self.socket).poll_shutdown(cx)
     }
 }

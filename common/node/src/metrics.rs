@@ -148,7 +148,7 @@ pub async fn bind(world: &World, address: Option<&HostPort>) -> anyhow::Result<O
 impl MetricsListener {
     /// Serves until the returned task is ended.
     pub fn serve(self, world: &World, metrics: Metrics) -> TaskHandle {
-        tracing::info!(address = %self.address, "metrics are served at /metrics");
+        tracing::info!(event = "metrics.listening", address = %self.address, "metrics are served at /metrics");
         let (world, task_world) = (world.clone(), world.clone());
         world.spawn("metrics", async move { accept(task_world, self.listener, Arc::new(metrics)).await })
     }
@@ -160,7 +160,7 @@ async fn accept(world: World, listener: Box<dyn Listener>, metrics: Arc<Metrics>
         let socket = match listener.accept().await {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::warn!(%error, "a connection for metrics could not be accepted");
+                crate::telemetry::accept_failed("metrics", &error);
                 world.sleep(ACCEPT_PAUSE).await;
                 continue;
             }

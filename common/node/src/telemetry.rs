@@ -1,79 +1,108 @@
-//! Log output: one line for each event on standard error. `RUST_LOG` sets the levels at the start (default `info`). Operators
-//! change them by logger while the process runs (KIP-412): a logger is a module's path, and `root` stands for all loggers
-//! without a level of their own.
+//! The log of a process: one line for each `tracing` event, as text or JSON.
 //!
-//! A server's log never blocks the code that writes to it ([`Output`]). Lines that nobody reads are dropped and counted.
+//! Call sites state facts. This layer escapes and cuts their text (`line`), counts their repetitions (`repetitions`), and turns
+//! reports of a lasting problem into a first line, reminders and a last line (`conditions`). These fields have a meaning:
+//!
+//! | field | meaning |
+//! | --- | --- |
+//! | `event = "area.thing"` | the stable name, required from INFO up and listed in `docs/guide/troubleshooting.md` |
+//! | `remedy` | the operator's next step |
+//! | `ongoing = subject` | a condition that lasts until [`ended`] is called |
+//! | `recurring = subject` | a condition that lasts while the event keeps occurring |
+//! | `grace_ms` | a shorter condition is not logged |
+//! | `partition`, `topic`, `group`, `peer`, `client_id` | their distinct values are counted over repetitions |
+//!
+//! A subject distinguishes conditions of one name: a directory, a broker, an error code. It is never a client's text.
+//!
+//! No state of the log flows back into a node, so a simulated run is the same with any log. A server's log never blocks the code
+//! that writes to it ([`Output`]).
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, OnceLock, PoisonError};
+mod conditions;
+mod levels;
+mod line;
+mod repetitions;
+mod tally;
+#[cfg(test)]
+mod tests;
+mod watches;
 
+use std::fmt::Display;
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use odradek_common::fs::is_out_of_descriptors;
+use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::LevelFilter;
-use tracing_subscriber::fmt::MakeWriter;
-use tracing_subscriber::prelude::*;
-use tracing_subscriber::{EnvFilter, Registry, reload};
+use tracing_subscriber::layer::{Context, Layer};
 
+use self::conditions::Conditions;
+pub use self::levels::{LevelChange, ROOT, declare_loggers, is_logger, level, loggers, set_levels};
+pub use self::line::LogFormat;
+use self::line::LogLine;
+use self::repetitions::Repetitions;
+pub use self::watches::{LogWatch, watch};
 use crate::metrics::Gauge;
+use crate::world::log_clock::{LogTime, tick_every};
 use crate::world::{Output, dropped_lines, flush_stderr};
 
-/// The logger whose level applies to all loggers without one of their own.
-pub const ROOT: &str = "root";
+/// The interval at which watches run, and reminders and counts become due.
+const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-const DEFAULT: &str = "info,openraft=error,sled=warn,h2=warn,hyper=warn,tower=warn";
+static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// The names of this workspace's crates begin with this.
-const CRATE_PREFIX: &str = "odradek";
+/// Unset in tests and simulations, whose nodes share a process and have their own time.
+static SERVER_LOG: OnceLock<ServerLog> = OnceLock::new();
 
-/// The crates of a broker. They are listed as loggers even without a level of their own.
-const BROKER_CRATES: &[&str] =
-    &["odradek_broker", "odradek_common", "odradek_metadata", "odradek_node", "odradek_records", "odradek_wire"];
-
-static LEVELS: OnceLock<LogLevels> = OnceLock::new();
-
-struct LogLevels {
-    filter: reload::Handle<EnvFilter, Registry>,
-    directives: Mutex<Directives>,
-}
-
-#[derive(Clone, Default)]
-struct Directives {
-    /// By logger, `root` included.
-    levels: BTreeMap<String, LevelFilter>,
-    /// Directives of the environment that are not a logger's level, such as those for spans. They are kept.
-    others: Vec<String>,
-}
-
-/// A change of a logger's level.
-#[derive(Clone, Debug)]
-pub struct LevelChange {
-    pub logger: String,
-    /// `None`: the logger takes the level of the one above it.
-    pub level: Option<LevelFilter>,
-}
-
-/// Writes the last lines when the process ends.
-#[derive(Debug)]
-pub struct FlushGuard(());
-
-impl Drop for FlushGuard {
-    fn drop(&mut self) {
-        flush_stderr();
-    }
-}
-
-/// Starts the log output of a server. Hold the guard until the process ends.
+/// Starts the log of a server. Hold the guard until the process ends.
 #[must_use = "the last lines are lost without it"]
 pub fn start() -> FlushGuard {
-    match Output::stderr() {
-        Ok(output) => init_with(move || output.clone()),
-        // The thread could not be started. Each caller then writes its own lines, and may block.
-        Err(_) => init(),
+    let is_first = SERVER_LOG.set(ServerLog { output: Output::stderr().ok(), state: Mutex::default() }).is_ok();
+    levels::install(LineLayer, LevelFilter::INFO);
+    if is_first && let Err(error) = tick_every(TICK_INTERVAL, tick) {
+        tracing::error!(event = "logging.clock_failed", %error, "this log will lack conditions and counts");
     }
     FlushGuard(())
 }
 
-/// Starts the log output of a test or a simulation, which writes each line at once. A second call has no effect.
+/// Starts the log of a test or a simulation, which writes every line at once. A second call has no effect.
 pub fn init() {
-    init_with(std::io::stderr);
+    levels::install(LineLayer, LevelFilter::ERROR);
+}
+
+/// Selects the format of all later lines.
+pub fn set_format(format: LogFormat) {
+    IS_JSON.store(format == LogFormat::Json, Ordering::Relaxed);
+}
+
+/// Formats a whole line for code that cannot log through `tracing`: the output itself, and the panic hook.
+pub fn line(level: Level, event: &str, message: &str) -> String {
+    render(&LogLine::new(level, event, message), LogTime::now())
+}
+
+/// Ends the condition that was reported with this `event` and `ongoing = subject`. Has no effect without such a condition.
+pub fn ended(event: &str, subject: impl Display, message: impl Display) {
+    if let Some(log) = SERVER_LOG.get() {
+        let subject = subject.to_string();
+        log.step(|state, now| state.conditions.end(event, &subject, &message, now));
+    }
+}
+
+/// Logs that a listener could not accept a connection.
+pub fn accept_failed(listener: &str, error: &io::Error) {
+    if is_out_of_descriptors(error) {
+        tracing::error!(
+            event = "descriptors.exhausted", recurring = "", listener, %error,
+            remedy = "raise `ulimit -n`, or limit the clients with max.connections.per.ip",
+            "this process has no file descriptor left: new connections wait"
+        );
+    } else {
+        tracing::warn!(
+            event = "listener.accept_failed", recurring = listener, listener, %error,
+            "connections cannot be accepted"
+        );
+    }
 }
 
 /// Metrics of the log itself.
@@ -85,115 +114,89 @@ pub fn metrics() -> Vec<Gauge> {
     )]
 }
 
-fn init_with(writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
-    let text = std::env::var(EnvFilter::DEFAULT_ENV).ok().filter(|text| !text.trim().is_empty());
-    let text = text.filter(|text| EnvFilter::try_new(text).is_ok()).unwrap_or_else(|| DEFAULT.to_owned());
-    let (filter, handle) = reload::Layer::new(EnvFilter::new(&text));
-    let output = tracing_subscriber::fmt::layer().with_writer(writer).with_ansi(false);
-    if tracing_subscriber::registry().with(filter).with(output).try_init().is_ok() {
-        let directives = Mutex::new(Directives::parse(&text));
-        let _ = LEVELS.set(LogLevels { filter: handle, directives });
+/// Writes the open counts and the last lines when the process ends.
+#[derive(Debug)]
+pub struct FlushGuard(());
+
+impl Drop for FlushGuard {
+    fn drop(&mut self) {
+        if let Some(log) = SERVER_LOG.get() {
+            log.step(|state, _| state.repetitions.flush());
+        }
+        flush_stderr();
     }
 }
 
-/// Parses the name of a level as Kafka writes it: FATAL (which is ERROR here), ERROR, WARN, INFO, DEBUG or TRACE.
-pub fn level(name: &str) -> Option<LevelFilter> {
-    Some(match name {
-        "FATAL" | "ERROR" => LevelFilter::ERROR,
-        "WARN" => LevelFilter::WARN,
-        "INFO" => LevelFilter::INFO,
-        "DEBUG" => LevelFilter::DEBUG,
-        "TRACE" => LevelFilter::TRACE,
-        _ => return None,
-    })
+/// Decides which lines are written. Has no clock and no output.
+#[derive(Default)]
+struct LogState {
+    conditions: Conditions,
+    repetitions: Repetitions,
 }
 
-/// Whether this is the name of a logger whose level can be set.
-pub fn is_logger(name: &str) -> bool {
-    let is_path = name
-        .split("::")
-        .all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_'));
-    name == ROOT || (name.starts_with(CRATE_PREFIX) && is_path) || loggers().iter().any(|(logger, _)| logger == name)
-}
-
-/// Lists `root`, every other logger that has a level, and the crates of a broker, each with its effective level.
-pub fn loggers() -> Vec<(String, &'static str)> {
-    let Some(levels) = LEVELS.get() else { return Vec::new() };
-    let directives = levels.directives.lock().unwrap_or_else(PoisonError::into_inner);
-    let root = directives.levels.get(ROOT).copied().unwrap_or(LevelFilter::ERROR);
-    let mut levels = directives.levels.clone();
-    for name in BROKER_CRATES {
-        levels.entry((*name).to_owned()).or_insert(root);
-    }
-    levels.into_iter().map(|(logger, level)| (logger, level_name(level))).collect()
-}
-
-/// Sets levels, which apply until the process ends.
-///
-/// # Errors
-/// This process has not started a log output.
-pub fn set_levels(changes: Vec<LevelChange>) -> Result<(), String> {
-    let levels = LEVELS.get().ok_or("this process has no log levels to change")?;
-    let mut directives = levels.directives.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut wanted = directives.clone();
-    for LevelChange { logger, level } in changes {
-        match level {
-            Some(level) => drop(wanted.levels.insert(logger, level)),
-            None => drop(wanted.levels.remove(&logger)),
+impl LogState {
+    fn on_line(&mut self, mut line: LogLine, now: LogTime) -> Option<LogLine> {
+        match line.condition.take() {
+            Some(report) => self.conditions.report(report, line, now),
+            None => self.repetitions.admit(line, now),
         }
     }
-    let filter = EnvFilter::try_new(wanted.text()).map_err(|error| error.to_string())?;
-    levels.filter.reload(filter).map_err(|error| error.to_string())?;
-    *directives = wanted;
-    Ok(())
-}
 
-fn level_name(level: LevelFilter) -> &'static str {
-    match level {
-        LevelFilter::OFF => "OFF",
-        LevelFilter::ERROR => "ERROR",
-        LevelFilter::WARN => "WARN",
-        LevelFilter::INFO => "INFO",
-        LevelFilter::DEBUG => "DEBUG",
-        _ => "TRACE",
+    fn on_tick(&mut self, now: LogTime) -> Vec<LogLine> {
+        let mut lines = self.repetitions.on_tick(now);
+        lines.extend(self.conditions.on_tick(now));
+        lines
     }
 }
 
-impl Directives {
-    fn parse(text: &str) -> Self {
-        let mut directives = Self::default();
-        // `EnvFilter` shows only errors if no directive sets a level for all.
-        directives.levels.insert(ROOT.to_owned(), LevelFilter::ERROR);
-        for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
-            let (logger, level) = directive.split_once('=').unwrap_or((ROOT, directive));
-            match level.parse() {
-                Ok(level) if !logger.contains(['[', '{']) => drop(directives.levels.insert(logger.to_owned(), level)),
-                _ => directives.others.push(directive.to_owned()),
+struct ServerLog {
+    /// `None`: its thread could not be started. Each caller then writes its own lines, and may block.
+    output: Option<Output>,
+    state: Mutex<LogState>,
+}
+
+impl ServerLog {
+    /// Queues the lines under the lock, so that the end of a condition cannot overtake its beginning.
+    fn step<L: IntoIterator<Item = LogLine>>(&self, step: impl FnOnce(&mut LogState, LogTime) -> L) {
+        let mut state = lock(&self.state);
+        let now = LogTime::now();
+        for line in step(&mut state, now) {
+            match &self.output {
+                Some(output) => output.line(render(&line, now).as_bytes()),
+                None => write_at_once(&line),
             }
         }
-        directives
-    }
-
-    fn text(&self) -> String {
-        let level = |(logger, level): (&String, &LevelFilter)| match logger.as_str() {
-            ROOT => level.to_string(),
-            logger => format!("{logger}={level}"),
-        };
-        self.levels.iter().map(level).chain(self.others.iter().cloned()).collect::<Vec<_>>().join(",")
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+struct LineLayer;
 
-    #[test]
-    fn directives_survive_a_round_trip() {
-        let directives = Directives::parse("info,openraft=error,odradek_broker[span]=debug,odradek_node=trace");
-        assert_eq!(directives.text(), "odradek_node=trace,openraft=error,info,odradek_broker[span]=debug");
-        assert_eq!(Directives::parse("odradek_broker=debug").levels.get(ROOT), Some(&LevelFilter::ERROR));
-        assert!(EnvFilter::try_new(Directives::parse(DEFAULT).text()).is_ok());
-        assert!(is_logger("root") && is_logger("odradek_broker::replica"));
-        assert!(!is_logger("org.apache.kafka") && !is_logger("odradek_broker=info,x") && level("LOUD").is_none());
+impl<S: Subscriber> Layer<S> for LineLayer {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        let line = LogLine::of(event);
+        match SERVER_LOG.get() {
+            Some(log) => log.step(|state, now| state.on_line(line, now)),
+            None => write_at_once(&line),
+        }
     }
+}
+
+fn tick() {
+    watches::run();
+    if let Some(log) = SERVER_LOG.get() {
+        log.step(LogState::on_tick);
+    }
+}
+
+fn render(line: &LogLine, now: LogTime) -> String {
+    line.render(if IS_JSON.load(Ordering::Relaxed) { LogFormat::Json } else { LogFormat::Text }, now.wall)
+}
+
+fn write_at_once(line: &LogLine) {
+    // A failure of the log cannot be logged.
+    let _ = io::stderr().write_all(render(line, LogTime::now()).as_bytes());
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,0 +1,224 @@
+//! Log levels. `RUST_LOG` sets them at the start, and operators change them by logger while the process runs (KIP-412). A logger
+//! is the path of a module, and `root` stands for all loggers without a level of their own.
+//!
+//! Each directive of `RUST_LOG` changes only the logger that it names. A mistyped one therefore silences nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, OnceLock};
+
+use tracing_subscriber::filter::{Directive, LevelFilter};
+use tracing_subscriber::prelude::*;
+use tracing_subscriber::{EnvFilter, Registry, reload};
+
+use super::{LineLayer, lock};
+
+/// The logger whose level applies to all loggers without one of their own.
+pub const ROOT: &str = "root";
+
+/// The libraries that log, with their levels while the root's is INFO.
+const LIBRARIES: [(&str, LevelFilter); 7] = [
+    ("h2", LevelFilter::WARN),
+    ("hyper", LevelFilter::WARN),
+    ("hyper_util", LevelFilter::WARN),
+    ("openraft", LevelFilter::ERROR),
+    ("sled", LevelFilter::WARN),
+    ("tonic", LevelFilter::WARN),
+    ("tower", LevelFilter::WARN),
+];
+
+static LEVELS: OnceLock<LogLevels> = OnceLock::new();
+
+/// The modules of this program, one on each line.
+static MODULES: OnceLock<&str> = OnceLock::new();
+
+struct LogLevels {
+    filter: reload::Handle<EnvFilter, Registry>,
+    directives: Mutex<Directives>,
+}
+
+/// A change of a logger's level.
+#[derive(Clone, Debug)]
+pub struct LevelChange {
+    pub logger: String,
+    /// `None`: the logger takes the level of the one above it.
+    pub level: Option<LevelFilter>,
+}
+
+/// Installs the subscriber of this process. `root` applies unless `RUST_LOG` has a level for all loggers.
+pub(super) fn install(layer: LineLayer, root: LevelFilter) {
+    let text = std::env::var_os(EnvFilter::DEFAULT_ENV).unwrap_or_default();
+    let directives = Directives::parse(&text.to_string_lossy(), root);
+    let (filter, handle) = reload::Layer::new(EnvFilter::new(directives.text()));
+    if tracing_subscriber::registry().with(filter).with(layer).try_init().is_ok() {
+        let _ = LEVELS.set(LogLevels { filter: handle, directives: Mutex::new(directives) });
+    }
+}
+
+/// Declares the modules of this program, one on each line, and warns of directives in `RUST_LOG` that have no effect on it.
+/// Kafka's `kafka-configs` changes only loggers that the broker lists.
+pub fn declare_loggers(modules: &'static str) {
+    // A simulation has the modules of both servers.
+    let Some(levels) = LEVELS.get().filter(|_| super::SERVER_LOG.get().is_some()) else { return };
+    let _ = MODULES.set(modules);
+    let ignored = lock(&levels.directives).take_ignored();
+    for directive in ignored {
+        tracing::warn!(
+            event = "logging.directive_ignored",
+            directive,
+            remedy = "write LEVEL or LOGGER=LEVEL, such as RUST_LOG=info,odradek_node=debug",
+            "a part of RUST_LOG names no level or no logger of this program"
+        );
+    }
+}
+
+/// Parses the name of a level as Kafka writes it: FATAL (which is ERROR here), ERROR, WARN, INFO, DEBUG or TRACE.
+pub fn level(name: &str) -> Option<LevelFilter> {
+    Some(match name {
+        "FATAL" | "ERROR" => LevelFilter::ERROR,
+        "WARN" => LevelFilter::WARN,
+        "INFO" => LevelFilter::INFO,
+        "DEBUG" => LevelFilter::DEBUG,
+        "TRACE" => LevelFilter::TRACE,
+        _ => return None,
+    })
+}
+
+/// Whether this is the name of a logger whose level can be set.
+pub fn is_logger(name: &str) -> bool {
+    is_known(name) || LEVELS.get().is_some_and(|levels| lock(&levels.directives).levels.contains_key(name))
+}
+
+/// Lists `root`, the modules of this program and its libraries, each with its effective level.
+pub fn loggers() -> Vec<(String, &'static str)> {
+    let Some(levels) = LEVELS.get() else { return Vec::new() };
+    let directives = lock(&levels.directives);
+    let mut names: BTreeSet<&str> = modules().chain(LIBRARIES.map(|(name, _)| name)).collect();
+    names.extend(directives.levels.keys().map(String::as_str));
+    names.into_iter().map(|name| (name.to_owned(), level_name(directives.effective(name)))).collect()
+}
+
+/// Sets levels, which apply until the process ends.
+///
+/// # Errors
+/// This process has not started a log.
+pub fn set_levels(changes: Vec<LevelChange>) -> Result<(), String> {
+    let levels = LEVELS.get().ok_or("this process has no log levels to change")?;
+    let mut directives = lock(&levels.directives);
+    let mut wanted = directives.clone();
+    for LevelChange { logger, level } in changes {
+        let name = level.map_or("that of its parent", level_name);
+        tracing::info!(event = "logging.level_changed", "the level of {logger} is set to {name}");
+        match level {
+            Some(level) => drop(wanted.levels.insert(logger, level)),
+            None => drop(wanted.levels.remove(&logger)),
+        }
+    }
+    wanted.levels.entry(ROOT.to_owned()).or_insert(LevelFilter::INFO);
+    let filter = EnvFilter::try_new(wanted.text()).map_err(|error| error.to_string())?;
+    levels.filter.reload(filter).map_err(|error| error.to_string())?;
+    *directives = wanted;
+    Ok(())
+}
+
+fn modules() -> impl Iterator<Item = &'static str> {
+    MODULES.get().into_iter().flat_map(|modules| modules.lines())
+}
+
+/// `odradek` is a logger because the filter matches prefixes.
+fn is_known(name: &str) -> bool {
+    let is_of_library = is_path(name) && LIBRARIES.iter().any(|(library, _)| name.split("::").next() == Some(library));
+    name == ROOT || name == "odradek" || is_of_library || modules().any(|module| module == name)
+}
+
+fn is_path(name: &str) -> bool {
+    name.split("::")
+        .all(|part| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_'))
+}
+
+fn level_name(level: LevelFilter) -> &'static str {
+    level.into_level().map_or("OFF", |level| level.as_str())
+}
+
+#[derive(Clone, Default)]
+struct Directives {
+    /// By logger. Invariant: contains `root`.
+    levels: BTreeMap<String, LevelFilter>,
+    /// Directives for spans, which are passed on.
+    spans: Vec<String>,
+    malformed: Vec<String>,
+}
+
+impl Directives {
+    fn parse(text: &str, root: LevelFilter) -> Self {
+        let mut directives = Self::default();
+        for directive in text.split(',').map(str::trim).filter(|directive| !directive.is_empty()) {
+            let (logger, level) = match directive.split_once('=') {
+                Some((logger, level)) => (logger.trim(), level.trim()),
+                None if directive.parse::<LevelFilter>().is_ok() => (ROOT, directive),
+                None => (directive, "trace"),
+            };
+            // The library also reads digits and the empty text as levels.
+            match level.parse().ok().filter(|_| level.len() > 1 && is_path(logger)) {
+                Some(level) => drop(directives.levels.insert(logger.to_owned(), level)),
+                None if logger.contains('[') && directive.parse::<Directive>().is_ok() => {
+                    directives.spans.push(directive.to_owned());
+                }
+                None => directives.malformed.push(directive.to_owned()),
+            }
+        }
+        let root = *directives.levels.entry(ROOT.to_owned()).or_insert(root);
+        for (library, level) in LIBRARIES.into_iter().filter(|_| root <= LevelFilter::INFO) {
+            directives.levels.entry(library.to_owned()).or_insert(level.min(root));
+        }
+        directives
+    }
+
+    /// Removes and returns the directives that match no logger.
+    fn take_ignored(&mut self) -> Vec<String> {
+        let matches = |name: &str| is_known(name) || modules().any(|module| module.starts_with(name));
+        let unknown = self.levels.extract_if(.., |name, _| !matches(name)).map(|(name, _)| name);
+        self.malformed.drain(..).chain(unknown).collect()
+    }
+
+    /// The level of the longest prefix, as the filter selects it.
+    fn effective(&self, logger: &str) -> LevelFilter {
+        let prefix = self.levels.iter().rfind(|(name, _)| logger.starts_with(*name));
+        prefix.map_or(self.levels[ROOT], |(_, level)| *level)
+    }
+
+    fn text(&self) -> String {
+        let level = |(logger, level): (&String, &LevelFilter)| match logger.as_str() {
+            ROOT => level.to_string(),
+            logger => format!("{logger}={level}"),
+        };
+        self.levels.iter().map(level).chain(self.spans.iter().cloned()).collect::<Vec<_>>().join(",")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_directive_is_reported_and_changes_no_other_logger() {
+        for typo in
+            ["inof", "warning", "odradek_brokr=debug", "odradek_broker=dbug", "odradek_broker=", "=", "0", "a b"]
+        {
+            let mut directives = Directives::parse(&format!("{typo},sled=debug"), LevelFilter::INFO);
+            assert!(EnvFilter::try_new(directives.text()).is_ok(), "{typo}");
+            assert_eq!(directives.effective("odradek_broker::replica"), LevelFilter::INFO, "{typo}");
+            assert_eq!(directives.effective("sled"), LevelFilter::DEBUG, "{typo}");
+            assert_eq!(directives.take_ignored().len(), 1, "{typo}");
+        }
+    }
+
+    #[test]
+    fn a_logger_inherits_from_its_nearest_parent() {
+        let directives = Directives::parse("WARN, a=info,a::b=trace,a[span]=debug", LevelFilter::INFO);
+        let levels = ["other", "a::c", "a::b::c", "openraft"].map(|logger| level_name(directives.effective(logger)));
+        assert_eq!(levels, ["WARN", "INFO", "TRACE", "ERROR"]);
+        assert!(directives.text().ends_with(",a[span]=debug"));
+        assert!(is_logger("root") && is_logger("openraft::core"));
+        assert!(!is_logger("org.apache.kafka") && !is_logger("openraft::a=info,x") && level("LOUD").is_none());
+    }
+}

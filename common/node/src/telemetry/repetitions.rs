@@ -1,0 +1,141 @@
+//! Limits the lines of every call site, including those of libraries.
+//!
+//! A line needs room in two budgets: that of its call site, and a smaller one for equal lines or for the lines of one consumer
+//! group. The second keeps one client in a loop from hiding all others. Lines without room are counted. The last of them is
+//! written with the counts, at a growing interval and after the repetitions have stopped.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_common::time::Instant;
+use tracing::Level;
+
+use super::line::LogLine;
+use super::tally::{LineTally, ReminderSchedule, hash};
+use crate::world::log_clock::LogTime;
+
+/// The time from the first counted line to the first count.
+const FIRST_COUNT_AFTER: Duration = Duration::from_secs(5);
+
+/// Repetitions have stopped after this time without a line.
+const QUIET: Duration = Duration::from_secs(60);
+
+/// A longer line counts as several.
+const LINE_BYTES: usize = 512;
+
+/// A token bucket: `burst` lines at once, then one for each `interval`.
+#[derive(Clone, Copy, Debug)]
+struct LineBudget {
+    burst: u32,
+    interval: Duration,
+}
+
+impl LineBudget {
+    const fn new(burst: u32, interval_ms: u64) -> Self {
+        Self { burst, interval: Duration::from_millis(interval_ms) }
+    }
+
+    fn of_site(line: &LogLine) -> Self {
+        match line.event.as_str() {
+            // An operator has asked for these lines.
+            _ if line.level > Level::INFO || line.is_about_node() => Self::new(10_000, 10),
+            "metadata.changed" => Self::new(10_000, 1_000),
+            "group.changed" => Self::new(50, 20_000),
+            _ if line.level == Level::ERROR => Self::new(20, 60_000),
+            _ => Self::new(10, 60_000),
+        }
+    }
+
+    /// The second budget, with a hash of the lines that share it.
+    fn of_similar(line: &LogLine) -> Option<(u64, Self)> {
+        if line.level > Level::INFO || line.is_about_node() {
+            return None;
+        }
+        Some(match line.field("group") {
+            Some(group) => (hash(group), Self::new(20, 60_000)),
+            None => (hash((&line.message, &line.fields)), Self::new(5, 300_000)),
+        })
+    }
+}
+
+/// The call site, and the hash of similar lines for the second budget.
+type BudgetKey = (&'static str, Option<u64>);
+
+/// The budgets that are not full. Only a written line adds one, which bounds their number.
+#[derive(Debug, Default)]
+pub(super) struct Repetitions(BTreeMap<BudgetKey, BudgetState>);
+
+#[derive(Debug, Default)]
+struct BudgetState {
+    full_at: Instant,
+    last_counted_at: Instant,
+    schedule: Option<ReminderSchedule>,
+    counted: Option<Box<CountedLines>>,
+}
+
+/// The lines since the last count.
+#[derive(Debug)]
+struct CountedLines {
+    last: LogLine,
+    since: jiff::Timestamp,
+    tally: LineTally,
+}
+
+impl Repetitions {
+    /// Returns the line if it is to be written, and counts it otherwise.
+    pub fn admit(&mut self, line: LogLine, now: LogTime) -> Option<LogLine> {
+        let similar = LineBudget::of_similar(&line).map(|(hash, budget)| ((line.site, Some(hash)), budget));
+        let budgets = similar.into_iter().chain([((line.site, None), LineBudget::of_site(&line))]);
+        for (key, budget) in budgets.clone() {
+            if let Some(state) = self.0.get_mut(&key)
+                && state.full_at > now.instant + budget.interval * (budget.burst - 1)
+            {
+                state.count(line, now);
+                return None;
+            }
+        }
+        let cost = 1 + (line.bytes() / LINE_BYTES) as u32;
+        for (key, budget) in budgets {
+            let state = self.0.entry(key).or_default();
+            state.full_at = state.full_at.max(now.instant) + budget.interval * cost;
+        }
+        Some(line)
+    }
+
+    /// Returns the counts that are due.
+    pub fn on_tick(&mut self, now: LogTime) -> Vec<LogLine> {
+        let mut lines = Vec::new();
+        self.0.retain(|_, state| {
+            state.schedule.take_if(|_| now.instant >= state.last_counted_at + QUIET);
+            if state.schedule.as_mut().is_none_or(|schedule| schedule.take_due(now.instant)) {
+                lines.extend(state.take_count());
+            }
+            state.schedule.is_some() || state.full_at > now.instant
+        });
+        lines
+    }
+
+    /// Returns all open counts.
+    pub fn flush(&mut self) -> Vec<LogLine> {
+        self.0.values_mut().filter_map(BudgetState::take_count).collect()
+    }
+}
+
+impl BudgetState {
+    fn count(&mut self, line: LogLine, now: LogTime) {
+        self.last_counted_at = now.instant;
+        self.schedule.get_or_insert_with(|| ReminderSchedule::new(now.instant, FIRST_COUNT_AFTER));
+        let first = || Box::new(CountedLines { last: line.clone(), since: now.wall, tally: LineTally::default() });
+        let counted = self.counted.get_or_insert_with(first);
+        counted.tally.count(&line);
+        counted.last = line;
+    }
+
+    fn take_count(&mut self) -> Option<LogLine> {
+        let CountedLines { mut last, since, tally } = *self.counted.take()?;
+        last.add_text("state", "repeated");
+        last.add_text("since", format_args!("{since:.0}"));
+        tally.add_to(&mut last);
+        Some(last)
+    }
+}
