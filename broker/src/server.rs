@@ -52,6 +52,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
     let metrics = metrics::bind(&world, config.metrics_listener.as_ref()).await?;
     let opened = open_logs(&world, &config, &controller, &broker_epoch).await?;
     let (replicas, dirs) = (opened.replicas.clone(), Arc::downgrade(&opened.dirs));
+    let health = replicas.watch_health();
     // Without metrics nobody reads the lag.
     let lag = metrics.is_some().then(LagBoard::default);
     let metrics = metrics.map(|listener| serve_metrics(&world, listener, &replicas, lag.clone().unwrap_or_default()));
@@ -64,6 +65,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
         Ok(None) => (previous_broker_epoch, Ok(())),
         Err(error) => (previous_broker_epoch, Err(error)),
     };
+    drop(health);
     // Logs closed here need no recovery, and the epoch in their marker proves that they are complete.
     replicas.shut_down(epoch).await;
     if let Some(task) = metrics {
@@ -76,7 +78,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
         world.sleep(RELEASE_PAUSE).await;
     }
     if ended.is_ok() {
-        tracing::info!(broker = %config.node_id, "stopped");
+        tracing::info!(event = "broker.stopped", broker = %config.node_id, "stopped");
     }
     ended
 }
@@ -120,7 +122,7 @@ async fn join(
     };
     broker_epoch.set(epoch);
     replicas.set_broker_epoch(epoch);
-    tracing::info!(broker = %config.node_id, %epoch, cluster = cluster_id, "registered");
+    tracing::info!(event = "broker.registered", broker = %config.node_id, %epoch, cluster = cluster_id, "registered");
 
     let live = LiveConfig::new(config.clone());
     let (cache, controller_state) = (MetadataCache::default(), ActiveControllerState::default());

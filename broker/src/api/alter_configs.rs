@@ -206,7 +206,10 @@ impl Api {
             Ok(answer) => R::Response::decode(&mut Decoder::new(answer.body), version)
                 .map_err(|error| broken(format!("the controller's answer cannot be read: {error}"))),
             Err(error) => {
-                tracing::warn!(api = %key, %error, "a request could not be forwarded");
+                tracing::warn!(
+                    event = "request.not_forwarded", recurring = "", api = %key, %error,
+                    "a request could not be forwarded"
+                );
                 Err((error.code(), error.to_string()))
             }
         }

@@ -43,7 +43,10 @@ impl Api {
             let codes = results.into_iter().map(|result| match result {
                 Ok(()) => ErrorCode::None,
                 Err(error) => {
-                    tracing::warn!(code = %error.code, %error, "a replica is not moved to another log directory");
+                    tracing::warn!(
+                        event = "move.refused", code = %error.code, %error,
+                        "a replica is not moved to another log directory"
+                    );
                     error.code
                 }
             });

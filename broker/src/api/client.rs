@@ -1,5 +1,7 @@
 //! The client of a connection, and the context that its requests carry.
 
+mod refused_writes;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -48,7 +48,13 @@ impl Api {
         let (api, context, name) = (self.clone(), context.clone(), name.detached());
         self.world.spawn("create topic", async move {
             if let Err(error) = api.create_topic(&context, &name).await {
-                tracing::info!(topic = %name, error, "a topic was not created automatically");
+                tracing::warn!(
+                    event = "topic.not_created", recurring = "", grace_ms = 2_000, topic = %name, peer = %context.peer,
+                    client_id = %context.client_id, error,
+                    remedy = "start enough brokers for its replication factor, or create it with `odradek topic \
+                     create`",
+                    "a topic cannot be created automatically"
+                );
             }
             api.topics_in_creation.end(&name);
         });

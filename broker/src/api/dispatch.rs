@@ -35,6 +35,7 @@ impl Api {
         };
         let (key, version) = (frame.api_key, frame.api_version);
         let envelope = Envelope { api_key: key, version, correlation_id: frame.correlation_id };
+        let context = client.context(frame.client_id.as_ref());
         let served = table::served_api(key).filter(|api| self.versions(api).contains(&version));
         let Some(served) = served else {
             if key == ApiKey::ApiVersions {
@@ -43,7 +44,6 @@ impl Api {
             }
             return refuse(client, &format_args!("{key} v{version} is not served"));
         };
-        let context = client.context(frame.client_id.as_ref());
         (served.handler)(Call { api: self, envelope, frame, context, permit }, client)
     }
 }
@@ -65,7 +65,7 @@ impl Call<'_> {
                 Some((ClientRequest { context: self.context, version, body, permit: self.permit }, self.envelope))
             }
             Err(error) => {
-                tracing::info!(peer = %client.context.peer, %error, "closed a connection: bad request");
+                log_invalid(client, &error);
                 None
             }
         }
@@ -120,6 +120,15 @@ impl Call<'_> {
 }
 
 fn refuse(client: &Client, cause: &dyn std::fmt::Display) -> HandlerOutcome<RequestOutcome> {
-    tracing::info!(peer = %client.context.peer, %cause, "closed a connection");
+    log_invalid(client, cause);
     HandlerOutcome::Done(RequestOutcome::Close)
+}
+
+fn log_invalid(client: &Client, cause: &dyn std::fmt::Display) {
+    let RequestContext { peer, client_id, .. } = &*client.context;
+    tracing::warn!(
+        event = "request.invalid", recurring = "", %peer, %client_id, %cause,
+        remedy = "check the version and the security.protocol of this client",
+        "connections are closed because of requests that this broker cannot serve"
+    );
 }

@@ -130,7 +130,10 @@ impl Api {
         let response = match self.peers.call(broker, VERSION, &request, PATIENCE).await {
             Ok(response) => response,
             Err(error) => {
-                tracing::info!(%broker, %error, "a transaction's coordinator could not be asked");
+                tracing::info!(
+                    event = "transaction.coordinator_unreachable", recurring = %broker, %broker, %error,
+                    "a transaction's coordinator could not be asked"
+                );
                 return all(ErrorCode::NetworkException);
             }
         };

@@ -236,6 +236,14 @@ impl Api {
             }
         }
         let create = request.allow_auto_topic_creation && self.config.topic_creation.auto_create_enable;
+        if let Some(topic) = missing.first().filter(|_| !create) {
+            tracing::info!(
+                event = "topic.unknown", recurring = "", grace_ms = 3_000, %topic, peer = %context.peer,
+                client_id = %context.client_id,
+                remedy = "create the topic, or correct its name in the client",
+                "clients keep asking for a topic that does not exist"
+            );
+        }
         for name in missing {
             let mut error = ErrorCode::UnknownTopicOrPartition;
             if create {

@@ -97,13 +97,19 @@ pub struct Envelope {
 pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> RequestOutcome {
     let Envelope { api_key, version, correlation_id } = envelope;
     let encoded = encode_response(api_key, version, correlation_id, &body.message).or_else(|error| {
-        tracing::error!(api = %api_key, %error, "a part of a response cannot be encoded, and is sent as an error");
+        tracing::error!(
+            event = "response.not_encoded", api = %api_key, %error,
+            "a part of a response cannot be encoded, and is sent as an error"
+        );
         encode_response_with_errors(api_key, version, correlation_id, &body.message)
     });
     let parts = match encoded {
         Ok(parts) => parts,
         Err(error) => {
-            tracing::error!(%error, "a response could not be encoded; the connection is closed");
+            tracing::error!(
+                event = "response.not_encoded", %error,
+                "a response could not be encoded; the connection is closed"
+            );
             return RequestOutcome::Close;
         }
     };
@@ -118,7 +124,10 @@ pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> Request
     match parts {
         Some(parts) => RequestOutcome::Send(Response { parts, throttle: Duration::ZERO }),
         None => {
-            tracing::error!(api = %api_key, "a response does not match its file ranges; the connection is closed");
+            tracing::error!(
+                event = "response.not_encoded", api = %api_key,
+                "a response does not match its file ranges; the connection is closed"
+            );
             RequestOutcome::Close
         }
     }

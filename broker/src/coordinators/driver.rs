@@ -114,7 +114,12 @@ impl CoordinatorLog for DriverLog<'_> {
     fn append(&mut self, append: Append) -> Result<Offset, ErrorCode> {
         let appended = self.replicas.append_as_coordinator(self.partition.id, self.epoch, &append.batch, append.kind);
         appended.map_err(|error| {
-            tracing::warn!(partition = self.partition.name, %error, "a coordinator could not append");
+            tracing::warn!(
+                event = "coordinator.append_failed", recurring = "",
+                remedy = "bring the replicas of this partition back in sync, or free its disk",
+                partition = self.partition.name, %error,
+                "a coordinator could not append"
+            );
             *self.was_fenced |= error.code == ErrorCode::FencedLeaderEpoch;
             error.code
         })
@@ -330,7 +335,17 @@ impl<S: DrivenShard> Driver<S> {
             (self.sink)(&own, epoch, effects);
         }
         for note in notes {
-            tracing::info!(partition = self.partition.name, "{note}");
+            match note.group {
+                Some(group) => {
+                    tracing::info!(event = "group.changed", group, change = note.text, "a group has changed")
+                }
+                None => tracing::info!(
+                    event = "coordinator.acted",
+                    partition = self.partition.name,
+                    action = note.text,
+                    "a coordinator has acted on its own"
+                ),
+            }
         }
         for (waiting, answer) in woken {
             // The receiver is gone if the client has disconnected.
@@ -357,7 +372,12 @@ impl<S: DrivenShard> Driver<S> {
             match loader::load(self, self.epoch(), runtime).await {
                 Ok(loaded) => return loaded,
                 Err(error) => {
-                    tracing::error!(partition = self.partition.name, %error, ?pause, "a coordinator could not be loaded; trying again");
+                    tracing::error!(
+                        event = "coordinator.load_failed", recurring = "",
+                        remedy = "check this replica with `odradek log verify`, or let another one lead",
+                        partition = self.partition.name, %error, ?pause,
+                        "a coordinator could not be loaded; trying again"
+                    );
                 }
             }
             self.world.sleep(pause).await;

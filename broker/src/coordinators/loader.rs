@@ -97,10 +97,13 @@ pub(super) async fn load<S: DrivenShard>(
         next = runtime.written();
     }
     for (why, count) in runtime.skipped() {
-        tracing::warn!(partition = partition.name, "left out {count} {why}");
+        tracing::warn!(event = "coordinator.records_skipped", partition = partition.name, "left out {count} {why}");
     }
     let took_ms = world.instant().saturating_since(started).as_millis();
-    tracing::info!(partition = partition.name, %epoch, log_end = %next, took_ms, "a coordinator is loaded");
+    tracing::info!(
+        event = "coordinator.loaded", partition = partition.name, %epoch, log_end = %next, took_ms,
+        "a coordinator is loaded"
+    );
     Ok(LoadedShard { runtime, commits, log_end: next })
 }
 

@@ -162,6 +162,7 @@ impl MarkerSender {
         }
         if !deleted.is_empty() {
             tracing::info!(
+                event = "transaction.marker_skipped",
                 id = &*task.markers.id,
                 ?deleted,
                 "partitions of a transaction were deleted; they get no marker"
@@ -215,7 +216,10 @@ impl MarkerSender {
                 biased;
                 results = self.write(broker, markers) => results,
                 () = self.until_moved(broker, &tasks) => {
-                    tracing::info!(%broker, "transaction markers are sent again: a partition has another leader");
+                    tracing::info!(
+                        event = "transaction.marker_retried", %broker,
+                        "transaction markers are sent again: a partition has another leader"
+                    );
                     Vec::new()
                 }
             };
@@ -234,7 +238,10 @@ impl MarkerSender {
         match self.peers.call(broker, VERSION, &request, self.timeout + PATIENCE_BEYOND_TIMEOUT).await {
             Ok(response) => response.markers,
             Err(error) => {
-                tracing::info!(%broker, %error, "transaction markers are sent again");
+                tracing::info!(
+                    event = "transaction.marker_retried", recurring = %broker, %broker, %error,
+                    "transaction markers are sent again"
+                );
                 Vec::new()
             }
         }
@@ -272,13 +279,21 @@ impl MarkerSender {
                 Some(error @ ErrorCode::InvalidProducerEpoch) => {
                     // A later epoch has written to the partition, so this transaction has ended there.
                     let (id, producer) = (&*task.markers.id, task.markers.producer);
-                    tracing::warn!(id, ?producer, ?partition, %error, "a partition takes no marker");
+                    tracing::warn!(
+                        event = "transaction.marker_refused", id, ?producer, ?partition, %error,
+                        "a partition takes no marker"
+                    );
                     done.push(partition.clone());
                 }
                 Some(ErrorCode::TransactionCoordinatorFenced) => {
                     // Another coordinator has taken over, and the metadata will end this one. Otherwise a tool has written a marker
                     // with a later epoch, which this coordinator will reach some day.
-                    tracing::info!(id = &*task.markers.id, ?partition, "a partition knows a later coordinator");
+                    tracing::info!(
+                        event = "transaction.marker_skipped",
+                        id = &*task.markers.id,
+                        ?partition,
+                        "a partition knows a later coordinator"
+                    );
                     again.push(partition.clone());
                 }
                 Some(error) => {
@@ -305,7 +320,10 @@ impl MarkerSender {
             // The next coordinator sends all markers again.
             Outcome::Done(Err(_)) if coordinator.has_ended() || active(Bug::CompletionNotRepeated) => {}
             Outcome::Done(Err(error)) => {
-                tracing::warn!(id = &*task.markers.id, %error, "the end of a transaction is written later");
+                tracing::warn!(
+                    event = "transaction.end_delayed", recurring = "", id = &*task.markers.id, %error,
+                    "the end of a transaction is written later"
+                );
                 let sender = self.clone();
                 self.run(async move {
                     sender.world.sleep(task.pause).await;

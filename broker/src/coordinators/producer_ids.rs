@@ -45,7 +45,13 @@ impl ProducerIds {
                     .allocate(PATIENCE)
                     .await
                     .inspect_err(|error| {
-                        tracing::warn!(error, "no producer ids");
+                        tracing::warn!(
+                            event = "producer.no_ids",
+                            recurring = "",
+                            error,
+                            remedy = "check `odradek quorum status`",
+                            "the controllers assign no producer ids: new idempotent producers wait"
+                        );
                     })
                     .map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
             }

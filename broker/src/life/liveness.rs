@@ -14,14 +14,14 @@ use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_node::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::TaskHandle;
-use odradek_node::{World, grpc};
+use odradek_node::{World, grpc, telemetry};
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_proto::broker::{LivenessRequest, LivenessResponse};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::metadata::{ActiveController, ActiveControllerState, MetadataCache};
+use crate::metadata::{ActiveController, ActiveControllerState, MetadataCache, log_reached, log_unreachable};
 
 /// The pause between two heartbeats, if `broker.heartbeat.interval.ms` is not shorter.
 const INTERVAL_MAX: Duration = Duration::from_millis(400);
@@ -158,7 +158,7 @@ struct LivenessStream {
 /// Why a liveness stream ended.
 #[derive(Debug, thiserror::Error)]
 enum LivenessStreamEnd {
-    #[error("{0}")]
+    #[error("{}", grpc::cause(.0))]
     Status(#[from] Status),
     #[error("the controller closed the stream")]
     Closed,
@@ -202,8 +202,9 @@ impl LivenessStream {
                 self.controller_state.fell_silent();
             }
             tracing::debug!(%controller, %end, "the liveness stream ended");
+            log_unreachable(format_args!("{controller}: {end}"));
             if self.world.instant().saturating_since(opened_at) > SILENCE_MAX {
-                tracing::info!(%controller, %end, "lost the active controller");
+                tracing::info!(event = "controller.lost", %controller, %end, "lost the active controller");
                 pause = PAUSE_MIN;
             }
             if !at_once {
@@ -283,10 +284,13 @@ impl LivenessStream {
             self.are_workers_stalled = are_stalled;
             if are_stalled {
                 tracing::error!(
+                    event = "broker.stalled",
+                    ongoing = "",
+                    remedy = "look for disk.stalled in this log, and check the load of the machine",
                     "this broker's workers have stood still for {STANDSTILL:?}: no heartbeat until they go on"
                 );
             } else {
-                tracing::info!("this broker's workers go on, and so do its heartbeats");
+                telemetry::ended("broker.stalled", "", "this broker's workers go on, and so do its heartbeats");
             }
         }
         !are_stalled
@@ -308,12 +312,27 @@ impl LivenessStream {
         }
     }
 
+    fn log_fencing(&self, response: &LivenessResponse) {
+        let id = self.incarnation.broker_id;
+        if !response.is_fenced {
+            telemetry::ended("broker.down", id, "this broker serves again");
+        } else if !self.report.borrow().wants_shutdown {
+            tracing::warn!(
+                event = "broker.down", ongoing = %id, grace_ms = 5_000, is_caught_up = response.is_caught_up,
+                remedy = "the active controller logs the reason as broker.fenced",
+                "this broker is fenced and serves no client"
+            );
+        }
+    }
+
     fn on_response(&self, controller: &HostPort, response: LivenessResponse) -> Result<(), LivenessStreamEnd> {
         let code = i16::try_from(response.error_code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code);
         if code.is_error() {
             return Err(LivenessStreamEnd::Refused { code, message: response.error_message });
         }
         self.active.set(controller.clone());
+        log_reached(controller);
+        self.log_fencing(&response);
         self.controller_state.has_applied(response.metadata_offset);
         self.status.send_if_modified(|status| {
             let next = LifeStatus {
@@ -325,9 +344,10 @@ impl LivenessStream {
             if *status == next {
                 return false;
             }
-            if status.is_fenced != next.is_fenced {
-                let state = if next.is_fenced { "fenced" } else { "unfenced" };
-                tracing::info!("this broker is {state}");
+            match (status.is_fenced, next.is_fenced) {
+                (false, true) => tracing::info!(event = "broker.fenced", "this broker is fenced"),
+                (true, false) => tracing::info!(event = "broker.unfenced", "this broker is unfenced"),
+                _ => {}
             }
             *status = next;
             true

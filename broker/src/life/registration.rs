@@ -54,7 +54,10 @@ pub async fn register(
         match code {
             ErrorCode::None => return Ok(BrokerEpoch(response.broker_epoch)),
             ErrorCode::DuplicateBrokerRegistration if world.instant() < duplicate_until => {
-                tracing::info!(broker = %id, %message, "this id is still taken; waiting for its last holder to go");
+                tracing::info!(
+                    event = "broker.id_taken", recurring = "", broker = %id, cause = message,
+                    "this id is still taken; waiting for its last holder to go"
+                );
                 world.sleep(DUPLICATE_PAUSE).await;
             }
             ErrorCode::DuplicateBrokerRegistration => return Err(RegistrationError::Duplicate { id, message }),

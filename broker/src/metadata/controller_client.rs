@@ -13,7 +13,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
 use odradek_common::rng::Rng;
-use odradek_node::{World, grpc};
+use odradek_node::{World, grpc, telemetry};
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use tonic::transport::Channel;
@@ -35,7 +35,7 @@ const LEADER_TRAILER: &str = "odradek-leader";
 /// Why a call to the active controller failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ControllerError {
-    #[error("no active controller answered within {within:?}; the last one said: {last}")]
+    #[error("no active controller answered within {within:?}; the last attempt: {last}")]
     TimedOut { within: Duration, last: String },
     #[error("the controller refused the call: {0}")]
     Refused(Status),
@@ -245,32 +245,40 @@ impl ControllerClient {
     {
         let deadline = self.world.instant() + limit;
         let mut pause = PAUSE_MIN;
+        let mut previous = None;
         loop {
             let left = deadline.saturating_since(self.world.instant());
             let controller = self.active.candidate();
             let attempt = self.world.timeout(left.min(ATTEMPT_TIMEOUT), call(self.client(&controller)));
             let (last, at_once) = match attempt.await {
                 Ok(Ok(response)) => {
+                    log_reached(&controller);
                     self.active.set(controller);
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => match status.code() {
-                    Code::FailedPrecondition => (status.to_string(), self.active.follow(&controller, &status)),
+                    Code::FailedPrecondition => {
+                        (format!("{controller}: {}", status.message()), self.active.follow(&controller, &status))
+                    }
                     Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Aborted => {
                         self.active.clear(&controller);
-                        (format!("{controller}: {status}"), false)
+                        (format!("{controller}: {}", grpc::cause(&status)), false)
                     }
                     _ => return Err(ControllerError::Refused(status)),
                 },
-                Err(elapsed) => {
+                Err(_) => {
                     self.active.clear(&controller);
-                    (format!("{controller}: {elapsed}"), false)
+                    // An attempt that the deadline cut short says nothing about its controller.
+                    let previous = previous.filter(|_| left < ATTEMPT_TIMEOUT);
+                    (previous.unwrap_or_else(|| format!("{controller}: no answer")), false)
                 }
             };
             let now = self.world.instant();
             if now >= deadline {
                 return Err(ControllerError::TimedOut { within: limit, last });
             }
+            log_unreachable(&last);
+            previous = Some(last);
             if !at_once {
                 let jitter = self.world.rng().below(pause.as_nanos() as u64 / 2 + 1);
                 let wait = pause / 2 + Duration::from_nanos(jitter);
@@ -279,6 +287,20 @@ impl ControllerClient {
             }
         }
     }
+}
+
+/// Reports a failed attempt to reach the active controller. The log shows it if no attempt succeeds for some seconds.
+pub fn log_unreachable(last_attempt: impl std::fmt::Display) {
+    tracing::error!(
+        event = "quorum.unreachable", ongoing = "", grace_ms = 4_000, %last_attempt,
+        remedy = "start a majority of the controllers; check controller.quorum.voters and the network",
+        "this broker reaches no active controller: its leaders, ISRs and topics cannot change"
+    );
+}
+
+/// Ends the condition of [`log_unreachable`].
+pub fn log_reached(controller: &HostPort) {
+    telemetry::ended("quorum.unreachable", "", format_args!("this broker reaches the active controller {controller}"));
 }
 
 #[cfg(test)]

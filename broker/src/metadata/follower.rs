@@ -65,7 +65,7 @@ enum UpdateOutcome {
 /// Why a metadata stream ended.
 #[derive(Debug, thiserror::Error)]
 enum MetadataStreamEnd {
-    #[error("{0}")]
+    #[error("{}", odradek_node::grpc::cause(.0))]
     Status(#[from] Status),
     #[error("the stream ended")]
     Closed,
@@ -121,14 +121,24 @@ impl Follower {
                 Err(end) => end,
             };
             if let MetadataStreamEnd::Replay(_) = end {
-                tracing::error!(%controller, %end, "the metadata stream is unusable; starting over from a snapshot");
+                tracing::error!(
+                    event = "metadata.stream_unusable", recurring = "", %controller, %end,
+                    "the metadata stream is unusable; starting over from a snapshot"
+                );
                 self.start_over = true;
             } else if let MetadataStreamEnd::Status(status) = &end
                 && status.code() == Code::FailedPrecondition
             {
-                tracing::error!(%controller, %end, "a controller refuses its metadata");
+                tracing::error!(
+                    event = "metadata.stream_refused", recurring = "",
+                    remedy = "check controller.quorum.voters", %controller, %end,
+                    "a controller refuses its metadata"
+                );
             } else {
-                tracing::info!(%controller, %end, "the metadata stream ended; trying the next controller");
+                tracing::info!(
+                    event = "metadata.stream_ended", recurring = "", %controller, %end,
+                    "the metadata stream ended; trying the next controller"
+                );
             }
             self.snapshot = None;
             last_failed = Some(controller);

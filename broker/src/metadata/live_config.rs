@@ -77,7 +77,7 @@ impl LiveConfig {
             let names = config.effective.keys().chain(before.effective.keys());
             let changed: std::collections::BTreeSet<&String> = names.filter(is_new).collect();
             if !changed.is_empty() {
-                tracing::info!(?changed, "configs have changed");
+                tracing::info!(event = "config.changed", ?changed, "configs have changed");
             }
             self.current.send_replace(config.clone());
         }
@@ -92,7 +92,11 @@ impl LiveConfig {
             } else {
                 "brokers".to_owned()
             };
-            tracing::error!("the dynamic config {misfit}; `odradek config unset {of} {}` removes it", misfit.name);
+            tracing::error!(
+                event = "config.ignored",
+                "the dynamic config {misfit}; `odradek config unset {of} {}` removes it",
+                misfit.name
+            );
         }
         logged.misfits = misfits;
     }
@@ -114,7 +118,7 @@ impl LiveConfig {
         }
         let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
         for warning in warnings.iter().filter(|warning| !logged.warnings.contains(warning)) {
-            tracing::warn!("{warning}");
+            tracing::warn!(event = "config.ignored", "{warning}");
         }
         logged.warnings = warnings;
     }

@@ -11,7 +11,7 @@ mod live_config;
 mod stream_lag;
 
 pub use cache::MetadataCache;
-pub use controller_client::{ActiveController, ControllerClient, ControllerError};
+pub use controller_client::{ActiveController, ControllerClient, ControllerError, log_reached, log_unreachable};
 pub use follower::{Follower, Publish};
 pub use live_config::{LiveConfig, overrides};
 pub use stream_lag::ActiveControllerState;

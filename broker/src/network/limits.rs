@@ -154,7 +154,10 @@ impl Connections {
                 }
                 Err(error) => {
                     let host = &limit.host;
-                    tracing::error!(host, %error, "max.connections.per.ip.overrides names a host without an address");
+                    tracing::error!(
+                        event = "config.ignored", host, %error,
+                        "max.connections.per.ip.overrides names a host without an address"
+                    );
                 }
             }
         }
@@ -171,7 +174,14 @@ impl Connections {
             let wait = match self.reached_limit(listener, &config) {
                 None => return,
                 Some(ReachedLimit::Connections) => WAIT_MAX,
-                Some(ReachedLimit::Rate(wait)) => wait,
+                Some(ReachedLimit::Rate(wait)) => {
+                    tracing::warn!(
+                        event = "connections.throttled", recurring = %listener,
+                        remedy = "find the client that reconnects in a loop, or raise the limit",
+                        "the listener {listener} has reached max.connection.creation.rate: new clients wait"
+                    );
+                    wait
+                }
             };
             tokio::select! {
                 biased;
@@ -182,14 +192,23 @@ impl Connections {
         }
     }
 
+    /// The number of a listener's connections, if `max.connections` allows no further one.
+    pub fn count_if_full(&self, listener: &Arc<str>) -> Option<usize> {
+        let (config, open) = (self.limits.current(), self.lock());
+        self.is_full(&open, listener, &config).then(|| open.per_listener.get(listener).copied().unwrap_or(0))
+    }
+
+    fn is_full(&self, open: &OpenConnections, listener: &Arc<str>, config: &BrokerConfig) -> bool {
+        let of_listener = open.per_listener.get(listener).copied().unwrap_or(0);
+        own_limits(listener, config).connections_max.is_some_and(|max| of_listener >= max)
+            || (self.protected.as_ref() != Some(listener) && open.all.len() >= config.network.connections_max)
+    }
+
     fn reached_limit(&self, listener: &Arc<str>, config: &BrokerConfig) -> Option<ReachedLimit> {
         let own = own_limits(listener, config);
         let mut open = self.lock();
         let is_protected = self.protected.as_ref() == Some(listener);
-        let of_listener = open.per_listener.get(listener).copied().unwrap_or(0);
-        if own.connections_max.is_some_and(|max| of_listener >= max)
-            || (!is_protected && open.all.len() >= config.network.connections_max)
-        {
+        if self.is_full(&open, listener, config) {
             return Some(ReachedLimit::Connections);
         }
         let now = self.world.instant();

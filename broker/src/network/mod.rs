@@ -5,6 +5,7 @@
 
 mod connection;
 mod frame_reader;
+mod health;
 mod limits;
 
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_node::World;
+use odradek_node::telemetry::{self, LogWatch};
 use odradek_node::world::{Listener, TaskHandle};
 
 use self::connection::{Connection, ConnectionEnd};
@@ -43,6 +45,7 @@ pub async fn bind(world: &World, name: &str, host: &str, port: u16, backlog: u32
 pub struct Network {
     tasks: Vec<TaskHandle>,
     connections: Arc<Connections>,
+    _health: LogWatch,
 }
 
 impl Network {
@@ -60,7 +63,7 @@ impl Network {
             world.spawn("acceptor", task)
         });
         let tasks = acceptors.chain([limits]).collect();
-        Self { tasks, connections }
+        Self { tasks, _health: health::watch(connections.clone(), names, memory), connections }
     }
 
     /// Closes every listener and connection. Unsent responses are lost.
@@ -82,24 +85,28 @@ async fn accept(
         let socket = match bound.listener.accept().await {
             Ok(socket) => socket,
             Err(error) => {
-                tracing::warn!(listener = %bound.name, %error, "a connection could not be accepted");
+                telemetry::accept_failed(&bound.name, &error);
                 world.sleep(ACCEPT_PAUSE).await;
                 continue;
             }
         };
         let peer = socket.peer;
         let Some(slot) = connections.open(peer.ip(), &bound.name) else {
-            tracing::debug!(%peer, "refused: its address has max.connections.per.ip connections");
+            tracing::warn!(
+                event = "connections.refused", recurring = "", %peer,
+                remedy = "find the client that leaks connections, or raise the limit",
+                "connections are closed: their address has reached max.connections.per.ip"
+            );
             continue;
         };
         let client = Client::new(bound.name.clone(), peer);
         let connection =
             Connection::new(world.clone(), api.clone(), memory.clone(), client, slot.activity.clone(), socket);
-        let id = slot.id;
+        let (id, listener) = (slot.id, bound.name.clone());
         let task = world.spawn("connection", async move {
             let _slot = slot;
             match connection.run().await {
-                ConnectionEnd::Read(ReadError::Frame(error)) => tracing::info!(%peer, %error, "closed a connection"),
+                ConnectionEnd::Read(ReadError::Frame(error)) => health::log_bad_frame(&listener, peer, &error),
                 ended => tracing::debug!(%peer, %ended, "a connection ended"),
             }
         });

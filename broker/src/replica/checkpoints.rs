@@ -163,7 +163,7 @@ impl DirectoryCheckpoints {
         match self.write(dir, &write) {
             Ok(()) => Some(digest),
             Err(error) => {
-                tracing::error!(%error, "a checkpoint was not written");
+                tracing::error!(event = "disk.checkpoint_failed", %error, "a checkpoint was not written");
                 written
             }
         }

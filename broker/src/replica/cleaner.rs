@@ -293,13 +293,14 @@ impl LogCleaner {
 
     fn log_cleaned(&self, partition: &Partition, from: Offset, to: Offset, stats: CleanStats, took: Duration) {
         tracing::info!(
-            partition = %partition.name, %from, %to, ?took, keys = stats.keys,
-            records = stats.records_read, records_kept = stats.records_kept,
-            bytes_read = stats.bytes_read, bytes_written = stats.bytes_written, "compacted"
+            event = "compaction.completed", partition = %partition.name, %from, %to, ?took, keys = stats.keys,
+            records = stats.records_read, records_kept = stats.records_kept, bytes_read = stats.bytes_read,
+            bytes_written = stats.bytes_written,
+            "compacted"
         );
         if stats.records_invalid > 0 {
             tracing::warn!(
-                partition = %partition.name, records = stats.records_invalid,
+                event = "compaction.records_dropped", partition = %partition.name, records = stats.records_invalid,
                 "records without a key were dropped from a compacted log"
             );
         }
@@ -313,7 +314,10 @@ impl LogCleaner {
         match result {
             Ok(has_cleaned) => {
                 if let Some(before) = self.schedule().succeed(partition.id) {
-                    tracing::info!(partition = %partition.name, failures = before.failures, "can be compacted again");
+                    tracing::info!(
+                        event = "compaction.resumed", partition = %partition.name, failures = before.failures,
+                        "can be compacted again"
+                    );
                 }
                 has_cleaned
             }
@@ -334,7 +338,8 @@ impl LogCleaner {
         let backoff = self.configs.live().cleaner.backoff;
         let log = self.schedule().fail(partition.id, error.to_string(), backoff, now).clone();
         tracing::error!(
-            partition = %partition.name, cause = log.cause, failures = log.failures, retry_after = ?log.retry_after,
+            event = "compaction.failed", partition = %partition.name, cause = log.cause, failures = log.failures,
+            retry_after = ?log.retry_after,
             "cannot be compacted, and keeps what it has"
         );
     }
@@ -344,7 +349,7 @@ impl LogCleaner {
         let Some(dir) = partition.saved_dir() else { return };
         let written = self.checkpoints.write(&dir, |dirs, dir, saved| dirs.write_cleaned_to(dir, saved));
         if let Err(error) = written {
-            tracing::error!(%error, "the cleaner's checkpoint was not written");
+            tracing::error!(event = "disk.checkpoint_failed", %error, "the cleaner's checkpoint was not written");
         }
     }
 

@@ -55,7 +55,10 @@ impl LogCloser {
     fn close(&self, partition: Arc<Partition>) -> ClosingLog {
         let job = partition.shut_down(self.world.now());
         if let Err(error) = &job {
-            tracing::error!(partition = %partition.name, %error, "a log was not closed cleanly");
+            tracing::error!(
+                event = "log.not_closed", partition = %partition.name, %error,
+                "a log was not closed cleanly"
+            );
         }
         ClosingLog { dir: partition.saved_dir().map(|dir| dir.id), partition, job: job.map_err(drop) }
     }
@@ -73,7 +76,10 @@ impl LogCloser {
         let now = self.world.timestamp();
         self.found.for_each_open(|log| {
             if let Err(error) = log.close(now) {
-                tracing::error!(partition = %log.partition(), %error, "a log was not closed cleanly");
+                tracing::error!(
+                    event = "log.not_closed", partition = %log.partition(), %error,
+                    "a log was not closed cleanly"
+                );
                 failed.push(log.log_dir().id);
             }
         });
@@ -86,7 +92,7 @@ impl LogCloser {
             }
             let epoch = broker_epoch.unwrap_or(BrokerEpoch::NONE);
             if let Err(error) = self.dirs.write_clean_shutdown(dir, epoch.0) {
-                tracing::error!(%error, "the next start recovers the logs of this directory");
+                tracing::error!(event = "log.not_closed", %error, "the next start recovers the logs of this directory");
             }
         }
     }
@@ -103,7 +109,10 @@ impl LogCloser {
                 // The partition serves no more, and nobody waits on it.
                 Ok(flushed) => partition.flushed(flushed, self.registry.context(&image)).wake.fire(),
                 Err(error) => {
-                    tracing::error!(partition = %partition.name, %error, "a log was not closed cleanly");
+                    tracing::error!(
+                        event = "log.not_closed", partition = %partition.name, %error,
+                        "a log was not closed cleanly"
+                    );
                     all = false;
                 }
             }

@@ -178,7 +178,7 @@ impl LoggedMisfits {
                 (None, Some(of_brokers)) => format!("change {of_brokers} of the brokers, or what contradicts it"),
                 _ => format!("`odradek config unset topic/{topic} {name}` removes it"),
             };
-            tracing::warn!(topic, "the config {misfit}; {remedy}");
+            tracing::warn!(event = "config.ignored", topic, "the config {misfit}; {remedy}");
         }
     }
 }

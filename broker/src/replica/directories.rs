@@ -59,7 +59,10 @@ impl ReplicaDirectories {
         if chosen.len() < CHOSEN_MAX || chosen.contains_key(&partition) {
             chosen.insert(partition, dir);
         } else {
-            tracing::warn!(%partition, "too many partitions that are not here were given a log directory");
+            tracing::warn!(
+                event = "move.refused", %partition,
+                "too many partitions that are not here were given a log directory"
+            );
         }
     }
 
@@ -94,7 +97,11 @@ impl ReplicaDirectories {
     /// acks=all would wait until it has lagged for `replica.lag.time.max.ms`.
     pub fn leave_isr_without_room(&self, partition: &Partition) {
         if self.registry.is_in_sync_with_others(partition.id) && self.may_leave(partition.id) {
-            tracing::warn!(partition = %partition.name, "the disk has no room for the log: leaving the ISR");
+            tracing::warn!(
+                event = "isr.left_full_disk", partition = %partition.name,
+                dir = partition.saved_dir().map(|dir| dir.path.display().to_string()),
+                "the disk has no room for the log: leaving the ISR"
+            );
             self.report(partition.id, directory::LOST);
         }
     }
@@ -152,7 +159,10 @@ impl ReplicaDirectories {
                     }
                 }
                 Err(error) => {
-                    tracing::info!(%error, replicas = replicas.len(), "the log directories of replicas were not reported");
+                    tracing::info!(
+                        event = "replica.report_failed", recurring = "directories", %error, replicas = replicas.len(),
+                        "the log directories of replicas were not reported"
+                    );
                     if error != ErrorCode::StaleBrokerEpoch {
                         self.put_back(replicas);
                     }

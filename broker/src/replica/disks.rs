@@ -14,8 +14,8 @@ use odradek_broker_storage::{LogDir, LogDirs, Room};
 use odradek_common::Uuid;
 use odradek_common::config::{BrokerConfig, LogManagerConfig};
 use odradek_common::fs::DiskSpace;
-use odradek_node::World;
 use odradek_node::world::DiskWork;
+use odradek_node::{World, telemetry};
 use tokio::sync::watch;
 
 use super::checkpoints::DirectoryCheckpoints;
@@ -152,7 +152,12 @@ impl DiskWatcher {
                 count += usize::from(self.opener.take_offline(&partition, reason));
             }
         }
-        tracing::error!(partitions = count, reason, "the partitions of a log directory are offline");
+        tracing::error!(
+            event = "disk.partitions_offline",
+            partitions = count,
+            reason,
+            "the partitions of a log directory are offline"
+        );
     }
 
     /// Looks at a directory now and then. Runs for as long as the broker.
@@ -172,14 +177,9 @@ impl DiskWatcher {
         if let Ok(found) = self.world.timeout(ANSWER_WITHIN, look.as_mut()).await {
             return found;
         }
-        let path = dir.path.display();
-        tracing::warn!(
-            "the log directory {path} does not answer: its partitions wait, and new ones are made elsewhere"
-        );
         dir.set_still(true);
         let found = look.await;
         dir.set_still(false);
-        tracing::info!("the log directory {path} answers again");
         found
     }
 
@@ -197,7 +197,7 @@ impl DiskWatcher {
         if let Ok(space) = self.dirs.check_presence(dir).and_then(|()| self.dirs.space(dir)) {
             let marks = RoomMarks::of(&self.config.log, space.total);
             is_close = space.available < marks.soft.saturating_mul(CLOSE_FACTOR) || dir.room() != Room::Enough;
-            set_room(dir, marks, space);
+            set_room(dir, marks, space, self.dirs.log_count(dir));
             self.checkpoints.pay(dir);
         }
         let full: Vec<Uuid> = self.dirs.online().filter(|dir| dir.room() != Room::Enough).map(|dir| dir.id).collect();
@@ -217,22 +217,29 @@ impl DiskWatcher {
     }
 }
 
-fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace) {
+fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, partitions: usize) {
     let before = dir.room();
     let room = marks.room(space.available, before);
     // 0 is no mark.
     let left_to = |mark: u64| if mark == 0 { u64::MAX } else { space.available.saturating_sub(mark) };
-    if dir.set_room(room, left_to(marks.soft), left_to(marks.hard)) == room {
-        return;
-    }
-    let (path, free, RoomMarks { soft, hard }) = (dir.path.display(), space.available, marks);
+    dir.set_room(room, left_to(marks.soft), left_to(marks.hard));
+    let (path, free_bytes) = (dir.path.display(), space.available);
+    let needed_bytes = marks.soft.max(marks.hard).saturating_mul(RETURN_PERCENT) / 100;
+    let remedy =
+        "enlarge the disk, lower a topic's retention, or use `odradek records delete`; remove no segment by hand";
     match room {
-        Room::Enough => tracing::info!("the log directory {path} has room again: {free} bytes are free"),
-        Room::Little => tracing::warn!(
-            "the log directory {path} has only {free} bytes free: clients' records are refused below {soft}"
-        ),
+        Room::Enough => telemetry::ended("disk.full", &path, format_args!("the log directory {path} has room again")),
+        Room::Little => {
+            tracing::warn!(
+                event = "disk.full", ongoing = %path, partitions, free_bytes, needed_bytes, remedy,
+                "the log directory {path} is nearly full: clients' records are refused"
+            )
+        }
         Room::None => {
-            tracing::error!("the log directory {path} has only {free} bytes free: no records are taken below {hard}");
+            tracing::error!(
+                event = "disk.full", ongoing = %path, partitions, free_bytes, needed_bytes, remedy,
+                "the log directory {path} is full: clients' records are refused, and replication has stopped"
+            )
         }
     }
 }

@@ -299,7 +299,12 @@ impl LogFlusher {
                 // that was moved away meanwhile is in another directory.
                 Err(error) => match partition.failed_with_log(error.to_string()) {
                     Some(effects) => effects.wake.fire(),
-                    None => tracing::warn!(partition = %partition.name, %error, "a log that was moved was not synced"),
+                    None => {
+                        tracing::warn!(
+                            event = "move.failed", partition = %partition.name, %error,
+                            "a log that was moved was not synced"
+                        )
+                    }
                 },
             }
             round.rounds.settle(partition, waiting);

@@ -39,7 +39,10 @@ impl IsrSender {
             let must_pause = match self.controller.alter_partition(changes.clone()).await {
                 Ok(results) => self.apply(changes, results),
                 Err(error) => {
-                    tracing::info!(%error, partitions = changes.len(), "the controller did not take the ISR changes; again soon");
+                    tracing::info!(
+                        event = "isr.change_failed", recurring = "", %error, partitions = changes.len(),
+                        "the controller did not take the ISR changes; again soon"
+                    );
                     let mut retry = false;
                     for change in changes {
                         retry |= self.settle(change, Err(error));
@@ -73,10 +76,14 @@ impl IsrSender {
         let result = answer.as_ref().map_err(|error| *error);
         let (effects, retry) = partition.on_alter_partition(&change.proposal, result, self.registry.context(&image));
         match &answer {
-            Ok(committed) => tracing::info!(
-                partition = %partition.name, isr = ?committed.isr, partition_epoch = %committed.partition_epoch,
-                "the ISR has changed"
-            ),
+            Ok(committed) => {
+                tracing::info!(
+                    event = "isr.changed", partition = %partition.name,
+                    isr = ?committed.isr.iter().map(|id| id.0).collect::<Vec<_>>(),
+                    partition_epoch = %committed.partition_epoch,
+                    "the ISR has changed"
+                )
+            }
             Err(error) => tracing::debug!(partition = %partition.name, %error, retry, "the ISR has not changed"),
         }
         self.flusher.carry_out(&partition, effects);

@@ -70,7 +70,7 @@ impl LogStore {
         let (clear, unclear): (Vec<_>, Vec<_>) = requests.into_iter().partition(is_clear);
         for request in unclear {
             if let Some(fault) = &request.fault {
-                tracing::error!("{fault}");
+                tracing::error!(event = "log.not_opened", "{fault}");
             }
             self.found.add_closed(request);
         }
@@ -90,7 +90,10 @@ impl LogStore {
                     self.found.add_open(log);
                 }
                 Err(error) => {
-                    tracing::error!(partition = %request.location.partition, %error, "a log cannot be opened");
+                    tracing::error!(
+                        event = "log.not_opened", partition = %request.location.partition, %error,
+                        "a log cannot be opened"
+                    );
                     if !error.is_full() {
                         self.dirs.note_loss();
                     }
@@ -111,7 +114,7 @@ impl LogStore {
             // A failure takes the directory offline, and appends there fail; on a full disk nothing is appended.
             let written = self.checkpoints.write(dir, |dirs, dir, lines| dirs.write_recovery_points(dir, lines));
             if let Err(error) = written {
-                tracing::error!(%error, "the recovery points were not written");
+                tracing::error!(event = "disk.checkpoint_failed", %error, "the recovery points were not written");
             }
         }
     }
@@ -126,6 +129,6 @@ struct LoadingProgress {
 impl LoadingProgress {
     fn log(&self, bytes: u64, what: &str) {
         let (done, total) = (self.done.load(Ordering::Relaxed), self.total);
-        tracing::info!(logs = done, of = total, recovered_mib = bytes >> 20, "{what}");
+        tracing::info!(event = "log.loading", logs = done, of = total, recovered_mib = bytes >> 20, "{what}");
     }
 }

@@ -121,7 +121,11 @@ impl LogStore {
         self.suspect_short(&log, &request);
         for other in closed {
             let home = request.location.log_dir.path.display();
-            tracing::warn!("{} is a copy: metadata has the partition in {home}", other.location.dir().display());
+            tracing::warn!(
+                event = "log.stray",
+                "{} is a copy: metadata has the partition in {home}",
+                other.location.dir().display()
+            );
             self.deletion.set_aside(&StrayLog::from(other));
         }
         self.found.remove_closed(&partition.name);

@@ -65,7 +65,10 @@ impl LossReporter {
                 if !reports.is_empty()
                     && let Err(error) = self.controller.report_logs(reports).await
                 {
-                    tracing::info!(%error, "the ends of logs without a leader were not reported; trying again");
+                    tracing::info!(
+                        event = "replica.report_failed", recurring = "ends", %error,
+                        "the ends of logs without a leader were not reported; trying again"
+                    );
                 }
             }
             let _ = self.world.timeout(PAUSE, self.opener.held.lost_one()).await;
@@ -81,11 +84,18 @@ impl LossReporter {
             }
             Err(ErrorCode::UnsupportedVersion) => {
                 let logs = lost.len();
-                tracing::error!(logs, "the controllers are older than this broker and take no reports of lost records");
+                tracing::error!(
+                    event = "replica.report_failed",
+                    logs,
+                    "the controllers are older than this broker and take no reports of lost records"
+                );
                 lost.into_iter().map(|(held, _)| (held, PartitionEpoch(-1))).collect()
             }
             Err(error) => {
-                tracing::warn!(%error, logs = lost.len(), "the loss of records was not reported; trying again");
+                tracing::warn!(
+                    event = "replica.report_failed", recurring = "losses", %error, logs = lost.len(),
+                    "the loss of records was not reported; trying again"
+                );
                 self.opener.held.put_back_lost(lost);
                 self.world.sleep(PAUSE).await;
                 Vec::new()

@@ -21,6 +21,7 @@
 //!   lack records, when the controller knows.
 //! - `moves` moves logs from one directory to another; `disks` copes with directories that fail or fill up.
 //! - `retention`, `cleaner` (compaction) and `upkeep` happen by the clock; `closing` is the clean end.
+//! - `health` logs lasting problems.
 //! - `assignments` brings all of that in line with new metadata.
 //! - `delete_records`, `describing`, `coordinated` and `metrics` are further requests to the manager.
 //!
@@ -57,6 +58,7 @@ mod flush_state;
 mod flushes;
 mod followed;
 mod found_logs;
+mod health;
 mod held_logs;
 mod isr;
 mod large_appends;

@@ -240,7 +240,11 @@ impl LogMoves {
 
     fn go_on_with(self: &Arc<Self>, partition: &Arc<Partition>, copy: Log) {
         let dir = copy.log_dir().clone();
-        tracing::info!(partition = %partition.name, to = %dir.path.display(), from_offset = %copy.log_end(), "moving the log");
+        tracing::info!(
+            event = "move.started", partition = %partition.name, to = %dir.path.display(),
+            from_offset = %copy.log_end(),
+            "moving the log"
+        );
         match partition.set_future(copy) {
             Ok(()) => self.start(partition, dir.id),
             Err(copy) => self.remove_copy(*copy),
@@ -252,7 +256,10 @@ impl LogMoves {
         self.give_up_found(|found| found.partition == partition.name);
         self.end(partition, None);
         if let Some(log) = partition.take_future() {
-            tracing::info!(partition = %partition.name, to = %log.log_dir().path.display(), "the move is given up");
+            tracing::info!(
+                event = "move.cancelled", partition = %partition.name, to = %log.log_dir().path.display(),
+                "the move is given up"
+            );
             self.remove_copy(log);
         }
     }
@@ -266,7 +273,7 @@ impl LogMoves {
             moves.dirs.on_deleted(&dir);
             let removed = log.delete(unique).map_err(|(_, error)| error).and_then(|deferred| Ok(deferred.run()?));
             if let Err(error) = removed {
-                tracing::error!(%error, "the copy of a move that was given up stays behind");
+                tracing::error!(event = "log.not_deleted", %error, "the copy of a move that was given up stays behind");
             }
         };
         self.world.disk.execute(lane, Box::new(remove));
@@ -276,7 +283,10 @@ impl LogMoves {
     pub fn abandon_move_to(&self, partition: &Partition, dir: Uuid) {
         if partition.take_future_if(|log| log.log_dir().id == dir).is_some() {
             self.end(partition, Some(dir));
-            tracing::error!(partition = %partition.name, "the move is given up: the directory it goes to is offline");
+            tracing::error!(
+                event = "move.failed", partition = %partition.name,
+                "the move is given up: the directory it goes to is offline"
+            );
         }
     }
 
@@ -322,12 +332,15 @@ impl LogMoves {
                 lock(&self.found).push(FoundCopy { copy, is_opening: false });
             }
             Some(Err(error)) if is_wanted => {
-                tracing::error!(partition = %partition.name, %error, "an unfinished copy cannot be read: copying anew");
+                tracing::error!(
+                    event = "move.restarted", partition = %partition.name, %error,
+                    "an unfinished copy cannot be read: copying anew"
+                );
                 let dir = copy.dir.clone();
                 self.remove_found(vec![copy]);
                 let path = future_dir_name(&partition.name, self.world.random_uuid()).map(|name| dir.path.join(name));
                 if let Some(Err(error)) = path.map(|path| self.begin_move(partition, dir, path)) {
-                    tracing::error!(partition = %partition.name, %error, "a move is given up");
+                    tracing::error!(event = "move.failed", partition = %partition.name, %error, "a move is given up");
                 }
             }
             _ => self.remove_found(vec![copy]),
@@ -413,7 +426,10 @@ impl LogMoves {
             CopyError::Superseded => MoveTurn::Ended,
             error if error.is_full() => MoveTurn::Waiting,
             error => {
-                tracing::error!(partition = %partition.name, %error, "a log cannot be moved to another directory");
+                tracing::error!(
+                    event = "move.failed", partition = %partition.name, %error,
+                    "a log cannot be moved to another directory"
+                );
                 self.cancel_move(partition);
                 MoveTurn::Ended
             }
@@ -428,11 +444,16 @@ impl LogMoves {
             SwapOutcome::NotYet => Ok(MoveTurn::Copied(0)),
             SwapOutcome::Done { from, to, deleted } => {
                 tracing::info!(
-                    partition = %partition.name, from = %from.path.display(), to = %to.path.display(), "the log has moved"
+                    event = "move.completed", partition = %partition.name, from = %from.path.display(),
+                    to = %to.path.display(),
+                    "the log has moved"
                 );
                 self.dirs.on_deleted(&from);
                 let deleted = deleted.inspect_err(|(_, error)| {
-                    tracing::error!(partition = %partition.name, %error, "the log that has moved stays behind until the next start");
+                    tracing::error!(
+                        event = "log.not_deleted", partition = %partition.name, %error,
+                        "the log that has moved stays behind until the next start"
+                    );
                 });
                 Ok(MoveTurn::Swapped(to, deleted.into_iter().collect()))
             }

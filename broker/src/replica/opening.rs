@@ -110,7 +110,7 @@ impl LogOpener {
         match partition.opened(log, self.registry.context(&image)) {
             Ok(effects) => {
                 if self.attempts.on_open(partition.id) {
-                    tracing::info!(partition = %partition.name, "the log is open again");
+                    tracing::info!(event = "log.reopened", partition = %partition.name, "the log is open again");
                 }
                 self.store.found.trust(partition.id);
                 self.fetchers.on_role_changed(&partition, effects);
@@ -133,7 +133,10 @@ impl LogOpener {
     fn on_failure(self: &Arc<Self>, partition: &Arc<Partition>, error: &OpenError) {
         let cause = error.to_string();
         if self.attempts.on_failure(partition.id, &cause, self.world.instant()) {
-            tracing::error!(partition = %partition.name, %error, "a log cannot be opened: it is tried again");
+            tracing::error!(
+                event = "log.not_opened", partition = %partition.name, %error,
+                "a log cannot be opened: it is tried again"
+            );
         }
         let Some(effects) = partition.failed(cause) else { return self.delete_found(partition) };
         effects.wake.fire();

@@ -140,7 +140,10 @@ impl LogDeletion {
     pub fn set_aside(&self, stray: &StrayLog) {
         let StrayLog { dir, name, topic_id } = stray;
         if let Err(error) = self.dirs.set_aside(dir, name, topic_id.unwrap_or_default()) {
-            tracing::error!(partition = %name, %error, "a stray log cannot be set aside: move it out of its log directory");
+            tracing::error!(
+                event = "log.stray", partition = %name, %error,
+                "a stray log cannot be set aside: move it out of its log directory"
+            );
         }
     }
 
@@ -212,15 +215,21 @@ impl LogDeletion {
         };
         match log.delete_unsynced(unique) {
             Ok(deletion) => {
-                tracing::info!(partition = %name, "deleted");
+                tracing::info!(event = "log.deleted", partition = %name, "a replica's log is deleted");
                 Ok(vec![deletion])
             }
             Err((log, error)) if log.log_dir().failure().is_some() => {
-                tracing::error!(partition = %name, %error, "a log cannot be deleted: the next start finds it");
+                tracing::error!(
+                    event = "log.not_deleted", partition = %name, %error,
+                    "a log cannot be deleted: the next start finds it"
+                );
                 Ok(Vec::new())
             }
             Err((log, error)) => {
-                tracing::error!(partition = %name, %error, "a log cannot be deleted now: it is tried again");
+                tracing::error!(
+                    event = "log.not_deleted", partition = %name, %error,
+                    "a log cannot be deleted now: it is tried again"
+                );
                 Err(DepartedLog { id, name, log: Some(log), delete_delay_ms })
             }
         }
@@ -242,7 +251,10 @@ pub(super) async fn remove_later(world: World, deferred: Vec<DeferredDelete>) {
         world.on_lane(DiskWork::Removal.on(dir), move || {
             for deferred in deferred {
                 if let Err(error) = deferred.run() {
-                    tracing::error!(%error, "the files of a deleted log or segment stay behind");
+                    tracing::error!(
+                        event = "log.not_deleted", %error,
+                        "the files of a deleted log or segment stay behind"
+                    );
                 }
             }
         })

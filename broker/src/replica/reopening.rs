@@ -62,7 +62,7 @@ impl LogOpener {
                 path.display()
             );
             if self.attempts.on_failure(partition.id, &cause, self.world.instant()) {
-                tracing::error!(partition = %partition.name, "{cause}");
+                tracing::error!(event = "log.not_opened", partition = %partition.name, "{cause}");
             }
             return false;
         }

@@ -27,6 +27,12 @@ impl Publish for Publisher {
             let config = self.config.publish(&delta.after);
             self.replicas.set_dynamic_config(&config, &delta.after);
         }
+        for topic in &delta.removed_topics {
+            tracing::info!(
+                event = "topic.deleted", topic = %topic.name, id = %topic.id,
+                "a topic was deleted; the active controller logs by whom"
+            );
+        }
         if !delta.is_empty() {
             self.replicas.publish(&Arc::new(delta.after.clone()), &delta);
             self.groups.publish(&delta);

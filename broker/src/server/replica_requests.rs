@@ -37,7 +37,10 @@ impl replica::ControllerChannel for ReplicaRequests {
         let client = self.client.clone();
         Box::pin(async move {
             let response = client.alter_partition(request, PATIENCE).await.map_err(|error| {
-                tracing::warn!(%error, "an ISR change did not reach the controller");
+                tracing::warn!(
+                    event = "isr.change_failed", recurring = "unreachable", %error,
+                    "an ISR change did not reach the controller"
+                );
                 match error {
                     ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
                     ControllerError::Refused(_) => ErrorCode::UnknownServerError,

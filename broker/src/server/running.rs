@@ -44,7 +44,7 @@ impl RunningBroker {
             () = shutdown.wait() => {}
         }
         let network = Network::serve(&self.world, &self.api, listeners);
-        tracing::info!(broker = %self.config.node_id, "serving");
+        tracing::info!(event = "broker.serving", broker = %self.config.node_id, "serving");
         let failure = tokio::select! {
             biased;
             () = shutdown.wait() => None,
@@ -100,12 +100,15 @@ impl RunningBroker {
         if !self.config.life.controlled_shutdown_enable {
             return;
         }
-        tracing::info!(broker = %self.config.node_id, "controlled shutdown");
+        tracing::info!(event = "broker.stopping", broker = %self.config.node_id, "controlled shutdown");
         self.liveness.ask_for_shutdown();
         let mut status = self.liveness.status();
         let is_permitted = status.wait_for(|status| status.should_shut_down || status.replaced.is_some());
         if self.world.timeout(self.config.life.controlled_shutdown_timeout, is_permitted).await.is_err() {
-            tracing::warn!("the controller did not move every leader away in time; stopping all the same");
+            tracing::warn!(
+                event = "broker.stop_timed_out",
+                "the controller did not move every leader away in time; stopping all the same"
+            );
         }
     }
 }

@@ -58,6 +58,8 @@ fn insist<T>(path: &Path, operation: impl Fn() -> io::Result<T>) -> io::Result<T
                 if pauses.is_multiple_of(PAUSES_UNLOGGED) {
                     let path = path.display();
                     tracing::error!(
+                        event = "descriptors.exhausted",
+                        recurring = "files",
                         "{path} waits to be synced: this process has no descriptor left, raise `ulimit -n`"
                     );
                 }
@@ -134,6 +136,6 @@ impl Unsynced {
                 opened => dir.guard(OPENING, path, opened).inspect_err(|error| dir.end(error))?,
             },
         };
-        dir.guard(SYNCING, path, file.sync_data())
+        dir.guard(SYNCING, path, dir.log_dir.calls.syncs.count(|| file.sync_data()))
     }
 }

@@ -20,6 +20,7 @@ pub mod checkpoints;
 mod cleaner;
 mod config;
 mod descriptors;
+mod disk_calls;
 mod error;
 mod file_failures;
 pub mod files;
@@ -45,6 +46,7 @@ pub mod verify;
 
 pub use cleaner::{CleanError, CleanProgress, CleanStats, Cleanable, CleanerConfig, Cleaning, Replacement};
 pub use config::{LogConfig, ProducerStateConfig, Recompression};
+pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ReadError, RecordFault, StorageError};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{

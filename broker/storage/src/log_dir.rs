@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use odradek_common::Uuid;
 use odradek_common::fs::{WholeFs, is_full, is_out_of_descriptors};
 
+use crate::disk_calls::{DiskCalls, DiskProgress};
 use crate::error::{SYNCING, StorageError};
 use crate::file_failures::DirProbes;
 use crate::log_dirs::CheckpointLines;
@@ -60,6 +61,7 @@ pub struct LogDir {
     /// Locked after `checkpoint_order`, and never during disk access.
     pub(crate) checkpoint_lines: Mutex<CheckpointLines>,
     pub(crate) probes: DirProbes,
+    pub(crate) calls: DiskCalls,
 }
 
 impl fmt::Debug for LogDir {
@@ -99,6 +101,7 @@ impl LogDir {
             checkpoint_order: Mutex::default(),
             checkpoint_lines: Mutex::default(),
             probes: DirProbes::default(),
+            calls: DiskCalls::default(),
         })
     }
 
@@ -127,7 +130,7 @@ impl LogDir {
     pub fn sync_whole(&self) -> Result<bool, StorageError> {
         self.check()?;
         let Some(whole) = &self.whole else { return Ok(false) };
-        self.guard(SYNCING, || self.path.clone(), whole.sync()).map(|()| true)
+        self.guard(SYNCING, || self.path.clone(), self.calls.syncs.count(|| whole.sync())).map(|()| true)
     }
 
     /// Sets a hook that is called once when the directory goes offline, on the thread that detects the failure. Later hooks
@@ -141,7 +144,12 @@ impl LogDir {
         self.is_still.store(is_still, Ordering::Relaxed);
     }
 
-    pub(crate) fn is_still(&self) -> bool {
+    /// The state of the calls to this directory's disk.
+    pub fn progress(&self) -> DiskProgress {
+        self.calls.progress()
+    }
+
+    pub fn is_still(&self) -> bool {
         self.is_still.load(Ordering::Relaxed)
     }
 
@@ -178,7 +186,11 @@ impl LogDir {
         let room = if left.saturating_add(self.gap.load(Ordering::Relaxed)) < 0 { Room::None } else { Room::Little };
         if self.room() < room {
             self.lower_or_raise(room);
-            tracing::warn!("the log directory {} is filling up: its room is {room:?} now", self.path.display());
+            tracing::warn!(
+                event = "disk.filling",
+                "the log directory {} has passed a limit of odradek.disk.free.*",
+                self.path.display()
+            );
         }
     }
 
@@ -204,7 +216,11 @@ impl LogDir {
             return failure;
         }
         if self.failure.set(failure.clone()).is_ok() {
-            tracing::error!("{failure}");
+            tracing::error!(
+                event = "disk.offline", ongoing = %self.path.display(),
+                remedy = "mount, repair or replace the disk, then restart this broker",
+                "{failure}"
+            );
             if let Some(hook) = self.on_failure.get() {
                 hook();
             }
@@ -231,7 +247,11 @@ impl LogDir {
             let full = self.error(operation, path(), &error);
             // A lack of descriptors says nothing about free space.
             if !full.lacks_descriptor && self.lower_or_raise(Room::None) != Room::None {
-                tracing::warn!("{full}");
+                tracing::warn!(
+                    event = "disk.write_failed", recurring = %self.path.display(),
+                    remedy = "free space or inodes, or raise the quota",
+                    "{full}"
+                );
             }
             full
         })

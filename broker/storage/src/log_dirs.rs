@@ -174,7 +174,11 @@ impl LogDirs {
                 Ok(meta) => metas.push((dir.clone(), meta)),
                 Err(MetaPropertiesError::Io { source, .. }) => {
                     let failure = DirFailure { dir: dir.clone(), message: source.to_string() };
-                    tracing::error!("{failure}");
+                    tracing::error!(
+                        event = "disk.offline", ongoing = %failure.dir.display(),
+                        remedy = "mount, repair or replace the disk, then restart this broker",
+                        "{failure}"
+                    );
                     failures.push(failure);
                 }
                 Err(error) => return Err(error.into()),
@@ -207,7 +211,11 @@ impl LogDirs {
                 Err(OpenDirError::Fatal(error)) => return Err(error),
                 Err(OpenDirError::Io(error)) => {
                     let failure = DirFailure { dir, message: error.to_string() };
-                    tracing::error!("{failure}");
+                    tracing::error!(
+                        event = "disk.offline", ongoing = %failure.dir.display(),
+                        remedy = "mount, repair or replace the disk, then restart this broker",
+                        "{failure}"
+                    );
                     failures.push(failure);
                 }
             }
@@ -279,6 +287,11 @@ impl LogDirs {
         let gone =
             std::io::Error::new(std::io::ErrorKind::NotFound, "the directory was removed, replaced or unmounted");
         Err(dir.fail("looking at", path(), &gone))
+    }
+
+    /// The number of logs in a directory.
+    pub fn log_count(&self, dir: &LogDir) -> usize {
+        self.opened.iter().find(|entry| entry.dir.id == dir.id).map_or(0, |entry| entry.logs.load(Ordering::Relaxed))
     }
 
     /// Free space of a directory's file system.
@@ -407,7 +420,12 @@ impl LogDirs {
             let partition_dir = PartitionDir::new(self.fs.clone(), dir.path.join(partition.to_string()), dir.clone());
             match departure::delete_unopened(partition_dir, partition, topic_id, unique, delay_ms) {
                 Ok(found) => deleted.extend(found),
-                Err(error) => tracing::error!(%partition, %error, "a log that was never opened cannot be deleted"),
+                Err(error) => {
+                    tracing::error!(
+                        event = "log.not_deleted", %partition, %error,
+                        "a log that was never opened cannot be deleted"
+                    )
+                }
             }
         }
         deleted
@@ -439,7 +457,7 @@ impl LogDirs {
 
     /// Creates a job that deletes an obsolete copy.
     pub fn delete_future(&self, found: FutureLog) -> DeferredDelete {
-        tracing::info!("removing {}, which is not needed", found.path.display());
+        tracing::info!(event = "log.leftover_removed", "removing {}, which is not needed", found.path.display());
         DeferredDelete::of_dir(self.fs.clone(), found.dir, found.path)
     }
 
@@ -502,6 +520,14 @@ fn open_dir(
     let has_file = fs.exists(&dir.join(META_PROPERTIES))?;
     if !has_file && fs.read_dir(dir)?.iter().any(|entry| entry.is_dir && parse_partition(&entry.name).is_some()) {
         return Err(OpenDirError::Fatal(IdentityError::Unidentified { dir: dir.to_owned() }));
+    }
+    if !has_file {
+        tracing::warn!(
+            event = "disk.formatted",
+            remedy = "if its disk is not mounted, stop this broker, empty the directory and mount the disk",
+            "the log directory {} has no meta.properties, and is formatted as a new one",
+            dir.display()
+        );
     }
     let id = match meta.directory_id {
         Some(id) if has_file => id,

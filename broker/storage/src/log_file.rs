@@ -302,7 +302,11 @@ impl LogFile {
             Ok(len) => self.refusals.on_read(offset, *len),
             Err(error) if matches!(error.kind(), ErrorKind::Interrupted | ErrorKind::WouldBlock) => {}
             Err(error) => {
-                tracing::error!("reading {} at byte {offset} failed: {error}", self.path.display());
+                tracing::error!(
+                    event = "disk.read_failed",
+                    "reading {} at byte {offset} failed: {error}",
+                    self.path.display()
+                );
                 self.refusals.on_read_failed(&self.log_dir, offset);
             }
         }
@@ -312,7 +316,7 @@ impl LogFile {
 
 impl File for LogFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.read(buffer, offset, |buffer| self.file.read_at(buffer, offset))
+        self.read(buffer, offset, |buffer| self.log_dir.calls.reads.count(|| self.file.read_at(buffer, offset)))
     }
 
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -321,7 +325,7 @@ impl File for LogFile {
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
-        self.file.write_all_at(buffers, offset)
+        self.log_dir.calls.writes.count(|| self.file.write_all_at(buffers, offset))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -330,13 +334,13 @@ impl File for LogFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
-        self.file.set_len(len)
+        self.log_dir.calls.writes.count(|| self.file.set_len(len))
     }
 
     fn sync_data(&self) -> io::Result<()> {
         // Reset before the sync, because it may not include concurrent writes.
         self.is_unsynced.store(false, Ordering::Relaxed);
-        self.file.sync_data()
+        self.log_dir.calls.syncs.count(|| self.file.sync_data())
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {

@@ -159,7 +159,7 @@ impl PartitionDir {
     /// state in memory.
     pub fn end(&self, failure: &StorageError) {
         if failure.is_of_partition() && self.state.failure.set(Box::new(failure.clone())).is_ok() {
-            tracing::error!("{failure}");
+            tracing::error!(event = "replica.failed", "{failure}");
         }
     }
 

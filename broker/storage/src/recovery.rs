@@ -160,7 +160,7 @@ impl Loader {
             Ok(end) => end,
             Err(LogError::Corrupt(damage)) => {
                 // The last segment is damaged in spite of a clean shutdown, so it is read completely.
-                tracing::error!("{damage}; reading the whole segment");
+                tracing::error!(event = "log.damaged", "{damage}; reading the whole segment");
                 scan_from = scan_from.or(Some(loader.segments.len().saturating_sub(1)));
                 recovery.log_start.0
             }
@@ -216,7 +216,11 @@ impl Loader {
                 let base = suffixes.iter().find_map(|suffix| base_of(name, suffix));
                 let has_log = |base: &i64| present.contains(format!("{base:020}{LOG_SUFFIX}").as_str());
                 if let Some(base) = base.filter(|base| !has_log(base)) {
-                    tracing::warn!("removing the index {name} in {}, which has no log", self.dir.path.display());
+                    tracing::warn!(
+                        event = "log.leftover_removed",
+                        "removing the index {name} in {}, which has no log",
+                        self.dir.path.display()
+                    );
                     self.remove(name)?;
                     without_log.insert(base);
                 }
@@ -234,6 +238,7 @@ impl Loader {
         let Some(base) = without_log.range(first.base..last.base).next() else { return };
         let file = self.dir.file(*base, LOG_SUFFIX);
         tracing::error!(
+            event = "log.segment_missing",
             "{} is missing: its records are lost on this replica, the others remain readable",
             file.display()
         );
@@ -269,7 +274,11 @@ impl Loader {
                     return Ok(offset);
                 }
                 None => {
-                    tracing::warn!("the producer snapshot {} is damaged: removing it", path.display());
+                    tracing::warn!(
+                        event = "index.damaged",
+                        "the producer snapshot {} is damaged: removing it",
+                        path.display()
+                    );
                     self.remove_snapshot(offset)?;
                 }
             }
@@ -306,7 +315,7 @@ impl Loader {
             });
             match visited {
                 // Unreadable batches are skipped. Their readers detect the damage.
-                Err(LogError::Corrupt(damage)) => tracing::error!("{damage}"),
+                Err(LogError::Corrupt(damage)) => tracing::error!(event = "log.damaged", "{damage}"),
                 result => drop(result?),
             }
         }
@@ -321,7 +330,10 @@ impl Loader {
         }
         if !self.segments.is_empty() {
             let dir = self.dir.path.display();
-            tracing::warn!("{dir}: the log ends at {log_end}, before its start {log_start}: dropping its segments");
+            tracing::warn!(
+                event = "log.truncated",
+                "{dir}: the log ends at {log_end}, before its start {log_start}: dropping its segments"
+            );
             let size = self.segments.iter().map(|segment| segment.size).sum();
             self.report.damage.get_or_insert_with(|| Damage {
                 file: self.dir.path.clone(),

@@ -37,6 +37,12 @@ pub fn channel(world: &World, host: &str, port: u16) -> Channel {
     }))
 }
 
+/// The innermost cause of a failed call, such as `Connection refused`, or else the server's message.
+pub fn cause(status: &tonic::Status) -> String {
+    let sources = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    sources.last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}
+
 fn bracketed(host: &str) -> String {
     if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() }
 }

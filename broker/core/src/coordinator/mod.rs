@@ -26,8 +26,8 @@ mod timers;
 pub use partition::{java_hash, partition_for};
 pub use runtime::{Completion, LoadError, Runtime, RuntimeConfig, TIMER_RETRY_AFTER, TransactionEnd};
 pub use shard::{
-    Append, AppendKind, AppendOutcome, CoordinatorLog, EncodedRecord, InTransaction, Origin, Shard, ShardTurn, Ticket,
-    Turn, response_error,
+    Append, AppendKind, AppendOutcome, CoordinatorLog, CoordinatorNote, EncodedRecord, InTransaction, Origin, Shard,
+    ShardTurn, Ticket, Turn, response_error,
 };
 pub use timeline::TimelineMap;
 pub use timers::Timers;

@@ -11,8 +11,8 @@ use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId, TransactionDe
 use odradek_records::{Batches, Compression, EndTxnMarker, RecordBatchBuilder};
 
 use super::shard::{
-    Append, AppendKind, AppendOutcome, CoordinatorLog, InTransaction, Origin, Shard, ShardTurn, Ticket, Turn,
-    response_error,
+    Append, AppendKind, AppendOutcome, CoordinatorLog, CoordinatorNote, InTransaction, Origin, Shard, ShardTurn,
+    Ticket, Turn, response_error,
 };
 use super::survey::Survey;
 use super::timers::Timers;
@@ -75,7 +75,7 @@ pub struct Runtime<S: Shard> {
     written: Offset,
     /// The last known high watermark.
     committed: Offset,
-    notes: Vec<String>,
+    notes: Vec<CoordinatorNote>,
     /// Numbers of records that the load skipped, by reason.
     skipped: BTreeMap<String, u64>,
     /// Present during a load that began with a survey.
@@ -114,7 +114,7 @@ impl<S: Shard> Runtime<S> {
     }
 
     /// Returns the log lines since the last call.
-    pub fn take_notes(&mut self) -> Vec<String> {
+    pub fn take_notes(&mut self) -> Vec<CoordinatorNote> {
         std::mem::take(&mut self.notes)
     }
 
@@ -487,7 +487,7 @@ struct TurnOutput<S: Shard> {
     immediate: Vec<Completion<S>>,
     timers: Vec<(S::Timer, Option<Duration>)>,
     pending: Option<S::Pending>,
-    notes: Vec<String>,
+    notes: Vec<CoordinatorNote>,
 }
 
 impl<S: Shard> TurnOutput<S> {

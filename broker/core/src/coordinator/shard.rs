@@ -162,7 +162,7 @@ pub struct Turn<'a, Record, Response, Timer, Pending> {
     pub(super) immediate: Vec<(Ticket, Result<Response, ErrorCode>)>,
     pub(super) timers: Vec<(Timer, Option<Duration>)>,
     pub(super) pending: Option<Pending>,
-    pub(super) notes: Vec<String>,
+    pub(super) notes: Vec<CoordinatorNote>,
 }
 
 impl<'a, Record, Response, Timer, Pending> Turn<'a, Record, Response, Timer, Pending> {
@@ -182,8 +182,13 @@ impl<'a, Record, Response, Timer, Pending> Turn<'a, Record, Response, Timer, Pen
     }
 
     /// Logs a line for the operator: the action and its reason.
-    pub fn note(&mut self, line: String) {
-        self.notes.push(line);
+    pub fn note(&mut self, text: String) {
+        self.notes.push(CoordinatorNote { group: None, text });
+    }
+
+    /// As [`Turn::note`], for a change of one group.
+    pub fn note_of_group(&mut self, group: &str, text: String) {
+        self.notes.push(CoordinatorNote { group: Some(group.to_owned()), text });
     }
 
     pub fn wall(&self) -> Timestamp {
@@ -252,5 +257,21 @@ pub fn response_error(append: ErrorCode) -> ErrorCode {
             ErrorCode::UnknownServerError
         }
         other => other,
+    }
+}
+
+/// A line for the operator. Both fields may contain a client's text.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CoordinatorNote {
+    pub group: Option<String>,
+    pub text: String,
+}
+
+impl std::fmt::Display for CoordinatorNote {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.group {
+            Some(group) => write!(f, "group {group}: {}", self.text),
+            None => f.write_str(&self.text),
+        }
     }
 }

@@ -289,7 +289,7 @@ fn many_records_may_be_divided_and_a_new_leader_loads_the_same() {
     let end = other.runtime.written();
     other.runtime.loaded(end, Offset(50), other.now, &mut other.rng, &mut other.log);
     assert_eq!((other.runtime.shard().total, other.runtime.shard().pending), (11_100, 1_000));
-    assert_eq!(other.runtime.take_notes(), ["loaded"]);
+    assert_eq!(other.runtime.take_notes(), [super::CoordinatorNote { group: None, text: "loaded".to_owned() }]);
     // Replies wait for the records that the former leader could not commit.
     assert_eq!(other.send(SumRequest::Read), []);
     assert_eq!(other.commit(end.0), [(0, Ok(11_100))]);

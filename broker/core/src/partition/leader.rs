@@ -278,6 +278,12 @@ impl LeaderState {
         Effects { high_watermark, proposal: self.propose_shrink(now) }
     }
 
+    /// The followers that have not reached the log's end within `lag`.
+    pub fn lagging_followers(&self, now: Instant, lag: Duration) -> impl Iterator<Item = BrokerId> {
+        let lagging = self.followers.iter().filter(move |follower| !follower.is_caught_up(self.log_end, now, lag));
+        lagging.map(|follower| follower.id)
+    }
+
     fn propose_shrink(&mut self, now: Instant) -> Option<IsrProposal> {
         if self.pending.is_some() || now < self.propose_after {
             return None;

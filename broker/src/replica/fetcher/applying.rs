@@ -199,7 +199,7 @@ impl FetcherTask {
             }
             Err(FollowError::Superseded) => FollowUp::Superseded(partition.clone(), following),
             Err(error) if partition.is_offline() => {
-                tracing::error!(partition = %partition.name, %error, "a replica is offline");
+                tracing::error!(event = "replica.failed", partition = %partition.name, %error, "a replica is offline");
                 self.fetcher.lock().give_up(partition.id, following);
                 FollowUp::Done
             }
@@ -211,8 +211,11 @@ impl FetcherTask {
                 FollowUp::Done
             }
             Err(error) => {
-                tracing::error!(partition = %partition.name, leader = %self.fetcher.id.leader, %error,
-                    "fetched records were not appended; fetching them again");
+                tracing::error!(
+                    event = "follower.append_failed", recurring = "", partition = %partition.name,
+                    leader = %self.fetcher.id.leader, %error,
+                    "fetched records were not appended; fetching them again"
+                );
                 self.pause_partition(partition.id, following);
                 FollowUp::Done
             }
@@ -261,7 +264,10 @@ impl FetcherTask {
                 return None;
             }
             Err(error) => {
-                tracing::info!(partition = %partition.name, %error, "cannot look up the leader's offsets");
+                tracing::info!(
+                    event = "follower.lookup_failed", partition = %partition.name, %error,
+                    "cannot look up the leader's offsets"
+                );
                 self.connection = None;
                 self.fetcher.lock().session.on_disconnect();
                 self.pause_partition(partition.id, following);

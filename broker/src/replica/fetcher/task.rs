@@ -106,12 +106,22 @@ impl FetcherTask {
     }
 
     async fn on_failure(&mut self, error: &PollError) {
-        if self.pause == PAUSE_MIN {
-            tracing::info!(leader = %self.fetcher.id.leader, %error, "cannot fetch from the leader; trying again");
-        }
+        self.log_failure(error);
         let until = self.context.world.instant() + self.pause;
         self.pause = (self.pause * 2).min(self.context.config.replication.fetch_backoff.max(PAUSE_MIN));
         self.wait_for_change(Some(until)).await;
+    }
+
+    fn log_failure(&self, error: &PollError) {
+        let (leader, image) = (self.fetcher.id.leader, self.context.registry.image());
+        let listener = &self.context.config.inter_broker_listener;
+        let address = image.broker(leader).and_then(|broker| broker.endpoint(listener)).map(ToString::to_string);
+        // A dead leader is replaced within the grace time.
+        tracing::warn!(
+            event = "leader.unreachable", recurring = %leader, grace_ms = 3_000, address, %error,
+            remedy = "check that broker, its advertised.listeners and the network to it",
+            "this broker cannot fetch from broker {leader}: its replicas fall behind"
+        );
     }
 
     /// Sends one fetch and waits for its response. A partition that is added meanwhile ends the wait.

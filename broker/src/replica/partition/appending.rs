@@ -144,7 +144,10 @@ impl Partition {
             // Another broker leads by now, or this one in another epoch.
             (_, Some(log)) => {
                 if let Err(error) = log.abandon_append() {
-                    tracing::error!(partition = %self.name, %error, "a batch that was given up stays at the log's end");
+                    tracing::error!(
+                        event = "log.not_truncated", partition = %self.name, %error,
+                        "a batch that was given up stays at the log's end"
+                    );
                 }
                 let refused = AppendResult::failed(ErrorCode::NotLeaderOrFollower);
                 Err(AppendFailure::Refused(AppendResult { current_leader: Some(inner.current_leader()), ..refused }))

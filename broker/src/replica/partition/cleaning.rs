@@ -35,7 +35,7 @@ impl Partition {
             if let Some(from) = reset.filter(|from| *from > log.log_end() || !log.config().cleanup_delete) {
                 let (start, end) = (log.log_start(), log.log_end());
                 tracing::warn!(
-                    partition = %self.name, %from, %start, %end,
+                    event = "compaction.checkpoint_reset", partition = %self.name, %from, %start, %end,
                     "the cleaner's checkpoint is not within the log: it is set to the log's start"
                 );
             }

@@ -116,7 +116,10 @@ impl Partition {
         if let (Err(_), true, Some(log)) = (&result, is_written, &mut guard.log)
             && let Err(error) = log.abandon_append()
         {
-            tracing::error!(partition = %self.name, %error, "cannot remove records behind the log's end that were not appended");
+            tracing::error!(
+                event = "log.not_truncated", partition = %self.name, %error,
+                "cannot remove records behind the log's end that were not appended"
+            );
         }
         result
     }
@@ -204,17 +207,24 @@ impl Partition {
                 let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
                 let to = follower::truncation(leader, own, log.log_end());
                 tracing::info!(
-                    partition = %self.name, %from, %to, leader_epoch = %leader.epoch, leader_end = %leader.end,
+                    event = "log.truncated", partition = %self.name, %from, %to, leader_epoch = %leader.epoch,
+                    leader_end = %leader.end,
                     "truncating to where the leader's history parts"
                 );
                 log.truncate_to(to, now)?;
             }
             Cut::To(to) => {
-                tracing::warn!(partition = %self.name, %from, %to, "the leader's log is shorter");
+                tracing::warn!(
+                    event = "log.truncated", partition = %self.name, %from, %to,
+                    "the leader's log is shorter"
+                );
                 log.truncate_to(to, now)?;
             }
             Cut::StartAt(to) => {
-                tracing::warn!(partition = %self.name, %from, %to, "starting at the leader's log start");
+                tracing::warn!(
+                    event = "log.truncated", partition = %self.name, %from, %to,
+                    "starting at the leader's log start"
+                );
                 log.truncate_fully_and_start_at(to, now)?;
             }
         }

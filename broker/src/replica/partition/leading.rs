@@ -1,6 +1,11 @@
 //! The role of a replica: changes by the metadata, and the effects of the leader's decisions.
 
+use std::time::Duration;
+
+use odradek_common::time::Instant;
+
 use super::*;
+use crate::replica::health::ReplicaProblem;
 
 impl Partition {
     /// Metadata has changed the partition.
@@ -39,6 +44,26 @@ impl Partition {
     /// Looks for members of the ISR that lag.
     pub fn tick(&self, context: PartitionContext<'_>) -> PartitionEffects {
         self.lock().lead(|leader| leader.on_tick(context.image, context.now.instant))
+    }
+
+    /// Passes each problem of this replica to `found`. Returns `false` without waiting if the partition's lock is taken.
+    pub(in crate::replica) fn try_problems(
+        &self,
+        now: Instant,
+        lag: Duration,
+        mut found: impl FnMut(ReplicaProblem<'_>),
+    ) -> bool {
+        let Ok(inner) = self.inner.try_lock() else { return false };
+        match &inner.role {
+            Role::Offline(cause) => found(ReplicaProblem::Offline { cause }),
+            Role::Leader(leader) => {
+                for follower in leader.lagging_followers(now, lag) {
+                    found(ReplicaProblem::LaggingFollower { follower, is_in_isr: leader.isr().contains(&follower) });
+                }
+            }
+            Role::Opening | Role::Follower { .. } | Role::Gone { .. } => {}
+        }
+        true
     }
 
     pub fn on_brokers_changed(&self, context: PartitionContext<'_>) -> PartitionEffects {

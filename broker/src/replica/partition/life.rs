@@ -95,7 +95,10 @@ impl Partition {
                     drop(guard);
                     effects.wake.fire();
                 } else {
-                    tracing::error!(partition = %self.name, %error, "upkeep of a log failed");
+                    tracing::error!(
+                        event = "log.upkeep_failed", partition = %self.name, %error,
+                        "upkeep of a log failed"
+                    );
                 }
                 None
             }

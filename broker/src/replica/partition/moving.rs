@@ -154,7 +154,10 @@ impl Partition {
         let copy = future.as_mut().ok_or(CopyError::Superseded)?;
         if !mark.names(&copy.log)? {
             if copy.log.log_end() > Offset::ZERO {
-                tracing::info!(partition = %self.name, "the log was compacted since its copy was begun: copying it anew");
+                tracing::info!(
+                    event = "move.restarted", partition = %self.name,
+                    "the log was compacted since its copy was begun: copying it anew"
+                );
                 copy.log.truncate_fully_and_start_at(Offset::ZERO, now)?;
             }
             mark.name(&copy.log)?;

@@ -81,7 +81,11 @@ pub(crate) fn set_aside(
     let to = dir.guard("setting aside", || from, renamed)?;
     dir.guard(SYNCING, || dir.path.clone(), fs.sync_dir(&dir.path))?;
     let dir = dir.path.display();
-    tracing::warn!("no topic of this broker has the log {partition} in {dir}: it is kept as {}", to.display());
+    tracing::warn!(
+        event = "log.stray",
+        "no topic of this broker has the log {partition} in {dir}: it is kept as {}",
+        to.display()
+    );
     Ok(to)
 }
 

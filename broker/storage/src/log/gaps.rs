@@ -101,7 +101,7 @@ pub(super) fn is_given_up(
 fn report_gap(dir: &PartitionDir, partition: &TopicPartition, segment: &Segment, from: Offset, to: Offset) {
     if !segment.is_gap_reported.swap(true, Ordering::Relaxed) {
         tracing::error!(
-            %partition, %from, %to, file = %segment.path(dir).display(),
+            event = "log.records_skipped", %partition, %from, %to, file = %segment.path(dir).display(),
             "records cannot be read, and readers skip them: let a replica that has them lead, then delete and copy \
              this one again"
         );

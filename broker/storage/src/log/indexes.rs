@@ -45,7 +45,7 @@ impl LogView {
         let has_control = match segment.rebuild_indexes(dir, &files, self.config.index_interval_bytes) {
             // A damaged batch affects only its readers. Offsets before it can be read.
             Err(LogError::Corrupt(damage)) => {
-                tracing::error!("{damage}");
+                tracing::error!(event = "log.damaged", "{damage}");
                 true
             }
             result => result?,

@@ -313,6 +313,7 @@ impl Log {
         match segment.txn_index.entries_with(&self.dir, mode) {
             Err(error) if !is_full(&error) && error.kind() != ErrorKind::WouldBlock => {
                 tracing::warn!(
+                    event = "index.damaged",
                     "{}: {error}; reading the batches",
                     self.dir.file(segment.base, txn_index::SUFFIX).display()
                 );

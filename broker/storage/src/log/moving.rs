@@ -62,7 +62,9 @@ pub(crate) fn remove_mark(fs: &dyn Fs, location: &LogLocation) {
     let dir = location.dir();
     match fs.remove_file(&dir.join(MARK)).and_then(|()| fs.sync_dir(&dir)) {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
-        Err(error) => tracing::warn!(%error, "the mark of a move stays in {}", dir.display()),
+        Err(error) => {
+            tracing::warn!(event = "log.not_deleted", %error, "the mark of a move stays in {}", dir.display())
+        }
         Ok(()) => {}
     }
 }

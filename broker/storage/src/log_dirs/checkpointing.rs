@@ -108,7 +108,7 @@ impl LogDirs {
         let path = dir.path.join(name);
         // After a failure, the old or the new file may exist.
         dir.lines().forget(name);
-        let written = checkpoints::write_offsets(&*self.fs, &path, lines.iter().copied());
+        let written = dir.calls.syncs.count(|| checkpoints::write_offsets(&*self.fs, &path, lines.iter().copied()));
         dir.guard("writing", || path.clone(), written)?;
         dir.lines().set(name, lines.iter().map(|(partition, _)| *partition));
         Ok(())

@@ -74,7 +74,7 @@ impl DirCheckpoints {
     fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Self> {
         let read = |name: &str| match checkpoints::read_offsets(fs, &dir.join(name)) {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                tracing::error!("{error}; going on without it");
+                tracing::error!(event = "disk.checkpoint_damaged", "{error}; going on without it");
                 Ok(BTreeMap::new())
             }
             result => result,
@@ -166,7 +166,11 @@ impl LogDirs {
             }
             let old = if is_newer { std::mem::replace(other, request) } else { request };
             let (path, dir) = (old.location.dir(), &old.location.log_dir);
-            tracing::info!("{} was moved to another log directory, and is removed", path.display());
+            tracing::info!(
+                event = "log.leftover_removed",
+                "{} was moved to another log directory, and is removed",
+                path.display()
+            );
             // A failure takes the directory offline, or the next start tries again.
             let _ = departure::retire(&*self.fs, dir, &old.location.partition);
             self.count(dir, -1);
@@ -227,12 +231,16 @@ impl LogDirs {
                 continue;
             }
             if entry.name.ends_with(STRAY_SUFFIX) {
-                tracing::warn!("leaving {} alone", path.display());
+                tracing::warn!(event = "log.stray", "leaving {} alone", path.display());
                 continue;
             }
             let Some(partition) = parse_partition(&entry.name) else {
                 if !entry.name.starts_with('.') && entry.name != "lost+found" {
-                    tracing::warn!("{} is not a partition's directory: leaving it alone", path.display());
+                    tracing::warn!(
+                        event = "log.stray",
+                        "{} is not a partition's directory: leaving it alone",
+                        path.display()
+                    );
                 }
                 continue;
             };
@@ -274,7 +282,12 @@ impl LogDirs {
         }
         let aside = opened.dir.path.join(format!("{name}.file{STRAY_SUFFIX}"));
         self.fs.rename(&path, &aside)?;
-        tracing::error!("{} is a file and no partition's directory: it is kept as {}", path.display(), aside.display());
+        tracing::error!(
+            event = "log.stray",
+            "{} is a file and no partition's directory: it is kept as {}",
+            path.display(),
+            aside.display()
+        );
         Ok(None)
     }
 
@@ -310,13 +323,18 @@ impl LogDirs {
             let partition = request.location.partition.clone();
             if !seen.insert(partition.clone()) {
                 tracing::warn!(
+                    event = "log.stray",
                     "{} is a second log of its partition: leaving it alone",
                     request.location.dir().display()
                 );
                 continue;
             }
             let Some(topic_id) = request.topic_id else {
-                tracing::warn!("{} has no topic id: leaving it alone", request.location.dir().display());
+                tracing::warn!(
+                    event = "log.stray",
+                    "{} has no topic id: leaving it alone",
+                    request.location.dir().display()
+                );
                 continue;
             };
             match Self::load(request, topic_id, config(&partition, topic_id), producers, now) {
@@ -326,7 +344,7 @@ impl LogDirs {
         }
         for deleted in self.deleted_logs() {
             if let Err(error) = deleted.run() {
-                tracing::error!(%error, "the files of a deleted log could not be removed");
+                tracing::error!(event = "log.not_deleted", %error, "the files of a deleted log could not be removed");
             }
         }
         for dir in self.online() {
@@ -352,6 +370,7 @@ fn follow_by_hand(request: &mut LoadRequest, checkpoints: &[(&OpenedDir, DirChec
         return;
     };
     tracing::warn!(
+        event = "log.moved_by_hand",
         "{} was in {} before: all of it is checked",
         request.location.dir().display(),
         from.dir.path.display()

@@ -27,12 +27,16 @@ impl Loader {
             let is_damaged = segment.index_is_damaged.load(Ordering::Relaxed)
                 || (number == active && segment.size > 0 && !segment.indexes_look_sound(&self.dir)?);
             if is_damaged {
-                tracing::warn!("rebuilding the indexes of {}", segment.path(&self.dir).display());
+                tracing::warn!(
+                    event = "index.rebuilding",
+                    "rebuilding the indexes of {}",
+                    segment.path(&self.dir).display()
+                );
                 let interval = self.config.index_interval_bytes;
                 match rebuild(&self.dir, &mut self.segments, number, &self.snapshots, interval) {
                     // The segment cannot be read. Its readers skip it.
                     Err(LogError::Storage(failure)) if is_closed && failure.is_of_partition() => {
-                        tracing::error!("{failure}");
+                        tracing::error!(event = "disk.read_failed", "{failure}");
                     }
                     result => result?,
                 }
@@ -56,7 +60,7 @@ fn rebuild(
     let has_control = match segment.rebuild_indexes(dir, dir, index_interval_bytes) {
         // A damaged batch affects only its readers. Offsets before it can be read.
         Err(LogError::Corrupt(damage)) => {
-            tracing::error!("{damage}");
+            tracing::error!(event = "log.damaged", "{damage}");
             true
         }
         result => result?,
@@ -109,7 +113,7 @@ pub(crate) fn aborted_in<S: Borrow<Segment>>(
             Ok(None::<()>)
         });
         match visited {
-            Err(LogError::Corrupt(damage)) => tracing::error!("{damage}"),
+            Err(LogError::Corrupt(damage)) => tracing::error!(event = "log.damaged", "{damage}"),
             result => drop(result?),
         }
         producers.on_high_watermark(i64::MAX);

@@ -28,6 +28,7 @@ impl Loader {
                 damage.segments_dropped = self.segments.len() - index - 1;
                 if is_last {
                     tracing::warn!(
+                        event = "log.truncated",
                         "cut {} bytes from {} at byte {} (offset {}): {}",
                         damage.bytes_cut,
                         damage.file.display(),
@@ -37,6 +38,7 @@ impl Loader {
                     );
                 } else {
                     tracing::error!(
+                        event = "log.damaged",
                         "{} is damaged at byte {} (offset {}): {}; cut the log there and dropped {} later segments",
                         damage.file.display(),
                         damage.position,

@@ -117,6 +117,7 @@ impl Segment {
         if self.size > 0 && !self.index_is_damaged.swap(true, Ordering::Relaxed) {
             let path = self.offset_index.file.path(dir);
             tracing::warn!(
+                event = "index.damaged",
                 "the index {} is damaged: reading from the start of its segment, it will be rebuilt",
                 path.display()
             );

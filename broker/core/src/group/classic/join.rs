@@ -238,7 +238,7 @@ impl ClassicGroup {
         let reads_the_same = self.topics_of(&new_id) == read_before;
         match self.state() {
             ClassicState::Stable if self.select_protocol() == self.protocol_name && reads_the_same => {
-                turn.note(format!("group {}: static member {old_id} is now {new_id}", self.id));
+                turn.note_of_group(&self.id, format!("static member {old_id} is now {new_id}"));
                 turn.record(GroupRecord::Group(self.id.clone(), Some(self.to_record(&BTreeMap::new()))));
                 turn.then(GroupPending::Replaced(Box::new(replacement)));
             }

@@ -69,7 +69,7 @@ impl ClassicGroup {
 
     pub(crate) fn on_session_timeout(&mut self, member_id: &str, turn: &mut GroupTurn<'_>, config: &GroupConfig) {
         if self.is_pending(member_id) {
-            turn.note(format!("group {}: {member_id} did not join within its session timeout", self.id));
+            turn.note_of_group(&self.id, format!("{member_id} did not join within its session timeout"));
             self.remove(member_id);
             if self.is(ClassicState::PreparingRebalance) && self.have_all_joined() {
                 self.complete_join(turn);
@@ -117,12 +117,10 @@ impl ClassicGroup {
         self.pending_sync.clear();
         turn.cancel(GroupTimer::Sync(self.id.clone()));
         let is_initial = self.is(ClassicState::Empty);
-        turn.note(format!(
-            "group {}: rebalancing from {} in generation {}: {reason}",
-            self.id,
-            self.state(),
-            self.generation
-        ));
+        turn.note_of_group(
+            &self.id,
+            format!("rebalancing from {} in generation {}: {reason}", self.state(), self.generation),
+        );
         self.transition(ClassicState::PreparingRebalance, turn.wall().0);
         if is_initial {
             // More members are likely to start now: wait for them.
@@ -189,7 +187,7 @@ impl ClassicGroup {
             self.end_session(member, turn);
         }
         if !late.is_empty() {
-            turn.note(format!("group {}: {} members did not join again: {}", self.id, late.len(), late.join(", ")));
+            turn.note_of_group(&self.id, format!("{} members did not join again: {}", late.len(), late.join(", ")));
         }
         if self.member_count() > 0 && !self.elect_joined_leader() {
             // Only static members are left, and none has joined: wait until their sessions end.
@@ -202,7 +200,7 @@ impl ClassicGroup {
             self.protocol_name = None;
             self.compute_subscribed();
             self.transition(ClassicState::Empty, turn.wall().0);
-            turn.note(format!("group {}: empty in generation {}", self.id, self.generation));
+            turn.note_of_group(&self.id, format!("empty in generation {}", self.generation));
             self.trace_end();
             turn.record(GroupRecord::Group(self.id.clone(), Some(self.to_record(&BTreeMap::new()))));
             return;
@@ -210,7 +208,7 @@ impl ClassicGroup {
         self.protocol_name = self.select_protocol();
         self.compute_subscribed();
         self.transition(ClassicState::CompletingRebalance, turn.wall().0);
-        turn.note(format!("group {}: generation {} has {} members", self.id, self.generation, self.member_count()));
+        turn.note_of_group(&self.id, format!("generation {} has {} members", self.generation, self.member_count()));
         let members: Vec<_> = self.members().map(|member| member.id.clone()).collect();
         for id in members {
             if let Some(ticket) = self.take_join(&id) {

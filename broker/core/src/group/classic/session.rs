@@ -91,13 +91,15 @@ impl ClassicGroup {
         for member in self.members() {
             assignment.entry(member.id.clone()).or_default();
         }
-        turn.note(format!(
-            "group {}: the leader has assigned generation {} of {} members, {} of them static",
-            self.id,
-            self.generation,
-            self.member_count(),
-            self.static_count()
-        ));
+        turn.note_of_group(
+            &self.id,
+            format!(
+                "the leader has assigned generation {} of {} members, {} of them static",
+                self.generation,
+                self.member_count(),
+                self.static_count()
+            ),
+        );
         turn.record(GroupRecord::Group(self.id.clone(), Some(self.to_record(&assignment))));
         turn.then(GroupPending::Assigned { group: self.id.clone(), generation: self.generation, assignment });
     }
@@ -158,7 +160,7 @@ impl ClassicGroup {
         let why = if member.member_id.is_empty() { CauseKind::Removed } else { CauseKind::Left };
         self.trace_member(why, &id, member.reason.as_deref().unwrap_or_default());
         let reason = member.reason.as_deref().unwrap_or("not provided");
-        turn.note(format!("group {}: {id} leaves; client reason: {reason}", self.id));
+        turn.note_of_group(&self.id, format!("{id} leaves; client reason: {reason}"));
         self.end_session(&id, turn);
         if let Some(join) = self.take_join(&id) {
             turn.reply_now(join, join_refused("", ErrorCode::UnknownMemberId));

@@ -121,7 +121,7 @@ impl MemberUpdate<'_> {
                     () if has_new_assignor => format!("{} {OTHER_ASSIGNOR}", member.id),
                     () => "topics have changed".to_owned(),
                 };
-                turn.note(format!("group {}: epoch {epoch}: {why}", group.id));
+                turn.note_of_group(&group.id, format!("epoch {epoch}: {why}"));
                 if !must_rise {
                     let detail = "subscribed topics were created, changed or deleted";
                     causes.push(Cause::of_group(CauseKind::Topics, detail));
@@ -159,7 +159,7 @@ impl MemberUpdate<'_> {
         }
         let target_epoch = TargetEpoch { epoch, timestamp: now_ms };
         let mut target = group.assign(target_epoch, self.change(&decision.member), context);
-        turn.note(format!("group {}: epoch {epoch} is assigned by {}", group.id, target.assignor));
+        turn.note_of_group(&group.id, format!("epoch {epoch} is assigned by {}", target.assignor));
         let own = target.take(&decision.member.id);
         decision.records.extend(target.records);
         (epoch, own)

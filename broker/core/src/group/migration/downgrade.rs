@@ -62,7 +62,7 @@ pub(in crate::group) fn downgrade(
         member.assignment = assignment.get(&member.id).cloned().unwrap_or_default();
     }
     let count = classic.member_count();
-    turn.note(format!("group {}: of the classic protocol from now on, with {count} members", group.id));
+    turn.note_of_group(&group.id, format!("of the classic protocol from now on, with {count} members"));
     turn.record(GroupRecord::Group(group.id.clone(), Some(classic.to_record(&BTreeMap::new()))));
     for member in classic.members() {
         for timer in member_timers(&group.id, &member.id) {

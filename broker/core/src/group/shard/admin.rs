@@ -105,7 +105,7 @@ impl GroupShard {
             if !error.is_error() {
                 let group: Arc<str> = id.as_str().into();
                 self.remove_offsets(&group, turn);
-                turn.note(format!("group {group}: deleted on request"));
+                turn.note_of_group(&group, "deleted on request".to_owned());
                 self.remove_group(&group, turn);
             }
             results.push(DeletableGroupResult {

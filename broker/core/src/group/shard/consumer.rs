@@ -148,7 +148,7 @@ impl GroupShard {
         let member = group.find_leaving(request)?;
         let leaving = member.id.clone();
         if request.member_epoch == AWAY_EPOCH {
-            turn.note(format!("group {id}: {leaving} has left for a while"));
+            turn.note_of_group(id, format!("{leaving} has left for a while"));
             let (cause, away) = (member.cause(CauseKind::Away, ""), member.away());
             // It has nothing to revoke while it is away.
             turn.cancel(GroupTimer::Revocation { group: group.id.clone(), member: leaving.clone() });
@@ -186,7 +186,7 @@ impl GroupShard {
                 turn.schedule(session, TIMER_RETRY_AFTER);
             }
         }
-        turn.note(format!("group {id}: {} {what}", members.join(", ")));
+        turn.note_of_group(id, format!("{} {what}", members.join(", ")));
         let change = MemberChange { updated: None, gone: members };
         if migration::may_downgrade(group, change, &self.config) {
             return self.downgrade(id, change, turn);
@@ -195,7 +195,7 @@ impl GroupShard {
         for record in group.remove(members, &context(&self.config, &self.topics)) {
             turn.record(GroupRecord::Consumer(group.id.clone(), record));
         }
-        turn.note(format!("group {id}: epoch {epoch}: members have left"));
+        turn.note_of_group(id, format!("epoch {epoch}: members have left"));
     }
 
     /// Turns the rest of a consumer group into a classic group.
@@ -243,7 +243,7 @@ impl GroupShard {
             turn.record(GroupRecord::Consumer(group.id.clone(), record));
         }
         if let Some(epoch) = resolution.raised {
-            turn.note(format!("group {id}: epoch {epoch}: regular expressions were resolved"));
+            turn.note_of_group(id, format!("epoch {epoch}: regular expressions were resolved"));
             self.journals.because(Cause::of_group(CauseKind::Topics, "regular expressions were resolved"));
             group.on_topics_checked(epoch);
         }

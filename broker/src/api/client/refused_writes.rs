@@ -1,0 +1,47 @@
+//! Logs the records that this broker refuses, as one condition for each error code.
+
+use odradek_common::ErrorCode;
+use odradek_metadata::Image;
+use odradek_wire::produce_response::TopicProduceResponse;
+
+use super::RequestContext;
+
+impl RequestContext {
+    /// Logs the errors in the response to a produce request of this client.
+    pub(in crate::api) fn log_refused_writes(&self, image: &Image, topics: &[TopicProduceResponse]) {
+        for topic in topics {
+            for response in topic.partition_responses.iter().filter(|response| response.error_code != 0) {
+                let error = ErrorCode::from_code(response.error_code);
+                let Some((grace_ms, remedy)) = grace_and_remedy(error) else { continue };
+                let name = match image.topic(topic.topic_id) {
+                    Some(known) => known.name.to_string(),
+                    None if topic.name.is_empty() => topic.topic_id.to_string(),
+                    None => topic.name.to_string(),
+                };
+                tracing::warn!(
+                    event = "produce.refused", recurring = %error, grace_ms,
+                    partition = format_args!("{name}-{}", response.index), peer = %self.peer,
+                    client_id = %self.client_id, cause = response.error_message.as_deref(), remedy,
+                    "writes fail with {error}"
+                );
+            }
+        }
+    }
+}
+
+/// `None` for errors that belong to every change of a leader or to every transaction.
+fn grace_and_remedy(error: ErrorCode) -> Option<(u64, &'static str)> {
+    Some(match error {
+        ErrorCode::NotLeaderOrFollower | ErrorCode::ConcurrentTransactions => return None,
+        // A client may know a new topic before this broker does.
+        ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
+            (2_000, "create the topic or stop the client; the controllers log a deletion as metadata.changed")
+        }
+        ErrorCode::NotEnoughReplicas | ErrorCode::NotEnoughReplicasAfterAppend | ErrorCode::RequestTimedOut => {
+            (0, "bring the other replicas back in sync; `odradek topic describe` shows them")
+        }
+        ErrorCode::KafkaStorageError => (0, "free or repair the disk; `odradek broker log-dirs` shows its state"),
+        ErrorCode::MessageTooLarge => (0, "send smaller batches, or raise the topic's max.message.bytes"),
+        _ => (0, "read the log of this client"),
+    })
+}

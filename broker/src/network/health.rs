@@ -1,0 +1,92 @@
+//! Logs the reasons why clients are closed or kept waiting: another protocol, a bad frame, a limit of connections or memory.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use odradek_node::telemetry::{self, LogWatch};
+use odradek_wire::frame::FrameError;
+
+use super::limits::Connections;
+use crate::memory::{MemoryClass, RequestMemory, ResponseMemory};
+
+/// Logs a connection that was closed because of the first bytes of a frame.
+pub(super) fn log_bad_frame(listener: &str, peer: SocketAddr, error: &FrameError) {
+    let other = match error {
+        FrameError::Length { length, .. } => other_protocol(length.to_be_bytes()),
+        _ => None,
+    };
+    match other {
+        Some((protocol, remedy)) => {
+            tracing::warn!(
+                event = "listener.wrong_protocol", recurring = protocol, listener, %peer, remedy,
+                "a client speaks {protocol} to a listener for Kafka's protocol in plaintext"
+            )
+        }
+        None => {
+            tracing::warn!(
+                event = "request.too_large", recurring = "", listener, %peer, %error,
+                remedy = "lower the client's max.request.size, or raise the broker's limit",
+                "connections are closed because of the size of a request"
+            )
+        }
+    }
+}
+
+/// Recognises a protocol by the bytes in the place of a frame's length. Returns its name and the remedy.
+fn other_protocol(first: [u8; 4]) -> Option<(&'static str, &'static str)> {
+    Some(match &first {
+        // A handshake record of version 3.x.
+        [0x16, 0x03, ..] => ("TLS", "set security.protocol=PLAINTEXT in the client"),
+        b"PRI " => ("gRPC", "give --admin and controller.quorum.voters the address of a controller"),
+        b"GET " | b"HEAD" | b"POST" | b"PUT " | b"OPTI" => ("HTTP", "read metrics from odradek.metrics.listener"),
+        _ if first[0] >= 0x80 || first.iter().all(|byte| byte.is_ascii_graphic() || byte.is_ascii_whitespace()) => {
+            ("an unknown protocol", "correct the address in this client")
+        }
+        _ => return None,
+    })
+}
+
+/// Logs the limits that keep clients waiting, until the result is dropped.
+pub(super) fn watch(
+    connections: Arc<Connections>,
+    listeners: Vec<Arc<str>>,
+    (requests, responses): (RequestMemory, ResponseMemory),
+) -> LogWatch {
+    telemetry::watch(move || {
+        listeners.iter().for_each(|listener| check_listener(&connections, listener));
+        let classes = [MemoryClass::Records, MemoryClass::Control];
+        check_memory("requests", classes.into_iter().any(|class| requests.is_waited_for(class)));
+        check_memory("responses", responses.is_pressed());
+    })
+}
+
+fn check_listener(connections: &Connections, listener: &Arc<str>) {
+    match connections.count_if_full(listener) {
+        Some(connections) => {
+            tracing::warn!(
+                event = "connections.full", ongoing = %listener, connections,
+                remedy = "close idle clients, or raise max.connections",
+                "the listener {listener} has reached max.connections: new clients wait"
+            )
+        }
+        None => telemetry::ended(
+            "connections.full",
+            listener,
+            format_args!("the listener {listener} accepts clients again"),
+        ),
+    }
+}
+
+fn check_memory(purpose: &str, is_full: bool) {
+    if is_full {
+        tracing::warn!(
+            event = "memory.full",
+            ongoing = purpose,
+            grace_ms = 5_000,
+            remedy = "look for a slow disk or slow clients, or raise odradek.memory.request.bytes",
+            "the memory for {purpose} is used up: clients wait"
+        );
+    } else {
+        telemetry::ended("memory.full", purpose, format_args!("the memory for {purpose} has room again"));
+    }
+}

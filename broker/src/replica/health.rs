@@ -1,0 +1,131 @@
+//! Logs the lasting problems of this broker's replicas: directories that hang, offline logs, and followers that lag.
+//!
+//! The checks run on the log's thread, because a frozen disk can block every worker. They skip partitions whose lock is taken.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_storage::{DiskProgress, LogDir};
+use odradek_common::{BrokerId, Uuid};
+use odradek_node::telemetry::{self, LogWatch};
+
+use super::ReplicaManager;
+use super::partition::Partition;
+
+/// A follower is logged after this time, long before the default of `replica.lag.time.max.ms` removes it from the ISR.
+const LAG_LOGGED: Duration = Duration::from_secs(4);
+
+/// A pass over all partitions runs with one in this many checks.
+const CHECKS_PER_PASS: u64 = 2;
+
+/// A problem of one replica.
+pub(super) enum ReplicaProblem<'a> {
+    Offline { cause: &'a str },
+    LaggingFollower { follower: BrokerId, is_in_isr: bool },
+}
+
+impl ReplicaManager {
+    /// Logs problems until the result is dropped.
+    pub fn watch_health(self: &Arc<Self>) -> LogWatch {
+        let (replicas, mut health) = (Arc::downgrade(self), ReplicaHealth::default());
+        telemetry::watch(move || {
+            if let Some(replicas) = replicas.upgrade() {
+                health.check(&replicas);
+            }
+        })
+    }
+}
+
+#[derive(Default)]
+struct ReplicaHealth {
+    checks: u64,
+    disks: BTreeMap<Uuid, DiskProgress>,
+    lagging: BTreeSet<BrokerId>,
+}
+
+/// The partitions in which one follower lags.
+struct FollowerLag<'a> {
+    example: &'a Partition,
+    partitions: usize,
+    in_isr: usize,
+}
+
+impl ReplicaHealth {
+    fn check(&mut self, replicas: &ReplicaManager) {
+        replicas.dirs.dirs().for_each(|dir| self.check_disk(replicas, dir));
+        self.checks += 1;
+        if self.checks.is_multiple_of(CHECKS_PER_PASS) {
+            self.check_partitions(replicas);
+        }
+    }
+
+    fn check_disk(&mut self, replicas: &ReplicaManager, dir: &LogDir) {
+        let (path, progress) = (dir.path.display(), dir.progress());
+        let earlier = self.disks.insert(dir.id, progress).unwrap_or_default();
+        if progress.hangs_since(earlier) || dir.is_still() {
+            tracing::error!(
+                event = "disk.stalled", ongoing = %path, grace_ms = 3_000, partitions = replicas.dirs.log_count(dir),
+                remedy = "check the device and its mount; stop this broker to move its leaderships",
+                "the log directory {path} does not answer: its partitions wait"
+            );
+        } else {
+            telemetry::ended("disk.stalled", &path, format_args!("the log directory {path} answers again"));
+        }
+    }
+
+    fn check_partitions(&mut self, replicas: &ReplicaManager) {
+        let (all, image, now) = (replicas.registry.all(), replicas.registry.image(), replicas.world.instant());
+        let (mut lags, mut offline, mut is_complete) = (BTreeMap::new(), None, true);
+        for partition in &all {
+            is_complete &= partition.try_problems(now, LAG_LOGGED, |problem| match problem {
+                ReplicaProblem::Offline { cause } => {
+                    offline.get_or_insert_with(|| (0, partition, cause.to_owned())).0 += 1
+                }
+                // The controllers log a broker that is down.
+                ReplicaProblem::LaggingFollower { follower, .. } if !image.is_active(follower) => {}
+                ReplicaProblem::LaggingFollower { follower, is_in_isr } => {
+                    let lag =
+                        lags.entry(follower).or_insert(FollowerLag { example: partition, partitions: 0, in_isr: 0 });
+                    lag.partitions += 1;
+                    lag.in_isr += usize::from(is_in_isr);
+                }
+            });
+        }
+        match offline {
+            Some((partitions, example, cause)) => {
+                tracing::error!(
+                    event = "replica.offline", ongoing = "", grace_ms = 3_000, partitions, example = %example.name,
+                    cause,
+                    remedy = "remove the cause; `odradek broker log-dirs` lists the directories",
+                    "replicas on this broker are offline"
+                )
+            }
+            None => telemetry::ended("replica.offline", "", "no replica on this broker is offline"),
+        }
+        self.log_lags(&lags, is_complete);
+    }
+
+    fn log_lags(&mut self, lags: &BTreeMap<BrokerId, FollowerLag<'_>>, is_complete: bool) {
+        // A new or restarted replica catches up outside of the ISR, and delays no write.
+        self.lagging.extend(lags.iter().filter(|(_, lag)| lag.in_isr > 0).map(|(follower, _)| *follower));
+        self.lagging.retain(|follower| {
+            let Some(FollowerLag { example, partitions, in_isr }) = lags.get(follower) else {
+                if is_complete {
+                    telemetry::ended(
+                        "follower.lagging",
+                        follower,
+                        format_args!("broker {follower} has caught up, or no longer follows this broker"),
+                    );
+                }
+                return !is_complete;
+            };
+            tracing::warn!(
+                event = "follower.lagging", ongoing = %follower, partitions, in_isr, example = %example.name,
+                remedy = "read that broker's log, and check its disk and its network",
+                "broker {follower} lags behind this leader: writes with acks=all wait while it is in the ISR"
+            );
+            true
+        });
+    }
+}
