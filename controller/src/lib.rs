@@ -6,6 +6,7 @@
 
 pub mod decider;
 pub mod grpc;
+pub mod health;
 mod metrics;
 pub mod quorum;
 pub mod raft;

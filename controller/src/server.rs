@@ -155,9 +155,11 @@ impl Front {
             }
         });
         tracing::info!(
-            controller = self.options.node_id, cluster = %self.options.cluster_id, listener = %self.config.listener,
+            event = "controller.started", controller = self.options.node_id, cluster = %self.options.cluster_id,
+            listener = %self.config.listener,
             "controller started"
         );
+        let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
         let incoming = odradek_node::grpc::incoming(self.world.clone(), Arc::from(listener));
         let serving = self.router(&node, &handle)?.serve_with_incoming(incoming);
         let result = tokio::select! {
@@ -171,6 +173,7 @@ impl Front {
                 self.hand_over(&node).await;
             } => Ok(()),
         };
+        drop(health);
         stop_decider.trigger();
         // Errors of Raft are in `result` already.
         let _ = node.raft.shutdown().await;
@@ -178,7 +181,7 @@ impl Front {
         if let Some(task) = metrics {
             task.abort();
         }
-        tracing::info!(controller = self.options.node_id, "controller stopped");
+        tracing::info!(event = "controller.stopped", controller = self.options.node_id, "controller stopped");
         result
     }
 
@@ -260,9 +263,13 @@ impl Front {
             }
         };
         match self.world.timeout(HANDOVER_TIMEOUT, handed_over).await {
-            Ok(()) => tracing::info!(successor, "handed the leadership over"),
+            Ok(()) => tracing::info!(event = "controller.handed_over", successor, "handed the leadership over"),
             Err(_) => {
-                tracing::warn!(successor, "nobody took the leadership over in time; the others will elect a leader")
+                tracing::warn!(
+                    event = "controller.handover_failed",
+                    successor,
+                    "nobody took the leadership over in time; the others will elect a leader"
+                )
             }
         }
     }

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
-use odradek_common::time::Instant;
 use odradek_controller_core::formation::{
     self, EmptyController, FormationStep, Members, VoterResponse, WaitReason, WrongVoters,
 };
@@ -29,8 +28,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A controller that does not answer within this counts as silent.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// The same reason to wait is logged again after this time.
-const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One controller's part in the formation of its quorum.
 pub struct Formation {
@@ -133,7 +130,7 @@ impl Formation {
             (*id, RaftServiceClient::new(channel))
         });
         let clients: BTreeMap<NodeId, RaftServiceClient<Channel>> = clients.collect();
-        let (mut pause, mut logged) = (PAUSE_MIN, None);
+        let mut pause = PAUSE_MIN;
         loop {
             // Raft has stopped, which the decider reports.
             let Ok(local_state) = local_state(&raft).await else { return };
@@ -152,16 +149,21 @@ impl Formation {
             match formation::step(self.id, &own, &answers) {
                 FormationStep::Refuse(wrong) => return self.conclude(Err(wrong)),
                 FormationStep::Form => match raft.initialize(self.voters.clone()).await {
-                    Ok(()) => tracing::info!(voters = ?own.listed, "formed the controller quorum"),
+                    Ok(()) => {
+                        tracing::info!(event = "quorum.formed", voters = ?own.listed, "formed the controller quorum")
+                    }
                     // It has voted or received a log since its state was read.
                     Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
                     Err(error) => {
-                        tracing::error!(%error, "the controller quorum cannot be formed");
+                        tracing::error!(
+                            event = "quorum.not_formed", recurring = "failure", %error,
+                            "the controller quorum cannot be formed"
+                        );
                         world.sleep(PAUSE_MAX).await;
                     }
                 },
                 FormationStep::Wait(reason) => {
-                    log_reason(&mut logged, reason, world.instant());
+                    log_reason(&reason);
                     tokio::select! {
                         biased;
                         () = self.returned.notified() => {}
@@ -215,15 +217,20 @@ fn answer(id: NodeId, response: proto::DescribeFormationResponse) -> VoterRespon
     })
 }
 
-/// Logs why this controller waits, when the reason changes and at intervals.
-fn log_reason(logged: &mut Option<(WaitReason, Instant)>, reason: WaitReason, now: Instant) {
-    if logged.as_ref().is_some_and(|(last, at)| *last == reason && now.saturating_since(*at) < LOG_INTERVAL) {
-        return;
-    }
+/// Logs why this controller waits.
+fn log_reason(reason: &WaitReason) {
     if reason.is_error() {
-        tracing::error!("this controller has no log yet: {reason}");
+        tracing::error!(
+            event = "quorum.not_formed",
+            recurring = "configuration",
+            "this controller has no log yet: {reason}"
+        );
     } else {
-        tracing::info!("this controller has no log yet: {reason}");
+        tracing::warn!(
+            event = "quorum.not_formed",
+            recurring = "waiting",
+            grace_ms = 3_000,
+            "this controller has no log yet: {reason}"
+        );
     }
-    *logged = Some((reason, now));
 }

@@ -311,7 +311,11 @@ async fn write_groups(
                 match &written {
                     Ok(()) => note_stored(&mut state, changes.iter().zip(truncations)),
                     Err(error) => {
-                        tracing::error!(%error, "the Raft log cannot be written; this controller stops");
+                        tracing::error!(
+                            event = "raft.write_failed",
+                            remedy = "free or repair this disk, then start the controller", %error,
+                            "the Raft log cannot be written; this controller stops"
+                        );
                         state.failed = Some(format!("the Raft log could not be written: {error}"));
                     }
                 }

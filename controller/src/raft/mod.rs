@@ -19,6 +19,8 @@ pub mod types;
 pub mod view;
 
 use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,9 +31,9 @@ use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
 
 use formation::Formation;
-use log_store::{LogStore, RaftLog, Recovered};
+use log_store::{LogChange, LogStore, RaftLog, Recovered};
 use state_machine::StateMachine;
-use types::{NodeId, Peer, TypeConfig};
+use types::{Entry, NodeId, Peer, TypeConfig};
 use view::MetadataView;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -116,7 +118,7 @@ fn open_store(
     dir: &Path,
     kind: LogStoreKind,
     cache_bytes: u64,
-) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
+) -> io::Result<(Arc<dyn LogStore>, Recovered)> {
     Ok(match kind {
         LogStoreKind::Sled => {
             let (store, recovered) = sled_store::SledStore::open(world.fs.clone(), &dir.join("raft-log"), cache_bytes)?;
@@ -127,6 +129,26 @@ fn open_store(
             (Arc::new(store), recovered)
         }
     })
+}
+
+/// Adds the directory to the errors of a store. The system reports a full disk without a path.
+struct LocatedStore {
+    store: Arc<dyn LogStore>,
+    dir: PathBuf,
+}
+
+impl LogStore for LocatedStore {
+    fn write(&self, changes: &[LogChange]) -> io::Result<()> {
+        self.store.write(changes).map_err(|error| in_dir(&self.dir, &error))
+    }
+
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+        self.store.read(range).map_err(|error| in_dir(&self.dir, &error))
+    }
+}
+
+fn in_dir(dir: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", dir.display()))
 }
 
 /// Opens the log and the snapshots, and joins the quorum. A controller without a log first finds out whether a quorum exists
@@ -145,7 +167,8 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
             move || open_store(&world, &dir, kind, cache_bytes)
         })
         .await
-        .context("the Raft log cannot be opened")?;
+        .with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
+    let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });
     let log = RaftLog::new(world.clone(), store, recovered);
     let writes = log.writes();
     let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
@@ -164,7 +187,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     }
     let leader_contact = Arc::new(tick_control::LeaderContact::default());
     let tick_control = tick_control::TickControl {
-        standstill: tick_control::StandstillWatcher::new(&world, writes),
+        standstill: tick_control::StandstillWatcher::new(&world, writes, options.dir.clone()),
         world,
         raft: raft.clone(),
         leader_contact: leader_contact.clone(),

@@ -9,7 +9,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odradek_common::time::Instant;
 use odradek_node::World;
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_client::RaftServiceClient;
@@ -35,8 +34,6 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before an unreachable peer is tried again.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The interval at which a peer that refuses this node is logged again.
-const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const SNAPSHOT_CHUNK_BYTES: usize = 512 * 1024;
 /// Chunks in memory on the way to the socket.
 const SNAPSHOT_CHUNKS_QUEUED: usize = 2;
@@ -58,12 +55,11 @@ pub struct Network {
     world: World,
     cluster_id: Arc<str>,
     clients: Mutex<HashMap<(NodeId, ConnectionPurpose), (Peer, Client)>>,
-    refusals: Arc<Mutex<HashMap<NodeId, Instant>>>,
 }
 
 impl Network {
     pub fn new(world: World, cluster_id: Arc<str>) -> Self {
-        Self { world, cluster_id, clients: Mutex::default(), refusals: Arc::default() }
+        Self { world, cluster_id, clients: Mutex::default() }
     }
 
     fn connection(&self, target: NodeId, peer: &Peer, purpose: ConnectionPurpose) -> PeerConnection {
@@ -83,7 +79,6 @@ impl Network {
             target,
             peer: peer.clone(),
             client: known.1.clone(),
-            refusals: self.refusals.clone(),
         }
     }
 }
@@ -111,21 +106,9 @@ pub struct PeerConnection {
     target: NodeId,
     peer: Peer,
     client: Client,
-    /// When each peer's refusal was last logged.
-    refusals: Arc<Mutex<HashMap<NodeId, Instant>>>,
 }
 
 impl PeerConnection {
-    fn may_log_refusal(&self) -> bool {
-        let now = self.world.instant();
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        let due = refusals.get(&self.target).is_none_or(|last| now.saturating_since(*last) >= REFUSAL_LOG_INTERVAL);
-        if due {
-            refusals.insert(self.target, now);
-        }
-        due
-    }
-
     async fn call<T>(
         &self,
         limit: Duration,
@@ -139,10 +122,10 @@ impl PeerConnection {
     }
 
     fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
-        if status.code() == Code::FailedPrecondition && self.may_log_refusal() {
+        if status.code() == Code::FailedPrecondition {
             // One of the two configurations is wrong, so both controllers log the refusal.
             tracing::error!(
-                controller = self.target, peer = %self.peer,
+                event = "quorum.refused", recurring = self.target, controller = self.target, peer = %self.peer,
                 "a controller of `controller.quorum.voters` refuses this one: {}", status.message()
             );
         } else {

@@ -290,7 +290,10 @@ impl SegmentState {
                 if !is_last || contains_frame(&rest.slice(1.min(rest.len())..)) || !may_be_torn(&rest, position) {
                     return Err(damaged(format!("{} at byte {position}", path.display())));
                 }
-                tracing::warn!(file = %path.display(), position, "cut off a group that was never completed");
+                tracing::warn!(
+                    event = "raft.truncated", file = %path.display(), position,
+                    "cut off a group that was never completed"
+                );
                 file.set_len(position as u64)?;
                 file.sync_data()?;
                 break;

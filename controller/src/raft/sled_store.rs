@@ -145,10 +145,16 @@ impl SledStore {
             }
             let written = opened.copy_to(&beside(&self.dir), self.cache_bytes);
             if let Err(error) = written {
-                tracing::warn!(%error, "the file of the Raft log could not be written anew, and keeps its {length} bytes");
+                tracing::warn!(
+                    event = "raft.not_compacted", %error,
+                    "the file of the Raft log could not be written anew, and keeps its {length} bytes"
+                );
                 return remove_if_there(&*self.fs, &beside(&self.dir));
             }
-            tracing::info!("the file of the Raft log holds little of its {length} bytes, and is written anew");
+            tracing::info!(
+                event = "raft.compacted",
+                "the file of the Raft log holds little of its {length} bytes, and is written anew"
+            );
         }
         let mut opened = self.database.write().unwrap_or_else(PoisonError::into_inner);
         drop(opened.take());

@@ -14,6 +14,7 @@ use odradek_node::World;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
+use super::in_dir;
 use super::snapshot::{self, SnapshotFile, StoredSnapshot};
 use super::types::{Applied, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::view::{AppliedBatch, MetadataView};
@@ -100,6 +101,7 @@ impl StateMachine {
                     applied = Some(AppliedBatch { encoded: bytes.0, forwarded: batch.forwarded });
                 } else {
                     tracing::warn!(
+                        event = "raft.entry_void",
                         offset,
                         decided_for = batch.offset,
                         "a metadata entry is void: one before it was lost"
@@ -128,7 +130,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let applied = self.apply_payload(entry.log_id, entry.payload).inspect_err(|error| {
-                tracing::error!(%error, "an entry of the metadata log cannot be applied; this controller stops");
+                tracing::error!(
+                    event = "raft.apply_failed", %error,
+                    "an entry of the metadata log cannot be applied; this controller stops"
+                );
             })?;
             if let Some(responder) = responder {
                 responder.send(applied);
@@ -167,8 +172,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 };
                 Ok((stored, position, image))
             })
-            .await?;
-        tracing::info!(offset = position.last_offset, "installed a snapshot of the metadata");
+            .await
+            .map_err(|error| in_dir(&self.dir, &error))?;
+        tracing::info!(
+            event = "raft.snapshot_installed",
+            offset = position.last_offset,
+            "installed a snapshot of the metadata"
+        );
         self.adopt(stored, position.timestamp_ms, image);
         Ok(())
     }
@@ -195,7 +205,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (fs, dir, image) = (self.world.fs.clone(), self.dir.clone(), self.image.clone());
         let (meta, timestamp_ms) = (self.meta.clone(), self.timestamp_ms);
-        let stored = self.world.on_disk(move || snapshot::write(&*fs, &dir, &meta, &image, timestamp_ms)).await?;
+        let stored = self.world.on_disk(move || snapshot::write(&*fs, &dir, &meta, &image, timestamp_ms)).await;
+        let stored = stored.map_err(|error| in_dir(&self.dir, &error))?;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // A newer one may have been received while this was written.
         if current.as_ref().is_none_or(|current| current.meta.last_log_id <= stored.meta.last_log_id) {

@@ -13,13 +13,14 @@
 //!
 //! [`quiet`]: TickControl::quiet
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_node::World;
 use odradek_node::standstill::{STANDSTILL, WorkProgress, WorkWatcher, WorkerProbe};
+use odradek_node::{World, telemetry};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
@@ -49,11 +50,13 @@ pub(super) struct StandstillWatcher {
     writes: WorkProgress,
     writer: WorkWatcher,
     stands_still: bool,
+    /// The directory of the log.
+    dir: PathBuf,
 }
 
 impl StandstillWatcher {
-    pub fn new(world: &World, writes: WorkProgress) -> Self {
-        Self { workers: WorkerProbe::new(world), writes, writer: WorkWatcher::default(), stands_still: false }
+    pub fn new(world: &World, writes: WorkProgress, dir: PathBuf) -> Self {
+        Self { workers: WorkerProbe::new(world), writes, writer: WorkWatcher::default(), stands_still: false, dir }
     }
 
     /// Whether this process stands still, and whether that has changed since the last check.
@@ -64,10 +67,12 @@ impl StandstillWatcher {
         if self.stands_still && !before {
             let part = if writer { "the writer of the Raft log" } else { "the decider's workers" };
             tracing::error!(
+                event = "controller.stalled", ongoing = "", dir = %self.dir.display(),
+                remedy = "check the disk of this directory, and the load of the machine",
                 "{part} of this controller stood still for {STANDSTILL:?}: it neither leads nor stands for election"
             );
         } else if before && !self.stands_still {
-            tracing::info!("this controller goes on");
+            telemetry::ended("controller.stalled", "", "this controller goes on");
         }
         (self.stands_still, self.stands_still != before)
     }

@@ -1,0 +1,86 @@
+//! The lines for one decision of the active controller. The death of a broker changes thousands of partitions, which share a line.
+
+use std::collections::BTreeMap;
+
+use odradek_common::BrokerId;
+use odradek_controller_core::{Event, FenceReason};
+
+use super::partition_list::PartitionList;
+
+/// An event of a partition without the partition.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum PartitionOutcome {
+    RecordsLost(BrokerId),
+    NoLeader,
+    LastKnownLeader(BrokerId),
+    UncleanLeader(BrokerId),
+}
+
+/// Logs the events of one decision.
+pub fn log_decision(events: &[Event]) {
+    let mut lists: BTreeMap<PartitionOutcome, PartitionList<'_>> = BTreeMap::new();
+    for event in events {
+        let mut add = |outcome, topic, partition| lists.entry(outcome).or_default().insert(topic, partition);
+        match event {
+            Event::RecordsLost { topic, partition, broker } => {
+                add(PartitionOutcome::RecordsLost(*broker), topic, *partition)
+            }
+            Event::PartitionOffline { topic, partition } => add(PartitionOutcome::NoLeader, topic, *partition),
+            Event::LastKnownLeaderElected { topic, partition, leader } => {
+                add(PartitionOutcome::LastKnownLeader(*leader), topic, *partition)
+            }
+            Event::UncleanElection { topic, partition, leader } => {
+                add(PartitionOutcome::UncleanLeader(*leader), topic, *partition)
+            }
+            Event::BrokerRegistered { .. } => tracing::info!(event = "broker.registered", "{event}"),
+            Event::BrokerUnfenced { .. } | Event::FencingLifted { .. } => {
+                tracing::info!(event = "broker.unfenced", "{event}")
+            }
+            Event::BrokerFenced {
+                reason: FenceReason::Asked | FenceReason::Operator | FenceReason::ShutDown, ..
+            } => tracing::info!(event = "broker.fenced", "{event}"),
+            Event::BrokerFenced { .. } => tracing::warn!(event = "broker.fenced", "{event}"),
+            Event::ControlledShutdown { .. } => tracing::info!(event = "broker.stopping", "{event}"),
+            Event::BrokerDecommissioned { .. } => tracing::info!(event = "broker.decommissioned", "{event}"),
+            Event::LeadersLeaveFullDirectories { partitions } => {
+                tracing::warn!(event = "election.full_disk", partitions, "{event}")
+            }
+            Event::ControllerStalled { .. } => tracing::warn!(event = "controller.paused", "{event}"),
+        }
+    }
+    lists.iter().for_each(|(outcome, list)| log_partitions(outcome, list));
+}
+
+fn log_partitions(outcome: &PartitionOutcome, list: &PartitionList<'_>) {
+    let (partitions, topics) = (list.partitions(), list.topics());
+    match outcome {
+        // Part of every clean stop of a cluster. `partitions.offline` follows if it lasts.
+        PartitionOutcome::NoLeader => tracing::info!(
+            event = "election.no_leader",
+            partitions,
+            topics,
+            "no replica in sync is left to lead {list}"
+        ),
+        PartitionOutcome::LastKnownLeader(leader) => tracing::info!(
+            event = "election.last_known_leader",
+            partitions,
+            topics,
+            "the last known leader {leader} leads again: {list}"
+        ),
+        PartitionOutcome::UncleanLeader(leader) => tracing::error!(
+            event = "election.unclean",
+            partitions,
+            topics,
+            remedy = "copy the former leader's files before it starts, because it will truncate them",
+            "unclean election: broker {leader} leads though it was not in sync; acknowledged records may be lost in \
+             {list}"
+        ),
+        PartitionOutcome::RecordsLost(broker) => tracing::error!(
+            event = "replica.records_lost",
+            partitions,
+            topics,
+            remedy = "check its disk; it copies the records again, and leads only if no replica has more",
+            "broker {broker} has lost records of {list}"
+        ),
+    }
+}

@@ -1,0 +1,111 @@
+//! Conditions of partitions: no leader, too few replicas in sync for writes, and fewer than assigned.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_common::BrokerId;
+use odradek_controller_core::Settings;
+use odradek_controller_core::effective::TopicSettings;
+use odradek_metadata::{Image, PartitionRegistration, Topic};
+use odradek_node::telemetry;
+
+use super::partition_list::PartitionList;
+use super::{grace_ms, joined};
+
+/// The partitions of one image that have a problem.
+#[derive(Default)]
+pub(super) struct PartitionHealth<'a> {
+    offline: AffectedPartitions<'a>,
+    under_min_isr: AffectedPartitions<'a>,
+    under_replicated: AffectedPartitions<'a>,
+    /// Partitions of the internal topics that accept no writes.
+    coordinators: AffectedPartitions<'a>,
+    /// The number of each broker's replicas that are not in sync.
+    pub missing_replicas: BTreeMap<BrokerId, usize>,
+}
+
+#[derive(Default)]
+struct AffectedPartitions<'a> {
+    list: PartitionList<'a>,
+    /// The brokers that these partitions lack.
+    brokers: BTreeSet<BrokerId>,
+}
+
+/// Reports or ends one condition. A macro, because `tracing` needs a constant level.
+macro_rules! condition {
+    ($level:ident, event = $event:literal, $affected:expr, $planned:expr, $message:literal, $remedy:literal, $end:literal) => {
+        let AffectedPartitions { list, brokers } = &$affected;
+        if list.topics() == 0 {
+            telemetry::ended($event, "", $end);
+        } else {
+            tracing::$level!(
+                event = $event, ongoing = "", grace_ms = grace_ms(brokers.is_subset($planned)),
+                partitions = list.partitions(), topics = list.topics(), missing_brokers = joined(brokers), %list,
+                remedy = $remedy, $message
+            );
+        }
+    };
+}
+
+impl<'a> PartitionHealth<'a> {
+    pub fn of(image: &'a Image, settings: &Settings) -> Self {
+        let mut health = Self::default();
+        for topic in image.topics() {
+            if topic.partitions().any(|(_, partition)| missing(partition).next().is_some()) {
+                health.add(topic, TopicSettings::of(topic, image, settings).min_insync_replicas);
+            }
+        }
+        health
+    }
+
+    fn add(&mut self, topic: &'a Topic, min_insync_replicas: usize) {
+        for (index, partition) in topic.partitions().filter(|(_, partition)| missing(partition).next().is_some()) {
+            let (is_led, is_short) = (partition.has_leader(), partition.isr.len() < min_insync_replicas);
+            let problems = [
+                (&mut self.offline, !is_led),
+                (&mut self.under_min_isr, is_short || !is_led),
+                (&mut self.under_replicated, true),
+                (&mut self.coordinators, topic.is_internal() && (is_short || !is_led)),
+            ];
+            for (affected, _) in problems.into_iter().filter(|(_, applies)| *applies) {
+                affected.list.insert(&topic.name, index);
+                affected.brokers.extend(missing(partition));
+            }
+            missing(partition).for_each(|broker| *self.missing_replicas.entry(broker).or_default() += 1);
+        }
+    }
+
+    /// `planned`: the brokers that are away on purpose.
+    pub fn log(&self, planned: &BTreeSet<BrokerId>) {
+        condition! {
+            error, event = "partitions.offline", self.offline, planned,
+            "partitions have no leader: they cannot be read or written",
+            "bring the missing brokers back; `odradek elect unclean` loses records and is the last resort",
+            "every partition has a leader again"
+        }
+        condition! {
+            error, event = "partitions.under_min_isr", self.under_min_isr, planned,
+            "partitions have fewer replicas in sync than min.insync.replicas: writes with acks=all are refused",
+            "bring the missing brokers back",
+            "every partition has min.insync.replicas in sync again"
+        }
+        condition! {
+            warn, event = "partitions.under_replicated", self.under_replicated, planned,
+            "partitions are under-replicated",
+            "read the logs of the missing brokers, and stop no other broker until this has ended",
+            "all replicas are in sync again"
+        }
+        condition! {
+            error, event = "coordinator.unavailable", self.coordinators, planned,
+            "coordinators cannot write: their groups and transactions cannot commit",
+            "bring the missing brokers back",
+            "all coordinators can write again"
+        }
+    }
+}
+
+/// The replicas that should be in sync and are not. The new replicas of a reassignment are not missing yet.
+fn missing(partition: &PartitionRegistration) -> impl Iterator<Item = BrokerId> {
+    let is_missing =
+        |id: &BrokerId| !partition.has_leader() || !(partition.isr.contains(id) || partition.adding.contains(id));
+    partition.replicas.iter().copied().filter(is_missing)
+}
