@@ -173,7 +173,8 @@ struct LineLayer;
 
 impl<S: Subscriber> Layer<S> for LineLayer {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let line = LogLine::of(event);
+        let mut line = LogLine::of(event);
+        line.is_verbose = line.is_verbose || levels::is_verbose(line.logger);
         match SERVER_LOG.get() {
             Some(log) => log.step(|state, now| state.on_line(line, now)),
             None => write_at_once(&line),

@@ -103,11 +103,14 @@ pub fn loggers() -> Vec<(String, &'static str)> {
 /// This process has not started a log.
 pub fn set_levels(changes: Vec<LevelChange>) -> Result<(), String> {
     let levels = LEVELS.get().ok_or("this process has no log levels to change")?;
+    // Before the lock, which logging takes too, and before a change can hide its own line.
+    for LevelChange { logger, level } in &changes {
+        let name = level.map_or("that of its parent", level_name);
+        tracing::info!(event = "logging.level_changed", "the level of {logger} is set to {name}");
+    }
     let mut directives = lock(&levels.directives);
     let mut wanted = directives.clone();
     for LevelChange { logger, level } in changes {
-        let name = level.map_or("that of its parent", level_name);
-        tracing::info!(event = "logging.level_changed", "the level of {logger} is set to {name}");
         match level {
             Some(level) => drop(wanted.levels.insert(logger, level)),
             None => drop(wanted.levels.remove(&logger)),
@@ -118,6 +121,11 @@ pub fn set_levels(changes: Vec<LevelChange>) -> Result<(), String> {
     levels.filter.reload(filter).map_err(|error| error.to_string())?;
     *directives = wanted;
     Ok(())
+}
+
+/// Whether a logger is at DEBUG or TRACE.
+pub(super) fn is_verbose(logger: &str) -> bool {
+    LEVELS.get().is_some_and(|levels| lock(&levels.directives).effective(logger) > LevelFilter::INFO)
 }
 
 fn modules() -> impl Iterator<Item = &'static str> {

@@ -57,6 +57,8 @@ pub(super) struct LogLine {
     pub message: String,
     pub fields: Vec<LogField>,
     pub condition: Option<ConditionReport>,
+    /// Its logger is at DEBUG or TRACE.
+    pub is_verbose: bool,
 }
 
 #[derive(Clone, Debug, Hash)]
@@ -70,7 +72,16 @@ pub(super) struct LogField {
 impl LogLine {
     pub fn new(level: Level, event: &str, message: &str) -> Self {
         let (event, message, fields) = (event.to_owned(), message.to_owned(), Vec::new());
-        let mut line = Self { level, logger: "odradek_node", site: "", event, message, fields, condition: None };
+        let mut line = Self {
+            level,
+            logger: "odradek_node",
+            site: "",
+            event,
+            message,
+            fields,
+            condition: None,
+            is_verbose: level > Level::INFO,
+        };
         line.cut();
         line
     }

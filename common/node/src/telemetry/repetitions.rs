@@ -38,7 +38,7 @@ impl LineBudget {
     fn of_site(line: &LogLine) -> Self {
         match line.event.as_str() {
             // An operator has asked for these lines.
-            _ if line.level > Level::INFO || line.is_about_node() => Self::new(10_000, 10),
+            _ if line.is_verbose || line.is_about_node() => Self::new(10_000, 10),
             "metadata.changed" => Self::new(10_000, 1_000),
             "group.changed" => Self::new(50, 20_000),
             _ if line.level == Level::ERROR => Self::new(20, 60_000),
@@ -48,7 +48,7 @@ impl LineBudget {
 
     /// The second budget, with a hash of the lines that share it.
     fn of_similar(line: &LogLine) -> Option<(u64, Self)> {
-        if line.level > Level::INFO || line.is_about_node() {
+        if line.is_verbose || line.is_about_node() {
             return None;
         }
         Some(match line.field("group") {
