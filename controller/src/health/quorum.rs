@@ -9,7 +9,8 @@ use crate::raft::types::{RaftInstant as _, WatchReceiver};
 pub(super) fn check(node: &RaftNode, has_majority: bool) {
     let metrics = node.raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
-    let others = || membership.nodes().filter(|(id, _)| **id != metrics.id);
+    let nodes = || membership.nodes().map(|(id, peer)| (id, node.formation.address_of(*id).unwrap_or(peer)));
+    let others = || nodes().filter(|(id, _)| **id != metrics.id);
     if has_majority {
         telemetry::ended("quorum.lost", "", "this controller is part of a majority again");
     } else {

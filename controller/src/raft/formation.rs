@@ -122,6 +122,11 @@ impl Formation {
         })
     }
 
+    /// The address of a controller in `controller.quorum.voters`.
+    pub fn address_of(&self, id: NodeId) -> Option<&Peer> {
+        self.voters.get(&id)
+    }
+
     /// Runs until this controller has a log or must stop.
     pub(super) async fn run(self: Arc<Self>, world: World, raft: Raft) {
         let others = self.voters.iter().filter(|(id, _)| **id != self.id);

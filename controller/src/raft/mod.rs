@@ -173,7 +173,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     let writes = log.writes();
     let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
     let view = machine.view();
-    let network = network::Network::new(world.clone(), options.cluster_id.clone());
+    let network = network::Network::new(world.clone(), options.cluster_id.clone(), options.voters.clone());
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
     let formation = Arc::new(Formation::new(&options));
     match formation.check_stored(&raft).await {

@@ -3,7 +3,7 @@
 //! Every message carries the cluster's id, so that a message to a wrong address does no harm. Heartbeats and snapshots have
 //! connections of their own and do not wait behind a large append. openraft retries, with pauses; this module does not.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -54,15 +54,18 @@ enum ConnectionPurpose {
 pub struct Network {
     world: World,
     cluster_id: Arc<str>,
+    /// The configured addresses. They override those of the membership, so that a controller can change its port.
+    voters: BTreeMap<NodeId, Peer>,
     clients: Mutex<HashMap<(NodeId, ConnectionPurpose), (Peer, Client)>>,
 }
 
 impl Network {
-    pub fn new(world: World, cluster_id: Arc<str>) -> Self {
-        Self { world, cluster_id, clients: Mutex::default() }
+    pub fn new(world: World, cluster_id: Arc<str>, voters: BTreeMap<NodeId, Peer>) -> Self {
+        Self { world, cluster_id, voters, clients: Mutex::default() }
     }
 
     fn connection(&self, target: NodeId, peer: &Peer, purpose: ConnectionPurpose) -> PeerConnection {
+        let peer = self.voters.get(&target).unwrap_or(peer);
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         let connect = || {
             let client = Client::new(odradek_node::grpc::channel(&self.world, &peer.host, peer.port));
