@@ -32,11 +32,11 @@ pub async fn execute(context: &Context, command: ConsumeArgs) -> Result<(), CliE
         let Some(found) = consumer.next().await? else { break };
         for (partition, records) in found {
             for record in records.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-                match context.global.output {
-                    OutputFormat::Text => {
+                match context.global.output == OutputFormat::Json {
+                    false => {
                         template.write(&mut out, (&command.topic, partition), record, &command.null_value)?;
                     }
-                    OutputFormat::Json => json::write(&mut out, &command.topic, partition, record)?,
+                    true => json::write(&mut out, &command.topic, partition, record)?,
                 }
             }
             left = left.saturating_sub(records.len() as u64);

@@ -1,4 +1,5 @@
-//! Records as text: by a template, or as JSON, which can be read back.
+//! Text forms of data: records by a template or as JSON, which can be read back, and numbers with units.
 
 pub mod json;
 pub mod template;
+pub mod units;

@@ -39,7 +39,7 @@ pub struct BrokerConnection {
 }
 
 impl BrokerConnection {
-    async fn open(world: &World, address: &HostPort) -> io::Result<Self> {
+    pub async fn open(world: &World, address: &HostPort) -> io::Result<Self> {
         let mut connection = Connection::open(world, &address.host, address.port, CLIENT_ID, CONNECT_MAX).await?;
         // Every broker supports version 0.
         let answer = world.timeout(CONNECT_MAX, connection.call(0, &ApiVersionsRequest::default())).await??;
@@ -51,7 +51,7 @@ impl BrokerConnection {
     }
 
     /// The highest version between `min` and `max` that the broker supports.
-    fn version(&self, key: ApiKey, min: i16, max: i16) -> io::Result<i16> {
+    pub fn version(&self, key: ApiKey, min: i16, max: i16) -> io::Result<i16> {
         let common = self.versions.get(&key.code()).map(|(low, high)| (min.max(*low), max.min(*high)));
         match common {
             Some((low, high)) if low <= high => Ok(high),
@@ -62,11 +62,11 @@ impl BrokerConnection {
         }
     }
 
-    fn serves(&self, key: ApiKey) -> bool {
+    pub fn serves(&self, key: ApiKey) -> bool {
         self.versions.contains_key(&key.code())
     }
 
-    async fn call<R: Request>(
+    pub async fn call<R: Request>(
         &mut self,
         world: &World,
         within: Duration,
@@ -91,7 +91,7 @@ pub struct Cluster {
     pub world: World,
     bootstrap: Vec<HostPort>,
     timeout: Duration,
-    addresses: HashMap<i32, HostPort>,
+    pub addresses: HashMap<i32, HostPort>,
     brokers: HashMap<i32, BrokerConnection>,
     /// A connection to a bootstrap address, whose broker id is unknown.
     any: Option<BrokerConnection>,
@@ -155,7 +155,7 @@ impl Cluster {
         }
     }
 
-    async fn refresh_brokers(&mut self) -> Result<(), AttemptFailure> {
+    pub async fn refresh_brokers(&mut self) -> Result<(), AttemptFailure> {
         let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
         let answer = self.call_any(4, 12, &request).await?;
         self.note_addresses(&answer);
@@ -206,7 +206,12 @@ impl Cluster {
     }
 
     /// Calls any broker that responds, starting with the open bootstrap connection.
-    async fn call_any<R: Request>(&mut self, min: i16, max: i16, request: &R) -> Result<R::Response, AttemptFailure> {
+    pub async fn call_any<R: Request>(
+        &mut self,
+        min: i16,
+        max: i16,
+        request: &R,
+    ) -> Result<R::Response, AttemptFailure> {
         let within = self.timeout.min(Duration::from_secs(5));
         if let Some(mut broker) = self.any.take()
             && let Ok(answer) = broker.call(&self.world, within, min, max, request).await

@@ -1,0 +1,270 @@
+//! Reads and writes numbers with units: durations such as `7d`, and sizes such as `1GiB`.
+//!
+//! The arithmetic is exact. `kB`, `MB` and `GB` are powers of 1000; `KiB` and a single letter are powers of 1024.
+
+use std::time::Duration;
+
+const SECOND_MS: u64 = 1000;
+const MINUTE_MS: u64 = 60 * SECOND_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
+const NANOS_PER_MS: u128 = 1_000_000;
+
+/// Parses `7d`, `1h30m`, `1.5 hours`, `500ms`, or ISO 8601's `P1DT2H`.
+pub fn duration(text: &str) -> Result<Duration, String> {
+    let lower = text.trim().to_ascii_lowercase();
+    let nanos = match lower.strip_prefix('p') {
+        Some(iso) => iso_nanos(iso),
+        None => sum_nanos(&lower),
+    };
+    let nanos = nanos.filter(|nanos| nanos / NANOS_PER_MS <= i64::MAX as u128);
+    let duration = nanos.map(|nanos| Duration::new((nanos / 1_000_000_000) as u64, (nanos % 1_000_000_000) as u32));
+    duration.ok_or_else(|| "it takes a duration such as 500ms, 30s, 90m, 1h30m, 7d, 2w or P1DT2H".to_owned())
+}
+
+/// Parses a time to wait. A number without a unit is seconds.
+pub fn seconds(text: &str) -> Result<Duration, String> {
+    let bare = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let allowed = Duration::from_millis(1)..=Duration::from_millis(DAY_MS);
+    let found = bare.or_else(|| duration(text).ok()).filter(|found| allowed.contains(found));
+    found.ok_or_else(|| "it takes seconds, from 0.001 to 86400, or a duration such as 500ms or 2m".to_owned())
+}
+
+/// Parses a duration as milliseconds, which is also the unit of a number without one.
+pub fn milliseconds(text: &str) -> Result<u64, String> {
+    text.parse().or_else(|_| duration(text).map(|duration| duration.as_millis() as u64))
+}
+
+/// Parses `1048576`, `1MiB`, `1.5 GB` or `4k`.
+pub fn bytes(text: &str) -> Result<u64, String> {
+    let lower = text.trim().to_ascii_lowercase();
+    let (number, unit) = split_number(lower.strip_prefix('+').unwrap_or(&lower));
+    let factor = byte_factor(unit).filter(|factor| *factor > 1 || !number.contains('.'));
+    let bytes = factor.and_then(|factor| u64::try_from(scaled(number, factor)?).ok());
+    bytes.ok_or_else(|| "it takes bytes, or a size such as 512KiB, 10MB or 1GiB".to_owned())
+}
+
+/// Parses bytes per second, with or without `/s`.
+pub fn byte_rate(text: &str) -> Result<u64, String> {
+    bytes(text.strip_suffix("/s").unwrap_or(text))
+        .map_err(|_| "it takes bytes per second, or a rate such as 10MiB/s".to_owned())
+}
+
+/// Days stand before the `t`, and smaller units after it: an `m` before it would be months.
+fn iso_nanos(text: &str) -> Option<u128> {
+    let has_only = |text: &str, units: &str| text.chars().all(|c| c.is_ascii_digit() || units.contains(c));
+    let (days, time) = text.split_once('t').unwrap_or((text, ""));
+    let is_valid = has_only(days, "wd") && has_only(time, "hms.") && !text.ends_with('t');
+    sum_nanos(format!("{days} {time}").trim()).filter(|_| is_valid)
+}
+
+/// Adds numbers with units, of which each must be smaller than the one before it.
+fn sum_nanos(mut text: &str) -> Option<u128> {
+    let (mut sum, mut previous_ms) = (0_u128, u64::MAX);
+    loop {
+        let (number, rest) = split_number(text);
+        let (unit, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_alphabetic()).unwrap_or(rest.len()));
+        previous_ms = unit_ms(unit).filter(|ms| *ms < previous_ms)?;
+        sum = sum.checked_add(scaled(number, u128::from(previous_ms) * NANOS_PER_MS)?)?;
+        text = rest.trim_start();
+        if text.is_empty() {
+            return Some(sum);
+        }
+    }
+}
+
+fn unit_ms(unit: &str) -> Option<u64> {
+    Some(match unit {
+        "ms" | "millisecond" | "milliseconds" => 1,
+        "s" | "sec" | "secs" | "second" | "seconds" => SECOND_MS,
+        "m" | "min" | "mins" | "minute" | "minutes" => MINUTE_MS,
+        "h" | "hr" | "hrs" | "hour" | "hours" => HOUR_MS,
+        "d" | "day" | "days" => DAY_MS,
+        "w" | "week" | "weeks" => 7 * DAY_MS,
+        "y" | "year" | "years" => 365 * DAY_MS,
+        _ => return None,
+    })
+}
+
+fn byte_factor(unit: &str) -> Option<u128> {
+    if matches!(unit, "" | "b" | "bytes") {
+        return Some(1);
+    }
+    let (prefix, rest) = unit.split_at_checked(1)?;
+    let power = "kmgtp".find(prefix)? as u32 + 1;
+    match rest {
+        "" | "i" | "ib" => Some(1024_u128.pow(power)),
+        "b" => Some(1000_u128.pow(power)),
+        _ => None,
+    }
+}
+
+fn split_number(text: &str) -> (&str, &str) {
+    let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
+    (number, rest.trim_start())
+}
+
+/// A decimal number times a factor, rounded down.
+fn scaled(number: &str, factor: u128) -> Option<u128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    Some(digits.checked_mul(factor)? / 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?)
+}
+
+/// The unit of a config, which Kafka's names state.
+#[derive(Clone, Copy)]
+enum ConfigUnit {
+    Time { unit_ms: u64 },
+    Bytes,
+    ByteRate,
+}
+
+impl ConfigUnit {
+    fn of(name: &str) -> Option<Self> {
+        let words: Vec<&str> = name.split('.').collect();
+        match words[..] {
+            [.., "bytes", "per", "second"] | [.., "throttled", "rate"] => Some(Self::ByteRate),
+            [.., unit @ ("ms" | "seconds" | "secs" | "minutes" | "hours")] | [.., unit @ "ms", "max" | "min"] => {
+                unit_ms(unit).map(|unit_ms| Self::Time { unit_ms })
+            }
+            [.., "buffer" | "receive", "size"] => Some(Self::Bytes),
+            _ => words.contains(&"bytes").then_some(Self::Bytes),
+        }
+    }
+}
+
+/// Converts a config's value with a unit to the number that the cluster takes. Other values are left to the cluster's check.
+pub fn config_value(name: &str, value: &str) -> Result<String, String> {
+    let (number, suffix) = split_number(value.trim());
+    let has_unit = !number.is_empty() && value.trim().parse::<f64>().is_err() || duration(value).is_ok();
+    let converted = match ConfigUnit::of(name).filter(|_| has_unit) {
+        None => return Ok(value.to_owned()),
+        Some(ConfigUnit::Bytes) => bytes(value),
+        Some(ConfigUnit::ByteRate) => byte_rate(value),
+        // A retention of six minutes in place of six months would delete records.
+        Some(ConfigUnit::Time { .. }) if suffix == "M" => Err("M may be minutes or months; use min or d".to_owned()),
+        Some(ConfigUnit::Time { unit_ms }) => duration(value).and_then(|duration| whole_units(duration, unit_ms)),
+    };
+    converted.map(|number| number.to_string()).map_err(|problem| format!("{name}: {problem}"))
+}
+
+fn whole_units(duration: Duration, unit_ms: u64) -> Result<u64, String> {
+    let unit = Duration::from_millis(unit_ms);
+    match duration.as_nanos() % unit.as_nanos() {
+        0 => Ok((duration.as_nanos() / unit.as_nanos()) as u64),
+        _ => Err(format!("the value must be a multiple of {}", span(unit))),
+    }
+}
+
+/// A config's value in the largest unit that is exact, as `7d` or `1GiB`. `None` if no larger unit fits.
+pub fn config_text(name: &str, value: &str) -> Option<String> {
+    const TIMES: [(u64, &str); 4] = [(DAY_MS, "d"), (HOUR_MS, "h"), (MINUTE_MS, "min"), (SECOND_MS, "s")];
+    const SIZES: [(u64, &str); 4] = [(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
+    let number = value.parse::<u64>().ok().filter(|number| *number > 0)?;
+    let (number, units, end) = match ConfigUnit::of(name)? {
+        ConfigUnit::Time { unit_ms } => (number.checked_mul(unit_ms)?, TIMES, ""),
+        ConfigUnit::Bytes => (number, SIZES, ""),
+        ConfigUnit::ByteRate => (number, SIZES, "/s"),
+    };
+    let (factor, unit) = units.into_iter().find(|(factor, _)| number.is_multiple_of(*factor))?;
+    Some(format!("{}{unit}{end}", number / factor))
+}
+
+/// `250 ms`, `3 s`, `14 min`, `2 h 51 min` or `3 d 4 h`.
+pub fn span(duration: Duration) -> String {
+    let two = |large: u64, large_unit: &str, small: u64, small_unit: &str| match small {
+        0 => format!("{large} {large_unit}"),
+        _ => format!("{large} {large_unit} {small} {small_unit}"),
+    };
+    match duration.as_secs() {
+        0 => format!("{} ms", duration.as_millis()),
+        seconds @ ..60 => format!("{seconds} s"),
+        seconds @ ..3600 => format!("{} min", seconds / 60),
+        seconds @ ..86_400 => two(seconds / 3600, "h", seconds / 60 % 60, "min"),
+        seconds => two(seconds / 86_400, "d", seconds / 3600 % 24, "h"),
+    }
+}
+
+/// `517,161`, and from a million on `1.2 M`.
+pub fn count(count: u64) -> String {
+    match count {
+        ..1000 => count.to_string(),
+        1000..1_000_000 => format!("{},{:03}", count / 1000, count % 1000),
+        1_000_000..999_950_000 => format!("{:.1} M", count as f64 / 1e6),
+        _ => format!("{:.1} G", count as f64 / 1e9),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_read() {
+        for (text, ms) in [
+            ("7d", 604_800_000),
+            ("1h30m", 5_400_000),
+            ("2 h 51 min", 10_260_000),
+            ("1.5 Hours", 5_400_000),
+            ("0.5s", 500),
+            ("500ms", 500),
+            ("P1DT2H3M4.5S", 93_784_500),
+            ("pt90m", 5_400_000),
+            ("P0D", 0),
+        ] {
+            assert_eq!(duration(text), Ok(Duration::from_millis(ms)), "{text}");
+        }
+        let too_long = "999999999999999999d";
+        for text in ["", "5", "h", "-1h", "1m1h", "1.2.3s", "1mo", "1é", "P", "PT", "P1DT", "P1M", "P1T2H", too_long] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+        assert_eq!((seconds("1.5"), seconds("2m")), (duration("1500ms"), duration("120s")));
+        assert!(seconds("0").is_err() && seconds("2d").is_err() && seconds("NaN").is_err());
+        assert_eq!((milliseconds("5"), milliseconds("5s")), (Ok(5), Ok(5000)));
+    }
+
+    #[test]
+    fn sizes_are_read() {
+        for (text, expected) in [("0", 0), ("1GiB", 1 << 30), ("1.5 GB", 1_500_000_000), ("4k", 4096), ("7B", 7)] {
+            assert_eq!(bytes(text), Ok(expected), "{text}");
+        }
+        for text in ["", "GiB", "-1", "1.5", "1d", "1é", "1GiBs", "99999999PiB"] {
+            assert!(bytes(text).is_err(), "{text}");
+        }
+        assert_eq!(byte_rate("10MiB/s"), Ok(10 << 20));
+    }
+
+    #[test]
+    fn configs_take_the_unit_of_their_name() {
+        for (name, typed, number) in [
+            ("retention.ms", "7d", "604800000"),
+            ("log.retention.hours", "7d", "168"),
+            ("segment.bytes", "1GiB", "1073741824"),
+            ("log.cleaner.io.buffer.size", "1MiB", "1048576"),
+            ("leader.replication.throttled.rate", "1MiB/s", "1048576"),
+        ] {
+            assert_eq!(config_value(name, typed).as_deref(), Ok(number));
+            assert_eq!(config_text(name, number).as_deref(), Some(typed));
+        }
+        for (name, value) in [
+            ("retention.ms", "-1"),
+            ("retention.ms", "9223372036854775807"),
+            ("log.cleaner.io.max.bytes.per.second", "1.7E308"),
+            ("broker.rack", "1d"),
+        ] {
+            assert_eq!((config_value(name, value).as_deref(), config_text(name, value)), (Ok(value), None));
+        }
+        for (name, value) in
+            [("retention.ms", "1GiB"), ("retention.ms", "6M"), ("retention.bytes", "7d"), ("log.roll.hours", "90m")]
+        {
+            assert!(config_value(name, value).is_err(), "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn amounts_are_rounded_for_people() {
+        let spans = [250, 3_400, 840_000, 10_260_000, 86_400_000].map(|ms| span(Duration::from_millis(ms)));
+        assert_eq!(spans, ["250 ms", "3 s", "14 min", "2 h 51 min", "1 d"]);
+        assert_eq!([999, 8_004, 1_200_000, 999_999_999].map(count), ["999", "8,004", "1.2 M", "1.0 G"]);
+    }
+}
