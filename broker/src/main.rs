@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Parser;
 use odradek_common::config::BrokerConfig;
-use odradek_common::text;
+use odradek_node::diagnostics::NodeRole;
+use odradek_node::program::{self, NodeProgram};
 use odradek_node::world::DiskThreads;
-use odradek_node::{Shutdown, World, memory, shutdown, telemetry};
+use odradek_node::{World, version};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -24,7 +25,7 @@ const STACK_BYTES: usize = 512 * 1024;
 
 /// An Odradek broker: serves the Kafka protocol and keeps partition logs.
 #[derive(Parser)]
-#[command(version, about)]
+#[command(version = version::text(), about)]
 struct Arguments {
     /// A .properties file with Kafka's names (node.id, listeners, controller.quorum.voters, log.dirs, ...)
     #[arg(long, value_name = "FILE")]
@@ -35,28 +36,25 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let _last_lines = telemetry::start();
-    if let Err(error) = memory::refuse_huge_pages() {
-        tracing::warn!(%error, "huge pages cannot be disabled; this process will use more memory");
-    }
-    match start(&arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            // One line with all causes.
-            tracing::error!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    version::set_commit(odradek_commit::commit!());
+    program::run(load(&Arguments::parse()), serve)
 }
 
-fn start(arguments: &Arguments) -> anyhow::Result<()> {
-    let source = arguments.config.display().to_string();
-    let text = read_config(&arguments.config).with_context(|| format!("cannot read {source}"))?;
-    let (mut config, warnings) = BrokerConfig::load(&text, &source, &arguments.set)?;
-    for warning in warnings {
-        tracing::warn!("{warning}");
-    }
+fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, BrokerConfig)> {
+    let properties = program::read_properties(&arguments.config, &arguments.set)?;
+    let (config, warnings) = BrokerConfig::from_properties(&properties)?;
+    let program = NodeProgram {
+        role: NodeRole::Broker,
+        node_id: config.node_id.0,
+        settings: properties.public_changes(),
+        warnings,
+        logging: config.logging.clone(),
+        data_dirs: config.log_dirs.clone(),
+    };
+    Ok((program, config))
+}
+
+fn serve(mut config: BrokerConfig) -> anyhow::Result<()> {
     let descriptors = raise_descriptor_limit();
     if config.log.open_files_max == 0 {
         config.log.open_files_max = descriptors / LOGS_SHARE;
@@ -71,26 +69,13 @@ fn start(arguments: &Arguments) -> anyhow::Result<()> {
         .build()
         .context("the runtime could not be started")?;
     let result = runtime.block_on(async {
-        let stop = Shutdown::new();
-        let signalled = stop.clone();
         let world = World::real_with(threads);
-        world.spawn("signals", async move {
-            match shutdown::signal().await {
-                Ok(()) => signalled.trigger(),
-                Err(error) => tracing::error!(%error, "signals cannot be received"),
-            }
-        });
+        let stop = program::handle_signals(&world).await?;
         odradek_broker::run(world, config, stop).await
     });
     // A hanging disk or a long deletion must not keep the process alive.
     runtime.shutdown_background();
     result
-}
-
-fn read_config(path: &std::path::Path) -> std::io::Result<String> {
-    const BYTES_MAX: u64 = 1024 * 1024;
-    let bytes = odradek_common::fs::read_file(&odradek_common::fs::RealFs, path, BYTES_MAX)?;
-    text::decode(&bytes).map_err(|error| std::io::Error::new(std::io::ErrorKind::InvalidData, error))
 }
 
 /// Raises the limit of file descriptors to what the system allows, because each connection and each open file needs one.
@@ -101,7 +86,7 @@ fn raise_descriptor_limit() -> usize {
     let before = limit.current;
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
-        tracing::warn!(%error, "the limit of open files could not be raised");
+        tracing::warn!(event = "descriptors.limit_kept", %error, "the limit of open files could not be raised");
         limit.current = before;
     }
     // `None` stands for no limit.

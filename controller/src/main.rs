@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::Parser;
 use odradek_common::config::ControllerConfig;
-use odradek_common::text;
 use odradek_controller::{ControllerOptions, run};
+use odradek_node::diagnostics::NodeRole;
+use odradek_node::program::{self, NodeProgram};
 use odradek_node::world::DiskThreads;
-use odradek_node::{Shutdown, World, memory, shutdown, telemetry};
+use odradek_node::{World, version};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -21,7 +21,7 @@ const STACK_BYTES: usize = 512 * 1024;
 
 /// One controller of an Odradek cluster. Its directory is made by `odradek storage format`.
 #[derive(Parser)]
-#[command(name = "odradek-controller", version)]
+#[command(name = "odradek-controller", version = version::text())]
 struct Arguments {
     /// The configuration, in Kafka's .properties format and with Kafka's names.
     #[arg(long, value_name = "FILE")]
@@ -32,29 +32,25 @@ struct Arguments {
 }
 
 fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    let _last_lines = telemetry::start();
-    if let Err(error) = memory::refuse_huge_pages() {
-        tracing::warn!(%error, "huge pages cannot be refused; this process will take more memory");
-    }
-    match start(&arguments) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
+    version::set_commit(odradek_commit::commit!());
+    program::run(load(&Arguments::parse()), serve)
 }
 
-fn start(arguments: &Arguments) -> anyhow::Result<()> {
-    let file = arguments.config.display().to_string();
-    let bytes = odradek_common::fs::read_file(&odradek_common::fs::RealFs, &arguments.config, 1024 * 1024)
-        .with_context(|| format!("{file} cannot be read"))?;
-    let text = text::decode(&bytes).with_context(|| format!("cannot read {file}"))?;
-    let (config, warnings) = ControllerConfig::load(&text, &file, &arguments.sets)?;
-    for warning in warnings {
-        tracing::warn!("{warning}");
-    }
+fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, ControllerConfig)> {
+    let properties = program::read_properties(&arguments.config, &arguments.sets)?;
+    let (config, warnings) = ControllerConfig::from_properties(&properties)?;
+    let program = NodeProgram {
+        role: NodeRole::Controller,
+        node_id: config.node_id.0,
+        settings: properties.public_changes(),
+        warnings,
+        logging: config.logging.clone(),
+        data_dirs: vec![config.metadata_log_dir.clone()],
+    };
+    Ok((program, config))
+}
+
+fn serve(config: ControllerConfig) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .max_blocking_threads(DiskThreads::default().max())
@@ -63,15 +59,8 @@ fn start(arguments: &Arguments) -> anyhow::Result<()> {
         .enable_all()
         .build()?;
     let result = runtime.block_on(async {
-        let stop = Shutdown::new();
-        let signalled = stop.clone();
         let world = World::real();
-        world.spawn("signals", async move {
-            match shutdown::signal().await {
-                Ok(()) => signalled.trigger(),
-                Err(error) => tracing::error!(%error, "signals cannot be received"),
-            }
-        });
+        let stop = program::handle_signals(&world).await?;
         run(world, config, ControllerOptions::default(), stop).await
     });
     // A disk that hangs must not keep the process from ending.

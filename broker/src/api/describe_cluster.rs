@@ -1,10 +1,11 @@
-//! DescribeCluster (KIP-700, KIP-919, KIP-1073).
+//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics and traffic.
 
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
 use odradek_common::rng::Rng;
 use odradek_metadata::Image;
+use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
 use odradek_wire::{RawTaggedField, own};
@@ -14,8 +15,8 @@ use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// The values of `endpoint_type`.
-const BROKERS: i8 = 1;
-const CONTROLLERS: i8 = 2;
+const BROKERS: i8 = NodeRole::Broker.endpoint_type();
+const CONTROLLERS: i8 = NodeRole::Controller.endpoint_type();
 
 impl Api {
     pub(super) fn describe_cluster(
@@ -29,7 +30,7 @@ impl Api {
             endpoint_type: BROKERS,
             ..DescribeClusterResponse::default()
         };
-        HandlerOutcome::Done(match request.endpoint_type {
+        let response = match request.endpoint_type {
             BROKERS if self.allows(&context, Operation::Describe, Resource::Cluster) => {
                 self.cluster(&context, &request)
             }
@@ -40,7 +41,40 @@ impl Api {
                     .to_owned(),
             ),
             other => error(ErrorCode::UnsupportedEndpointType, format!("Unsupported endpoint type {other}")),
-        })
+        };
+        match NodeQuery::of(&request).filter(|_| response.error_code == 0) {
+            None => HandlerOutcome::Done(response),
+            // Logs name the topics, groups and clients of all users, so only the cluster's administrators may read them.
+            Some(query) if self.allows(&context, Operation::Alter, Resource::Cluster) => self.diagnose(query, response),
+            Some(_) => HandlerOutcome::Done(error(
+                ErrorCode::ClusterAuthorizationFailed,
+                "diagnostics need the permission Alter on the cluster".to_owned(),
+            )),
+        }
+    }
+
+    fn diagnose(
+        &self,
+        query: std::io::Result<NodeQuery>,
+        response: DescribeClusterResponse,
+    ) -> HandlerOutcome<DescribeClusterResponse> {
+        let is_long = matches!(query, Ok(NodeQuery::Stacks { .. }));
+        let answered = diagnostics::respond(self.world.clone(), query, self.controllers(), response);
+        if is_long {
+            // The connection keeps reading, so the sampling ends when the client leaves.
+            return HandlerOutcome::waiting(answered);
+        }
+        // One answer at a time bounds the memory of a connection.
+        HandlerOutcome::Ordered(Box::pin(async move { HandlerOutcome::Done(answered.await) }))
+    }
+
+    fn controllers(&self) -> Vec<NodePeer> {
+        let peers = self.config.controllers.iter().map(|address| NodePeer {
+            role: NodeRole::Controller,
+            node_id: self.config.voters.iter().find(|voter| voter.address == *address).map(|voter| voter.id),
+            address: address.to_string(),
+        });
+        peers.collect()
     }
 
     fn cluster(&self, context: &RequestContext, request: &DescribeClusterRequest) -> DescribeClusterResponse {

@@ -68,16 +68,7 @@ impl RequestSender {
         self.correlation_id = self.correlation_id.wrapping_add(1);
         let parts = encode_request(version, self.correlation_id, Some(self.client_id.clone()), request)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
-        let mut buffers = Vec::with_capacity(parts.len());
-        for part in &parts {
-            match part {
-                MessagePart::Bytes(bytes) => buffers.push(bytes.as_ref()),
-                MessagePart::Outside(_) => {
-                    return Err(io::Error::new(io::ErrorKind::InvalidInput, "records without bytes"));
-                }
-            }
-        }
-        send_vectored(&mut *self.writer, &buffers).await?;
+        send_parts(&mut *self.writer, &parts).await?;
         Ok(self.correlation_id)
     }
 }
@@ -90,19 +81,38 @@ impl ResponseReceiver {
 
     /// Receives the next response undecoded, for [`decode_response`].
     pub async fn receive_frame(&mut self) -> io::Result<Bytes> {
-        let mut prefix = [0; LENGTH_BYTES];
-        self.reader.read_exact(&mut prefix).await?;
-        let len = check_length(prefix, RESPONSE_BYTES_MAX).map_err(invalid)?;
-        // The buffer grows with the bytes that arrive; the length alone reserves little.
-        let mut frame = BytesMut::with_capacity(len.min(1 << 20));
-        while frame.len() < len {
-            let missing = len - frame.len();
-            if (&mut self.reader).take(missing as u64).read_buf(&mut frame).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+        receive_frame(&mut *self.reader, RESPONSE_BYTES_MAX).await
+    }
+}
+
+/// Sends an encoded frame whose records are in memory.
+pub async fn send_parts(writer: &mut dyn SocketWriter, parts: &[MessagePart]) -> io::Result<()> {
+    let mut buffers = Vec::with_capacity(parts.len());
+    for part in parts {
+        match part {
+            MessagePart::Bytes(bytes) => buffers.push(bytes.as_ref()),
+            MessagePart::Outside(_) => {
+                return Err(io::Error::new(io::ErrorKind::InvalidInput, "records without bytes"));
             }
         }
-        Ok(frame.freeze())
     }
+    send_vectored(writer, &buffers).await
+}
+
+/// Receives a frame, and returns it without its length.
+pub async fn receive_frame(reader: &mut dyn SocketReader, bytes_max: usize) -> io::Result<Bytes> {
+    let mut prefix = [0; LENGTH_BYTES];
+    reader.read_exact(&mut prefix).await?;
+    let len = check_length(prefix, bytes_max).map_err(invalid)?;
+    // The buffer grows with the bytes that arrive; the length alone reserves little.
+    let mut frame = BytesMut::with_capacity(len.min(1 << 20));
+    while frame.len() < len {
+        let missing = len - frame.len();
+        if (&mut *reader).take(missing as u64).read_buf(&mut frame).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(frame.freeze())
 }
 
 /// Decodes a response. It must be the one to the request with this correlation id.

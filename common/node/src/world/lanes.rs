@@ -171,6 +171,14 @@ impl DiskPool for Arc<Lanes> {
             (self.start)(ReadyJob { lanes: self.clone(), lane, job: Some(job) });
         }
     }
+
+    fn describe(&self) -> Vec<String> {
+        let line = |(lane, queue): (&Lane, &LaneQueue)| {
+            let disk = lane.disk.map(|id| format!(" of directory {id}")).unwrap_or_default();
+            format!("disk work '{:?}'{disk}: {} running, {} waiting", lane.work, queue.running, queue.waiting.len())
+        };
+        self.lock().iter().map(line).collect()
+    }
 }
 
 impl fmt::Debug for Lanes {

@@ -6,9 +6,22 @@
 
 mod lanes;
 pub mod log_clock;
+mod log_file;
 mod output;
+mod ports;
+pub mod process;
+#[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
+mod profiler;
 mod real;
 mod socket;
+mod task_table;
+
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+mod profiler {
+    pub fn sample_stacks(_: std::time::Duration, _: &dyn Fn() -> bool) -> std::io::Result<String> {
+        Err(std::io::Error::other("stacks are sampled only on x86-64 and AArch64"))
+    }
+}
 
 use std::fmt;
 use std::future::Future;
@@ -24,7 +37,10 @@ use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
+pub use log_file::{LogCursor, LogFile, LogFileLimits, LogPage, read_log_page};
 pub use output::{Output, dropped_lines, flush_stderr};
+pub(crate) use ports::stop_waiting_for_ports;
+pub(crate) use profiler::sample_stacks;
 pub use socket::{Socket, SocketReader, SocketWriter, send_file, send_vectored};
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -86,6 +102,10 @@ pub trait Spawn: Send + Sync {
 /// Threads for work that may wait for a disk. [`DiskWork`] lists the kinds of work, each with lanes of its own.
 pub trait DiskPool: Send + Sync {
     fn execute(&self, lane: Lane, job: DiskJob);
+    /// Describes each lane that has work, for SIGQUIT and reports.
+    fn describe(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// Can end a task. The task continues when its handle is dropped.

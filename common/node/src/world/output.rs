@@ -1,13 +1,19 @@
-//! Standard error, written by a thread of its own from a queue.
+//! The log output, to standard error or a file, written by a thread of its own from a queue.
 //!
 //! The reader of the log may stop reading, and a full pipe blocks its writer. Only this module's thread is blocked then. If the
-//! queue is full, lines are dropped and counted, and the count is written when there is room again.
+//! queue is full, lines are dropped and counted, and the count is written when there is room again. The last lines also
+//! stay in memory, for reports.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
+
+use tracing::Level;
+
+use super::LogFile;
+use crate::telemetry;
 
 /// The size of the queue. A start with many partitions writes some hundred KiB at once.
 const QUEUE_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -20,6 +26,9 @@ static STDERR: OnceLock<Output> = OnceLock::new();
 /// Lines are written together up to this size.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
 
+/// The size of the last lines in memory.
+const RECENT_BYTES_MAX: usize = 256 * 1024;
+
 #[derive(Debug, Default)]
 struct LineQueue {
     lines: VecDeque<Vec<u8>>,
@@ -29,6 +38,11 @@ struct LineQueue {
     dropped: u64,
     /// Those of `dropped` that no line reports yet.
     dropped_unreported: u64,
+    recent: VecDeque<u8>,
+    /// The thread switches to this file before its next write.
+    new_file: Option<LogFile>,
+    /// The thread reopens its file before its next write.
+    should_reopen: bool,
 }
 
 impl LineQueue {
@@ -37,14 +51,26 @@ impl LineQueue {
         self.lines.push_back(line);
     }
 
+    fn remember(&mut self, line: &[u8]) {
+        while !self.recent.is_empty() && self.recent.len() + line.len() > RECENT_BYTES_MAX {
+            let first_len = self.recent.iter().position(|byte| *byte == b'\n').map_or(self.recent.len(), |at| at + 1);
+            self.recent.drain(..first_len);
+        }
+        self.recent.extend(line);
+    }
+
     /// Adds a line that reports the lines missing at this place.
     fn report_dropped(&mut self) {
         if self.dropped_unreported > 0 {
             let dropped = std::mem::take(&mut self.dropped_unreported);
-            let text = format!("{dropped} line(s) of this log are missing here: nobody read it for a while\n");
-            self.push(text.into_bytes());
+            self.push(gap_line(dropped, "its reader or its disk was too slow"));
         }
     }
+}
+
+fn gap_line(count: u64, cause: &str) -> Vec<u8> {
+    let message = format!("{count} line(s) of this log are missing here: {cause}");
+    telemetry::line(Level::WARN, "logging.dropped", &message).into_bytes()
 }
 
 /// A queue of lines for a target that may block. Cheap to clone.
@@ -75,7 +101,10 @@ impl Output {
                 BacktraceStatus::Captured => format!("{backtrace}"),
                 _ => String::new(),
             };
-            output.line(format!("thread '{}' {panic}\n{backtrace}", thread.name().unwrap_or_default()).as_bytes());
+            let message = format!("thread '{}' {panic}", thread.name().unwrap_or_default());
+            for line in std::iter::once(message.as_str()).chain(backtrace.lines()) {
+                output.line(telemetry::line(Level::ERROR, "node.panicked", line).as_bytes());
+            }
         }));
         Ok(output.clone())
     }
@@ -91,6 +120,7 @@ impl Output {
     /// Queues a line, or several that belong together. Never blocks on the target.
     pub fn line(&self, line: &[u8]) {
         let mut queue = self.0.queue();
+        queue.remember(line);
         if queue.bytes + line.len() > QUEUE_BYTES_MAX {
             queue.dropped += 1;
             queue.dropped_unreported += 1;
@@ -100,6 +130,21 @@ impl Output {
         queue.push(line.to_vec());
         drop(queue);
         self.0.changed.notify_all();
+    }
+
+    /// Writes all further lines to a file instead of the target.
+    pub fn redirect(&self, file: LogFile) {
+        self.0.queue().new_file = Some(file);
+    }
+
+    /// Opens the file again before the next line, because another program may have renamed it.
+    pub fn reopen(&self) {
+        self.0.queue().should_reopen = true;
+    }
+
+    /// Returns the last lines, written or not.
+    pub fn recent(&self) -> Vec<u8> {
+        self.0.queue().recent.make_contiguous().to_vec()
     }
 
     /// Waits until all lines are written, for at most `limit`.
@@ -132,12 +177,38 @@ impl SharedQueue {
     }
 
     fn write_all_to(&self, target: &mut impl Write) {
+        let (mut file, mut lost, mut gap) = (None, 0, Vec::new());
         loop {
             let lines = self.next();
-            // An error cannot be reported: this is where errors are reported.
-            let _ = target.write_all(&lines).and_then(|()| target.flush());
-            self.queue().is_writing = false;
+            self.update_file(&mut file);
+            let bytes = [&gap[..], &lines].concat();
+            let written = match &mut file {
+                Some(file) => file.append(&bytes),
+                None => target.write_all(&bytes).and_then(|()| target.flush()),
+            };
+            let mut queue = self.queue();
+            // The next write that succeeds reports the error.
+            (lost, gap) = match written {
+                Ok(()) => (0, Vec::new()),
+                Err(error) => {
+                    let count = lines.split_inclusive(|byte| *byte == b'\n').count() as u64;
+                    queue.dropped += count;
+                    (lost + count, gap_line(lost + count, &error.to_string()))
+                }
+            };
+            queue.is_writing = false;
             self.changed.notify_all();
+        }
+    }
+
+    fn update_file(&self, file: &mut Option<LogFile>) {
+        let mut queue = self.queue();
+        let (new_file, should_reopen) = (queue.new_file.take(), std::mem::take(&mut queue.should_reopen));
+        // Closing a file may wait for its disk.
+        drop(queue);
+        *file = new_file.or(file.take());
+        if should_reopen && let Some(file) = file {
+            file.close();
         }
     }
 
@@ -195,13 +266,34 @@ mod tests {
         for line in lines {
             match line.split_once(" line(s) of this log are missing") {
                 None => seen += 1,
-                Some((count, _)) => reported = count.parse::<u64>().ok(),
+                Some((count, _)) => reported = count.rsplit(' ').next().and_then(|count| count.parse().ok()),
             }
             if reported.is_some() {
                 break;
             }
         }
         assert_eq!((seen, reported), (count as u64 - dropped, Some(dropped)));
+    }
+
+    #[test]
+    fn lines_that_a_full_disk_refuses_stay_in_memory_and_are_reported() {
+        let output =
+            Output::to(std::fs::OpenOptions::new().write(true).open("/dev/full").expect("opened")).expect("started");
+        let line = "x".repeat(999) + "\n";
+        (0..300).for_each(|_| output.line(line.as_bytes()));
+        output.flush(Duration::from_secs(60));
+        assert!(output.recent() == line.repeat(RECENT_BYTES_MAX / line.len()).as_bytes());
+
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let limits = crate::world::LogFileLimits { file_bytes_max: 1000, files_max: 2 };
+        output.redirect(LogFile::open(file.path(), limits, String::new).expect("opened"));
+        output.line(b"again\n");
+        output.flush(Duration::from_secs(60));
+        let text = std::fs::read_to_string(file.path()).expect("read");
+        assert!(
+            text.contains("300 line(s) of this log are missing here: No space") && text.ends_with("again\n"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -12,10 +12,11 @@ use odradek_common::fs::{File, RealFs};
 use odradek_common::time::{Instant, Now, Timestamp};
 use tokio::io::{AsyncWrite, Interest};
 use tokio::net::tcp::OwnedWriteHalf;
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 use super::{
     BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
+    ports, task_table,
 };
 
 pub(super) fn world(threads: DiskThreads) -> World {
@@ -48,16 +49,9 @@ impl Net for RealNet {
 
     fn bind_with_backlog(&self, host: &str, port: u16, backlog: u32) -> BoxFuture<io::Result<Box<dyn Listener>>> {
         let host = if host.is_empty() { "0.0.0.0".to_owned() } else { host.to_owned() };
-        Box::pin(async move {
-            let mut last = io::Error::new(io::ErrorKind::NotFound, format!("{host} is the name of no address"));
-            for address in lookup_host((host.as_str(), port)).await? {
-                match listen(address, backlog) {
-                    Ok(listener) => return Ok(Box::new(RealListener(listener)) as Box<dyn Listener>),
-                    Err(error) => last = error,
-                }
-            }
-            Err(last)
-        })
+        Box::pin(
+            async move { Ok(Box::new(RealListener(ports::bind(&host, port, backlog).await?)) as Box<dyn Listener>) },
+        )
     }
 
     fn resolve(&self, host: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
@@ -67,16 +61,8 @@ impl Net for RealNet {
 
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
         let host = host.to_owned();
-        Box::pin(async move { socket(TcpStream::connect((host.as_str(), port)).await?) })
+        Box::pin(async move { socket(ports::connect(&host, port).await?) })
     }
-}
-
-fn listen(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
-    // A restarted node can bind its port again at once.
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    socket.listen(backlog)
 }
 
 impl Listener for RealListener {
@@ -207,14 +193,14 @@ async fn or_abort(name: &'static str, task: BoxFuture<()>) {
     impl Drop for AbortOnPanic {
         fn drop(&mut self) {
             if std::thread::panicking() {
-                tracing::error!(task = self.0, "a task panicked; the process stops");
+                tracing::error!(event = "node.panicked", task = self.0, "a task panicked; the process stops");
                 super::flush_stderr();
                 std::process::abort();
             }
         }
     }
     let _guard = AbortOnPanic(name);
-    task.await;
+    task_table::listed(name, task).await;
 }
 
 impl Spawn for RealSpawn {

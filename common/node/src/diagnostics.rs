@@ -1,0 +1,188 @@
+//! Queries about a node's process, which brokers and controllers answer alike for `odradek report`.
+//!
+//! A query is JSON in the tagged field `own::DIAGNOSTICS` of DescribeCluster. The same field of the response has the answer, and
+//! the response's error code reports a failure. Older nodes and Apache Kafka omit the field. These types are a contract between
+//! versions: variants and optional fields may be added.
+//!
+//! A query names no path. Each kind of work has a fixed number of threads, and a query above it is refused at once.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fmt, io};
+
+use odradek_common::ErrorCode;
+use odradek_wire::{DescribeClusterRequest, DescribeClusterResponse, RawTaggedField, own};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+
+use crate::program::NodeProgram;
+use crate::world::{LogCursor, LogPage, Output, process, read_log_page, sample_stacks};
+use crate::{World, version};
+
+/// The longest sampling of stacks.
+pub const STACK_SECONDS_MAX: u64 = 300;
+const QUERY_BYTES_MAX: usize = 1024;
+
+// A hanging disk keeps the threads that wait for it, so each kind of work has its own.
+static PROCESS_THREADS: Semaphore = Semaphore::const_new(4);
+static DISK_THREADS: Semaphore = Semaphore::const_new(2);
+static LOG_THREADS: Semaphore = Semaphore::const_new(2);
+static STACK_THREADS: Semaphore = Semaphore::const_new(1);
+
+/// A query. Its answer is text for people unless stated otherwise.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(tag = "query", rename_all = "snake_case")]
+pub enum NodeQuery {
+    /// Returns [`NodeIdentity`] as JSON.
+    Identity,
+    /// The settings of the start that differ from their defaults, without secrets.
+    Settings,
+    Limits,
+    Disks,
+    Tasks,
+    /// Returns a page of the log files, for [`decode_log_page`].
+    Log {
+        before: Option<LogCursor>,
+    },
+    /// The last lines of the log, from memory.
+    RecentLog,
+    /// Samples stacks, and responds afterwards.
+    Stacks {
+        seconds: u64,
+    },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum NodeRole {
+    Controller,
+    Broker,
+}
+
+/// A node, and the nodes that it knows without asking the quorum.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodeIdentity {
+    pub role: NodeRole,
+    pub node_id: i32,
+    pub version: String,
+    /// The nodes of the other role. DescribeCluster itself lists those of the same role.
+    pub peers: Vec<NodePeer>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct NodePeer {
+    pub role: NodeRole,
+    /// `None`: a broker knows only the controller's address.
+    pub node_id: Option<i32>,
+    /// `HOST:PORT`.
+    pub address: String,
+}
+
+impl NodeQuery {
+    /// The tagged field for a request.
+    pub fn field(&self) -> RawTaggedField {
+        RawTaggedField { tag: own::DIAGNOSTICS, data: serde_json::to_vec(self).unwrap_or_default().into() }
+    }
+
+    /// Decodes the query of a request, if it has one.
+    pub fn of(request: &DescribeClusterRequest) -> Option<io::Result<Self>> {
+        let field = own::field(&request.unknown_tagged_fields, own::DIAGNOSTICS)?;
+        let query = (field.len() <= QUERY_BYTES_MAX).then(|| serde_json::from_slice(field).ok()).flatten();
+        Some(query.ok_or_else(|| invalid(format!("version {} does not know this query", version::text()))))
+    }
+}
+
+impl NodeRole {
+    /// The `endpoint_type` of DescribeCluster (KIP-919).
+    pub const fn endpoint_type(self) -> i8 {
+        match self {
+            Self::Broker => 1,
+            Self::Controller => 2,
+        }
+    }
+}
+
+impl fmt::Display for NodeRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Controller => "controller",
+            Self::Broker => "broker",
+        })
+    }
+}
+
+/// Adds the answer to a response. The caller has checked the client's permission.
+pub async fn respond(
+    world: World,
+    query: io::Result<NodeQuery>,
+    peers: Vec<NodePeer>,
+    mut response: DescribeClusterResponse,
+) -> DescribeClusterResponse {
+    match async { answer(world, query?, peers).await }.await {
+        Ok(data) => response.unknown_tagged_fields.push(RawTaggedField { tag: own::DIAGNOSTICS, data: data.into() }),
+        Err(error) => {
+            let is_invalid = error.kind() == io::ErrorKind::InvalidInput;
+            let code = if is_invalid { ErrorCode::InvalidRequest } else { ErrorCode::UnknownServerError };
+            (response.error_code, response.error_message) = (code.code(), Some(error.to_string().into()));
+        }
+    }
+    response
+}
+
+async fn answer(world: World, query: NodeQuery, peers: Vec<NodePeer>) -> io::Result<Vec<u8>> {
+    let program = NodeProgram::current().ok_or_else(|| io::Error::other("this node has no process of its own"))?;
+    match query {
+        NodeQuery::Identity => {
+            let (role, node_id, version) = (program.role, program.node_id, version::text().to_owned());
+            Ok(serde_json::to_vec(&NodeIdentity { role, node_id, version, peers })?)
+        }
+        NodeQuery::Settings => Ok(settings_text(&program.settings).into()),
+        NodeQuery::Limits => blocking(&PROCESS_THREADS, |_| Ok(process::describe_limits())).await,
+        NodeQuery::Tasks => {
+            blocking(&PROCESS_THREADS, move |_| Ok(process::describe_tasks(&world).join("\n") + "\n")).await
+        }
+        NodeQuery::Disks => blocking(&DISK_THREADS, |_| Ok(process::describe_disks(&program.data_dirs))).await,
+        NodeQuery::Log { before } => {
+            let file = program.logging.file.as_deref().ok_or_else(|| invalid("odradek.logging.file is not set"))?;
+            blocking(&LOG_THREADS, move |_| encode_log_page(&read_log_page(Path::new(file), before)?)).await
+        }
+        NodeQuery::RecentLog => Ok(Output::stderr()?.recent()),
+        NodeQuery::Stacks { seconds: seconds @ ..=STACK_SECONDS_MAX } => {
+            blocking(&STACK_THREADS, move |is_wanted| sample_stacks(Duration::from_secs(seconds), is_wanted)).await
+        }
+        NodeQuery::Stacks { .. } => Err(invalid(format!("stacks are sampled for at most {STACK_SECONDS_MAX} s"))),
+    }
+}
+
+async fn blocking<T: Into<Vec<u8>>>(
+    threads: &'static Semaphore,
+    work: impl FnOnce(&dyn Fn() -> bool) -> io::Result<T> + Send + 'static,
+) -> io::Result<Vec<u8>> {
+    let permit = threads.try_acquire().map_err(|_| io::Error::other("the node still works on another report"))?;
+    process::on_own_thread(move |is_wanted| {
+        let _permit = permit;
+        work(is_wanted).map(Into::into)
+    })
+    .await
+}
+
+/// Formats settings as `NAME=VALUE`, one on each line.
+pub fn settings_text<'a>(settings: impl IntoIterator<Item = (&'a String, &'a String)>) -> String {
+    settings.into_iter().map(|(name, value)| format!("{}={}\n", name.escape_debug(), value.escape_debug())).collect()
+}
+
+/// The first line has the page's start as JSON. The bytes follow unchanged.
+fn encode_log_page(page: &LogPage) -> io::Result<Vec<u8>> {
+    Ok([&serde_json::to_vec(&page.start)?[..], b"\n", &page.bytes].concat())
+}
+
+/// Decodes the answer to [`NodeQuery::Log`].
+pub fn decode_log_page(answer: &[u8]) -> io::Result<LogPage> {
+    let mut parts = answer.splitn(2, |byte| *byte == b'\n');
+    let start = serde_json::from_slice(parts.next().unwrap_or_default())?;
+    Ok(LogPage { start, bytes: parts.next().unwrap_or_default().to_vec() })
+}
+
+fn invalid(message: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, message.into())
+}

@@ -1,0 +1,186 @@
+//! The frame of a server's process: its config file, the start of its log, its signals and its exit code.
+//!
+//! Only the `main` of the broker and of the controller start it. The first lines and the answers to signals bypass the log
+//! levels, because every reader of a log needs them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::sync::OnceLock;
+
+use anyhow::Context as _;
+use odradek_common::config::{ConfigWarning, LoggingConfig, Properties};
+use odradek_common::fs::{RealFs, read_file};
+use odradek_common::text;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+use tracing::Level;
+
+use crate::diagnostics::NodeRole;
+use crate::world::{LogFile, LogFileLimits, Output, process, stop_waiting_for_ports};
+use crate::{Shutdown, World, memory, telemetry, version};
+
+const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
+
+static PROGRAM: OnceLock<NodeProgram> = OnceLock::new();
+
+/// The node that this process runs.
+#[derive(Debug)]
+pub struct NodeProgram {
+    pub role: NodeRole,
+    pub node_id: i32,
+    /// The settings that differ from their defaults, without secrets.
+    pub settings: BTreeMap<String, String>,
+    pub warnings: Vec<ConfigWarning>,
+    pub logging: LoggingConfig,
+    pub data_dirs: Vec<PathBuf>,
+}
+
+/// Reads a config file, and adds the `NAME=VALUE`s of the command line.
+pub fn read_properties(path: &Path, sets: &[String]) -> anyhow::Result<Properties> {
+    let source = path.display().to_string();
+    let unreadable = || format!("cannot read {source}");
+    let bytes = read_file(&RealFs, path, CONFIG_BYTES_MAX).with_context(unreadable)?;
+    Ok(Properties::load(&text::decode(&bytes).with_context(unreadable)?, &source, sets)?)
+}
+
+/// Starts the log, calls `serve` with the config, and logs the error that ends the process.
+pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) -> anyhow::Result<()>) -> ExitCode {
+    let mut logs_to_stderr = true;
+    let started = loaded.and_then(|(program, config)| {
+        let program = PROGRAM.get_or_init(|| program);
+        logs_to_stderr = program.start_log()?;
+        Ok((program, config))
+    });
+    let _last_lines = telemetry::start();
+    let result = started.and_then(|(program, config)| {
+        for warning in &program.warnings {
+            tracing::warn!(event = "config.ignored", "{warning}");
+        }
+        serve(config)
+    });
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    // A config file has one line for each of its problems.
+    for problem in format!("{error:#}").lines() {
+        tracing::error!(event = "node.failed", "{problem}");
+        if !logs_to_stderr {
+            eprint!("{}", telemetry::line(Level::ERROR, "node.failed", problem));
+        }
+    }
+    ExitCode::FAILURE
+}
+
+impl NodeProgram {
+    /// Returns `None` in tests and simulations, which run nodes without a process of their own.
+    pub(crate) fn current() -> Option<&'static Self> {
+        PROGRAM.get()
+    }
+
+    /// Returns whether the log reaches standard error.
+    fn start_log(&self) -> anyhow::Result<bool> {
+        let huge_pages = memory::refuse_huge_pages();
+        if let Ok(format) = self.logging.format.parse() {
+            telemetry::set_format(format);
+        }
+        let output = Output::stderr().context("cannot start the thread that writes the log")?;
+        let file = self.logging.file.as_deref().map(|path| self.open_log_file(path)).transpose()?;
+        let is_stderr = file.as_ref().is_none_or(LogFile::is_stderr);
+        if let Some(file) = file {
+            output.redirect(file);
+        }
+        output.line(self.heading(|text| telemetry::line(Level::INFO, "node.started", text)).as_bytes());
+        if let Err(error) = huge_pages {
+            let message = format!("huge pages cannot be disabled, so this process will use more memory: {error}");
+            output.line(telemetry::line(Level::WARN, "node.huge_pages", &message).as_bytes());
+        }
+        Ok(is_stderr)
+    }
+
+    fn open_log_file(&self, path: &str) -> anyhow::Result<LogFile> {
+        let limits = LogFileLimits { file_bytes_max: self.logging.file_bytes_max, files_max: self.logging.files_max };
+        let heading = || {
+            let first_line = |text: &str| telemetry::line(Level::INFO, "node.log_continued", text);
+            Self::current().map(|program| program.heading(first_line)).unwrap_or_default()
+        };
+        LogFile::open(Path::new(path), limits, heading).with_context(|| {
+            format!("cannot open {path} (odradek.logging.file); its directory must exist and be writable")
+        })
+    }
+
+    /// The first lines of each log file.
+    fn heading(&self, first_line: fn(&str) -> String) -> String {
+        let (role, id, pid) = (self.role, self.node_id, std::process::id());
+        let mut first = format!("odradek-{role} {}, node {id}, pid {pid}", version::text());
+        if let LoggingConfig { file: Some(_), file_bytes_max, files_max, .. } = self.logging {
+            first += &format!("; this log keeps {files_max} files of {} KiB", file_bytes_max / 1024);
+        }
+        let settings: Vec<String> = self.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        let settings = format!("settings that differ from the defaults: {}", settings.join(" "));
+        first_line(&first) + &telemetry::line(Level::INFO, "node.settings", &settings)
+    }
+}
+
+/// Handles signals until the process ends, and returns the shutdown that SIGTERM and SIGINT trigger.
+///
+/// The handlers have a thread of their own, so that SIGQUIT is answered while all workers hang.
+pub async fn handle_signals(world: &World) -> anyhow::Result<Shutdown> {
+    let (shutdown, (installed, installation)) = (Shutdown::new(), oneshot::channel());
+    let (task_world, output) = (world.clone(), Output::stderr()?);
+    world.spawn_isolated("signals", async move {
+        match NodeSignals::install() {
+            Ok(signals) => {
+                let _ = installed.send(Ok(shutdown.clone()));
+                signals.serve(&task_world, &output, &shutdown).await;
+            }
+            Err(error) => drop(installed.send(Err(error))),
+        }
+    });
+    installation.await?.context("cannot install the signal handlers")
+}
+
+struct NodeSignals {
+    terminate: Signal,
+    interrupt: Signal,
+    hangup: Signal,
+    quit: Signal,
+}
+
+impl NodeSignals {
+    fn install() -> io::Result<Self> {
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+            hangup: signal(SignalKind::hangup())?,
+            quit: signal(SignalKind::quit())?,
+        })
+    }
+
+    async fn serve(mut self, world: &World, output: &Output, shutdown: &Shutdown) {
+        let write = |message: &str| output.line(telemetry::line(Level::INFO, "node.signal", message).as_bytes());
+        let stop = |name: &str| {
+            write(&format!("received {name}: stopping"));
+            // `deploy/cluster` recognises a stopping node by this thread's name.
+            let _ = rustix::thread::set_name(c"stopping");
+            stop_waiting_for_ports();
+            shutdown.trigger();
+        };
+        loop {
+            tokio::select! {
+                biased;
+                _ = self.terminate.recv() => stop("SIGTERM"),
+                _ = self.interrupt.recv() => stop("SIGINT"),
+                _ = self.hangup.recv() => {
+                    output.reopen();
+                    write("received SIGHUP: reopened odradek.logging.file, if it is set");
+                }
+                _ = self.quit.recv() => {
+                    write("received SIGQUIT: the state of all tasks follows, and the node continues");
+                    for line in process::describe_tasks(world) {
+                        output.line(telemetry::line(Level::INFO, "node.task", &line).as_bytes());
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The files of a node's log output: `FILE` is the current one, `FILE.1` the one before it, and so on.
+//!
+//! Only the output's thread writes them. Reports read them backwards, a page at a time, while the node rotates them.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// The upper bound of `odradek.logging.files.max`.
+const FILES_MAX: u32 = 1000;
+const PAGE_BYTES: u64 = 512 * 1024;
+
+/// The size limits of the log files.
+#[derive(Clone, Copy, Debug)]
+pub struct LogFileLimits {
+    pub file_bytes_max: u64,
+    /// Includes the current file. At least 2.
+    pub files_max: u32,
+}
+
+/// A log file that rotates itself.
+#[derive(Debug)]
+pub struct LogFile {
+    path: PathBuf,
+    limits: LogFileLimits,
+    /// `None`: the next write opens the file.
+    file: Option<File>,
+    /// Returns the first lines of a file that continues the log.
+    heading: fn() -> String,
+    /// Standard error was redirected to the same file. It then follows each rotation, so that the message of a crash is kept.
+    is_stderr: bool,
+}
+
+impl LogFile {
+    /// Opens a file for appending, and deletes rotated files above the limit.
+    pub fn open(path: &Path, limits: LogFileLimits, heading: fn() -> String) -> io::Result<Self> {
+        let file = append_to(path)?;
+        let own = rustix::fs::fstat(&file)?;
+        let stderr = rustix::fs::fstat(io::stderr());
+        let is_stderr = stderr.is_ok_and(|stderr| (stderr.st_dev, stderr.st_ino) == (own.st_dev, own.st_ino));
+        let path = resolved(path);
+        for number in limits.files_max..FILES_MAX {
+            if fs::remove_file(numbered(&path, number)).is_err() {
+                break;
+            }
+        }
+        Ok(Self { path, limits, file: Some(file), heading, is_stderr })
+    }
+
+    /// Whether standard error goes to this file too.
+    pub fn is_stderr(&self) -> bool {
+        self.is_stderr
+    }
+
+    /// Closes the file. The next write opens the file that has its name then.
+    pub(super) fn close(&mut self) {
+        self.file = None;
+    }
+
+    /// Appends whole lines, to a new file if they do not fit.
+    pub(super) fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        let metadata = self.current()?.metadata()?;
+        // Terminals and pipes have no size.
+        if metadata.is_file() {
+            if metadata.nlink() == 0 {
+                // A deleted file would occupy the disk and have no reader.
+                self.close();
+            } else if metadata.len() + lines.len() as u64 > self.limits.file_bytes_max {
+                self.rotate()?;
+            }
+        }
+        write_whole(self.current()?, lines)
+    }
+
+    fn current(&mut self) -> io::Result<&mut File> {
+        let file = self.file.take().map_or_else(|| self.reopen(), Ok)?;
+        Ok(self.file.insert(file))
+    }
+
+    fn reopen(&self) -> io::Result<File> {
+        let mut file = append_to(&self.path)?;
+        if self.is_stderr {
+            // After a failure, only the message of a crash would go to the previous file.
+            let _ = rustix::stdio::dup2_stderr(&file);
+        }
+        if file.metadata()?.len() == 0 {
+            write_whole(&mut file, (self.heading)().as_bytes())?;
+        }
+        Ok(file)
+    }
+
+    fn rotate(&mut self) -> io::Result<()> {
+        let shift = |to: u32| match fs::rename(numbered(&self.path, to - 1), numbered(&self.path, to)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        };
+        if (1..self.limits.files_max).rev().try_for_each(shift).is_err() {
+            // The directory is not writable. The limit still holds, and the newest lines are the ones to keep.
+            self.current()?.set_len(0)?;
+        }
+        // Closing first frees a descriptor for the new file in a process that has no other.
+        self.close();
+        Ok(())
+    }
+}
+
+/// Leaves no part of a line behind on a full disk.
+fn write_whole(file: &mut File, lines: &[u8]) -> io::Result<()> {
+    let len = file.metadata()?.len();
+    file.write_all(lines).inspect_err(|_| drop(file.set_len(len)))
+}
+
+fn append_to(path: &Path) -> io::Result<File> {
+    OpenOptions::new().append(true).create(true).open(path)
+}
+
+/// Rotation renames the target of a symbolic link, not the link.
+fn resolved(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn numbered(path: &Path, number: u32) -> PathBuf {
+    if number == 0 { path.to_owned() } else { path.with_added_extension(number.to_string()) }
+}
+
+/// A position in the log files. It stays valid when its file is renamed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct LogCursor {
+    inode: u64,
+    offset: u64,
+}
+
+/// Consecutive bytes of one log file. They may begin and end inside a line.
+#[derive(Debug, Default)]
+pub struct LogPage {
+    pub bytes: Vec<u8>,
+    /// The position of the first byte. `None`: the page is empty, because no older bytes are kept.
+    pub start: Option<LogCursor>,
+}
+
+/// Reads the page that ends at `before`, or the last one.
+pub fn read_log_page(path: &Path, mut before: Option<LogCursor>) -> io::Result<LogPage> {
+    let path = resolved(path);
+    let finished = before.filter(|cursor| cursor.offset == 0).map(|cursor| cursor.inode);
+    for path in (0..FILES_MAX).map(|number| numbered(&path, number)).filter(|path| path.is_file()) {
+        let file = match File::open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            result => result?,
+        };
+        let metadata = file.metadata()?;
+        let (inode, len) = (metadata.ino(), metadata.len());
+        if before.is_some_and(|cursor| cursor.inode != inode) {
+            continue;
+        }
+        let end = before.take().map_or(len, |cursor| cursor.offset.min(len));
+        // A rotation during this loop shows the finished file again under the next number.
+        if end > 0 && finished != Some(inode) {
+            let offset = end.saturating_sub(PAGE_BYTES);
+            let mut bytes = vec![0; (end - offset) as usize];
+            file.read_exact_at(&mut bytes, offset)?;
+            return Ok(LogPage { bytes, start: Some(LogCursor { inode, offset }) });
+        }
+    }
+    Ok(LogPage::default())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each file has room for the heading and two lines of two bytes.
+    fn small_log(path: &Path, files_max: u32, lines: &str) -> LogFile {
+        let limits = LogFileLimits { file_bytes_max: 6, files_max };
+        let mut log = LogFile::open(path, limits, || "H\n".to_owned()).expect("opened");
+        lines.bytes().for_each(|line| log.append(&[line, b'\n']).expect("written"));
+        log
+    }
+
+    fn contents(path: &Path) -> Vec<String> {
+        (0..9).filter_map(|n| fs::read_to_string(numbered(path, n)).ok()).map(|text| text.replace('\n', "")).collect()
+    }
+
+    #[test]
+    fn files_stay_within_the_limits_and_begin_with_the_heading() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("node.log");
+        small_log(&path, 3, "abcdefgh");
+        assert_eq!(contents(&path), ["Hh", "Hfg", "Hde"]);
+        let mut log = small_log(&path, 2, "i");
+        assert_eq!(contents(&path), ["Hhi", "Hfg"]);
+        fs::remove_file(&path).expect("deleted");
+        log.append(b"j\n").expect("written");
+        assert_eq!(contents(&path), ["Hj", "Hfg"]);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_renamed_stays_within_its_limit() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("log");
+        fs::create_dir(numbered(&path, 1)).expect("created");
+        small_log(&path, 2, "abcd");
+        assert_eq!(contents(&path), ["Hd"]);
+    }
+
+    #[test]
+    fn pages_continue_across_a_rotation() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("log");
+        let old: Vec<u8> = (0..PAGE_BYTES + 7).map(|n| n as u8).collect();
+        fs::write(&path, &old).expect("written");
+        let mut log = small_log(&path, 9, "ab");
+        let (mut all, mut before) = (Vec::new(), None);
+        while let LogPage { bytes, start: Some(start) } = read_log_page(&path, before).expect("read") {
+            (all, before) = ([bytes, all].concat(), Some(start));
+            log.append(b"x\ny\n").expect("written");
+        }
+        assert!(all == [&old[..], b"H\na\nb\n"].concat());
+    }
+}

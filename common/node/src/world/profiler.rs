@@ -1,0 +1,112 @@
+//! Samples the stacks of the threads that use the processor.
+//!
+//! The signal handler only copies registers and stack memory (`sampler`). An ordinary thread unwinds the copies in safe code and
+//! names their functions (`images`), so wrong unwind tables can shorten a stack and cannot crash the node. Buffers and symbol
+//! tables are memory maps, which end with the run.
+
+mod images;
+mod sampler;
+
+use std::collections::{BTreeMap, HashMap};
+use std::io;
+use std::time::{Duration, Instant};
+
+use framehop::{CacheNative, MayAllocateDuringUnwind, Unwinder, UnwinderNative};
+
+use self::images::LoadedImage;
+use self::sampler::{StackSample, StackSampler};
+
+const COLLECT_INTERVAL: Duration = Duration::from_millis(20);
+/// The innermost frames are kept. The outer ones belong to the runtime.
+const FRAMES_MAX: usize = 48;
+/// Bounds the memory of a run at 4 MiB.
+const STACKS_MAX: usize = 10_000;
+const TEXT_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+type StackUnwinder<'a> = UnwinderNative<&'a [u8], MayAllocateDuringUnwind>;
+type UnwindCache = CacheNative<MayAllocateDuringUnwind>;
+
+/// Samples for `duration`, or until `is_wanted` returns false. Blocks meanwhile.
+///
+/// Returns the folded format of flame graph tools, `outer;inner COUNT`, with the most frequent stack first.
+pub fn sample_stacks(duration: Duration, is_wanted: &dyn Fn() -> bool) -> io::Result<String> {
+    let images = LoadedImage::all()?;
+    let (mut unwinder, mut cache) = (StackUnwinder::new(), UnwindCache::new());
+    images.iter().filter_map(LoadedImage::unwind_tables).for_each(|module| unwinder.add_module(module));
+    let (mut counts, mut total) = (HashMap::new(), 0);
+    let (sampler, began) = (StackSampler::start()?, Instant::now());
+    while began.elapsed() < duration && is_wanted() {
+        std::thread::sleep(COLLECT_INTERVAL);
+        sampler.collect(|sample| {
+            let stack = unwind(&unwinder, &mut cache, sample);
+            total += 1;
+            if counts.len() < STACKS_MAX || counts.contains_key(&stack) {
+                *counts.entry(stack).or_default() += 1;
+            }
+        });
+    }
+    drop(sampler);
+    Ok(fold(&images, counts, total))
+}
+
+/// Returns the addresses of a stack, innermost first.
+fn unwind(unwinder: &StackUnwinder<'_>, cache: &mut UnwindCache, sample: &StackSample<'_>) -> Box<[u64]> {
+    let mut read = |address| sample.word_at(address).ok_or(());
+    let mut frames = unwinder.iter_frames(sample.instruction, sample.registers, cache, &mut read);
+    std::iter::from_fn(|| frames.next().ok()?).take(FRAMES_MAX).map(|frame| frame.address_for_lookup()).collect()
+}
+
+fn fold(images: &[LoadedImage], counts: HashMap<Box<[u64]>, u64>, mut remaining: u64) -> String {
+    let mut symbols = BTreeMap::new();
+    symbols.extend(counts.keys().flatten().map(|address| (*address, "[unknown]")));
+    images.iter().for_each(|image| image.name_addresses(&mut symbols));
+    let mut merged: BTreeMap<Vec<&str>, u64> = BTreeMap::new();
+    for (stack, count) in counts {
+        *merged.entry(stack.iter().rev().map(|address| symbols[address]).collect()).or_default() += count;
+    }
+    let mut stacks: Vec<_> = merged.into_iter().collect();
+    stacks.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let mut text = String::new();
+    for (stack, count) in stacks {
+        if text.len() >= TEXT_BYTES_MAX {
+            break;
+        }
+        // Array types contain the separator.
+        let names = stack.iter().map(|symbol| format!("{:#}", rustc_demangle::demangle(symbol)).replace(';', ","));
+        text += &format!("{} {count}\n", names.collect::<Vec<_>>().join(";"));
+        remaining -= count;
+    }
+    if remaining > 0 {
+        text += &format!("[other stacks] {remaining}\n");
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use std::hint::black_box;
+
+    use super::*;
+
+    /// The allocator and the unwinder of panics hold locks that a careless signal handler would need.
+    #[inline(never)]
+    fn allocate_and_unwind() {
+        black_box(vec![1_u8; 10_000]);
+        assert!(std::panic::catch_unwind(|| std::panic::resume_unwind(Box::new(()))).is_err());
+    }
+
+    #[test]
+    fn a_busy_function_is_named_with_its_caller() {
+        let is_found = |line: &str| line.contains("with_its_caller;") && line.contains("tests::allocate_and_unwind");
+        let sampling = std::thread::spawn(move || {
+            let mut runs = (0..300).map(|_| sample_stacks(Duration::from_millis(200), &|| true).expect("sampled"));
+            assert!(runs.any(|text| text.lines().any(is_found)));
+            let _first = StackSampler::start().expect("the last run has ended");
+            assert!(sample_stacks(Duration::ZERO, &|| true).is_err(), "one run at a time");
+        });
+        while !sampling.is_finished() {
+            allocate_and_unwind();
+        }
+        sampling.join().expect("found");
+    }
+}

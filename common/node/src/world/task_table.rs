@@ -1,0 +1,95 @@
+//! The live tasks of this process, for SIGQUIT and reports.
+//!
+//! Each poll costs one reading of the kernel's coarse clock and three stores. Tasks that libraries spawn are not listed.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::BoxFuture;
+
+/// By the address of the state.
+static TASKS: Mutex<BTreeMap<usize, Arc<TaskState>>> = Mutex::new(BTreeMap::new());
+
+struct TaskState {
+    name: &'static str,
+    is_running: AtomicBool,
+    /// The start of the latest poll.
+    polled_ms: AtomicU64,
+}
+
+/// Removes the task from the table when it ends or is aborted.
+struct TaskEntry(Arc<TaskState>);
+
+impl Drop for TaskEntry {
+    fn drop(&mut self) {
+        table().remove(&Arc::as_ptr(&self.0).addr());
+    }
+}
+
+/// Runs a task, and lists it meanwhile.
+pub(super) async fn listed(name: &'static str, mut task: BoxFuture<()>) {
+    let entry = TaskEntry(Arc::new(TaskState { name, is_running: false.into(), polled_ms: now_ms().into() }));
+    table().insert(Arc::as_ptr(&entry.0).addr(), entry.0.clone());
+    std::future::poll_fn(|context| {
+        entry.0.polled_ms.store(now_ms(), Relaxed);
+        entry.0.is_running.store(true, Relaxed);
+        let polled = task.as_mut().poll(context);
+        entry.0.is_running.store(false, Relaxed);
+        polled
+    })
+    .await;
+}
+
+/// Returns one line for the tasks of each name and state. A broker has a task for each connection.
+pub(super) fn describe() -> Vec<String> {
+    let now = now_ms();
+    let mut ages: BTreeMap<(&str, bool), Vec<u64>> = BTreeMap::new();
+    for task in table().values() {
+        let age = now.saturating_sub(task.polled_ms.load(Relaxed));
+        ages.entry((task.name, task.is_running.load(Relaxed))).or_default().push(age);
+    }
+    let line = |((name, is_running), mut ages): ((&str, bool), Vec<u64>)| {
+        ages.sort_unstable();
+        let state = if is_running { "running" } else { "waiting" };
+        let time = match ages[..] {
+            [first, .., last] if first < last => format!("{first} to {last}"),
+            _ => ages[0].to_string(),
+        };
+        format!("task '{name}': {} {state} for {time} ms", ages.len())
+    };
+    ages.into_iter().map(line).collect()
+}
+
+fn table() -> MutexGuard<'static, BTreeMap<usize, Arc<TaskState>>> {
+    TASKS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn now_ms() -> u64 {
+    let now = clock_gettime(ClockId::MonotonicCoarse);
+    (now.tv_sec * 1000 + now.tv_nsec / 1_000_000).unsigned_abs()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_task_is_listed_with_its_state_until_it_is_dropped() {
+        let is_listed = |state: &str| describe().iter().any(|line| line.starts_with(&format!("task 'probe': {state}")));
+        let body = async move {
+            assert!(is_listed("1 running"));
+            std::future::pending().await
+        };
+        let mut task = Box::pin(listed("probe", Box::pin(body)));
+        assert_eq!(task.as_mut().now_or_never(), None);
+        assert!(is_listed("1 waiting"));
+        drop(task);
+        assert!(!is_listed(""));
+    }
+}
