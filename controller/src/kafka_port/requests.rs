@@ -1,0 +1,164 @@
+//! The Kafka requests that a controller serves: its versions, the list of controllers, diagnostics and log levels.
+//!
+//! Every client that reaches the port may send them, as it may call the gRPC admin API.
+
+use anyhow::bail;
+use bytes::Bytes;
+use odradek_common::ErrorCode;
+use odradek_common::config::{HostPort, Voter};
+use odradek_node::World;
+use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
+use odradek_node::loggers::{self, LoggerRefusal};
+use odradek_wire::describe_cluster_response::DescribeClusterBroker;
+use odradek_wire::describe_configs_response::DescribeConfigsResult;
+use odradek_wire::frame::{RequestFrame, encode_response};
+use odradek_wire::incremental_alter_configs_response::AlterConfigsResourceResponse;
+use odradek_wire::{
+    ApiKey, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest,
+    DescribeConfigsResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, MessagePart, Str,
+    api_versions_entries, unsupported_api_versions_version,
+};
+
+use crate::raft::RaftNode;
+use crate::raft::types::WatchReceiver;
+
+const APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 4] = [
+    (ApiKey::ApiVersions, 0..=4),
+    (ApiKey::DescribeConfigs, 1..=4),
+    (ApiKey::IncrementalAlterConfigs, 0..=1),
+    (ApiKey::DescribeCluster, 0..=2),
+];
+
+/// A request can name only one valid resource. The limit keeps its repetitions from occupying Raft's thread.
+const RESOURCES_MAX: usize = 16;
+
+pub struct KafkaRequests {
+    pub world: World,
+    pub node: RaftNode,
+    pub node_id: i32,
+    pub voters: Vec<Voter>,
+    pub cluster_id: Str,
+}
+
+impl KafkaRequests {
+    /// Returns the response to a frame. After an error the connection is closed, as in Kafka.
+    pub async fn handle(&self, frame: Bytes) -> anyhow::Result<Vec<MessagePart>> {
+        let frame = RequestFrame::parse(frame)?;
+        let (key, version, id) = (frame.api_key, frame.api_version, frame.correlation_id);
+        let is_served = APIS.iter().any(|(served, versions)| *served == key && versions.contains(&version));
+        let api_keys = api_versions_entries(APIS);
+        let response = match (key, is_served) {
+            (ApiKey::ApiVersions, false) => encode_response(key, 0, id, &unsupported_api_versions_version(api_keys)),
+            (ApiKey::ApiVersions, true) => {
+                encode_response(key, version, id, &ApiVersionsResponse { api_keys, ..Default::default() })
+            }
+            (ApiKey::DescribeCluster, true) => {
+                encode_response(key, version, id, &self.describe_cluster(frame.decode()?).await)
+            }
+            (ApiKey::DescribeConfigs, true) => encode_response(key, version, id, &self.describe(frame.decode()?)),
+            (ApiKey::IncrementalAlterConfigs, true) => encode_response(key, version, id, &self.alter(frame.decode()?)),
+            _ => bail!("{key} v{version} is not served by controllers"),
+        };
+        Ok(response?)
+    }
+
+    async fn describe_cluster(&self, request: DescribeClusterRequest) -> DescribeClusterResponse {
+        if request.endpoint_type != NodeRole::Controller.endpoint_type() {
+            let (error_code, error_message) = error_fields(Some(wrong_endpoint(request.endpoint_type)));
+            return DescribeClusterResponse { error_code, error_message, ..Default::default() };
+        }
+        let controllers = self.voters.iter().map(|voter| DescribeClusterBroker {
+            broker_id: voter.id,
+            host: voter.address.host.as_str().into(),
+            port: voter.address.port.into(),
+            ..Default::default()
+        });
+        let leader = self.node.raft.server_metrics().borrow_watched().current_leader;
+        let response = DescribeClusterResponse {
+            endpoint_type: request.endpoint_type,
+            cluster_id: self.cluster_id.clone(),
+            controller_id: leader.and_then(|id| i32::try_from(id).ok()).unwrap_or(-1),
+            brokers: controllers.collect(),
+            ..Default::default()
+        };
+        match NodeQuery::of(&request) {
+            Some(query) => diagnostics::respond(self.world.clone(), query, self.brokers(), response).await,
+            None => response,
+        }
+    }
+
+    fn brokers(&self) -> Vec<NodePeer> {
+        let image = self.node.view.image();
+        let endpoints =
+            image.brokers().flat_map(|broker| broker.endpoints.iter().map(|endpoint| (broker.id, endpoint)));
+        let peers = endpoints.map(|(id, endpoint)| NodePeer {
+            role: NodeRole::Broker,
+            node_id: Some(id.0),
+            address: HostPort { host: endpoint.host.clone(), port: endpoint.port }.to_string(),
+        });
+        peers.collect()
+    }
+
+    fn describe(&self, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+        let results = request.resources.into_iter().enumerate().map(|(index, resource)| {
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
+            let keys = resource.configuration_keys.unwrap_or_default();
+            let is_selected = |logger: &str| keys.is_empty() || keys.iter().any(|key| key.as_str() == logger);
+            let refusal = self.check_resource(index, resource_type, &resource_name).err();
+            let configs = if refusal.is_none() { loggers::describe(is_selected) } else { Vec::new() };
+            let (error_code, error_message) = error_fields(refusal);
+            DescribeConfigsResult {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                configs,
+                ..Default::default()
+            }
+        });
+        DescribeConfigsResponse { results: results.collect(), ..Default::default() }
+    }
+
+    fn alter(&self, request: IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse {
+        let responses = request.resources.into_iter().enumerate().map(|(index, resource)| {
+            let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
+            let edits = resource.configs.iter().map(|edit| (&*edit.name, edit.config_operation, edit.value.as_deref()));
+            let checked = self.check_resource(index, resource_type, &resource_name);
+            let altered = checked.and_then(|()| loggers::alter(edits, request.validate_only));
+            let (error_code, error_message) = error_fields(altered.err());
+            AlterConfigsResourceResponse {
+                error_code,
+                error_message,
+                resource_type,
+                resource_name,
+                ..Default::default()
+            }
+        });
+        IncrementalAlterConfigsResponse { responses: responses.collect(), ..Default::default() }
+    }
+
+    fn check_resource(&self, index: usize, resource_type: i8, name: &str) -> Result<(), LoggerRefusal> {
+        let problem = if resource_type != loggers::RESOURCE_TYPE {
+            "Controllers serve only broker-loggers; use --bootstrap-server for other configs".to_owned()
+        } else if index >= RESOURCES_MAX {
+            format!("A request to a controller may name at most {RESOURCES_MAX} resources")
+        } else if name.parse() != Ok(self.node_id) {
+            format!("Unexpected node id. Expected {}, but received {name}", self.node_id)
+        } else {
+            return Ok(());
+        };
+        Err((ErrorCode::InvalidRequest, problem))
+    }
+}
+
+fn wrong_endpoint(endpoint_type: i8) -> (ErrorCode, String) {
+    if endpoint_type != NodeRole::Broker.endpoint_type() {
+        return (ErrorCode::UnsupportedEndpointType, format!("Unsupported endpoint type {endpoint_type}"));
+    }
+    let message = "The request was sent to an endpoint of type CONTROLLER, but we wanted an endpoint of type BROKER";
+    (ErrorCode::MismatchedEndpointType, message.to_owned())
+}
+
+fn error_fields(refusal: Option<(ErrorCode, String)>) -> (i16, Option<Str>) {
+    refusal.map_or((0, None), |(code, message)| (code.code(), Some(message.into())))
+}
