@@ -1,0 +1,103 @@
+//! The state of quorum, brokers, partitions and groups for a report.
+//!
+//! Most files are the output of other `odradek` commands. Each runs as a process of its own, which can be ended at the deadline.
+
+use std::io::{self, Read};
+use std::process::{Command, Stdio};
+
+use futures::future::{join_all, select_ok};
+use odradek_node::diagnostics::NodeRole;
+use odradek_node::world::process::on_own_thread;
+use odradek_wire::MetadataRequest;
+
+use super::archive::ReportPart;
+use super::nodes::{FoundCluster, FoundNode, NodeClient};
+use crate::output::{id, ids, table};
+
+/// Each file with the command that prints it.
+const COMMANDS: &[(&str, &str)] = &[
+    ("status", "status"),
+    ("quorum", "quorum status"),
+    ("features", "quorum features"),
+    ("brokers", "broker list"),
+    ("log-dirs", "broker log-dirs"),
+    ("topics", "topic list --internal"),
+    ("configs", "config list"),
+    ("groups", "group describe --all-groups"),
+    ("transactions", "txn list"),
+    ("changes", "changes --since=-24h"),
+];
+
+pub async fn collect(client: &NodeClient, cluster: &FoundCluster) -> Vec<ReportPart> {
+    let flags = &address_flags(cluster);
+    let outputs = join_all(COMMANDS.iter().map(|(file, command)| async move {
+        ReportPart::new(format!("cluster/{file}.txt"), run(client, command, flags).await)
+    }));
+    let (mut parts, partitions) = futures::join!(outputs, partitions(client, cluster));
+    parts.push(ReportPart::new("cluster/partitions.txt".to_owned(), partitions));
+    parts
+}
+
+/// Responding nodes come first, so that a command does not spend its time on a hanging one.
+fn address_flags(cluster: &FoundCluster) -> Vec<String> {
+    let flag = |(role, flag)| {
+        let mut nodes: Vec<&FoundNode> = cluster.nodes.iter().filter(|node| node.at.role == role).collect();
+        nodes.sort_by_key(|node| node.version.is_err());
+        let addresses: Vec<String> = nodes.iter().map(|node| node.at.address.to_string()).collect();
+        (!addresses.is_empty()).then(|| format!("{flag}={}", addresses.join(",")))
+    };
+    [(NodeRole::Controller, "--admin"), (NodeRole::Broker, "--bootstrap")].into_iter().filter_map(flag).collect()
+}
+
+async fn run(client: &NodeClient, words: &str, flags: &[String]) -> io::Result<String> {
+    if flags.is_empty() {
+        return Err(io::Error::other("no address of the cluster is known"));
+    }
+    // The command's own message says more than a missed deadline.
+    let timeout = format!("--timeout={}", (client.remaining().as_secs() / 2).max(1));
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(words.split(' ')).args(flags).arg(timeout);
+    let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let (stdout, stderr) = (read_pipe(child.stdout.take()), read_pipe(child.stderr.take()));
+    let printed = client.in_time(futures::future::try_join(stdout, stderr)).await;
+    if printed.is_err() {
+        child.kill()?;
+    }
+    let (status, (stdout, stderr)) = (child.wait()?, printed?);
+    // `status` prints its findings and fails when the cluster is unhealthy.
+    if stdout.is_empty() && !status.success() {
+        let last = stderr.lines().last().map(|line| line.trim_start_matches("odradek: ").to_owned());
+        return Err(io::Error::other(last.unwrap_or_else(|| status.to_string())));
+    }
+    Ok(format!("$ odradek {words}\n{stdout}{stderr}"))
+}
+
+async fn read_pipe(pipe: Option<impl Read + Send + 'static>) -> io::Result<String> {
+    on_own_thread(|_| pipe.map_or(Ok(String::new()), io::read_to_string)).await
+}
+
+/// A broker answers from its own copy of the metadata, also without a quorum.
+async fn partitions(client: &NodeClient, cluster: &FoundCluster) -> io::Result<String> {
+    let request = &MetadataRequest { topics: None, ..Default::default() };
+    let brokers = cluster.nodes.iter().filter(|node| node.at.role == NodeRole::Broker && node.version.is_ok());
+    let ask = |node: &FoundNode| {
+        let at = node.at.clone();
+        Box::pin(async move { Ok::<_, io::Error>((at.name(), client.call(&at.address, 9, request).await?)) })
+    };
+    let calls: Vec<_> = brokers.take(2).map(ask).collect();
+    if calls.is_empty() {
+        return Err(io::Error::other("no broker responds"));
+    }
+    let ((source, metadata), _) = select_ok(calls).await?;
+    let mut rows = Vec::new();
+    for topic in &metadata.topics {
+        rows.extend(topic.partitions.iter().map(|partition| {
+            let numbers = [partition.partition_index, partition.leader_id, partition.leader_epoch].map(id);
+            let lists =
+                [&partition.replica_nodes, &partition.isr_nodes, &partition.offline_replicas].map(|list| ids(list));
+            [&[topic.name.as_deref().unwrap_or_default().to_owned()][..], &numbers, &lists].concat()
+        }));
+    }
+    let head = ["TOPIC", "PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE"];
+    Ok(format!("From the metadata of {source}:\n{}", table(&head, &rows)))
+}

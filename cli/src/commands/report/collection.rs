@@ -1,0 +1,157 @@
+//! `odradek report`: collects all parts at the same time, and lists those that are missing.
+
+use std::io::Write;
+use std::time::Duration;
+
+use futures::future::join_all;
+use jiff::{SignedDuration, Timestamp};
+use odradek_node::diagnostics::NodeQuery;
+use odradek_node::{World, version};
+use serde::Serialize;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use super::archive::{ReportArchive, ReportPart};
+use super::local::LocalNode;
+use super::node_files::{self, LogWindow};
+use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
+use super::{ReportArgs, cluster_state};
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output::{self, table};
+
+const LOG_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
+/// The nodes share this equally. It bounds this command's memory and its time for compression.
+const LOG_BYTES_MAX: usize = 128 * 1024 * 1024;
+
+#[derive(Serialize)]
+struct ReportSummary {
+    file: String,
+    bytes: u64,
+    missing: Vec<MissingPart>,
+}
+
+#[derive(Serialize)]
+struct MissingPart {
+    part: String,
+    reason: String,
+}
+
+pub async fn execute(context: &Context, arguments: &ReportArgs) -> Result<(), CliError> {
+    let (time, limit) = (Timestamp::now(), Duration::from_secs(arguments.collect_seconds));
+    let client = NodeClient::new(&context.world, limit);
+    let (cluster, locals) = find_nodes(context, arguments, limit / 4).await?;
+    let interrupt = signal(SignalKind::interrupt())?;
+    let mut archive = ReportArchive::create(arguments.file.as_deref(), time)?;
+    let window = LogWindow { since: time - LOG_AGE_MAX, bytes_max: LOG_BYTES_MAX / cluster.nodes.len().max(1) };
+    let (of_nodes, state, stacks) = futures::join!(
+        node_parts(&client, &cluster, &locals, window),
+        cluster_state::collect(&client, &cluster),
+        stacks(&context.world, &cluster, arguments.stack_seconds, client.remaining(), interrupt),
+    );
+    let parts: Vec<ReportPart> = [of_nodes, state, stacks].into_iter().flatten().collect();
+    let mut missing = Vec::new();
+    for ReportPart { path, content } in parts {
+        match content {
+            Ok(content) => archive.add(&path, &content)?,
+            Err(reason) => missing.push(MissingPart { part: path, reason: reason.replace(char::is_control, " ") }),
+        }
+    }
+    archive.add("README.txt", readme(&cluster, time, &missing).as_bytes())?;
+    let summary = ReportSummary { file: archive.path.display().to_string(), bytes: archive.finish()?, missing };
+    output::print(context.global.output, &summary, |summary| {
+        format!("wrote {} ({})\n{}", summary.file, output::bytes(summary.bytes), missing_text(&summary.missing))
+    })
+}
+
+async fn find_nodes(
+    context: &Context,
+    arguments: &ReportArgs,
+    limit: Duration,
+) -> Result<(FoundCluster, Vec<LocalNode>), CliError> {
+    let given = arguments.dir.as_deref().map(LocalNode::all_in).transpose()?;
+    let mut seeds: Vec<NodeAddress> = given.iter().flatten().filter_map(LocalNode::address).collect();
+    // `--dir` names a cluster, as the other flags do, and so overrides the environment.
+    if given.is_none() || context.global.admin.is_some() || context.global.bootstrap.is_some() {
+        seeds.extend(nodes::seeds(context)?);
+    }
+    let mut cluster = nodes::discover(&context.world, seeds, limit).await;
+    let locals = given.or_else(|| LocalNode::nearest(&cluster)).unwrap_or_default();
+    if cluster.id.is_none() && locals.is_empty() {
+        return Err(cluster.unreachable("check the address, or name the cluster's directory with --dir"));
+    }
+    for local in locals.iter().filter_map(LocalNode::address) {
+        let unnamed = cluster.nodes.iter_mut().filter(|node| node.at.id.is_none() && node.at.address == local.address);
+        unnamed.for_each(|node| node.at = local.clone());
+    }
+    Ok((cluster, locals))
+}
+
+fn answering(cluster: &FoundCluster) -> impl Iterator<Item = &NodeAddress> {
+    cluster.nodes.iter().filter(|node| matches!(node.version, Ok(Some(_)))).map(|node| &node.at)
+}
+
+async fn node_parts(
+    client: &NodeClient,
+    cluster: &FoundCluster,
+    locals: &[LocalNode],
+    window: LogWindow,
+) -> Vec<ReportPart> {
+    let local_of = |node: &NodeAddress| locals.iter().find(|local| local.name() == node.name());
+    let asked = answering(cluster).map(|node| node_files::ask(client, node, local_of(node), window));
+    let silent = locals.iter().filter(|local| answering(cluster).all(|node| node.name() != local.name()));
+    let (asked, read) =
+        futures::join!(join_all(asked), join_all(silent.map(|node| node_files::read(client, node, window))));
+    let absent = cluster.nodes.iter().filter_map(|node| {
+        let problem = match &node.version {
+            Ok(Some(_)) => return None,
+            Ok(None) => "has no diagnostics: it runs an older version, or Apache Kafka",
+            Err(problem) => problem,
+        };
+        let substitute = match local_of(&node.at) {
+            Some(_) => "its directory was read instead",
+            None => "copy its log from its machine",
+        };
+        Some(ReportPart::missing(node.at.name(), format!("{problem}; {substitute}")))
+    });
+    absent.chain(asked.into_iter().chain(read).flatten()).collect()
+}
+
+/// Ctrl-C gives up the stacks and keeps the rest of the report.
+async fn stacks(
+    world: &World,
+    cluster: &FoundCluster,
+    seconds: u64,
+    grace: Duration,
+    mut interrupt: Signal,
+) -> Vec<ReportPart> {
+    if seconds == 0 || answering(cluster).next().is_none() {
+        return Vec::new();
+    }
+    let _ = writeln!(std::io::stderr(), "sampling stacks for {seconds} s; Ctrl-C writes the report without them");
+    let client = &NodeClient::new(world, Duration::from_secs(seconds) + grace);
+    let sampled = join_all(answering(cluster).map(|node| async move {
+        ReportPart::new(
+            format!("{}/stacks.folded", node.name()),
+            client.query(node, NodeQuery::Stacks { seconds }).await,
+        )
+    }));
+    tokio::select! {
+        parts = sampled => parts,
+        _ = interrupt.recv() => vec![ReportPart::missing("stacks".to_owned(), "the sampling was interrupted")],
+    }
+}
+
+fn readme(cluster: &FoundCluster, time: Timestamp, missing: &[MissingPart]) -> String {
+    let row = |node: &FoundNode| {
+        let version = node.version.clone().ok().flatten().unwrap_or_else(|| "unknown".to_owned());
+        vec![node.at.name(), node.at.address.to_string(), version]
+    };
+    let nodes = table(&["NODE", "ADDRESS", "VERSION"], &cluster.nodes.iter().map(row).collect::<Vec<_>>());
+    let (id, version) = (cluster.id.as_deref().unwrap_or("unknown"), version::text());
+    format!("cluster {id}\nwritten at {time:.0} by odradek {version}\n\n{nodes}\n{}", missing_text(missing))
+}
+
+fn missing_text(missing: &[MissingPart]) -> String {
+    let lines: String = missing.iter().map(|MissingPart { part, reason }| format!("  {part}: {reason}\n")).collect();
+    if lines.is_empty() { "nothing is missing\n".to_owned() } else { format!("missing:\n{lines}") }
+}

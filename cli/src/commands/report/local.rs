@@ -1,0 +1,78 @@
+//! The nodes in a directory of `deploy/cluster`. Their files replace the answers of nodes that do not respond.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use odradek_common::config::Properties;
+use odradek_node::diagnostics::{NodeRole, settings_text};
+use odradek_node::program::read_properties;
+
+use super::nodes::{FoundCluster, NodeAddress};
+use crate::error::CliError;
+
+const CONFIG_FILE: &str = "server.properties";
+
+/// A node's directory. Its config is not validated: an invalid one may be the reason why the node is down.
+pub struct LocalNode {
+    dir: PathBuf,
+    properties: Result<Properties, String>,
+}
+
+impl LocalNode {
+    /// Lists the nodes of a cluster's directory.
+    pub fn all_in(dir: &Path) -> Result<Vec<Self>, CliError> {
+        let wrong = |problem: &str| {
+            CliError::usage(format!("--dir {}: {problem}; name the directory of `deploy/cluster`", dir.display()))
+        };
+        let entries = fs::read_dir(dir).map_err(|error| wrong(&error.to_string()))?;
+        let dirs = entries.flatten().map(|entry| entry.path()).filter(|dir| dir.join(CONFIG_FILE).exists());
+        let nodes: Vec<Self> = dirs.map(Self::read).collect();
+        if nodes.is_empty() { Err(wrong("no NODE/server.properties found")) } else { Ok(nodes) }
+    }
+
+    /// Lists the nodes of the nearest `.odradek`, unless they belong to another cluster.
+    pub fn nearest(cluster: &FoundCluster) -> Option<Vec<Self>> {
+        let dir = std::env::current_dir().ok()?.ancestors().map(|dir| dir.join(".odradek")).find(|dir| dir.is_dir())?;
+        let nodes = Self::all_in(&dir).ok()?;
+        let is_asked = |local: NodeAddress| cluster.nodes.iter().any(|node| node.at.address == local.address);
+        let is_same = match &cluster.id {
+            Some(id) => read_properties(&dir.join("cluster"), &[]).ok()?.get("cluster.id")?.value == *id,
+            None => nodes.iter().filter_map(Self::address).any(is_asked),
+        };
+        is_same.then_some(nodes)
+    }
+
+    fn read(dir: PathBuf) -> Self {
+        Self { properties: read_properties(&dir.join(CONFIG_FILE), &[]).map_err(|error| format!("{error:#}")), dir }
+    }
+
+    pub fn name(&self) -> String {
+        let of_dir = || self.dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        self.address().map_or_else(of_dir, |address| address.name())
+    }
+
+    pub fn address(&self) -> Option<NodeAddress> {
+        let role = if self.value("process.roles")? == "controller" { NodeRole::Controller } else { NodeRole::Broker };
+        let (_, address) = self.value("listeners")?.split(',').next()?.split_once("://")?;
+        let host = if address.starts_with(':') { "127.0.0.1" } else { "" };
+        let address = format!("{host}{}", address.trim()).parse().ok()?;
+        Some(NodeAddress { role, id: Some(self.value("node.id")?.parse().ok()?), address })
+    }
+
+    pub fn settings(&self) -> Result<String, &String> {
+        self.properties.as_ref().map(|properties| settings_text(&properties.public_changes()))
+    }
+
+    pub fn log_file(&self) -> PathBuf {
+        self.value("odradek.logging.file").map_or_else(|| self.dir.join("log"), PathBuf::from)
+    }
+
+    pub fn data_dirs(&self) -> Vec<PathBuf> {
+        let lists = ["metadata.log.dir", "log.dirs", "log.dir"].into_iter().filter_map(|name| self.value(name));
+        lists.flat_map(|list| list.split(',')).map(|dir| dir.trim().into()).collect()
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        Some(self.properties.as_ref().ok()?.get(name)?.value.trim()).filter(|value| !value.is_empty())
+    }
+}

@@ -1,0 +1,188 @@
+//! `odradek log-level`, over Kafka's config resource `BROKER_LOGGER` (KIP-412).
+
+use std::collections::BTreeMap;
+use std::io;
+use std::str::FromStr;
+
+use futures::future::join_all;
+use odradek_node::loggers::{DELETE, RESOURCE_TYPE, SET};
+use odradek_node::telemetry::{self, ROOT};
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use odradek_wire::{DescribeConfigsRequest, IncrementalAlterConfigsRequest, Str};
+use serde::Serialize;
+
+use super::LogLevelArgs;
+use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient, check};
+use crate::commands::Context;
+use crate::error::{CliError, Exit};
+use crate::output::{self, table};
+
+/// Levels by logger.
+type NodeLevels = BTreeMap<String, String>;
+
+/// `[LOGGER=]LEVEL`.
+#[derive(Clone, Debug)]
+pub struct LevelEdit {
+    logger: String,
+    /// In upper case. `None` resets the logger.
+    level: Option<String>,
+}
+
+impl FromStr for LevelEdit {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (logger, level) = text.split_once('=').unwrap_or((ROOT, text));
+        let level = match level.to_ascii_uppercase().as_str() {
+            "RESET" if logger == ROOT => Some("INFO".to_owned()),
+            "RESET" => None,
+            level if telemetry::level(level).is_some() => Some(level.to_owned()),
+            _ => return Err("write LEVEL or LOGGER=LEVEL, with error, warn, info, debug, trace or reset"),
+        };
+        Ok(Self { logger: logger.to_owned(), level })
+    }
+}
+
+#[derive(Default, Serialize)]
+struct LevelsReport {
+    levels: Vec<LevelEntry>,
+}
+
+#[derive(Serialize)]
+struct LevelEntry {
+    node_id: Option<i32>,
+    role: String,
+    logger: String,
+    level: String,
+}
+
+pub async fn execute(context: &Context, arguments: &LogLevelArgs) -> Result<(), CliError> {
+    let client = &NodeClient::new(&context.world, context.global.timeout);
+    let cluster = nodes::discover(&context.world, nodes::seeds(context)?, context.global.timeout / 4).await;
+    let nodes = select(&cluster, &arguments.node)?;
+    let before = join_all(nodes.iter().map(|node| async move {
+        node.version.clone().map_err(io::Error::other)?;
+        describe(client, &node.at).await
+    }));
+    let before = before.await;
+    check_loggers(&arguments.edits, &before.iter().flatten().collect::<Vec<_>>())?;
+    let after = nodes
+        .iter()
+        .zip(before)
+        .map(|(node, levels)| async move { alter(client, &node.at, levels?, &arguments.edits).await });
+    let (mut report, mut failures) = (LevelsReport::default(), Vec::new());
+    for (node, levels) in nodes.iter().zip(join_all(after).await) {
+        match levels {
+            Ok(levels) => report.levels.extend(entries(&node.at, &levels, arguments)),
+            Err(error) => failures.push(format!("{}: {error}", node.at.name())),
+        }
+    }
+    if failures.len() < nodes.len() {
+        output::print(context.global.output, &report, text)?;
+    }
+    if failures.is_empty() { Ok(()) } else { Err(CliError::failed(failures.join("; "))) }
+}
+
+fn select<'a>(cluster: &'a FoundCluster, ids: &[i32]) -> Result<Vec<&'a FoundNode>, CliError> {
+    if cluster.id.is_none() {
+        return Err(cluster.unreachable("check the address"));
+    }
+    let known: Vec<i32> = cluster.nodes.iter().filter_map(|node| node.at.id).collect();
+    if let Some(id) = ids.iter().find(|id| !known.contains(id)) {
+        return Err(CliError::new(
+            Exit::NotFound,
+            format!("no node has the id {id}; the ids are {}", output::ids(&known)),
+        ));
+    }
+    Ok(cluster.nodes.iter().filter(|node| ids.is_empty() || node.at.id.is_some_and(|id| ids.contains(&id))).collect())
+}
+
+/// Refuses a misspelt logger before any level changes.
+fn check_loggers(edits: &[LevelEdit], nodes: &[&NodeLevels]) -> Result<(), CliError> {
+    for LevelEdit { logger, .. } in edits {
+        let known = nodes.iter().flat_map(|levels| levels.keys());
+        let nearest = known.min_by_key(|name| (!name.ends_with(logger), strsim::levenshtein(name, logger)));
+        if let Some(nearest) = nearest.filter(|nearest| *nearest != logger) {
+            return Err(CliError::failed(format!(
+                "no selected node has the logger {logger:?}; did you mean {nearest:?}? `odradek log-level --all` lists all"
+            )));
+        }
+    }
+    Ok(())
+}
+
+async fn describe(client: &NodeClient, node: &NodeAddress) -> io::Result<NodeLevels> {
+    let resource = DescribeConfigsResource {
+        resource_type: RESOURCE_TYPE,
+        resource_name: resource_name(node),
+        configuration_keys: None,
+        ..Default::default()
+    };
+    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let results = client.call(&node.address, 4, &request).await?.results;
+    results.iter().try_for_each(|result| check(result.error_code, result.error_message.as_deref()))?;
+    let configs = results.iter().flat_map(|result| &result.configs);
+    Ok(configs.filter_map(|config| Some((config.name.to_string(), config.value.as_deref()?.to_owned()))).collect())
+}
+
+/// Applies the edits of the loggers that the node has, and returns its levels afterwards.
+async fn alter(
+    client: &NodeClient,
+    node: &NodeAddress,
+    levels: NodeLevels,
+    edits: &[LevelEdit],
+) -> io::Result<NodeLevels> {
+    let own = edits.iter().filter(|edit| levels.contains_key(&edit.logger));
+    let last: BTreeMap<&str, Option<&str>> = own.map(|edit| (&*edit.logger, edit.level.as_deref())).collect();
+    if last.is_empty() {
+        return Ok(levels);
+    }
+    let configs = last.into_iter().map(|(logger, level)| AlterableConfig {
+        name: logger.into(),
+        config_operation: if level.is_some() { SET } else { DELETE },
+        value: level.map(Str::from),
+        ..Default::default()
+    });
+    let (resource_name, configs) = (resource_name(node), configs.collect());
+    let resource = AlterConfigsResource { resource_type: RESOURCE_TYPE, resource_name, configs, ..Default::default() };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    for response in client.call(&node.address, 1, &request).await?.responses {
+        check(response.error_code, response.error_message.as_deref())?;
+    }
+    describe(client, node).await
+}
+
+fn resource_name(node: &NodeAddress) -> Str {
+    node.id.unwrap_or(-1).to_string().into()
+}
+
+/// After a change, only the edited loggers are shown.
+fn entries(node: &NodeAddress, levels: &NodeLevels, arguments: &LogLevelArgs) -> Vec<LevelEntry> {
+    let is_shown = |logger: &str, level| match &arguments.edits[..] {
+        [] => logger == ROOT || inherited_level(levels, logger) != Some(level),
+        edits => edits.iter().any(|edit| edit.logger == logger),
+    };
+    let mut shown: Vec<_> = levels.iter().filter(|(logger, level)| arguments.all || is_shown(logger, *level)).collect();
+    shown.sort_by_key(|(logger, _)| *logger != ROOT);
+    let entry = |(logger, level): (&String, &String)| LevelEntry {
+        node_id: node.id,
+        role: node.role.to_string(),
+        logger: logger.clone(),
+        level: level.clone(),
+    };
+    shown.into_iter().map(entry).collect()
+}
+
+/// Kafka separates the parts of a logger's name by dots.
+fn inherited_level<'a>(levels: &'a NodeLevels, logger: &str) -> Option<&'a String> {
+    let parents = logger.rmatch_indices([':', '.']).map(|(end, _)| &logger[..end]);
+    parents.chain([ROOT]).find_map(|parent| levels.get(parent))
+}
+
+fn text(report: &LevelsReport) -> String {
+    let row = |entry: &LevelEntry| {
+        vec![output::id(entry.node_id.unwrap_or(-1)), entry.role.clone(), entry.logger.clone(), entry.level.clone()]
+    };
+    table(&["NODE", "ROLE", "LOGGER", "LEVEL"], &report.levels.iter().map(row).collect::<Vec<_>>())
+}

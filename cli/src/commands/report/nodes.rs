@@ -1,0 +1,209 @@
+//! Finds all nodes of a cluster from any of them, and sends requests to single nodes.
+//!
+//! Each node names the others from its own memory. All are asked at the same time, so hanging nodes cost one timeout together.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_node::diagnostics::{NodeIdentity, NodeQuery, NodeRole};
+use odradek_node::{Connection, World};
+use odradek_wire::{ApiKey, ApiVersionsRequest, DescribeClusterRequest, DescribeClusterResponse, Request, own};
+
+use crate::commands::Context;
+use crate::error::CliError;
+
+/// The first version of DescribeCluster that lists fenced brokers.
+const WITH_FENCED: i16 = 2;
+
+/// An address at which a node is expected.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct NodeAddress {
+    pub role: NodeRole,
+    pub id: Option<i32>,
+    pub address: HostPort,
+}
+
+impl NodeAddress {
+    /// Returns `broker-1`, or a name with the address. Either is a safe file name.
+    pub fn name(&self) -> String {
+        let address = || self.address.to_string().replace(|c: char| !c.is_ascii_alphanumeric() && c != '.', "_");
+        format!("{}-{}", self.role, self.id.map_or_else(|| format!("at-{}", address()), |id| id.to_string()))
+    }
+}
+
+/// A node with the result of the first request to it.
+pub struct FoundNode {
+    pub at: NodeAddress,
+    /// `Ok(None)`: the node responds and has no diagnostics. The error completes a sentence about the node.
+    pub version: Result<Option<String>, String>,
+}
+
+pub struct FoundCluster {
+    pub id: Option<String>,
+    /// Controllers first, by id.
+    pub nodes: Vec<FoundNode>,
+}
+
+/// The addresses of the flags, the environment or the profile.
+pub fn seeds(context: &Context) -> Result<Vec<NodeAddress>, CliError> {
+    let (brokers, controllers) = (
+        context.bootstrap().unwrap_or_default(),
+        context.global.admin.iter().flat_map(|all| all.split(',')).flat_map(str::parse).collect(),
+    );
+    let of = |role, all: Vec<HostPort>| all.into_iter().map(move |address| NodeAddress { role, id: None, address });
+    Ok(of(NodeRole::Broker, brokers).chain(of(NodeRole::Controller, controllers)).collect())
+}
+
+/// Asks the seeds and every node that they name.
+pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -> FoundCluster {
+    let client = NodeClient::new(world, limit);
+    let (mut expected, mut asked, mut answers) = (BTreeSet::from_iter(seeds), BTreeSet::new(), BTreeMap::new());
+    let (mut pending, mut cluster_id) = (FuturesUnordered::new(), None);
+    loop {
+        for node in expected.iter().filter(|node| asked.insert((node.role, node.address.clone()))) {
+            let (node, client) = (node.clone(), &client);
+            pending.push(async move { (client.introduce(&node).await, node) });
+        }
+        let Some((response, node)) = pending.next().await else { break };
+        let answer = response.map_err(|error| format!("does not respond at {}: {error}", node.address));
+        let answer = answer.and_then(|response| {
+            if *cluster_id.get_or_insert_with(|| response.cluster_id.to_string()) != *response.cluster_id {
+                return Err(format!("is not at {}, which belongs to another cluster", node.address));
+            }
+            let field = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
+            let identity: Option<NodeIdentity> = field.and_then(|field| serde_json::from_slice(field).ok());
+            expected.extend(named_nodes(&node, &response, identity.as_ref()));
+            Ok(identity)
+        });
+        answers.insert((node.role, node.address), answer);
+    }
+    FoundCluster { id: cluster_id, nodes: merge(&expected, &answers) }
+}
+
+fn named_nodes(
+    asked: &NodeAddress,
+    response: &DescribeClusterResponse,
+    identity: Option<&NodeIdentity>,
+) -> Vec<NodeAddress> {
+    let same_role = response.brokers.iter().filter_map(|node| {
+        let address = HostPort { host: node.host.to_string(), port: node.port.try_into().ok()? };
+        Some(NodeAddress { role: asked.role, id: Some(node.broker_id), address })
+    });
+    let peers = identity.iter().flat_map(|identity| &identity.peers).filter_map(|peer| {
+        Some(NodeAddress { role: peer.role, id: peer.node_id, address: peer.address.parse().ok()? })
+    });
+    let itself = identity.map(|identity| NodeAddress { id: Some(identity.node_id), ..asked.clone() });
+    same_role.chain(peers).chain(itself).collect()
+}
+
+type IdentityAnswers = BTreeMap<(NodeRole, HostPort), Result<Option<NodeIdentity>, String>>;
+
+/// Returns each node once, with an address at which it responds if it has one.
+fn merge(expected: &BTreeSet<NodeAddress>, answers: &IdentityAnswers) -> Vec<FoundNode> {
+    let identified: BTreeSet<_> = expected.iter().filter(|node| node.id.is_some()).map(|node| &node.address).collect();
+    let found = expected.iter().filter(|node| node.id.is_some() || !identified.contains(&node.address)).map(|node| {
+        let version = answers[&(node.role, node.address.clone())].clone().and_then(|identity| match identity {
+            Some(other) if Some(other.node_id) != node.id => {
+                Err(format!("is not at {}, where node {} responds", node.address, other.node_id))
+            }
+            identity => Ok(identity.map(|identity| identity.version)),
+        });
+        FoundNode { at: node.clone(), version }
+    });
+    // A broker without diagnostics does not name itself, but the list of brokers has it under another address.
+    let mut nodes: Vec<_> = found.filter(|node| node.at.id.is_some() || node.version.is_err()).collect();
+    nodes.sort_by_key(|node| (node.at.role, node.at.id, node.version.is_err()));
+    nodes.dedup_by_key(|node| node.at.name());
+    nodes
+}
+
+/// Sends each request on a connection of its own, so that a slow answer delays no other. All share one deadline.
+pub struct NodeClient {
+    pub world: World,
+    deadline: Instant,
+}
+
+impl NodeClient {
+    pub fn new(world: &World, limit: Duration) -> Self {
+        Self { world: world.clone(), deadline: world.instant() + limit }
+    }
+
+    pub fn remaining(&self) -> Duration {
+        self.deadline.saturating_since(self.world.instant())
+    }
+
+    /// Waits for any work until the deadline.
+    pub async fn in_time<T>(&self, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+        self.world.timeout(self.remaining(), work).await.map_err(late)?
+    }
+
+    pub async fn call<R: Request>(&self, address: &HostPort, version: i16, request: &R) -> io::Result<R::Response> {
+        // The deadline comes first, with its own message.
+        let patience = self.remaining() + Duration::from_secs(1);
+        let opening = Connection::open(&self.world, &address.host, address.port, "odradek-cli", patience);
+        self.in_time(async { opening.await?.call(version, request).await }).await
+    }
+
+    pub async fn query(&self, node: &NodeAddress, query: NodeQuery) -> io::Result<Bytes> {
+        let response = self.describe_cluster(node, WITH_FENCED, query).await?;
+        let answer = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
+        answer.cloned().ok_or_else(|| io::Error::other("the node's version has no diagnostics"))
+    }
+
+    async fn introduce(&self, node: &NodeAddress) -> io::Result<DescribeClusterResponse> {
+        let versions = self.call(&node.address, 0, &ApiVersionsRequest::default()).await.map_err(|error| {
+            use io::ErrorKind::{ConnectionReset, InvalidData, UnexpectedEof};
+            match (node.role, error.kind()) {
+                (NodeRole::Controller, ConnectionReset | InvalidData | UnexpectedEof) => io::Error::other(
+                    "the port does not serve Kafka's protocol; the controller may be of an older version",
+                ),
+                _ => error,
+            }
+        })?;
+        let served = versions.api_keys.iter().find(|api| api.api_key == ApiKey::DescribeCluster.code());
+        let served = served.ok_or_else(|| io::Error::other("DescribeCluster is not served"))?;
+        self.describe_cluster(node, served.max_version.min(WITH_FENCED), NodeQuery::Identity).await
+    }
+
+    async fn describe_cluster(
+        &self,
+        node: &NodeAddress,
+        version: i16,
+        query: NodeQuery,
+    ) -> io::Result<DescribeClusterResponse> {
+        let request = DescribeClusterRequest {
+            endpoint_type: node.role.endpoint_type(),
+            include_fenced_brokers: version >= WITH_FENCED && node.role == NodeRole::Broker,
+            unknown_tagged_fields: vec![query.field()],
+            ..Default::default()
+        };
+        let response = self.call(&node.address, version, &request).await?;
+        check(response.error_code, response.error_message.as_deref())?;
+        Ok(response)
+    }
+}
+
+/// Converts the error fields of a response.
+pub fn check(error_code: i16, message: Option<&str>) -> io::Result<()> {
+    if error_code == 0 {
+        return Ok(());
+    }
+    Err(io::Error::other(message.unwrap_or(ErrorCode::from_code(error_code).name()).replace(char::is_control, " ")))
+}
+
+impl FoundCluster {
+    /// The error for a cluster of which no node responds.
+    pub fn unreachable(&self, remedy: &str) -> CliError {
+        let problem =
+            self.nodes.iter().find_map(|node| Some(format!("a {} {}", node.at.role, node.version.as_ref().err()?)));
+        CliError::unreachable(format!("no node responds ({}); {remedy}", problem.unwrap_or_default()))
+    }
+}

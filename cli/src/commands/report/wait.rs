@@ -1,0 +1,117 @@
+//! `odradek wait`: checks the cluster as a client sees it.
+//!
+//! The controllers' list is not enough: after all nodes were killed, it shows the dead brokers as serving. A broker responds only
+//! when its metadata contains its new registration, so its own answer never describes its predecessor.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use odradek_common::config::HostPort;
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
+use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
+use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataRequest, MetadataResponse};
+
+use super::nodes::{NodeClient, check};
+use crate::commands::Context;
+use crate::error::{CliError, Exit};
+use crate::output;
+
+/// The pause grows, because each attempt reads the metadata of all partitions.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// Kafka's `ConfigResource.Type`.
+const TOPIC_RESOURCE: i8 = 2;
+
+pub async fn execute(context: &Context) -> Result<(), CliError> {
+    let (brokers, timeout) = (BTreeSet::from_iter(context.bootstrap()?), context.global.timeout);
+    let client = NodeClient::new(&context.world, timeout);
+    let mut obstacle = None;
+    while let Err(error) = check_cluster(&client, &brokers).await {
+        if client.remaining().is_zero() {
+            // The deadline has cut the last attempt short, so the one before it names the cause.
+            let CliError { exit, message, .. } = obstacle.unwrap_or(error);
+            let seconds = timeout.as_secs_f64();
+            return Err(CliError::new(
+                exit,
+                format!("not ready after {seconds} s: {message}; `odradek status` shows more"),
+            ));
+        }
+        obstacle = Some(error);
+        context.world.sleep(((timeout - client.remaining()) / 32).clamp(PAUSE_MIN, PAUSE_MAX)).await;
+    }
+    output::print(context.global.output, &serde_json::json!({ "ready": true }), |_| String::new())
+}
+
+async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>) -> Result<(), CliError> {
+    let request = &MetadataRequest { topics: None, ..Default::default() };
+    let views = try_join_all(brokers.iter().map(|address| async move {
+        let silent =
+            |error| CliError::new(Exit::Unreachable, format!("the broker at {address} does not respond: {error}"));
+        client.call(address, 9, request).await.map_err(silent)
+    }));
+    let views = views.await?;
+    let serving = |view: &MetadataResponse| view.brokers.iter().map(|broker| broker.node_id).collect::<BTreeSet<_>>();
+    for (address, view) in brokers.iter().zip(&views) {
+        if view.brokers.len() < brokers.len() {
+            return Err(CliError::failed(format!(
+                "only {} of {} brokers are serving",
+                view.brokers.len(),
+                brokers.len()
+            )));
+        } else if serving(view) != serving(&views[0]) {
+            return Err(CliError::failed("the brokers disagree on which of them are serving"));
+        }
+        check_partitions(client, address, view).await.map_err(|error| CliError::failed(error.to_string()))?;
+    }
+    let quorum = try_join_all(brokers.iter().map(|address| check_quorum(client, address))).await;
+    quorum.map(drop).map_err(|error| CliError::failed(format!("a broker reaches no active controller: {error}")))
+}
+
+async fn check_partitions(client: &NodeClient, broker: &HostPort, view: &MetadataResponse) -> io::Result<()> {
+    let leaderless = view.topics.iter().flat_map(|topic| names(topic, |partition| partition.leader_id < 0));
+    refuse_any(leaderless, "no leader")?;
+    let is_short = |partition: &MetadataResponsePartition| partition.isr_nodes.len() < partition.replica_nodes.len();
+    let short: Vec<_> = view.topics.iter().filter(|topic| topic.partitions.iter().any(is_short)).collect();
+    let resources = short.iter().map(|topic| DescribeConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: topic.name.clone().unwrap_or_default(),
+        configuration_keys: Some(vec!["min.insync.replicas".into()]),
+        ..Default::default()
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    let results = if short.is_empty() { Vec::new() } else { client.call(broker, 4, &request).await?.results };
+    let refusing = short.into_iter().zip(results).flat_map(|(topic, result)| {
+        let min = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()).unwrap_or(1);
+        names(topic, move |partition| is_short(partition) && partition.isr_nodes.len() < min)
+    });
+    refuse_any(refusing, "fewer replicas in sync than min.insync.replicas")
+}
+
+/// New topics and producer ids need a controller.
+async fn check_quorum(client: &NodeClient, broker: &HostPort) -> io::Result<()> {
+    let partitions = vec![PartitionData::default()];
+    let topic = TopicData { topic_name: "__cluster_metadata".into(), partitions, ..Default::default() };
+    let response = client.call(broker, 0, &DescribeQuorumRequest { topics: vec![topic], ..Default::default() }).await?;
+    let of_partitions =
+        response.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
+    of_partitions.chain([response.error_code]).try_for_each(|code| check(code, None))
+}
+
+fn names(
+    topic: &MetadataResponseTopic,
+    select: impl Fn(&MetadataResponsePartition) -> bool,
+) -> impl Iterator<Item = String> {
+    let selected = topic.partitions.iter().filter(move |partition| select(partition));
+    selected.map(|partition| format!("{}-{}", topic.name.as_deref().unwrap_or_default(), partition.partition_index))
+}
+
+fn refuse_any(mut partitions: impl Iterator<Item = String>, problem: &str) -> io::Result<()> {
+    let Some(first) = partitions.next() else { return Ok(()) };
+    Err(io::Error::other(match partitions.count() {
+        0 => format!("partition {first} has {problem}"),
+        others => format!("partition {first} and {others} more have {problem}"),
+    }))
+}
