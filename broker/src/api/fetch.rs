@@ -28,6 +28,7 @@ use odradek_wire::{Records, Str};
 use super::dispatch::ClientRequest;
 use super::leaders::Leaders;
 use super::response::ResponseBody;
+use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, FilePart, HandlerOutcome, Operation, RequestContext, Resource};
 use crate::replica::{ClientRack, FetchEntry, FetchParams, FetchResult, FetchSet, SessionResult};
 
@@ -64,6 +65,12 @@ struct ReadPartition {
     slot: SessionSlot,
     partition: Option<TopicIdPartition>,
     result: FetchResult,
+}
+
+impl ReadPartition {
+    fn volume(&self) -> Option<TopicVolume> {
+        Some(TopicVolume { topic: self.partition?.topic_id, bytes: self.result.len() as u64, records: 0 })
+    }
 }
 
 impl Api {
@@ -225,6 +232,9 @@ impl Api {
         let answer = self.fetch_sessions().respond(&session, &facts, &mut self.world.rng(), self.world.instant());
         if answer.error.is_error() {
             return failed_as_a_whole(answer.error).into();
+        }
+        if !is_follower {
+            self.count_traffic(&context, FlowDirection::Fetched, found.iter().filter_map(ReadPartition::volume));
         }
         let image = self.cache.image();
         let mut leaders = Leaders::new(&image, &context.listener);

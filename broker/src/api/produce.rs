@@ -26,6 +26,7 @@ use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
 use super::leaders::Leaders;
 use super::response::{self, Envelope};
+use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
 use crate::replica::{AppendEntry, AppendResult, UnverifiedBatch};
@@ -98,9 +99,17 @@ impl PendingProduce {
 struct ResponseDraft {
     version: i16,
     topics: Vec<TopicProduceResponse>,
-    /// For each entry that is appended: its partition, and the place of its answer in `topics`.
-    places: Vec<(TopicIdPartition, usize, usize)>,
+    /// One for each entry that is appended.
+    places: Vec<EntryPlace>,
     node_endpoints: Vec<NodeEndpoint>,
+}
+
+/// An entry's partition and size, and the place of its answer in the response.
+struct EntryPlace {
+    partition: TopicIdPartition,
+    bytes: usize,
+    topic_index: usize,
+    partition_index: usize,
 }
 
 impl Api {
@@ -180,8 +189,10 @@ impl Api {
                 let mut appended = results.into_iter();
                 results = (0..count).filter_map(|place| refused.remove(&place).or_else(|| appended.next())).collect();
             }
+            api.count_traffic(&context, FlowDirection::Produced, draft.volumes(&results));
             let image = api.cache.image();
             draft.fill(results, Leaders::new(&image, &context.listener));
+            context.log_refused_writes(&image, &draft.topics);
             draft.finish(acks)
         })
     }
@@ -266,7 +277,8 @@ impl Api {
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..unanswered() });
                 match found.and_then(|topic| entry(topic, version, data)) {
                     Ok(entry) => {
-                        draft.places.push((entry.partition, topic_index, partition_index));
+                        let (partition, bytes) = (entry.partition, entry.records.len());
+                        draft.places.push(EntryPlace { partition, bytes, topic_index, partition_index });
                         entries.push(entry);
                     }
                     Err((error, message)) => {
@@ -433,8 +445,20 @@ fn not_enlisted(error: ErrorCode, enlisting: Enlisting) -> AppendResult {
 }
 
 impl ResponseDraft {
+    /// The sizes of the batches that were accepted.
+    fn volumes(&self, results: &[AppendResult]) -> impl Iterator<Item = TopicVolume> {
+        let accepted = results.iter().zip(&self.places).filter(|(result, _)| !result.error.is_error());
+        accepted.map(|(result, place)| TopicVolume {
+            topic: place.partition.topic_id,
+            bytes: place.bytes as u64,
+            records: u64::try_from(result.next_offset.0 - result.base_offset.0).unwrap_or(0),
+        })
+    }
+
     fn fill(&mut self, results: Vec<AppendResult>, mut leaders: Leaders<'_>) {
-        for (result, (partition, topic_index, partition_index)) in results.into_iter().zip(&self.places) {
+        for (result, EntryPlace { partition, topic_index, partition_index, .. }) in
+            results.into_iter().zip(&self.places)
+        {
             let response =
                 self.topics.get_mut(*topic_index).and_then(|topic| topic.partition_responses.get_mut(*partition_index));
             let Some(response) = response else { continue };
