@@ -56,8 +56,8 @@ pages! {
     tuning: "tuning.md",
 }
 
-/// Its commands need the frameworks, and are run by the tests of those.
-const RUN_ELSEWHERE: [&str; 1] = ["integrations.md"];
+/// The tests of the frameworks run the first page, and those of the log check the second.
+const RUN_ELSEWHERE: [&str; 2] = ["integrations.md", "troubleshooting.md"];
 
 // ---------------------------------------------------------------- pages
 
@@ -289,7 +289,12 @@ impl ReaderShell {
     fn start(dir: &Path) -> anyhow::Result<Self> {
         let mut command = Command::new("bash");
         command.args(["--norc", "--noprofile"]).current_dir(dir).env("ODRADEK_BIN_DIR", fs::canonicalize(bin_dir())?);
-        command.env_remove("ADMIN").env_remove("BOOTSTRAP");
+        let files = tempfile::tempdir()?;
+        for name in ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE"] {
+            command.env_remove(name);
+        }
+        // The pages must not depend on the developer's profiles and time zone.
+        command.env("XDG_CONFIG_HOME", files.path()).env("TZ", "UTC0");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = spawn(command)?;
         let output = child.stdout.take().context("a pipe")?;
@@ -302,7 +307,7 @@ impl ReaderShell {
             }
         });
         let input = child.stdin.take().context("a pipe")?;
-        let mut shell = Self { child, input, codes, files: tempfile::tempdir()? };
+        let mut shell = Self { child, input, codes, files };
         shell.send("set -eo pipefail")?;
         Ok(shell)
     }
