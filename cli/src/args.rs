@@ -3,6 +3,7 @@
 pub mod log;
 mod partitions;
 mod perf;
+mod profile;
 pub mod records;
 
 use std::ops::RangeInclusive;
@@ -17,6 +18,7 @@ pub use self::partitions::{
     RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
 };
 pub use self::perf::{PerfCommand, PerfConsumeArgs, PerfE2eArgs, PerfProduceArgs};
+pub use self::profile::ProfileCommand;
 pub use self::records::{Acks, CodecName, ConsumeArgs, ProduceArgs, ProduceFormat, StartPosition};
 use crate::output::OutputFormat;
 
@@ -36,7 +38,7 @@ pub use transactions::{TxnAbortArgs, TxnCommand, TxnFindHangingArgs, TxnListArgs
 #[derive(Debug, Parser)]
 #[command(
     name = "odradek",
-    version,
+    version = odradek_node::version::text(),
     disable_help_subcommand = true,
     after_help = "\
 The cluster's addresses are taken from --admin and --bootstrap, else from ADMIN and BOOTSTRAP in the environment, else from the
@@ -61,13 +63,16 @@ pub struct Args {
 
 #[derive(Clone, Debug, ClapArgs)]
 pub struct GlobalArgs {
-    /// Addresses of controllers, as HOST:PORT,HOST:PORT. One is enough to find the active one.
-    #[arg(long, global = true, value_name = "HOST:PORT,...")]
-    pub admin: Option<String>,
-    /// Addresses of brokers, as HOST:PORT,HOST:PORT, for commands on records and disks. One is enough to find all.
-    #[arg(long, global = true, visible_alias = "bootstrap-server", value_name = "HOST:PORT,...")]
+    /// Addresses of brokers. One is enough to find the whole cluster.
+    #[arg(long, short, global = true, visible_alias = "bootstrap-server", aliases = ["bootstrap-servers", "broker-list"], value_name = "HOST:PORT,...")]
     pub bootstrap: Option<String>,
-    /// The output format: text for people, json for programs.
+    /// Addresses of controllers, which answer even while no broker runs.
+    #[arg(long, global = true, alias = "bootstrap-controller", value_name = "HOST:PORT,...")]
+    pub admin: Option<String>,
+    /// The cluster of this profile, instead of the one in use.
+    #[arg(long, global = true, value_name = "PROFILE")]
+    pub profile: Option<String>,
+    /// The output format.
     #[arg(long, short, global = true, value_enum, default_value_t)]
     pub output: OutputFormat,
     /// Seconds to wait for a cluster that does not respond.
@@ -104,6 +109,9 @@ pub enum Command {
     /// Show the controllers and the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
+    /// Name clusters, and switch between them.
+    #[command(subcommand)]
+    Profile(ProfileCommand),
     /// Create cluster ids and format the directories of nodes.
     #[command(subcommand)]
     Storage(StorageCommand),

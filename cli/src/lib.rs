@@ -14,7 +14,9 @@ mod format;
 mod histogram;
 mod input;
 mod kafka;
+mod names;
 mod output;
+mod profiles;
 mod time;
 
 use std::ffi::OsString;
@@ -40,7 +42,7 @@ pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_broken_pipe() => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("odradek: {error}");
+            output::note(&error.message);
             error.exit.into()
         }
     };

@@ -1,11 +1,20 @@
-//! Prints results as tables for people or as JSON for programs.
+//! Prints results for people, as tab-separated values, or as JSON.
+//!
+//! Commands return a [`Page`] of lines and tables. The page escapes its text, and at a terminal it adds colour and fits the width.
 
-use std::io::{self, Write};
+mod page;
+mod table;
+mod text;
+
+use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
 use serde::Serialize;
 
+pub use self::page::Page;
+pub use self::table::Table;
+pub use self::text::{counted, escape, quote, some_of};
 use crate::error::CliError;
 
 /// `--output`.
@@ -16,47 +25,76 @@ pub enum OutputFormat {
     Text,
     /// For programs; fields may be added, and are never changed or removed.
     Json,
+    /// For cut and awk: the rows of a table, separated by tabs, without a header.
+    Tsv,
 }
 
-/// Prints a value as one line of JSON, or as text by `text`.
-pub fn print<T: Serialize>(format: OutputFormat, value: &T, text: impl FnOnce(&T) -> String) -> Result<(), CliError> {
-    let line = match format {
-        OutputFormat::Json => serde_json::to_string(value).map_err(|error| CliError::failed(error.to_string()))?,
-        OutputFormat::Text => text(value),
-    };
-    let mut out = io::stdout().lock();
-    out.write_all(line.trim_end_matches('\n').as_bytes())?;
-    if !line.is_empty() {
-        out.write_all(b"\n")?;
+/// The properties of standard output. The default is a pipe.
+#[derive(Clone, Copy, Debug, Default)]
+struct Screen {
+    width: Option<usize>,
+    has_colour: bool,
+}
+
+/// A parameter of the terminal's SGR sequence.
+#[derive(Clone, Copy)]
+enum Emphasis {
+    /// Bold, for a name that can be typed again.
+    Name = 1,
+    /// Red, for a state that needs a person.
+    Alarm = 31,
+}
+
+impl Screen {
+    fn of_stdout() -> Self {
+        let is_plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty())
+            || std::env::var_os("TERM").is_some_and(|name| name == "dumb");
+        Self { width: terminal_width(), has_colour: io::stdout().is_terminal() && !is_plain }
     }
+
+    fn paint(self, text: &str, emphasis: Option<Emphasis>) -> String {
+        match emphasis {
+            Some(emphasis) if self.has_colour && !text.is_empty() => format!("\x1b[{}m{text}\x1b[0m", emphasis as u8),
+            _ => text.to_owned(),
+        }
+    }
+}
+
+/// The columns of the terminal on standard output. `None` in a pipe.
+pub fn terminal_width() -> Option<usize> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    (size.ws_col > 0).then_some(usize::from(size.ws_col))
+}
+
+/// Prints a value as one line of JSON, or as the page that `page` makes of it.
+pub fn print<T: Serialize, P: Into<Page>>(
+    format: OutputFormat,
+    value: &T,
+    page: impl FnOnce(&T) -> P,
+) -> Result<(), CliError> {
+    verbatim(&match format {
+        OutputFormat::Json => serde_json::to_string(value).map_err(|error| CliError::failed(error.to_string()))? + "\n",
+        OutputFormat::Text => page(value).into().text(Screen::of_stdout()),
+        OutputFormat::Tsv => page(value).into().tsv(),
+    })
+}
+
+/// Prints text in a format with its own escapes, such as CSV.
+pub fn verbatim(text: &str) -> Result<(), CliError> {
+    let mut out = io::stdout().lock();
+    out.write_all(text.as_bytes())?;
     Ok(out.flush()?)
 }
 
-/// A table with two spaces between columns. Columns of numbers are aligned to the right.
+/// Prints one line on standard error.
+pub fn note(text: &str) {
+    // A closed standard error must not end the command.
+    let _ = writeln!(io::stderr(), "odradek: {}", escape(text));
+}
+
+/// A table as text without colour.
 pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.chars().count());
-        cells.chain(head.get(column).map(|title| title.len())).max().unwrap_or(0)
-    };
-    let numeric = |column: usize| {
-        let is_number =
-            |row: &Vec<String>| row.get(column).is_some_and(|cell| cell.parse::<f64>().is_ok() || cell == "-");
-        !rows.is_empty() && rows.iter().all(is_number)
-    };
-    let columns: Vec<(usize, bool)> = (0..head.len()).map(|column| (width(column), numeric(column))).collect();
-    let line = |cells: &mut dyn Iterator<Item = &str>| {
-        let padded: Vec<String> = cells
-            .zip(&columns)
-            .map(|(cell, (width, right))| match right {
-                true => format!("{cell:>width$}"),
-                false => format!("{cell:<width$}"),
-            })
-            .collect();
-        padded.join("  ").trim_end().to_owned() + "\n"
-    };
-    let mut text = line(&mut head.iter().copied());
-    rows.iter().for_each(|row| text.push_str(&line(&mut row.iter().map(String::as_str))));
-    text
+    Table::new(head, rows).text(Screen { has_colour: false, ..Screen::of_stdout() })
 }
 
 /// `1,2,3`, or `-` for an empty list.
@@ -79,6 +117,16 @@ pub fn bytes(bytes: u64) -> String {
         (value, unit) = (value / 1024.0, next);
     }
     if unit == "B" { format!("{bytes} B") } else { format!("{value:.1} {unit}") }
+}
+
+/// A value, or `-` for an unknown one.
+pub fn number(number: Option<impl ToString>) -> String {
+    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+}
+
+/// `-` for an empty text.
+pub fn dash(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
 /// An id, or `-` for -1.

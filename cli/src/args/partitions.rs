@@ -157,6 +157,15 @@ pub enum DeletionEnd {
     Offset(i64),
 }
 
+impl From<DeletionEnd> for super::StartPosition {
+    fn from(end: DeletionEnd) -> Self {
+        match end {
+            DeletionEnd::Latest => Self::Latest,
+            DeletionEnd::Offset(offset) => Self::Offset(offset),
+        }
+    }
+}
+
 impl DeletionEnd {
     /// The offset for a DeleteRecords request.
     pub fn offset(self) -> i64 {

@@ -37,7 +37,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
             let brokers = wait(context, &mut admin()?, count).await?;
             match context.global.output {
                 // Scripts need only the exit code.
-                output::OutputFormat::Text => Ok(()),
+                output::OutputFormat::Text | output::OutputFormat::Tsv => Ok(()),
                 output::OutputFormat::Json => output::print(context.global.output, &listing(brokers), text),
             }
         }

@@ -14,6 +14,7 @@ mod log_dirs;
 mod pace;
 mod perf;
 mod produce;
+mod profile;
 mod quorum;
 mod reassign;
 mod records;
@@ -30,7 +31,7 @@ use odradek_node::World;
 
 use crate::admin::Admin;
 use crate::args::{Args, Command, GlobalArgs};
-use crate::endpoints::{self, ADMIN, BOOTSTRAP, ClusterSide};
+use crate::endpoints::ClusterTarget;
 use crate::error::CliError;
 
 /// The input of every command.
@@ -45,18 +46,21 @@ impl Context {
     }
 
     pub fn admin(&self) -> Result<Admin, CliError> {
-        let controllers = self.find(ADMIN, self.global.admin.as_deref())?;
+        let controllers = self.target()?.addresses.controllers;
+        if controllers.is_empty() {
+            return Err(CliError::usage("which controllers? Give --admin HOST:PORT"));
+        }
         Ok(Admin::new(&self.world, controllers, self.global.timeout))
     }
 
     pub fn bootstrap(&self) -> Result<Vec<HostPort>, CliError> {
-        self.find(BOOTSTRAP, self.global.bootstrap.as_deref())
+        Ok(self.target()?.addresses.brokers)
     }
 
-    fn find(&self, side: ClusterSide, given: Option<&str>) -> Result<Vec<HostPort>, CliError> {
-        let environment = std::env::var(side.variable).ok();
+    pub fn target(&self) -> Result<ClusterTarget, CliError> {
+        let profiles = crate::profiles::ProfileStore::of_user(&*self.world.fs);
         let from = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-        endpoints::find(side, given, environment.as_deref(), &*self.world.fs, &from)
+        ClusterTarget::choose(&self.global, |name| std::env::var(name).ok(), &profiles, &from)
     }
 }
 
@@ -72,6 +76,7 @@ pub async fn execute(args: Args) -> Result<(), CliError> {
         Command::Reassign(command) => reassign::execute(&context, command).await,
         Command::Records(command) => records::execute(&context, command).await,
         Command::Quorum(command) => quorum::execute(&context, command).await,
+        Command::Profile(command) => profile::execute(&context, command),
         Command::Storage(command) => storage::execute(&context, command),
         Command::Adopt(command) => adopt::execute(&context, &command),
         Command::Log(command) => log::execute(&context, command),

@@ -75,7 +75,7 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
             }
             false => format!("{} was already formatted\n", dir.directory),
         };
-        formatted.directories.iter().map(line).collect()
+        formatted.directories.iter().map(line).collect::<String>()
     })
 }
 

@@ -131,7 +131,7 @@ async fn reset_one(
         })?;
     } else if failed.is_empty() {
         let rows = offsets.iter().map(|offset| (offset.topic.as_str(), offset.partition, offset.new_offset));
-        output::print(OutputFormat::Text, &reset, |_| csv::write((!is_single).then_some(group), rows))?;
+        output::verbatim(&csv::write((!is_single).then_some(group), rows))?;
     }
     let Some(first) = failed.first() else { return Ok(()) };
     // If every partition had a new offset, some commits succeeded and some did not.

@@ -66,6 +66,7 @@ impl RowPrinter {
     pub fn row<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {
         match self.format {
             OutputFormat::Json => self.json(row),
+            OutputFormat::Tsv => self.tsv(row),
             OutputFormat::Text => {
                 if self.head != R::HEAD {
                     self.flush()?;
@@ -81,6 +82,7 @@ impl RowPrinter {
     pub fn below<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {
         match self.format {
             OutputFormat::Json => self.json(row),
+            OutputFormat::Tsv => self.tsv(row),
             OutputFormat::Text => self.wait(WaitingLine::Plain(row.cells().join("  "))),
         }
     }
@@ -88,6 +90,12 @@ impl RowPrinter {
     fn wait(&mut self, text: WaitingLine) -> Result<(), CliError> {
         self.waiting.push(text);
         if self.waiting.len() >= ALIGNED_ROWS { self.flush() } else { Ok(()) }
+    }
+
+    /// A file has rows of several kinds, so the kind is the first column.
+    fn tsv<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {
+        let cells: Vec<String> = row.cells().iter().map(|cell| crate::output::escape(cell).into_owned()).collect();
+        Ok(writeln!(self.out, "{}\t{}", R::KIND, cells.join("\t"))?)
     }
 
     fn json<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {

@@ -102,7 +102,7 @@ pub fn execute(context: &Context, command: &LogVerifyArgs) -> Result<(), CliErro
     }
     match context.global.output {
         OutputFormat::Json => output::print(OutputFormat::Json, &report, |_| String::new())?,
-        OutputFormat::Text => output::print(OutputFormat::Text, &report, text)?,
+        OutputFormat::Text | OutputFormat::Tsv => output::print(OutputFormat::Text, &report, text)?,
     }
     match report.checked.problems {
         0 => Ok(()),

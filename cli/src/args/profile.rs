@@ -1,0 +1,42 @@
+//! Arguments of `odradek profile`.
+
+use clap::Subcommand;
+
+#[derive(Debug, Subcommand)]
+pub enum ProfileCommand {
+    /// Save the addresses of a cluster under a name, or replace them.
+    #[command(
+        visible_alias = "add",
+        alias = "create",
+        after_help = "\
+Examples:
+  odradek profile set prod -b kafka1:9092,kafka2:9092
+  odradek profile use prod
+  odradek --profile staging topic list        another profile for one command
+
+Profiles are files in ~/.config/odradek, or in $XDG_CONFIG_HOME/odradek."
+    )]
+    Set {
+        #[arg(value_name = "PROFILE", value_parser = crate::profiles::name)]
+        name: String,
+    },
+    /// Send later commands to the cluster of a profile.
+    #[command(alias = "switch")]
+    Use {
+        #[arg(value_name = "PROFILE", required_unless_present = "none")]
+        name: Option<String>,
+        /// Use no profile.
+        #[arg(long, conflicts_with = "name")]
+        none: bool,
+    },
+    /// List the profiles.
+    List,
+    /// Show the cluster that commands go to, and the source of its addresses.
+    #[command(alias = "show")]
+    Current,
+    /// Delete a profile. Its cluster is not changed.
+    Delete {
+        #[arg(value_name = "PROFILE")]
+        name: String,
+    },
+}

@@ -1,0 +1,89 @@
+//! `odradek profile`. No command of it contacts a cluster.
+
+use serde::Serialize;
+
+use super::Context;
+use crate::args::ProfileCommand;
+use crate::endpoints::{ClusterAddresses, joined};
+use crate::error::CliError;
+use crate::output::{self, Page, Table, dash};
+use crate::profiles::ProfileStore;
+
+#[derive(Serialize)]
+struct ProfilesReport {
+    profiles: Vec<ProfileEntry>,
+}
+
+#[derive(Serialize)]
+struct ProfileEntry {
+    profile: Option<String>,
+    in_use: bool,
+    bootstrap: String,
+    admin: String,
+}
+
+impl ProfileEntry {
+    fn new(profile: Option<String>, in_use: bool, addresses: &ClusterAddresses) -> Self {
+        Self { profile, in_use, bootstrap: joined(&addresses.brokers), admin: joined(&addresses.controllers) }
+    }
+}
+
+#[derive(Serialize)]
+struct ProfileChangeReport<'a> {
+    profile: Option<&'a str>,
+}
+
+pub fn execute(context: &Context, command: ProfileCommand) -> Result<(), CliError> {
+    let store = ProfileStore::of_user(&*context.world.fs);
+    let done = |profile: Option<&str>, text: String| {
+        output::print(context.global.output, &ProfileChangeReport { profile }, |_| text)
+    };
+    match command {
+        ProfileCommand::Set { name } => {
+            let missing = || CliError::usage(format!("give an address: `odradek profile set {name} -b HOST:PORT`"));
+            store.write(&name, &ClusterAddresses::of_flags(&context.global)?.ok_or_else(missing)?)?;
+            done(Some(&name), format!("profile {name} is saved; `odradek profile use {name}` sends commands to it"))
+        }
+        ProfileCommand::Use { name: Some(name), .. } => {
+            store.read(&name)?;
+            store.set_current(Some(&name))?;
+            if let Some(other) = context.target().ok().filter(|target| target.profile.as_ref() != Some(&name)) {
+                let (label, source) = (other.label(), &other.source);
+                output::note(&format!("warning: commands in this shell still go to {label}, from {source}"));
+            }
+            done(Some(&name), format!("profile {name} is in use"))
+        }
+        ProfileCommand::Use { name: None, .. } => {
+            store.set_current(None)?;
+            done(None, "no profile is in use".to_owned())
+        }
+        ProfileCommand::Delete { name } => {
+            store.delete(&name)?;
+            done(Some(&name), format!("profile {name} is deleted"))
+        }
+        ProfileCommand::List => list(context, &store),
+        ProfileCommand::Current => {
+            let target = context.target()?;
+            let entry = ProfileEntry::new(target.profile.clone(), true, &target.addresses);
+            output::print(context.global.output, &entry, |entry| {
+                let addresses = [("brokers", dash(&entry.bootstrap)), ("controllers", dash(&entry.admin))];
+                Page::default().fields(addresses).fields([("from", target.source.clone())])
+            })
+        }
+    }
+}
+
+fn list(context: &Context, store: &ProfileStore<'_>) -> Result<(), CliError> {
+    let current = store.current()?;
+    let entry =
+        |name: &String| Ok(ProfileEntry::new(Some(name.clone()), current.as_ref() == Some(name), &store.read(name)?));
+    let profiles = store.names().iter().map(entry).collect::<Result<_, CliError>>()?;
+    output::print(context.global.output, &ProfilesReport { profiles }, |listing| {
+        let row = |one: &ProfileEntry| {
+            let in_use = if one.in_use { "yes" } else { "no" };
+            [one.profile.as_deref().unwrap_or_default(), in_use, &one.bootstrap, &one.admin].map(dash)
+        };
+        Table::new(&["PROFILE", "IN USE", "BROKERS", "CONTROLLERS"], listing.profiles.iter().map(row))
+            .if_empty("there are no profiles; `odradek profile set NAME -b HOST:PORT` saves one")
+    })
+}
