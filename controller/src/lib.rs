@@ -7,6 +7,7 @@
 pub mod decider;
 pub mod grpc;
 pub mod health;
+mod kafka_port;
 mod metrics;
 pub mod quorum;
 pub mod raft;

@@ -160,6 +160,7 @@ impl Front {
             "controller started"
         );
         let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
+        let listener = crate::kafka_port::share(listener, &self.world, &self.config, &self.options.cluster_id, &node);
         let incoming = odradek_node::grpc::incoming(self.world.clone(), Arc::from(listener));
         let serving = self.router(&node, &handle)?.serve_with_incoming(incoming);
         let result = tokio::select! {

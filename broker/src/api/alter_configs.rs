@@ -13,7 +13,7 @@ use std::sync::Arc;
 use odradek_common::ErrorCode;
 use odradek_common::config::{ConfigType, DynamicConfigs, Overrides, check_value_size, dynamic_definition, edit_list};
 use odradek_metadata::ConfigResource;
-use odradek_node::telemetry::{self, LevelChange};
+use odradek_node::loggers;
 use odradek_wire::alter_configs_request::AlterConfigsRequest;
 use odradek_wire::alter_configs_response::{AlterConfigsResourceResponse as ReplacedResource, AlterConfigsResponse};
 use odradek_wire::incremental_alter_configs_request::IncrementalAlterConfigsRequest;
@@ -350,44 +350,8 @@ fn check_shape(change: &ResourceChange) -> Result<(), ConfigRefusal> {
 
 /// Log levels hold until the process ends (KIP-412).
 fn alter_levels(change: &ResourceChange, validate_only: bool) -> Result<(), ConfigRefusal> {
-    let mut levels = Vec::with_capacity(change.configs.len());
-    for (logger, operation, value) in &change.configs {
-        if matches!(*operation, SET | DELETE) && !telemetry::is_logger(logger) {
-            return Err((ErrorCode::InvalidConfig, format!("Logger {logger} does not exist!")));
-        }
-        let level = match *operation {
-            SET => match telemetry::level(value.as_ref().map(Str::as_str).unwrap_or_default()) {
-                Some(level) => Some(level),
-                None => {
-                    let message = format!(
-                        "Cannot set the log level of {logger} to {} as it is not a supported log level. Valid log levels \
-                         are DEBUG, ERROR, FATAL, INFO, TRACE, WARN",
-                        value.as_ref().map(Str::as_str).unwrap_or_default()
-                    );
-                    return Err((ErrorCode::InvalidConfig, message));
-                }
-            },
-            DELETE if logger.as_str() == telemetry::ROOT => {
-                let message = "Removing the log level of the root logger is not allowed".to_owned();
-                return Err((ErrorCode::InvalidRequest, message));
-            }
-            DELETE => None,
-            APPEND | SUBTRACT => {
-                let operation = if *operation == APPEND { "APPEND" } else { "SUBTRACT" };
-                let message = format!("{operation} operation is not allowed for the BROKER_LOGGER resource");
-                return Err((ErrorCode::InvalidRequest, message));
-            }
-            other => {
-                let message = format!("Unknown operation type {other} is not allowed for the BROKER_LOGGER resource");
-                return Err((ErrorCode::InvalidRequest, message));
-            }
-        };
-        levels.push(LevelChange { logger: logger.to_string(), level });
-    }
-    if validate_only {
-        return Ok(());
-    }
-    telemetry::set_levels(levels).map_err(|problem| (ErrorCode::UnknownServerError, problem))
+    let edits = change.configs.iter().map(|(name, operation, value)| (&**name, *operation, value.as_deref()));
+    loggers::alter(edits, validate_only)
 }
 
 /// One result for each resource, in the order of the request.

@@ -15,7 +15,7 @@ use odradek_common::config::{
     group_definitions, group_synonym, topic_definitions, unit_synonyms, update_mode,
 };
 use odradek_metadata::{ConfigResource, Image, ResourceType};
-use odradek_node::telemetry;
+use odradek_node::loggers;
 use odradek_wire::Str;
 use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use odradek_wire::describe_configs_response::{
@@ -187,8 +187,7 @@ impl Api {
             BROKER_LOGGER if name.is_empty() => refuse("Broker id must not be empty"),
             BROKER_LOGGER => {
                 self.check_broker_id(name, "")?;
-                let loggers = telemetry::loggers().into_iter().filter(|(logger, _)| selection.includes(logger));
-                Ok(loggers.map(|(logger, level)| logger_level(&logger, level)).collect())
+                Ok(loggers::describe(|logger| selection.includes(logger)))
             }
             CLIENT_METRICS if name.is_empty() => refuse("Client metrics subscription name must not be empty"),
             CLIENT_METRICS => {
@@ -351,16 +350,6 @@ fn client_metrics_config<'a>(image: &Image, subscription: &str, definition: &'a 
         value: own.or_else(|| definition.default.map(str::to_owned)),
         read_only: false,
         documentation: Some(documentation(ConfigOwner::ClientMetrics, definition.name)),
-    }
-}
-
-fn logger_level(logger: &str, level: &str) -> DescribeConfigsResourceResult {
-    DescribeConfigsResourceResult {
-        name: logger.into(),
-        value: Some(level.into()),
-        config_source: ConfigSource::BrokerLogger as i8,
-        documentation: None,
-        ..DescribeConfigsResourceResult::default()
     }
 }
 
