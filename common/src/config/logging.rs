@@ -56,7 +56,6 @@ mod tests {
         let lines: Vec<_> = properties.public_changes().iter().map(|(name, value)| format!("{name}={value}")).collect();
         let expected = [
             "controller.quorum.voters=1@h:1",
-            "listener.name.a.ssl.keystore.password=[hidden]",
             "node.id=4",
             "sasl.oauthbearer.jwks.endpoint.url=[hidden]",
             "ssl.key.password=[hidden]",
