@@ -1,12 +1,17 @@
 //! Arguments of `odradek perf`.
 
+use std::fmt::Display;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Subcommand};
 
 use super::records::start;
-use super::{Acks, CodecName, StartPosition, seconds};
+use super::{Acks, CodecName, StartPosition};
+use crate::format::units::{self, seconds};
+
+const RECORD_BYTES_MAX: u32 = 100 << 20;
 
 #[derive(Debug, Subcommand)]
 pub enum PerfCommand {
@@ -41,7 +46,7 @@ pub struct PerfProduceArgs {
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub records: u64,
     /// The size of each value, of random letters.
-    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=104_857_600), conflicts_with = "payload_file", required_unless_present = "payload_file")]
+    #[arg(long, value_name = "BYTES", value_parser = |text: &str| size::<u32>(text, 1..=RECORD_BYTES_MAX), conflicts_with = "payload_file", required_unless_present = "payload_file")]
     pub record_bytes: Option<u32>,
     /// Take the values from the lines of this file, repeatedly.
     #[arg(long, value_name = "FILE")]
@@ -52,13 +57,14 @@ pub struct PerfProduceArgs {
     /// The replicas that must have a record before it is acknowledged: all in sync, the leader (1), or none (0).
     #[arg(long, value_enum, default_value = "all")]
     pub acks: Acks,
-    #[arg(long, value_enum, default_value = "none")]
+    /// The codec of batches.
+    #[arg(long, short = 'z', value_enum, default_value = "none")]
     pub compression: CodecName,
     /// The largest batch, before compression.
-    #[arg(long, value_name = "BYTES", default_value_t = 16_384, value_parser = clap::value_parser!(u32).range(1..=104_857_600))]
+    #[arg(long, value_name = "BYTES", default_value_t = 16_384, value_parser = |text: &str| size::<u32>(text, 1..=RECORD_BYTES_MAX))]
     pub batch_bytes: u32,
     /// Milliseconds that an incomplete batch waits for more records.
-    #[arg(long, value_name = "MS", default_value_t = 5, value_parser = clap::value_parser!(u64).range(0..=86_400_000))]
+    #[arg(long, value_name = "MS", default_value_t = 5, value_parser = linger_ms)]
     pub linger_ms: u64,
     /// Unanswered requests to each broker; with --acks all at most five.
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
@@ -82,16 +88,16 @@ pub struct PerfConsumeArgs {
     #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub records: Option<u64>,
     /// The first record to read, as for `odradek consume`.
-    #[arg(long, value_name = "WHERE", default_value = "earliest", value_parser = start)]
+    #[arg(long, value_name = "WHERE", default_value = "earliest", allow_hyphen_values = true, value_parser = start)]
     pub from: StartPosition,
     /// Read this partition only. Can be repeated.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    #[arg(long, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Vec<i32>,
     /// The largest fetch, for all partitions of a broker together.
-    #[arg(long, value_name = "BYTES", default_value_t = 52_428_800, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, value_name = "BYTES", default_value_t = 52_428_800, value_parser = |text: &str| size(text, 1..=i32::MAX))]
     pub fetch_bytes: i32,
     /// The largest part of a fetch for one partition.
-    #[arg(long, value_name = "BYTES", default_value_t = 1_048_576, value_parser = clap::value_parser!(i32).range(1..))]
+    #[arg(long, value_name = "BYTES", default_value_t = 1_048_576, value_parser = |text: &str| size(text, 1..=i32::MAX))]
     pub partition_bytes: i32,
     /// Seconds between lines of progress.
     #[arg(long, value_name = "SECONDS", default_value = "5", value_parser = seconds)]
@@ -104,7 +110,7 @@ pub struct PerfE2eArgs {
     #[arg(long, short = 'n', value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..))]
     pub records: u64,
     /// The size of each value.
-    #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = clap::value_parser!(u32).range(16..=104_857_600))]
+    #[arg(long, value_name = "BYTES", default_value_t = 100, value_parser = |text: &str| size::<u32>(text, 16..=RECORD_BYTES_MAX))]
     pub record_bytes: u32,
     /// The replicas that must have a record before it is acknowledged.
     #[arg(long, value_enum, default_value = "all")]
@@ -120,6 +126,15 @@ pub struct PerfE2eArgs {
     pub report_interval: Duration,
 }
 
+fn size<T: TryFrom<u64> + PartialOrd + Display>(text: &str, allowed: RangeInclusive<T>) -> Result<T, String> {
+    let bytes = T::try_from(units::bytes(text)?).ok().filter(|bytes| allowed.contains(bytes));
+    bytes.ok_or_else(|| format!("it takes {} to {} bytes", allowed.start(), allowed.end()))
+}
+
+fn linger_ms(text: &str) -> Result<u64, String> {
+    Some(units::milliseconds(text)?).filter(|ms| *ms <= 86_400_000).ok_or_else(|| "it takes at most 1d".to_owned())
+}
+
 fn throughput(text: &str) -> Result<ThroughputLimit, String> {
     match text {
         "-1" => Ok(ThroughputLimit(None)),
@@ -129,7 +144,7 @@ fn throughput(text: &str) -> Result<ThroughputLimit, String> {
     }
 }
 
-fn rate(text: &str) -> Result<f64, String> {
+pub(super) fn rate(text: &str) -> Result<f64, String> {
     let rate = text.parse::<f64>().ok().filter(|rate| (0.001..=1e9).contains(rate));
     rate.ok_or_else(|| "it takes records a second, from 0.001 to 1000000000".to_owned())
 }

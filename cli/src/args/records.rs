@@ -1,47 +1,76 @@
-//! Arguments of `odradek produce` and `consume`.
+//! Arguments of the commands on records: `odradek produce` here, and `consume`, `topic copy` and `top` in submodules.
 
+mod reading;
+mod top;
+
+use std::convert::Infallible;
+
+use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
 
+pub use self::reading::{ConsumeArgs, CopyRate, FilterArgs, Isolation, SelectionArgs, TopicCopyArgs};
+pub use self::top::{TopArgs, TopView};
 use super::pair;
-use crate::format::template::{RecordField, Template};
+use crate::format::template;
+use crate::time;
 
 #[derive(Debug, ClapArgs)]
 #[command(after_help = "\
 Examples:
   echo hello | odradek produce greetings
-  odradek produce orders --key-separator : --acks all --compression zstd < orders.txt
+  echo paid | odradek produce orders -k alice
+  odradek produce orders --key-separator '\\t' -z zstd < orders.tsv
   odradek produce orders --header source=import --partition 3 < part3.txt
   odradek produce orders --key-separator : --null-value NULL <<< alice:NULL        a tombstone
   odradek consume orders --exit-at-end --output json | odradek produce copy --format json
 
 With --format json each line is an object: value (required; null is a tombstone), key, headers ({\"name\": \"text\"}, or a list of
 {\"name\", \"value\"}), partition, timestamp (milliseconds or 2026-01-31T12:00:00Z). key_hex and value_hex take hexadecimal digits
-for bytes that are not text.
+for bytes that are not text. An object or number as value is stored as it was typed.
 
 A key determines its partition as in Kafka's clients. With --acks all, records are written once and in order, even if brokers fail.")]
 pub struct ProduceArgs {
-    pub topic: String,
+    #[arg(required_unless_present = "topic_flag")]
+    topic: Option<String>,
+    #[arg(long = "topic", short = 't', value_name = "TOPIC", hide = true, conflicts_with = "topic")]
+    topic_flag: Option<String>,
     /// The format of each line of standard input.
     #[arg(long, value_enum, default_value = "lines")]
     pub format: ProduceFormat,
-    /// The text between key and value on each line. Without it, records have no key.
-    #[arg(long, value_name = "TEXT")]
-    pub key_separator: Option<String>,
+    /// The key of every record. With --format json, of those that have none.
+    #[arg(long, short, value_name = "KEY", value_parser = literal, allow_negative_numbers = true, conflicts_with = "key_separator")]
+    pub key: Option<Bytes>,
+    /// The text between key and value, which every line must have. Escapes such as \t are read.
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = separator)]
+    pub key_separator: Option<Bytes>,
     /// The text that stands for a null key or value. A record with a null value is a tombstone: it deletes its key from a
     /// compacted topic.
     #[arg(long, value_name = "TEXT")]
     pub null_value: Option<String>,
     /// The replicas that must have a record before it is acknowledged: all in sync, the leader (1), or none (0).
-    #[arg(long, value_enum, default_value = "all")]
+    #[arg(long, value_enum, allow_negative_numbers = true, default_value = "all")]
     pub acks: Acks,
-    #[arg(long, value_enum, default_value = "none")]
+    /// The codec of batches.
+    #[arg(long, short = 'z', alias = "compression-codec", value_enum, default_value = "none")]
     pub compression: CodecName,
     /// Write to this partition only.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    #[arg(long, short, value_name = "N", value_parser = one_partition)]
     pub partition: Option<i32>,
     /// A header for every record, such as source=import. Can be repeated.
     #[arg(long, short = 'H', value_name = "NAME=VALUE", value_parser = pair)]
     pub header: Vec<(String, String)>,
+    /// Keep the bytes of a text file from Windows: its byte order mark, carriage returns and UTF-16.
+    #[arg(long)]
+    pub raw: bool,
+    #[arg(long = "property", alias = "reader-property", value_name = "PROPERTY", hide = true,
+          value_parser = replaced_by("--key-separator, --null-value or --header"))]
+    _property: Option<String>,
+}
+
+impl ProduceArgs {
+    pub fn topic(&self) -> &str {
+        self.topic.as_deref().or(self.topic_flag.as_deref()).unwrap_or_default()
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
@@ -54,6 +83,7 @@ pub enum ProduceFormat {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 pub enum Acks {
+    #[value(alias = "-1")]
     All,
     #[value(name = "1")]
     Leader,
@@ -81,50 +111,7 @@ pub enum CodecName {
     Zstd,
 }
 
-#[derive(Debug, ClapArgs)]
-#[command(after_help = "\
-Examples:
-  odradek consume orders                                      new records, until interrupted
-  odradek consume orders --from earliest --exit-at-end        all current records
-  odradek consume orders --from 1200 --partition 3 --max-messages 10
-  odradek consume orders --from @2026-01-31T12:00:00Z --output json
-  odradek consume orders --print timestamp,offset,headers,key,value
-  odradek consume orders --format '%p %o %k: %v\\n'")]
-pub struct ConsumeArgs {
-    pub topic: String,
-    /// The first record: earliest, latest, an offset (1200), or a time (@2026-01-31T12:00:00Z, @MILLISECONDS). Default: latest, or
-    /// earliest with --exit-at-end.
-    #[arg(long, value_name = "WHERE", value_parser = start)]
-    pub from: Option<StartPosition>,
-    /// Read this partition only. Can be repeated.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
-    pub partition: Vec<i32>,
-    /// Stop after this many records.
-    #[arg(long, short = 'n', value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub max_messages: Option<u64>,
-    /// Wait for new records until interrupted (the default).
-    #[arg(long, short, conflicts_with = "exit_at_end")]
-    pub follow: bool,
-    /// Stop at the end that the partitions had when the command started.
-    #[arg(long, short = 'e')]
-    pub exit_at_end: bool,
-    /// Print the key and this text before each value. With --print, separate fields by this text instead of a tab.
-    #[arg(long, value_name = "TEXT")]
-    pub key_separator: Option<String>,
-    /// Fields to print of each record, always in the order timestamp, partition, offset, headers, key, value.
-    #[arg(long, value_enum, value_name = "FIELD,...", value_delimiter = ',')]
-    pub print: Vec<RecordField>,
-    /// Print each record with this template, which should end with \n. Directives: %t topic, %p partition, %o offset, %k key,
-    /// %v value, %h headers, %T timestamp in milliseconds, %D timestamp as a date, %K and %V sizes of key and value, %%. Escapes:
-    /// \n, \t, \0, \xNN.
-    #[arg(long, value_name = "TEMPLATE", value_parser = Template::parse, conflicts_with_all = ["print", "key_separator"])]
-    pub format: Option<Template>,
-    /// The text for a null key or value, except in JSON.
-    #[arg(long, value_name = "TEXT", default_value = "null")]
-    pub null_value: String,
-}
-
-/// The first record to read.
+/// A position in each partition of a topic.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StartPosition {
     Earliest,
@@ -134,23 +121,55 @@ pub enum StartPosition {
     Time(i64),
 }
 
+/// Parses the position of the first record. A duration such as `1h` reaches into the past.
 pub(super) fn start(text: &str) -> Result<StartPosition, String> {
-    let wrong =
-        || "it takes earliest, latest, an offset such as 1200, or a time such as @2026-01-31T12:00:00Z".to_owned();
-    match text {
-        "earliest" | "beginning" => Ok(StartPosition::Earliest),
-        "latest" | "end" => Ok(StartPosition::Latest),
-        text => match text.strip_prefix('@') {
-            Some(time) => crate::time::parse(time).map(StartPosition::Time).ok_or_else(wrong),
-            None => text.parse().ok().filter(|offset| *offset >= 0).map(StartPosition::Offset).ok_or_else(wrong),
-        },
+    if let Some(count) = text.strip_prefix('-').and_then(|count| count.parse::<u64>().ok()) {
+        return Err(format!("use --tail {count} for the last records, or a unit for a time, as in -{count}m"));
+    }
+    end(text).or_else(|problem| time::since(text).map(StartPosition::Time).map_err(|_| problem))
+}
+
+/// Parses the position after the last record. A number is an offset.
+pub(super) fn end(text: &str) -> Result<StartPosition, String> {
+    match (text, text.parse()) {
+        ("earliest" | "beginning" | "start" | "oldest", _) => Ok(StartPosition::Earliest),
+        ("latest" | "end" | "newest", _) => Ok(StartPosition::Latest),
+        (_, Ok(offset @ 0..)) => Ok(StartPosition::Offset(offset)),
+        _ => time::moment(text).map(StartPosition::Time).map_err(|_| {
+            format!("it takes earliest, latest, an offset such as 1200, or a time such as {}", time::EXAMPLES)
+        }),
     }
 }
 
-/// Parses a position that has an offset of its own in each partition.
+/// Parses a position that has an offset of its own in each partition. A number is a time.
 pub(super) fn when(text: &str) -> Result<StartPosition, String> {
-    let found = start(text).ok().filter(|found| !matches!(found, StartPosition::Offset(_)));
-    found.ok_or_else(|| "it takes earliest, latest, or a time such as @2026-01-31T12:00:00Z".to_owned())
+    match start(text) {
+        Ok(StartPosition::Offset(number)) if number >= time::EPOCH_SECONDS.start => {
+            time::moment(text).map(StartPosition::Time)
+        }
+        Ok(StartPosition::Offset(_)) | Err(_) => {
+            Err(format!("it takes earliest, latest, or a time such as {}", time::EXAMPLES))
+        }
+        position => position,
+    }
+}
+
+fn one_partition(text: &str) -> Result<i32, String> {
+    let partition = text.parse().ok().filter(|partition| *partition >= 0);
+    partition.ok_or_else(|| "it takes one partition, from 0; without it, records are spread over all".to_owned())
+}
+
+fn literal(text: &str) -> Result<Bytes, Infallible> {
+    Ok(Bytes::copy_from_slice(text.as_bytes()))
+}
+
+fn separator(text: &str) -> Result<Bytes, Infallible> {
+    Ok(template::unescape(text).into())
+}
+
+/// Refuses a flag of Kafka's console tools with the names of ours.
+fn replaced_by(flags: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
+    move |_| Err(format!("use {flags} instead"))
 }
 
 #[cfg(test)]
@@ -164,6 +183,8 @@ mod tests {
         assert_eq!(start("@1970-01-01"), Ok(StartPosition::Time(0)));
         assert!(start("-1").is_err() && start("@soon").is_err() && start("soon").is_err());
         assert_eq!(when("latest"), Ok(StartPosition::Latest));
+        assert_eq!(when("1797602400"), Ok(StartPosition::Time(1_797_602_400_000)));
+        assert!(matches!(start("1h"), Ok(StartPosition::Time(_))) && end("1h").is_err());
         assert!(when("5").is_err());
     }
 }

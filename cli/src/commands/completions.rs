@@ -1,22 +1,108 @@
-//! `odradek completions`.
+//! `odradek completions`: a short script for each shell, and the candidates that the script requests on every Tab.
+//!
+//! clap completes commands, flags and fixed values; `names` adds those of the cluster. A request never fails and prints no error.
 
-use std::io::{self, Write};
+mod bash;
+mod names;
 
-use clap::CommandFactory;
-use clap_complete::generate;
-use clap_complete::shells::{Bash, Fish, Zsh};
+use std::ffi::{OsStr, OsString};
+use std::sync::{Arc, OnceLock};
 
+use clap::{Arg, Command, CommandFactory};
+use clap_complete::engine::{self, ArgValueCompleter};
+
+use self::bash::BashLine;
+use self::names::NameKind;
 use crate::args::{Args, Shell};
 use crate::error::CliError;
+use crate::output;
+
+/// The argument under the cursor if it takes names, with the part of the name that is typed.
+type NameRequest = Arc<OnceLock<(NameKind, String)>>;
+
+/// A word for the position of the cursor.
+struct Candidate {
+    word: String,
+    /// One line, or empty.
+    help: String,
+}
+
+/// Prints the script, or with `words` the candidates for the last of them.
+pub async fn complete(shell: Shell, words: Vec<String>) -> Result<(), CliError> {
+    let lines: Vec<String> = match (shell, words.as_slice()) {
+        (_, []) => return output::verbatim(script(shell)),
+        (Shell::Bash, [line, rest @ ..]) => {
+            let line = BashLine::parse(line);
+            let replaced = rest.first().map_or("", String::as_str);
+            candidates(&line.words).await.iter().filter_map(|found| line.replacement(replaced, &found.word)).collect()
+        }
+        (Shell::Zsh, _) => {
+            let line = |found: &Candidate| found.line(found.word.replace('\\', r"\\").replace(':', r"\:"), ':');
+            candidates(&words).await.iter().map(line).collect()
+        }
+        (Shell::Fish, _) => candidates(&words).await.iter().map(|found| found.line(found.word.clone(), '\t')).collect(),
+    };
+    let _ = output::verbatim(&lines.into_iter().map(|line| line + "\n").collect::<String>());
+    // The runtime would wait for a name lookup that has not returned.
+    std::process::exit(0)
+}
+
+fn script(shell: Shell) -> &'static str {
+    match shell {
+        Shell::Bash => include_str!("completions/odradek.bash"),
+        Shell::Zsh => include_str!("completions/odradek.zsh"),
+        Shell::Fish => include_str!("completions/odradek.fish"),
+    }
+}
+
+impl Candidate {
+    fn line(&self, word: String, separator: char) -> String {
+        if self.help.is_empty() { word } else { format!("{word}{separator}{}", self.help) }
+    }
+}
+
+async fn candidates(words: &[String]) -> Vec<Candidate> {
+    let Some((current, earlier)) = words.split_last() else { return Vec::new() };
+    let request = NameRequest::default();
+    let mut command = with_names(Args::command(), "", &request);
+    let (arguments, dir) = (words.iter().map(OsString::from).collect(), std::env::current_dir().ok());
+    let fixed = engine::complete(&mut command, arguments, earlier.len(), dir.as_deref()).unwrap_or_default();
+    let fixed = fixed.iter().map(|found| {
+        let help = found.get_help().map(ToString::to_string).unwrap_or_default();
+        let help = help.lines().next().and_then(|line| line.split(". ").next()).unwrap_or_default().to_owned();
+        Candidate { word: found.get_value().to_string_lossy().into_owned(), help }
+    });
+    let (flags, mut found): (Vec<_>, Vec<_>) = fixed.partition(|found| found.word.starts_with('-'));
+    // Flags would bury the names and commands.
+    if current.starts_with('-') || found.is_empty() && request.get().is_none() {
+        found.extend(flags);
+    }
+    if let Some((kind, typed)) = request.get() {
+        // Such as `--topic=` or `1,2,`.
+        let prefix = current.strip_suffix(typed.as_str()).unwrap_or_default();
+        let names = names::list(*kind, typed, earlier).await.into_iter().filter(|name| name.starts_with(typed));
+        found.extend(names.map(|name| Candidate { word: format!("{prefix}{name}"), help: String::new() }));
+    }
+    found.retain(|found| !found.word.is_empty() && !found.word.contains(char::is_control));
+    found
+}
+
+/// Makes the arguments that take names report to `request`. clap's completers cannot await the cluster themselves.
+fn with_names(command: Command, parent: &str, request: &NameRequest) -> Command {
+    let path = format!("{parent}/{}", command.get_name());
+    let report = |arg: Arg| {
+        let Some(kind) = NameKind::of(&path, &arg) else { return arg };
+        let request = request.clone();
+        arg.add(ArgValueCompleter::new(move |typed: &OsStr| {
+            if let Some(typed) = typed.to_str().filter(|typed| !typed.starts_with('-')) {
+                let _ = request.set((kind, typed.to_owned()));
+            }
+            Vec::new()
+        }))
+    };
+    command.mut_args(report).mut_subcommands(|subcommand| with_names(subcommand, &path, request))
+}
 
 pub fn execute(shell: Shell) -> Result<(), CliError> {
-    let (mut command, name) = (Args::command(), "odradek");
-    // The generators panic when they cannot write, as with `| head`, so the script is built in memory.
-    let mut script = Vec::new();
-    match shell {
-        Shell::Bash => generate(Bash, &mut command, name, &mut script),
-        Shell::Zsh => generate(Zsh, &mut command, name, &mut script),
-        Shell::Fish => generate(Fish, &mut command, name, &mut script),
-    }
-    Ok(io::stdout().lock().write_all(&script)?)
+    output::verbatim(script(shell))
 }

@@ -1,47 +1,109 @@
-//! `odradek consume`: prints records as lines of standard output.
+//! `odradek consume`: prints or counts the records of a topic.
+//!
+//! `reader` returns the selected records, with `window`, `filter` and `tail`; `topic copy` uses it, too. `membership` assigns
+//! its partitions in a group. Standard output has only records; `progress` addresses the person on standard error.
 
-use std::io::{self, Write};
+mod filter;
+pub mod interrupt;
+mod membership;
+mod printer;
+mod progress;
+pub mod reader;
+mod tail;
+pub mod window;
 
+use self::interrupt::Interrupt;
+use self::membership::GroupMembership;
+use self::printer::RecordPrinter;
+use self::reader::TopicReader;
+use self::window::ReadWindow;
 use super::Context;
 use crate::args::{ConsumeArgs, StartPosition};
 use crate::error::CliError;
-use crate::format::json;
-use crate::format::template::Template;
-use crate::kafka::Cluster;
-use crate::kafka::consumer::Consumer;
-use crate::output::OutputFormat;
 
-pub async fn execute(context: &Context, command: ConsumeArgs) -> Result<(), CliError> {
-    let timeout = context.global.timeout;
-    if context.global.output == OutputFormat::Json && (command.format.is_some() || !command.print.is_empty()) {
-        return Err(CliError::usage("--output json prints complete records; leave out --format and --print"));
+pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), CliError> {
+    let topic = command.take_topic()?;
+    if command.group.is_some() && !command.peek {
+        check_member(&command)?;
     }
-    let separator = command.key_separator.as_deref();
-    let template = match (command.format, command.print.as_slice()) {
-        (Some(template), _) => template,
-        (None, []) => Template::line(separator),
-        (None, fields) => Template::fields(fields, separator),
+    let mut printer = RecordPrinter::new(&command, &topic, context.global.output, is_search(&command))?;
+    let mut reader = TopicReader::open(context, &topic, &command.selection, window(&command)).await?;
+    if command.format.as_ref().is_some_and(|template| !template.ends_line()) {
+        // The line of progress would overwrite the records.
+        reader.progress.stop_drawing();
+    }
+    let mut membership = None;
+    match &command.group {
+        Some(group) if command.peek => membership::peek(&mut reader, group).await?,
+        Some(group) => membership = Some(GroupMembership::new(&reader, group)),
+        None => {}
+    }
+    let mut interrupt = match membership.is_some() || command.count || reader.progress.is_visible {
+        true => Interrupt::catch()?,
+        false => Interrupt::default(),
     };
-    let start =
-        command.from.unwrap_or(if command.exit_at_end { StartPosition::Earliest } else { StartPosition::Latest });
-    let cluster = Cluster::open(&context.world, context.bootstrap()?, &command.topic, timeout, false).await?;
-    let mut consumer = Consumer::new(cluster, &command.partition, start, command.exit_at_end, timeout).await?;
-    let mut left = command.max_messages.unwrap_or(u64::MAX);
-    let mut out = io::BufWriter::new(io::stdout().lock());
-    while left > 0 {
-        let Some(found) = consumer.next().await? else { break };
-        for (partition, records) in found {
-            for record in records.iter().take(usize::try_from(left).unwrap_or(usize::MAX)) {
-                match context.global.output == OutputFormat::Json {
-                    false => {
-                        template.write(&mut out, (&command.topic, partition), record, &command.null_value)?;
-                    }
-                    true => json::write(&mut out, &command.topic, partition, record)?,
-                }
-            }
-            left = left.saturating_sub(records.len() as u64);
-        }
-        out.flush()?;
+    let printed = interrupt.or(print_all(&mut reader, &mut printer, membership.as_mut())).await;
+    reader.progress.clear();
+    let left = match membership {
+        Some(membership) => membership.leave().await,
+        None => Ok(()),
+    };
+    let is_complete = printed.transpose()?.is_some();
+    left?;
+    printer.finish()?;
+    if is_search(&command) {
+        reader.summarize(is_complete);
     }
-    Ok(out.flush()?)
+    interrupt.exit_if_caught();
+    Ok(())
+}
+
+fn is_search(command: &ConsumeArgs) -> bool {
+    let selection = &command.selection;
+    !selection.filter.is_empty()
+        || selection.tail.is_some()
+        || selection.until.is_some()
+        || command.count
+        || command.peek
+}
+
+fn window(command: &ConsumeArgs) -> ReadWindow {
+    let (start, until) = (command.selection.start(), command.selection.until);
+    let is_bounded = command.exit_at_end || is_search(command) && start != Some(StartPosition::Latest);
+    let follows = command.follow || !is_bounded;
+    let skips_current = follows && command.selection.tail.is_none();
+    let default = if skips_current { StartPosition::Latest } else { StartPosition::Earliest };
+    ReadWindow { from: start.unwrap_or(default), until, follows }
+}
+
+/// A member commits its position, so the group would lose the records that were not printed.
+fn check_member(command: &ConsumeArgs) -> Result<(), CliError> {
+    let problem = if !command.selection.partition.is_empty() {
+        "a group assigns the partitions of its members, so --partition has no effect"
+    } else if command.count || !command.selection.filter.is_empty() {
+        "with a filter or --count, --group would commit records that were not printed"
+    } else {
+        return Ok(());
+    };
+    Err(CliError::usage(format!("{problem}; add --peek to read from the group's offsets without changing them")))
+}
+
+async fn print_all(
+    reader: &mut TopicReader,
+    printer: &mut RecordPrinter,
+    mut membership: Option<&mut GroupMembership>,
+) -> Result<(), CliError> {
+    loop {
+        if let Some(membership) = &mut membership {
+            membership.maintain(reader).await?;
+        }
+        let Some(found) = reader.next().await? else { return Ok(()) };
+        if printer.writes_records() && found.iter().any(|fetched| !fetched.records.is_empty()) {
+            reader.progress.yield_to_output();
+        }
+        printer.print(&found)?;
+        if let Some(membership) = &mut membership {
+            membership.note_printed(&found);
+        }
+    }
 }

@@ -1,11 +1,257 @@
-//! `odradek topic copy`.
+//! `odradek topic copy`: writes the selected records of one topic to another, with their keys, headers and timestamps.
+//!
+//! The producer is idempotent, so one run writes each record once and keeps the order within a source partition.
 
-use super::Context;
-use crate::error::CliError;
+use std::time::Duration;
+
+use odradek_common::time::Instant;
+use odradek_node::World;
+use odradek_records::Record;
+use serde::Serialize;
+
+use super::consume::interrupt::Interrupt;
+use super::consume::reader::TopicReader;
+use super::consume::window::ReadWindow;
+use super::{Context, produce};
+use crate::args::records::{CopyRate, TopicCopyArgs};
+use crate::args::{Acks, GlobalArgs, StartPosition};
+use crate::error::{CliError, Exit};
+use crate::format::units;
+use crate::kafka::Cluster;
+use crate::kafka::partitioner::partition_of;
+use crate::kafka::producer::{Producer, ProducerRecord};
+use crate::kafka::watcher::TopicWatcher;
+use crate::output;
+
+/// Records are sent up to this much before their time, so that they form batches.
+const PACE_AHEAD: Duration = Duration::from_millis(20);
+/// The most lost time that is made up for. A longer pause does not end in a longer burst.
+const PACE_BEHIND: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Subcommand)]
-pub enum CopyCommand {}
+pub enum CopyCommand {
+    /// Copy records to another topic, with their keys, headers and times.
+    #[command(alias = "cp")]
+    Copy(TopicCopyArgs),
+}
 
-pub async fn execute(_: &Context, command: CopyCommand) -> Result<(), CliError> {
-    match command {}
+#[derive(Default, Serialize)]
+struct CopySummary {
+    source: String,
+    target: String,
+    /// The target did not exist before.
+    target_is_new: bool,
+    dry_run: bool,
+    records: u64,
+    /// Of keys, values and headers.
+    bytes: u64,
+}
+
+pub async fn execute(context: &Context, CopyCommand::Copy(command): CopyCommand) -> Result<(), CliError> {
+    let from = command.selection.start().unwrap_or(StartPosition::Earliest);
+    let window = ReadWindow { from, until: command.selection.until, follows: command.follow };
+    let mut reader = TopicReader::open(context, &command.source, &command.selection, window).await?;
+    let target_context = target_context(context, &command);
+    let target_context = target_context.as_ref().unwrap_or(context);
+    let existing = find_target(target_context, &command.target, &reader.consumer.cluster).await?;
+    let mut summary = CopySummary {
+        source: command.source.clone(),
+        target: command.target.clone(),
+        target_is_new: existing.is_none(),
+        dry_run: command.dry_run,
+        ..Default::default()
+    };
+    let mut interrupt = Interrupt::default();
+    if command.dry_run {
+        count(&mut reader, &mut summary).await?;
+    } else {
+        let target = match existing {
+            Some(target) => target,
+            None => create_target(target_context, &command.target, &mut reader.consumer.cluster).await?,
+        };
+        let mut writer = CopyWriter::new(context, &command, target, &mut summary).await?;
+        interrupt = Interrupt::catch()?;
+        let copied = interrupt.or(writer.copy(&mut reader)).await;
+        reader.progress.clear();
+        writer.finish(copied.unwrap_or(Ok(()))).await?;
+    }
+    reader.progress.clear();
+    reader.explain_missing_key();
+    output::print(context.global.output, &summary, text)?;
+    interrupt.exit_if_caught();
+    Ok(())
+}
+
+/// `None` if the target is in the source's cluster.
+fn target_context(context: &Context, command: &TopicCopyArgs) -> Option<Context> {
+    let (bootstrap, profile) = (command.to_bootstrap.clone(), command.to_profile.clone());
+    let is_elsewhere = bootstrap.is_some() || profile.is_some();
+    is_elsewhere.then(|| Context::new(GlobalArgs { bootstrap, profile, admin: None, ..context.global.clone() }))
+}
+
+async fn find_target(context: &Context, name: &str, source: &Cluster) -> Result<Option<Cluster>, CliError> {
+    match Cluster::open(&context.world, context.bootstrap()?, name, context.global.timeout, false).await {
+        Ok(target) if target.topic == source.topic && target.cluster_id == source.cluster_id => Err(CliError::usage(
+            format!("{name} is both source and target; name another topic, or another cluster with --to-profile"),
+        )),
+        Err(error) if error.exit == Exit::NotFound => Ok(None),
+        target => target.map(Some),
+    }
+}
+
+async fn create_target(context: &Context, name: &str, source: &mut Cluster) -> Result<Cluster, CliError> {
+    let mut target = Cluster::open_brokers(&context.world, context.bootstrap()?, context.global.timeout).await?;
+    target.create_like(name, source).await?;
+    target.select_topic(name).await?;
+    Ok(target)
+}
+
+async fn count(reader: &mut TopicReader, summary: &mut CopySummary) -> Result<(), CliError> {
+    while let Some(found) = reader.next().await? {
+        for record in found.into_iter().flat_map(|fetched| fetched.records) {
+            summary.records += 1;
+            summary.bytes += copy_of(record).size() as u64;
+        }
+    }
+    Ok(())
+}
+
+fn copy_of(record: Record) -> ProducerRecord {
+    let headers = record.headers.into_iter().map(|header| (header.key, header.value)).collect();
+    ProducerRecord { key: record.key, value: record.value, headers, timestamp: Some(record.timestamp) }
+}
+
+fn text(summary: &CopySummary) -> String {
+    format!(
+        "{} {} ({}) from {} to {}{}",
+        if summary.dry_run { "would copy" } else { "copied" },
+        output::counted(summary.records as usize, "record"),
+        output::bytes(summary.bytes),
+        summary.source,
+        if summary.target_is_new { "the new topic " } else { "" },
+        summary.target
+    )
+}
+
+struct CopyWriter<'a> {
+    world: World,
+    producer: Producer,
+    watcher: TopicWatcher,
+    pacer: Option<CopyPacer>,
+    summary: &'a mut CopySummary,
+}
+
+impl<'a> CopyWriter<'a> {
+    async fn new(
+        context: &Context,
+        command: &TopicCopyArgs,
+        mut target: Cluster,
+        summary: &'a mut CopySummary,
+    ) -> Result<Self, CliError> {
+        if target.topic_config("message.timestamp.type").await.is_some_and(|kind| kind == "LogAppendTime") {
+            output::note(&format!("{} has LogAppendTime, so its records get the time of the copy", target.topic));
+        }
+        let settings = produce::settings(&mut target, Acks::All, command.compression, context.global.timeout).await;
+        let watcher = TopicWatcher::start(&target);
+        let producer = Producer::new(target, settings).await?;
+        let pacer = command.rate.map(|rate| CopyPacer { rate, next_at: context.world.instant() });
+        Ok(Self { world: context.world.clone(), producer, watcher, pacer, summary })
+    }
+
+    async fn copy(&mut self, reader: &mut TopicReader) -> Result<(), CliError> {
+        while let Some(found) = reader.next().await? {
+            let partition_count = self.watcher.partition_count();
+            self.producer.grow_to(partition_count);
+            let is_alike = partition_count == reader.consumer.cluster.partitions.len();
+            for fetched in found {
+                for record in fetched.records.into_iter().map(copy_of) {
+                    let partition = match &record.key {
+                        Some(key) if !is_alike => partition_of(key, partition_count) as i32,
+                        _ => fetched.partition % partition_count as i32,
+                    };
+                    self.wait_for_turn(reader, record.size()).await?;
+                    self.producer.append(partition, &record)?;
+                }
+            }
+            self.flush(reader).await?;
+        }
+        Ok(())
+    }
+
+    async fn wait_for_turn(&mut self, reader: &mut TopicReader, bytes: usize) -> Result<(), CliError> {
+        let due = self.pacer.as_mut().and_then(|pacer| pacer.admit(bytes, self.world.instant()));
+        if due.is_some() || !self.producer.has_room() {
+            self.flush(reader).await?;
+        }
+        if let Some(due) = due {
+            self.world.clock.sleep_until(due).await;
+        }
+        Ok(())
+    }
+
+    async fn flush(&mut self, reader: &mut TopicReader) -> Result<(), CliError> {
+        self.producer.flush().await?;
+        self.count_written();
+        if reader.progress.is_due() {
+            let (records, bytes) = (units::count(self.summary.records), output::bytes(self.summary.bytes));
+            let total = reader.progress.offsets_total.map(|total| format!(" of at most {}", units::count(total)));
+            reader.progress.show(&format!("copied {records}{} records, {bytes}", total.unwrap_or_default()));
+        }
+        Ok(())
+    }
+
+    /// Waits for the records that an interrupted copy has sent, or adds the extent of a failed copy to its error.
+    async fn finish(mut self, mut outcome: Result<(), CliError>) -> Result<(), CliError> {
+        if outcome.is_ok() {
+            outcome = self.producer.flush().await;
+        }
+        self.count_written();
+        if outcome.is_err() && self.summary.records > 0 {
+            output::note(&format!("{} before the failure; another run appends them again", text(self.summary)));
+        }
+        outcome
+    }
+
+    fn count_written(&mut self) {
+        for batch in self.producer.take_written() {
+            self.summary.records += batch.records as u64;
+            self.summary.bytes += batch.bytes as u64;
+        }
+    }
+}
+
+/// Spreads records evenly over time.
+struct CopyPacer {
+    rate: CopyRate,
+    next_at: Instant,
+}
+
+impl CopyPacer {
+    /// Accounts for a record. Returns the time until which it must wait, if any.
+    fn admit(&mut self, bytes: usize, now: Instant) -> Option<Instant> {
+        let seconds = match self.rate {
+            CopyRate::Records(per_second) => 1.0 / per_second,
+            CopyRate::Bytes(per_second) => bytes as f64 / per_second as f64,
+        };
+        let due = self.next_at.max(now - PACE_BEHIND);
+        self.next_at = due + Duration::from_secs_f64(seconds);
+        (due > now + PACE_AHEAD).then_some(due)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_holds_and_a_pause_earns_only_a_short_burst() {
+        for rate in [CopyRate::Records(10.0), CopyRate::Bytes(1000)] {
+            let mut pacer = CopyPacer { rate, next_at: Instant(0) };
+            let mut send = |start: Instant| {
+                (0..101).fold(start, |now, _| pacer.admit(100, now).unwrap_or(now)).saturating_since(start)
+            };
+            assert_eq!(send(Instant(0)), Duration::from_secs(10));
+            assert_eq!(send(Instant(0) + Duration::from_secs(3600)), Duration::from_secs(10) - PACE_BEHIND);
+        }
+    }
 }

@@ -1,27 +1,26 @@
 //! `odradek produce`: writes lines of standard input as records.
 
+mod lines;
+
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, Read};
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use bytes::Bytes;
-use odradek_node::world::DiskWork;
 use serde::Serialize;
-use tokio::sync::mpsc;
 
 use super::Context;
-use crate::args::{CodecName, ProduceArgs, ProduceFormat};
+use crate::args::{Acks, CodecName, ProduceArgs, ProduceFormat};
 use crate::error::CliError;
 use crate::format::json;
 use crate::kafka::partitioner::{StickyPartitioner, partition_of};
 use crate::kafka::producer::{IDEMPOTENT_IN_FLIGHT_MAX, Producer, ProducerRecord, ProducerSettings, WrittenBatch};
+use crate::kafka::watcher::TopicWatcher;
 use crate::kafka::{Cluster, no_partition};
 use crate::output;
 
-/// The lines of one round of batches. This is less than `message.max.bytes`, because records take more than their text.
-const ROUND_BYTES_MAX: usize = 512 << 10;
-/// No batch could hold a longer line.
-const LINE_BYTES_MAX: usize = 64 << 20;
+/// The largest batch for a topic whose limit is unknown or higher. Kafka's default limit is twice as much.
+const BATCH_BYTES_MAX: usize = 512 << 10;
 
 #[derive(Serialize)]
 struct ProduceSummary {
@@ -46,25 +45,23 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), CliE
         return Err(CliError::usage(problem));
     }
     let timeout = context.global.timeout;
-    let cluster = Cluster::open(&context.world, context.bootstrap()?, &command.topic, timeout, true).await?;
+    let topic = command.topic().to_owned();
+    let mut cluster = Cluster::open(&context.world, context.bootstrap()?, &topic, timeout, true).await?;
     if let Some(wanted) = command.partition.filter(|wanted| !cluster.partitions.contains_key(wanted)) {
-        return Err(no_partition(&command.topic, cluster.partitions.len(), wanted));
+        return Err(no_partition(&topic, cluster.partitions.len(), wanted));
     }
-    let settings = ProducerSettings {
-        acks: command.acks.code(),
-        codec: command.compression.into(),
-        batch_bytes: ROUND_BYTES_MAX,
-        linger: Duration::ZERO,
-        in_flight: IDEMPOTENT_IN_FLIGHT_MAX,
-        timeout,
-    };
+    let settings = settings(&mut cluster, command.acks, command.compression, timeout).await;
+    let watcher = TopicWatcher::start(&cluster);
     let mut producer = Producer::new(cluster, settings).await?;
+    if io::stdin().is_terminal() && io::stderr().is_terminal() {
+        eprintln!("Each line becomes a record of {topic}. Ctrl-D ends the input.");
+    }
     let mut summary = BTreeMap::new();
-    let outcome = write_all(context, &command, &mut producer, &mut summary).await;
+    let outcome = write_all(context, &command, &watcher, &mut producer, &mut summary).await;
     note(&mut summary, producer.take_written());
     let partitions: Vec<WrittenPartition> = summary.into_values().collect();
     let records = partitions.iter().map(|partition| partition.records).sum();
-    let summary = ProduceSummary { topic: command.topic, records, partitions };
+    let summary = ProduceSummary { topic, records, partitions };
     match outcome {
         Ok(()) => output::print(context.global.output, &summary, text),
         Err(error) => {
@@ -76,17 +73,37 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), CliE
     }
 }
 
+/// The settings of a producer that sends at once, in batches that the topic accepts.
+pub(super) async fn settings(
+    cluster: &mut Cluster,
+    acks: Acks,
+    codec: CodecName,
+    timeout: Duration,
+) -> ProducerSettings {
+    let limit = cluster.topic_config("max.message.bytes").await.and_then(|limit| limit.parse::<usize>().ok());
+    ProducerSettings {
+        acks: acks.code(),
+        codec: codec.into(),
+        // Half leaves room for the framing of the last record, and for a codec that enlarges its input.
+        batch_bytes: limit.map_or(BATCH_BYTES_MAX, |limit| BATCH_BYTES_MAX.min(limit / 2)),
+        linger: Duration::ZERO,
+        in_flight: IDEMPOTENT_IN_FLIGHT_MAX,
+        timeout,
+    }
+}
+
 /// Reads and writes until the end of standard input. Records before an invalid line are written.
 async fn write_all(
     context: &Context,
     command: &ProduceArgs,
+    watcher: &TopicWatcher,
     producer: &mut Producer,
     summary: &mut BTreeMap<i32, WrittenPartition>,
 ) -> Result<(), CliError> {
-    let partitions = producer.partitions();
+    let mut partitions = producer.partitions();
     // Records without a key go to one partition for each round, in turn.
     let mut turns = StickyPartitioner::new(partitions.clone(), context.world.entropy.next_u64());
-    let mut rounds = read_lines(context);
+    let mut rounds = lines::read_stdin(&context.world, command.raw);
     let mut line_number = 0;
     loop {
         note(summary, producer.take_written());
@@ -115,27 +132,36 @@ async fn write_all(
                 return Err(CliError::failed(format!("standard input: {error}")));
             }
         };
+        if watcher.partition_count() > partitions.len() {
+            producer.grow_to(watcher.partition_count());
+            partitions = producer.partitions();
+            turns = StickyPartitioner::new(partitions.clone(), context.world.entropy.next_u64());
+        }
         turns.next();
         for line in lines {
             line_number += 1;
-            let (record, named) = match record(line, command) {
-                Ok(read) => read,
-                Err(problem) => {
-                    producer.flush().await?;
-                    return Err(CliError::failed(format!("standard input, line {line_number}: {problem}")));
-                }
-            };
-            let of_key = || {
-                let index = partition_of(record.key.as_ref()?, partitions.len());
-                partitions.get(index).copied()
-            };
-            let partition = command.partition.or(named).or_else(of_key).unwrap_or_else(|| turns.current());
-            if let Err(error) = producer.append(partition, &record) {
+            if let Err(problem) = append(producer, command, line, partitions.len(), turns.current()) {
                 producer.flush().await?;
-                return Err(CliError::failed(format!("standard input, line {line_number}: {error}")));
+                return Err(CliError::failed(format!("standard input, line {line_number}: {problem}")));
             }
         }
     }
+}
+
+fn append(
+    producer: &mut Producer,
+    command: &ProduceArgs,
+    line: Bytes,
+    partition_count: usize,
+    keyless_partition: i32,
+) -> Result<(), String> {
+    if command.format == ProduceFormat::Json && line.trim_ascii().is_empty() {
+        return Ok(());
+    }
+    let (record, named) = record(line, command)?;
+    let of_key = || record.key.as_ref().map(|key| partition_of(key, partition_count) as i32);
+    let partition = command.partition.or(named).or_else(of_key).unwrap_or(keyless_partition);
+    producer.append(partition, &record).map_err(|error| error.to_string())
 }
 
 fn note(summary: &mut BTreeMap<i32, WrittenPartition>, written: Vec<WrittenBatch>) {
@@ -179,80 +205,28 @@ fn record(line: Bytes, command: &ProduceArgs) -> Result<(ProducerRecord, Option<
     let (mut record, partition) = match command.format {
         ProduceFormat::Json => json::read(&line)?,
         ProduceFormat::Lines => {
-            let (key, value) = split(line, command.key_separator.as_deref());
+            let (key, value) = split(line, command.key_separator.as_deref())?;
             let null = command.null_value.as_deref().map(str::as_bytes);
             let or_null = |bytes: Bytes| (null != Some(bytes.as_ref())).then_some(bytes);
             (ProducerRecord { key: key.and_then(or_null), value: or_null(value), ..ProducerRecord::default() }, None)
         }
     };
+    record.key = record.key.or_else(|| command.key.clone());
     let headers = command.header.iter();
     record.headers.extend(headers.map(|(name, value)| (name.clone().into(), Some(value.clone().into()))));
     Ok((record, partition))
 }
 
-/// Splits a line at the first separator. A line without one has no key.
-fn split(line: Bytes, separator: Option<&str>) -> (Option<Bytes>, Bytes) {
-    let separator = separator.map(str::as_bytes).filter(|separator| !separator.is_empty());
-    let found = separator.and_then(|separator| {
-        let at = line.windows(separator.len()).position(|window| window == separator)?;
-        Some((at, at + separator.len()))
-    });
-    match found {
-        Some((end, start)) => (Some(line.slice(..end)), line.slice(start..)),
-        None => (None, line),
+/// Splits a line at the first separator.
+fn split(line: Bytes, separator: Option<&[u8]>) -> Result<(Option<Bytes>, Bytes), String> {
+    let Some(separator) = separator.filter(|separator| !separator.is_empty()) else { return Ok((None, line)) };
+    match memchr::memmem::find(&line, separator) {
+        Some(at) => Ok((Some(line.slice(..at)), line.slice(at + separator.len()..))),
+        None => Err(format!(
+            "the key separator {:?} is missing; for a record without a key, write the text of --null-value as its key",
+            String::from_utf8_lossy(separator)
+        )),
     }
-}
-
-/// Reads standard input on the disk pool, in rounds of the lines that are available. The lines of a slow writer are sent at once, and
-/// those of a file in large batches.
-fn read_lines(context: &Context) -> mpsc::Receiver<io::Result<Vec<Bytes>>> {
-    let (sender, receiver) = mpsc::channel(2);
-    context.world.disk.execute(
-        DiskWork::Request.into(),
-        Box::new(move || {
-            let mut input = io::BufReader::with_capacity(ROUND_BYTES_MAX, io::stdin());
-            loop {
-                match round(&mut input) {
-                    Ok(lines) if lines.is_empty() => return,
-                    Ok(lines) => {
-                        if sender.blocking_send(Ok(lines)).is_err() {
-                            return;
-                        }
-                    }
-                    Err(error) => {
-                        let _ = sender.blocking_send(Err(error));
-                        return;
-                    }
-                }
-            }
-        }),
-    );
-    receiver
-}
-
-/// Waits for one line, and returns it with all that are buffered. Empty at the end of input.
-fn round(input: &mut io::BufReader<impl Read>) -> io::Result<Vec<Bytes>> {
-    let mut lines = Vec::new();
-    let mut bytes = 0;
-    while lines.is_empty() || bytes < ROUND_BYTES_MAX && input.buffer().contains(&b'\n') {
-        let mut line = Vec::new();
-        if input.by_ref().take(LINE_BYTES_MAX as u64).read_until(b'\n', &mut line)? == 0 {
-            break;
-        }
-        if line.len() == LINE_BYTES_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("a line is longer than {LINE_BYTES_MAX} bytes"),
-            ));
-        }
-        if line.last() == Some(&b'\n') {
-            line.pop();
-        }
-        // A record takes more than its text.
-        bytes += line.len() + 16;
-        lines.push(Bytes::from(line));
-    }
-    Ok(lines)
 }
 
 #[cfg(test)]
@@ -265,21 +239,12 @@ mod tests {
             ("a:b:c", Some(":"), Some("a"), "b:c"),
             ("a=>b", Some("=>"), Some("a"), "b"),
             (":b", Some(":"), Some(""), "b"),
-            ("b", Some(":"), None, "b"),
             ("a:b", None, None, "a:b"),
             ("a:b", Some(""), None, "a:b"),
-            ("", Some(":"), None, ""),
         ] {
-            let found = split(Bytes::from(line), separator);
-            assert_eq!(found, (key.map(Bytes::from), Bytes::from(value)), "{line}");
+            let found = split(Bytes::from(line), separator.map(str::as_bytes));
+            assert_eq!(found, Ok((key.map(Bytes::from), Bytes::from(value))), "{line}");
         }
-    }
-
-    #[test]
-    fn a_round_has_all_buffered_lines() {
-        let mut input = io::BufReader::new(&b"a\n\nb\nlast"[..]);
-        assert_eq!(round(&mut input).expect("read"), ["a", "", "b"]);
-        assert_eq!(round(&mut input).expect("read"), ["last"]);
-        assert_eq!(round(&mut input).expect("read"), Vec::<Bytes>::new());
+        assert!(split("b".into(), Some(b":")).is_err() && split(Bytes::new(), Some(b":")).is_err());
     }
 }

@@ -9,8 +9,9 @@ use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecords
 use serde::Serialize;
 
 use super::Context;
-use crate::args::{RecordsCommand, RecordsDeleteArgs};
+use crate::args::{RecordsCommand, RecordsDeleteArgs, StartPosition};
 use crate::error::CliError;
+use crate::kafka::leaders::LATEST;
 use crate::kafka::{AttemptFailure, Cluster};
 use crate::output::{self, table};
 
@@ -40,7 +41,8 @@ struct RecordDeletionEntry {
 async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), CliError> {
     let timeout = context.global.timeout;
     let mut cluster = Cluster::open(&context.world, context.bootstrap()?, &command.topic, timeout, false).await?;
-    let wanted = cluster.select_partitions(&command.partition)?;
+    let partitions = cluster.select_partitions(&command.partition)?;
+    let wanted = first_kept(&mut cluster, &partitions, command.before.into()).await?;
     let deadline = cluster.deadline();
     let mut done = BTreeMap::new();
     loop {
@@ -75,16 +77,36 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
     }
 }
 
+/// The offset for each partition's DeleteRecords request.
+async fn first_kept(
+    cluster: &mut Cluster,
+    partitions: &[i32],
+    before: StartPosition,
+) -> Result<BTreeMap<i32, i64>, CliError> {
+    let offset = match before {
+        StartPosition::Earliest => 0,
+        StartPosition::Latest => LATEST,
+        StartPosition::Offset(offset) => offset,
+        StartPosition::Time(time) => {
+            output::note(&format!("deleting the records before {}", crate::time::both(time)));
+            // The ends are read first, so that records that arrive meanwhile are kept.
+            let ends = cluster.offsets(partitions, LATEST).await?;
+            return cluster.offsets_at(time, &ends).await;
+        }
+    };
+    Ok(partitions.iter().map(|partition| (*partition, offset)).collect())
+}
+
 /// Sends one request to each leader with unfinished partitions.
 async fn delete_once(
     cluster: &mut Cluster,
     command: &RecordsDeleteArgs,
-    wanted: &[i32],
+    wanted: &BTreeMap<i32, i64>,
     within: Duration,
     done: &mut BTreeMap<i32, (ErrorCode, i64)>,
 ) -> Result<(), AttemptFailure> {
     let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-    for partition in wanted.iter().filter(|partition| !done.contains_key(partition)) {
+    for partition in wanted.keys().filter(|partition| !done.contains_key(partition)) {
         let leader = cluster.partitions.get(partition).map_or(-1, |found| found.leader);
         if leader < 0 {
             return Err(AttemptFailure::Refused(ErrorCode::LeaderNotAvailable));
@@ -94,7 +116,7 @@ async fn delete_once(
     for (leader, partitions) in by_leader {
         let partitions = partitions.into_iter().map(|partition_index| DeleteRecordsPartition {
             partition_index,
-            offset: command.before.offset(),
+            offset: wanted[&partition_index],
             ..Default::default()
         });
         let topic = DeleteRecordsTopic {

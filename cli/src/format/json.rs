@@ -1,14 +1,18 @@
 //! Records as lines of JSON. `consume --output json` prints them and `produce --format json` reads them.
 //!
-//! Text is a string (`"value": ...`); other bytes are hexadecimal digits under another name (`"value_hex": ...`).
+//! Text is a string (`"value": ...`); other bytes are hexadecimal digits under another name (`"value_hex": ...`). Any other JSON
+//! in a key, value or header is stored as it was typed: parsing would round its numbers and sort its fields.
 
+use std::fmt;
 use std::io::{self, Write};
 
 use bytes::Bytes;
 use odradek_common::time::Timestamp;
 use odradek_records::Record;
+use serde::de::{MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::kafka::producer;
 
@@ -99,11 +103,11 @@ pub fn write(out: &mut impl Write, topic: &str, partition: i32, record: &Record)
 #[serde(deny_unknown_fields)]
 struct InputRecord {
     #[serde(default)]
-    key: Option<Value>,
+    key: Option<Box<RawValue>>,
     #[serde(default)]
     key_hex: Option<String>,
     #[serde(default, deserialize_with = "present")]
-    value: Option<Value>,
+    value: Option<Box<RawValue>>,
     #[serde(default)]
     value_hex: Option<String>,
     #[serde(default)]
@@ -121,11 +125,36 @@ struct InputRecord {
     _offset: Option<Value>,
 }
 
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum InputHeaders {
-    List(Vec<InputHeader>),
-    Map(serde_json::Map<String, Value>),
+/// Headers from a list or an object, in the order in which they were typed. Names may repeat.
+#[derive(Default)]
+struct InputHeaders(Vec<InputHeader>);
+
+impl<'de> Deserialize<'de> for InputHeaders {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for InputHeaders {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("headers as an object or a list")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<Self, A::Error> {
+        while let Some(header) = list.next_element()? {
+            self.0.push(header);
+        }
+        Ok(self)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = object.next_entry()? {
+            self.0.push(InputHeader { name, value, value_hex: None });
+        }
+        Ok(self)
+    }
 }
 
 #[derive(Deserialize)]
@@ -133,13 +162,13 @@ enum InputHeaders {
 struct InputHeader {
     name: String,
     #[serde(default)]
-    value: Option<Value>,
+    value: Option<Box<RawValue>>,
     #[serde(default)]
     value_hex: Option<String>,
 }
 
-fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Value>, D::Error> {
-    Value::deserialize(deserializer).map(Some)
+fn present<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
+    Box::deserialize(deserializer).map(Some)
 }
 
 /// Parses a record, and the partition if the line names one.
@@ -160,20 +189,11 @@ pub fn read(line: &[u8]) -> Result<(producer::ProducerRecord, Option<i32>), Stri
         (None, None | Some(Value::Null)) => None,
         (None, Some(given)) => Some(time(&given)?),
     };
-    if let Some(negative) = timestamp.filter(|timestamp| *timestamp < 0) {
+    if let Some(negative) = timestamp.filter(|timestamp| *timestamp < Timestamp::NONE.0) {
         return Err(format!("the timestamp {negative} is before 1970"));
     }
-    let headers = match input.headers {
-        None => Vec::new(),
-        Some(InputHeaders::List(headers)) => headers
-            .into_iter()
-            .map(|header| Ok((Bytes::from(header.name), bytes("value", header.value, header.value_hex)?)))
-            .collect::<Result<_, String>>()?,
-        Some(InputHeaders::Map(headers)) => headers
-            .into_iter()
-            .map(|(name, value)| Ok((Bytes::from(name), bytes("value", Some(value), None)?)))
-            .collect::<Result<_, String>>()?,
-    };
+    let header = |header: InputHeader| Ok((Bytes::from(header.name), bytes("value", header.value, header.value_hex)?));
+    let headers = input.headers.unwrap_or_default().0.into_iter().map(header).collect::<Result<_, String>>()?;
     let record = producer::ProducerRecord {
         key: bytes("key", input.key, input.key_hex)?,
         value: bytes("value", input.value, input.value_hex)?,
@@ -184,17 +204,21 @@ pub fn read(line: &[u8]) -> Result<(producer::ProducerRecord, Option<i32>), Stri
 }
 
 /// The bytes of a JSON value: a string's text, `None` for null, and the JSON text of anything else.
-fn bytes(name: &str, value: Option<Value>, hex: Option<String>) -> Result<Option<Bytes>, String> {
+fn bytes(name: &str, value: Option<Box<RawValue>>, hex: Option<String>) -> Result<Option<Bytes>, String> {
     match (value, hex) {
         (Some(_), Some(_)) => Err(format!("{name} and {name}_hex are both given")),
         (None, Some(hex)) => decode_hex(&hex).map(Some).ok_or_else(|| format!("{name}_hex is not hexadecimal")),
-        (None | Some(Value::Null), None) => Ok(None),
-        (Some(Value::String(text)), None) => Ok(Some(text.into())),
-        (Some(other), None) => Ok(Some(other.to_string().into())),
+        (None, None) => Ok(None),
+        (Some(json), None) if json.get() == "null" => Ok(None),
+        (Some(json), None) if json.get().starts_with('"') => {
+            let text: String = serde_json::from_str(json.get()).map_err(|error| format!("{name}: {error}"))?;
+            Ok(Some(text.into()))
+        }
+        (Some(json), None) => Ok(Some(Bytes::copy_from_slice(json.get().as_bytes()))),
     }
 }
 
-fn decode_hex(hex: &str) -> Option<Bytes> {
+pub fn decode_hex(hex: &str) -> Option<Bytes> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
     let (pairs, rest) = hex.as_bytes().as_chunks::<2>();
     let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
@@ -251,7 +275,9 @@ mod tests {
         for (line, key, value, timestamp) in [
             (r#"{"value": "v"}"#, None, some("v"), None),
             (r#"{"key": "k", "value": null}"#, some("k"), None, None),
-            (r#"{"key": 5, "value": {"a": [1]}}"#, some("5"), some(r#"{"a":[1]}"#), None),
+            (r#"{"key": 5, "value": {"a": [1]}}"#, some("5"), some(r#"{"a": [1]}"#), None),
+            (r#"{"key": 1.10, "value": 1e999 }"#, some("1.10"), some("1e999"), None),
+            (r#"{"value": "\u00f6", "timestamp_ms": -1}"#, None, some("ö"), Some(-1)),
             (r#"{"value_hex": "6F6f", "timestamp": "1970-01-02"}"#, None, some("oo"), Some(86_400_000)),
             (r#"{"value": "", "timestamp": 5, "timestamp_ms": 6}"#, None, some(""), Some(6)),
         ] {
@@ -260,8 +286,8 @@ mod tests {
             assert_eq!(read(line.as_bytes()), Ok((expected, None)), "{line}");
         }
         let (record, partition) =
-            read(br#"{"value": "v", "headers": {"a": "1", "b": null}, "partition": 2}"#).expect("read");
-        assert_eq!(record.headers, [("a".into(), some("1")), ("b".into(), None)]);
+            read(br#"{"value": "v", "headers": {"b": 1.0, "a": "1", "b": null}, "partition": 2}"#).expect("read");
+        assert_eq!(record.headers, [("b".into(), some("1.0")), ("a".into(), some("1")), ("b".into(), None)]);
         assert_eq!(partition, Some(2));
         for (wrong, words) in [
             ("v", "it takes an object"),

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use clap::ValueEnum;
 use odradek_records::{Record, RecordHeader};
 
+use super::field::FieldPath;
+
 /// Fields for `--print`, in the order in which they are printed, which is that of Kafka's console consumer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub enum RecordField {
@@ -26,10 +28,16 @@ enum TemplatePart {
     Timestamp,
     /// The same as RFC 3339.
     Time,
+    LocalTime,
     Key,
     KeyBytes,
     Value,
     ValueBytes,
+    /// The value's size as four big-endian bytes.
+    ValueLengthPrefix,
+    Field(FieldPath),
+    /// The last header of this name.
+    Header(String),
     /// `name:value,...` with `--print`, `name=value,...` in a template.
     Headers {
         between: u8,
@@ -40,9 +48,44 @@ enum TemplatePart {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Template(Vec<TemplatePart>);
 
+/// The way in which a template prints the contents of records.
+#[derive(Clone, Debug)]
+pub struct ContentStyle {
+    /// Stands for a null or absent content.
+    pub null: String,
+    /// A terminal would obey control characters in a record, so they are printed as escapes.
+    pub is_terminal: bool,
+}
+
+impl ContentStyle {
+    fn write(&self, out: &mut impl Write, content: Option<&[u8]>) -> io::Result<()> {
+        let Some(content) = content else { return out.write_all(self.null.as_bytes()) };
+        if !self.is_terminal {
+            return out.write_all(content);
+        }
+        for chunk in content.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                let mut buffer = [0; 4];
+                let bytes = character.encode_utf8(&mut buffer).as_bytes();
+                match character.is_control() && !matches!(character, '\n' | '\t') {
+                    true => write!(out, "{}", bytes.escape_ascii())?,
+                    false => out.write_all(bytes)?,
+                }
+            }
+            write!(out, "{}", chunk.invalid().escape_ascii())?;
+        }
+        Ok(())
+    }
+}
+
 impl Template {
+    /// A search result for people: the local time, partition and offset, key and value.
+    pub fn search_result() -> Self {
+        Self::parse("%L  %p:%o  %k  %v\n").expect("the template is valid")
+    }
+
     /// The value on a line, preceded by the key if there is a separator.
-    pub fn line(key_separator: Option<&str>) -> Self {
+    pub fn line(key_separator: Option<&[u8]>) -> Self {
         let mut parts = Vec::new();
         if let Some(separator) = key_separator {
             parts.extend([TemplatePart::Key, text(separator)]);
@@ -52,11 +95,11 @@ impl Template {
     }
 
     /// These fields on a line, with the labels and separators of Kafka's console consumer.
-    pub fn fields(fields: &[RecordField], key_separator: Option<&str>) -> Self {
+    pub fn fields(fields: &[RecordField], key_separator: Option<&[u8]>) -> Self {
         let mut fields = fields.to_vec();
         fields.sort_unstable();
         fields.dedup();
-        let separator = text(key_separator.unwrap_or("\t"));
+        let separator = text(key_separator.unwrap_or(b"\t"));
         let mut parts = Vec::new();
         for field in fields {
             if !parts.is_empty() {
@@ -91,6 +134,7 @@ impl Template {
                         plain.push(b'%');
                         continue;
                     }
+                    Some('{') => named_part(&mut rest)?,
                     Some(letter) => directive(letter)?,
                     None => return Err("the template ends with %; use %% to print one".to_owned()),
                 },
@@ -110,8 +154,18 @@ impl Template {
         Ok(Self(parts))
     }
 
-    /// Writes a record. `null` stands for a null key or value.
-    pub fn write(&self, out: &mut impl Write, place: (&str, i32), record: &Record, null: &str) -> io::Result<()> {
+    pub fn ends_line(&self) -> bool {
+        matches!(self.0.last(), Some(TemplatePart::Text(text)) if text.ends_with(b"\n"))
+    }
+
+    /// Writes a record of this topic and partition.
+    pub fn write(
+        &self,
+        out: &mut impl Write,
+        place: (&str, i32),
+        record: &Record,
+        style: &ContentStyle,
+    ) -> io::Result<()> {
         let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(-1, |bytes| bytes.len() as i64);
         for part in &self.0 {
             match part {
@@ -121,19 +175,39 @@ impl Template {
                 TemplatePart::Offset => write!(out, "{}", record.offset.0)?,
                 TemplatePart::Timestamp => write!(out, "{}", record.timestamp.0)?,
                 TemplatePart::Time => out.write_all(crate::time::format(record.timestamp.0).as_bytes())?,
-                TemplatePart::Key => out.write_all(record.key.as_deref().unwrap_or(null.as_bytes()))?,
+                TemplatePart::LocalTime => write!(out, "{}", crate::time::local_as(record.timestamp.0, "%F %T%.3f"))?,
+                TemplatePart::Key => style.write(out, record.key.as_deref())?,
                 TemplatePart::KeyBytes => write!(out, "{}", len(&record.key))?,
-                TemplatePart::Value => out.write_all(record.value.as_deref().unwrap_or(null.as_bytes()))?,
+                TemplatePart::Value => style.write(out, record.value.as_deref())?,
                 TemplatePart::ValueBytes => write!(out, "{}", len(&record.value))?,
-                TemplatePart::Headers { between } => write_headers(out, &record.headers, *between, null)?,
+                TemplatePart::ValueLengthPrefix => out.write_all(&(len(&record.value) as i32).to_be_bytes())?,
+                TemplatePart::Field(path) => {
+                    let field = record.value.as_deref().and_then(|value| path.text_in(value));
+                    style.write(out, field.as_deref().map(str::as_bytes))?;
+                }
+                TemplatePart::Header(name) => {
+                    let header = record.headers.iter().rfind(|header| header.key == *name);
+                    style.write(out, header.and_then(|header| header.value.as_deref()))?;
+                }
+                TemplatePart::Headers { between } => write_headers(out, &record.headers, *between, style)?,
             }
         }
         Ok(())
     }
 }
 
-fn text(text: &str) -> TemplatePart {
-    TemplatePart::Text(text.as_bytes().to_vec())
+fn text(text: impl AsRef<[u8]>) -> TemplatePart {
+    TemplatePart::Text(text.as_ref().to_vec())
+}
+
+/// Parses the rest of `%{.FIELD}` or `%{header:NAME}`.
+fn named_part(rest: &mut std::str::Chars<'_>) -> Result<TemplatePart, String> {
+    let (name, after) = rest.as_str().split_once('}').ok_or("a %{ lacks its }")?;
+    *rest = after.chars();
+    match name.strip_prefix("header:") {
+        Some(header) => Ok(TemplatePart::Header(header.to_owned())),
+        None => FieldPath::parse(name).map(TemplatePart::Field),
+    }
 }
 
 fn directive(letter: char) -> Result<TemplatePart, String> {
@@ -143,6 +217,8 @@ fn directive(letter: char) -> Result<TemplatePart, String> {
         'o' => TemplatePart::Offset,
         'T' => TemplatePart::Timestamp,
         'D' => TemplatePart::Time,
+        'L' => TemplatePart::LocalTime,
+        'R' => TemplatePart::ValueLengthPrefix,
         'k' => TemplatePart::Key,
         'K' => TemplatePart::KeyBytes,
         'v' | 's' => TemplatePart::Value,
@@ -151,10 +227,23 @@ fn directive(letter: char) -> Result<TemplatePart, String> {
         other => {
             return Err(format!(
                 "%{other} is unknown; use %t topic, %p partition, %o offset, %k key, %v value, %h headers, %T \
-                 timestamp, %D date, %K and %V sizes, %%"
+                 timestamp, %D date, %L local time, %K and %V sizes, %{{.FIELD}}, %{{header:NAME}}, %%"
             ));
         }
     })
+}
+
+/// Reads the escapes of a separator. A backslash that begins none stands for itself.
+pub fn unescape(text: &str) -> Vec<u8> {
+    let (mut bytes, mut rest) = (Vec::new(), text);
+    while let Some((plain, after)) = rest.split_once('\\') {
+        let mut characters = after.chars();
+        let (byte, after) = escape(&mut characters).map_or((b'\\', after), |byte| (byte, characters.as_str()));
+        bytes.extend(plain.bytes().chain([byte]));
+        rest = after;
+    }
+    bytes.extend(rest.bytes());
+    bytes
 }
 
 fn escape(rest: &mut std::str::Chars<'_>) -> Result<u8, String> {
@@ -173,7 +262,7 @@ fn escape(rest: &mut std::str::Chars<'_>) -> Result<u8, String> {
     }
 }
 
-fn write_headers(out: &mut impl Write, headers: &[RecordHeader], between: u8, null: &str) -> io::Result<()> {
+fn write_headers(out: &mut impl Write, headers: &[RecordHeader], between: u8, style: &ContentStyle) -> io::Result<()> {
     if headers.is_empty() && between == b':' {
         return out.write_all(b"NO_HEADERS");
     }
@@ -181,9 +270,9 @@ fn write_headers(out: &mut impl Write, headers: &[RecordHeader], between: u8, nu
         if index > 0 {
             out.write_all(b",")?;
         }
-        out.write_all(&header.key)?;
+        style.write(out, Some(&header.key))?;
         out.write_all(&[between])?;
-        out.write_all(header.value.as_deref().unwrap_or(null.as_bytes()))?;
+        style.write(out, header.value.as_deref())?;
     }
     Ok(())
 }
@@ -197,8 +286,17 @@ mod tests {
 
     fn printed(template: &Template, record: &Record) -> String {
         let mut out = Vec::new();
-        template.write(&mut out, ("t", 3), record, "null").expect("written");
+        template
+            .write(&mut out, ("t", 3), record, &ContentStyle { null: "null".to_owned(), is_terminal: false })
+            .expect("written");
         String::from_utf8_lossy(&out).into_owned()
+    }
+
+    #[test]
+    fn separators_have_escapes() {
+        for (typed, meant) in [(r"\t", "\t"), (r"a\x1fb", "a\x1fb"), (r"\\t", r"\t"), (r"\", r"\"), (r"\|", r"\|")] {
+            assert_eq!(unescape(typed), meant.as_bytes(), "{typed}");
+        }
     }
 
     #[test]
@@ -222,6 +320,8 @@ mod tests {
             ("%D", "2025-11-22T06:40:00.250Z", "2025-11-22T06:40:00.250Z"),
             ("%K %V|%h|", "1 6|a=1,b=null|", "-1 -1||"),
             ("100%% \\t\\\\\\x41ö", "100% \t\\Aö", "100% \t\\Aö"),
+            ("%R%s", "\0\0\0\x06värde", "\u{fffd}\u{fffd}\u{fffd}\u{fffd}null"),
+            ("%{header:a} %{.a}", "1 null", "null null"),
             ("", "", ""),
         ] {
             let template = Template::parse(format).expect(format);
@@ -230,7 +330,7 @@ mod tests {
                 (of_full.to_owned(), of_bare.to_owned())
             );
         }
-        for wrong in ["%", "%z", "\\", "\\q", "\\x4", "\\xzz"] {
+        for wrong in ["%", "%z", "%{.a", "%{}", "\\", "\\q", "\\x4", "\\xzz"] {
             assert!(Template::parse(wrong).is_err(), "{wrong}");
         }
         let all = [
@@ -250,7 +350,7 @@ mod tests {
             printed(&labelled, &bare),
             "CreateTime:1763793600250\tPartition:3\tOffset:7\tNO_HEADERS\tnull\tnull\n"
         );
-        assert_eq!(printed(&Template::line(Some(":")), &full), "k:värde\n");
+        assert_eq!(printed(&Template::line(Some(b":")), &full), "k:värde\n");
         assert_eq!(printed(&Template::line(None), &full), "värde\n");
     }
 }

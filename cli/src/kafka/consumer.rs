@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -9,21 +10,45 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use odradek_common::ErrorCode;
 use odradek_common::time::Instant;
-use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX, Record};
-use odradek_wire::Str;
+use odradek_records::Record;
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
+use odradek_wire::{Str, Uuid};
 
 use super::leaders::{EARLIEST, LATEST};
-use super::{AttemptFailure, BrokerConnection, Cluster, PAUSE};
-use crate::args::StartPosition;
-use crate::error::CliError;
+use super::{AttemptFailure, BrokerConnection, Cluster, PAUSE, batches};
+use crate::args::records::Isolation;
+use crate::error::{CliError, Exit};
 
 /// The versions with topic names.
 const FETCH: (i16, i16) = (4, 12);
 
 /// How long a leader holds a fetch without new records.
 const WAIT: Duration = Duration::from_millis(500);
+/// The end of a range that includes all future records.
+pub const ENDLESS: i64 = i64::MAX;
+
+/// A range of offsets for each partition.
+pub type PartitionRanges = BTreeMap<i32, Range<i64>>;
+
+/// The records of one partition from one fetch.
+pub struct FetchedRecords {
+    pub partition: i32,
+    pub records: Vec<Record>,
+    /// The offsets that were read, including those of markers and of aborted and compacted records.
+    pub offsets: Range<i64>,
+}
+
+impl FetchedRecords {
+    /// Keeps the first records. The others count as not read.
+    pub fn truncate(&mut self, count: usize) {
+        if let Some(first_dropped) = self.records.get(count) {
+            self.offsets.end = first_dropped.offset.0;
+            self.records.truncate(count);
+        }
+    }
+}
+
 /// The size limits of a fetch.
 #[derive(Clone, Copy, Debug)]
 pub struct FetchLimits {
@@ -42,62 +67,61 @@ type FetchOutcome = (i32, BrokerConnection, io::Result<FetchResponse>);
 type PendingFetch = Pin<Box<dyn Future<Output = FetchOutcome> + Send>>;
 
 pub struct Consumer {
-    cluster: Cluster,
-    timeout: Duration,
+    pub cluster: Cluster,
+    pub isolation: Isolation,
+    /// The topic that the offsets belong to.
+    topic_id: Uuid,
     limits: FetchLimits,
-    /// The next offset of each partition that is read.
-    positions: BTreeMap<i32, i64>,
-    /// The end of each partition, unless the consumer follows new records.
-    ends: Option<BTreeMap<i32, i64>>,
+    /// The offsets that are still to be read. No range is empty.
+    unread: PartitionRanges,
+    /// Partitions that have not been read to their current end yet.
+    behind: BTreeSet<i32>,
     fetches: FuturesUnordered<PendingFetch>,
     /// Leaders with an unanswered fetch.
     busy: BTreeSet<i32>,
     /// When the next response is due, counted from the last one.
     deadline: Instant,
+    /// When `next` last returned.
+    returned_at: Instant,
 }
 
 impl Consumer {
-    /// Determines the first offsets, and the last ones if `exit_at_end`. An empty list selects all partitions.
-    pub async fn new(
-        cluster: Cluster,
-        partitions: &[i32],
-        start: StartPosition,
-        exit_at_end: bool,
-        timeout: Duration,
-    ) -> Result<Self, CliError> {
-        let chosen = cluster.select_partitions(partitions)?;
-        let deadline = cluster.deadline();
-        let mut consumer = Self {
-            cluster,
-            timeout,
+    /// Reads nothing until partitions are assigned.
+    pub fn new(cluster: Cluster, isolation: Isolation) -> Self {
+        Self {
+            isolation,
+            topic_id: cluster.topic_id,
             limits: FetchLimits::default(),
-            positions: BTreeMap::new(),
-            ends: None,
+            unread: PartitionRanges::new(),
+            behind: BTreeSet::new(),
             fetches: FuturesUnordered::new(),
             busy: BTreeSet::new(),
-            deadline,
-        };
-        let latest = match exit_at_end || !matches!(start, StartPosition::Earliest) {
-            true => consumer.cluster.offsets(&chosen, LATEST).await?,
-            false => BTreeMap::new(),
-        };
-        let end_of = |partition: i32| latest.get(&partition).copied().unwrap_or(0);
-        consumer.positions = match start {
-            StartPosition::Latest => latest.clone(),
-            StartPosition::Earliest => consumer.cluster.offsets(&chosen, EARLIEST).await?,
-            StartPosition::Offset(offset) => chosen.iter().map(|partition| (*partition, offset)).collect(),
-            // No record is that new, so reading starts at the end.
-            StartPosition::Time(time) => {
-                let found = consumer.cluster.offsets(&chosen, time).await?;
-                found.into_iter().map(|(at, offset)| (at, if offset < 0 { end_of(at) } else { offset })).collect()
-            }
-        };
-        if let StartPosition::Offset(offset) = start {
-            consumer.check_offset(offset, &chosen, &latest).await?;
+            deadline: cluster.deadline(),
+            returned_at: cluster.world.instant(),
+            cluster,
         }
-        consumer.ends = exit_at_end.then_some(latest);
-        consumer.forget_finished();
-        Ok(consumer)
+    }
+
+    /// Replaces the offsets to read, and abandons the fetches for the previous ones.
+    pub fn assign(&mut self, ranges: PartitionRanges) {
+        self.unread = ranges;
+        self.unread.retain(|_, range| !range.is_empty());
+        self.behind = self.unread.keys().copied().collect();
+        self.fetches.clear();
+        self.busy.clear();
+    }
+
+    pub fn stop_reading(&mut self, partition: i32) {
+        self.unread.remove(&partition);
+    }
+
+    /// Whether every partition has been read to its current end at least once.
+    pub fn is_caught_up(&self) -> bool {
+        self.behind.is_empty()
+    }
+
+    pub fn unread(&self) -> &PartitionRanges {
+        &self.unread
     }
 
     pub fn limit(&mut self, limits: FetchLimits) {
@@ -105,13 +129,31 @@ impl Consumer {
     }
 
     /// Returns the next records of each partition in order. The list is empty if there is nothing new; `None` means the end.
-    pub async fn next(&mut self) -> Result<Option<Vec<(i32, Vec<Record>)>>, CliError> {
-        if self.positions.is_empty() {
+    pub async fn next(&mut self) -> Result<Option<Vec<FetchedRecords>>, CliError> {
+        if self.unread.is_empty() {
             return Ok(None);
         }
+        // A slow reader of the output, such as a pager, must not use up the cluster's time to respond.
+        self.deadline = self.deadline + self.cluster.world.instant().saturating_since(self.returned_at);
+        let found = self.fetch().await?;
+        self.returned_at = self.cluster.world.instant();
+        Ok(Some(found))
+    }
+
+    /// Fails if the name now belongs to another topic, in which our offsets mean nothing.
+    pub fn check_topic(&self, topic_id: Uuid) -> Result<(), CliError> {
+        if topic_id == self.topic_id || topic_id.is_zero() || self.topic_id.is_zero() {
+            return Ok(());
+        }
+        let topic = &self.cluster.topic;
+        let message = format!("{topic} was deleted and created again; repeat the command to read the new topic");
+        Err(CliError::new(Exit::NotFound, message))
+    }
+
+    async fn fetch(&mut self) -> Result<Vec<FetchedRecords>, CliError> {
         self.start_fetches().await?;
         let Some((leader, broker, answer)) = self.fetches.next().await else {
-            return Ok(Some(Vec::new()));
+            return Ok(Vec::new());
         };
         self.busy.remove(&leader);
         let answer = match answer {
@@ -121,33 +163,29 @@ impl Consumer {
             }
             Err(error) => {
                 self.recover(AttemptFailure::NoResponse(format!("broker {leader}: {error}"))).await?;
-                return Ok(Some(Vec::new()));
+                return Ok(Vec::new());
             }
         };
         if answer.error_code != 0 {
             self.recover(AttemptFailure::Refused(ErrorCode::from_code(answer.error_code))).await?;
-            return Ok(Some(Vec::new()));
+            return Ok(Vec::new());
         }
         let mut found = Vec::new();
         for data in answer.responses.into_iter().flat_map(|topic| topic.partitions) {
-            let partition = data.partition_index;
-            let records = self.records_of(data).await?;
-            if !records.is_empty() {
-                found.push((partition, records));
-            }
+            found.extend(self.records_of(data).await?);
         }
-        self.forget_finished();
-        Ok(Some(found))
+        self.unread.retain(|_, range| !range.is_empty());
+        Ok(found)
     }
 
     /// Sends a fetch to each leader without one.
     async fn start_fetches(&mut self) -> Result<(), CliError> {
         let mut by_leader: BTreeMap<i32, Vec<FetchPartition>> = BTreeMap::new();
-        for (partition, offset) in &self.positions {
+        for (partition, range) in &self.unread {
             let leader = self.cluster.partitions.get(partition).map_or(-1, |known| known.leader);
             by_leader.entry(leader).or_default().push(FetchPartition {
                 partition: *partition,
-                fetch_offset: *offset,
+                fetch_offset: range.start,
                 partition_max_bytes: self.limits.partition_bytes_max,
                 ..Default::default()
             });
@@ -168,12 +206,13 @@ impl Consumer {
                 replica_id: -1,
                 max_wait_ms: WAIT.as_millis() as i32,
                 min_bytes: 1,
+                isolation_level: self.isolation as i8,
                 max_bytes: self.limits.bytes_max,
                 session_epoch: -1,
                 topics: vec![topic],
                 ..Default::default()
             };
-            let (world, within) = (self.cluster.world.clone(), WAIT + self.timeout);
+            let (world, within) = (self.cluster.world.clone(), WAIT + self.cluster.timeout);
             self.busy.insert(leader);
             self.fetches.push(Box::pin(async move {
                 let answer = broker.call(&world, within, FETCH.0, FETCH.1, &request).await;
@@ -184,51 +223,29 @@ impl Consumer {
     }
 
     /// Returns the records of one partition's response, from our position on.
-    async fn records_of(&mut self, data: PartitionData) -> Result<Vec<Record>, CliError> {
+    async fn records_of(&mut self, data: PartitionData) -> Result<Option<FetchedRecords>, CliError> {
         let partition = data.partition_index;
-        let Some(position) = self.positions.get(&partition).copied() else { return Ok(Vec::new()) };
+        let Some(wanted) = self.unread.get(&partition).cloned() else { return Ok(None) };
+        let name = format!("{}-{partition}", self.cluster.topic);
         match ErrorCode::from_code(data.error_code) {
             ErrorCode::None => {}
-            ErrorCode::OffsetOutOfRange => {
-                self.skip_deleted(partition, position).await?;
-                return Ok(Vec::new());
-            }
-            code if code.is_retriable() => {
-                self.recover(AttemptFailure::Refused(code)).await?;
-                return Ok(Vec::new());
-            }
-            code => return Err(CliError::kafka(code, &format!("{}-{partition}", self.cluster.topic), None)),
+            ErrorCode::OffsetOutOfRange => return self.skip_deleted(partition, wanted).await.map(|()| None),
+            code if code.is_retriable() => return self.recover(AttemptFailure::Refused(code)).await.map(|()| None),
+            code => return Err(CliError::kafka(code, &name, None)),
         }
         self.deadline = self.cluster.deadline();
         let bytes = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
-        let name = format!("{}-{partition}", self.cluster.topic);
-        let broken =
-            |error: &dyn std::fmt::Display| CliError::failed(format!("{name}, from offset {position}: {error}"));
-        let mut records = Vec::new();
-        let mut next = position;
-        for batch in Batches::new(bytes) {
-            let batch = match batch {
-                Ok(batch) => batch,
-                // The last batch may be incomplete; the next fetch returns it in full.
-                Err(_) if next > position => break,
-                Err(error) => return Err(broken(&error)),
-            };
-            batch.check_crc().map_err(|error| broken(&error))?;
-            next = next.max(batch.header.next_offset().0);
-            if batch.header.attributes.is_control() {
-                continue;
-            }
-            for record in batch.records(DECOMPRESSED_BYTES_MAX).map_err(|error| broken(&error))? {
-                let record = record.map_err(|error| broken(&error))?;
-                let before_end =
-                    self.ends.as_ref().and_then(|ends| ends.get(&partition)).is_none_or(|end| record.offset.0 < *end);
-                if record.offset.0 >= position && before_end {
-                    records.push(record);
-                }
-            }
+        let (records, next) = batches::decode(bytes, data.aborted_transactions.unwrap_or_default(), &wanted)
+            .map_err(|error| CliError::failed(format!("{name}, from offset {}: {error}", wanted.start)))?;
+        self.unread.insert(partition, next..wanted.end);
+        let current_end = match self.isolation {
+            Isolation::ReadCommitted => data.last_stable_offset,
+            Isolation::ReadUncommitted => data.high_watermark,
+        };
+        if next >= current_end {
+            self.behind.remove(&partition);
         }
-        self.positions.insert(partition, next);
-        Ok(records)
+        Ok((next > wanted.start).then_some(FetchedRecords { partition, records, offsets: wanted.start..next }))
     }
 
     /// Reads the leaders again. Fails if there was no response during the whole `--timeout`.
@@ -241,49 +258,39 @@ impl Consumer {
             Err(AttemptFailure::Refused(ErrorCode::UnknownTopicOrPartition)) => {
                 Err(CliError::no_topic(&self.cluster.topic))
             }
-            _ => Ok(()),
+            _ => self.check_topic(self.cluster.topic_id),
         }
     }
 
     /// Continues at the first available record, after the records at our position were deleted.
-    async fn skip_deleted(&mut self, partition: i32, position: i64) -> Result<(), CliError> {
+    async fn skip_deleted(&mut self, partition: i32, wanted: Range<i64>) -> Result<(), CliError> {
+        if self.cluster.refresh(false).await.is_ok() {
+            self.check_topic(self.cluster.topic_id)?;
+        }
+        let position = wanted.start;
         let earliest = self.cluster.offsets(&[partition], EARLIEST).await?.get(&partition).copied().unwrap_or(0);
         if earliest <= position {
             let latest = self.cluster.offsets(&[partition], LATEST).await?.get(&partition).copied().unwrap_or(0);
-            return Err(self.out_of_range(partition, position, earliest, latest));
+            return Err(no_offset(&self.cluster.topic, partition, position, earliest..latest));
         }
         eprintln!(
             "odradek: {}-{partition}: offsets {position} to {} are deleted; going on at {earliest}",
             self.cluster.topic,
             earliest - 1
         );
-        self.positions.insert(partition, earliest);
+        self.unread.insert(partition, earliest..wanted.end);
         Ok(())
     }
+}
 
-    async fn check_offset(&mut self, offset: i64, chosen: &[i32], latest: &BTreeMap<i32, i64>) -> Result<(), CliError> {
-        let earliest = self.cluster.offsets(chosen, EARLIEST).await?;
-        for partition in chosen {
-            let (first, end) = (earliest.get(partition).copied(), latest.get(partition).copied());
-            let (first, end) = (first.unwrap_or(0), end.unwrap_or(0));
-            if offset < first || offset > end {
-                return Err(self.out_of_range(*partition, offset, first, end));
-            }
-        }
-        Ok(())
-    }
-
-    fn out_of_range(&self, partition: i32, offset: i64, first: i64, end: i64) -> CliError {
-        CliError::failed(format!(
-            "{}-{partition} has no offset {offset}: it begins at {first} and ends before {end}; choose with --from, and \
-             the partition with --partition",
-            self.cluster.topic
-        ))
-    }
-
-    fn forget_finished(&mut self) {
-        if let Some(ends) = &self.ends {
-            self.positions.retain(|partition, position| ends.get(partition).is_some_and(|end| *position < *end));
-        }
-    }
+/// The error for an offset outside a partition's log.
+pub fn no_offset(topic: &str, partition: i32, offset: i64, log: Range<i64>) -> CliError {
+    let remedy = match offset > log.end && offset >= crate::time::EPOCH_SECONDS.start {
+        true => format!("write @{offset} if the number is a time"),
+        false => "choose with --from, and the partition with --partition".to_owned(),
+    };
+    let Range { start, end } = log;
+    CliError::failed(format!(
+        "{topic}-{partition} has no offset {offset}: it begins at {start} and ends before {end}; {remedy}"
+    ))
 }

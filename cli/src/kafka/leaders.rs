@@ -9,10 +9,11 @@ use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsReques
 use odradek_wire::{Request, Str};
 
 use super::{AttemptFailure, Cluster, PAUSE};
+use crate::args::records::Isolation;
 use crate::error::CliError;
 
-/// The versions with topic names.
-const LIST_OFFSETS: (i16, i16) = (1, 7);
+/// The versions with topic names and an isolation level.
+pub const LIST_OFFSETS: (i16, i16) = (2, 7);
 
 /// Special timestamps in a ListOffsets request.
 pub const LATEST: i64 = -1;
@@ -24,18 +25,44 @@ type PartitionResponse<T> = (i32, i16, T);
 impl Cluster {
     /// The offsets at a timestamp in milliseconds since 1970, or at a special one. -1 where no record is that new.
     pub async fn offsets(&mut self, partitions: &[i32], timestamp: i64) -> Result<BTreeMap<i32, i64>, CliError> {
+        self.visible_offsets(Isolation::ReadUncommitted, partitions, timestamp).await
+    }
+
+    /// Like `offsets`. For a read-committed consumer, a partition ends at its first open transaction.
+    pub async fn visible_offsets(
+        &mut self,
+        isolation: Isolation,
+        partitions: &[i32],
+        timestamp: i64,
+    ) -> Result<BTreeMap<i32, i64>, CliError> {
         let request = |topic: Str, partitions: &[i32]| {
             let of_partition =
                 |partition: &i32| ListOffsetsPartition { partition_index: *partition, timestamp, ..Default::default() };
             let partitions = partitions.iter().map(of_partition).collect();
             let topic = ListOffsetsTopic { name: topic, partitions, ..Default::default() };
-            ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() }
+            ListOffsetsRequest {
+                replica_id: -1,
+                isolation_level: isolation as i8,
+                topics: vec![topic],
+                ..Default::default()
+            }
         };
         self.call_leaders(partitions, LIST_OFFSETS, request, |answer| {
             let answers = answer.topics.into_iter().flat_map(|topic| topic.partitions);
             answers.map(|answer| (answer.partition_index, answer.error_code, answer.offset)).collect()
         })
         .await
+    }
+
+    /// The first offset at or after a time, or the partition's entry in `ends` if no record before it is that new.
+    pub async fn offsets_at(
+        &mut self,
+        time_ms: i64,
+        ends: &BTreeMap<i32, i64>,
+    ) -> Result<BTreeMap<i32, i64>, CliError> {
+        let found = self.offsets(&ends.keys().copied().collect::<Vec<_>>(), time_ms).await?;
+        let offset = |partition, end| found.get(&partition).copied().filter(|at| (0..end).contains(at)).unwrap_or(end);
+        Ok(ends.iter().map(|(partition, end)| (*partition, offset(*partition, *end))).collect())
     }
 
     /// The idempotent and transactional producers that each leader remembers.

@@ -3,13 +3,19 @@
 //! `Cluster` has one connection to each broker, with the API versions that both sides support, and the latest metadata. `producer`
 //! and `consumer` use it. Requests contain topic names, so versions that require topic ids are not used.
 
+mod batches;
 pub mod consumer;
+pub mod group;
 pub mod leaders;
 mod link;
 pub mod log_dirs;
+pub mod member;
 pub mod partitioner;
 pub mod producer;
+mod topics;
+pub mod traffic;
 pub mod transactions;
+pub mod watcher;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -22,7 +28,7 @@ use odradek_node::{Connection, World};
 use odradek_wire::api_versions_request::ApiVersionsRequest;
 use odradek_wire::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use odradek_wire::metadata_response::{MetadataResponse, MetadataResponseBroker};
-use odradek_wire::{ApiKey, Request, Str};
+use odradek_wire::{ApiKey, Request, Str, Uuid};
 
 use crate::error::{CliError, Exit};
 
@@ -84,6 +90,7 @@ impl BrokerConnection {
 pub struct PartitionMetadata {
     /// -1 if there is none.
     pub leader: i32,
+    pub replica_count: usize,
 }
 
 /// A cluster and one of its topics, reached through any bootstrap address.
@@ -95,11 +102,39 @@ pub struct Cluster {
     brokers: HashMap<i32, BrokerConnection>,
     /// A connection to a bootstrap address, whose broker id is unknown.
     any: Option<BrokerConnection>,
+    pub cluster_id: Option<String>,
     pub topic: String,
+    /// Zero if the brokers are older than topic ids.
+    pub topic_id: Uuid,
     pub partitions: BTreeMap<i32, PartitionMetadata>,
 }
 
 impl Cluster {
+    /// Does not connect before the first call.
+    pub fn new(world: &World, bootstrap: Vec<HostPort>, timeout: Duration) -> Self {
+        Self {
+            world: world.clone(),
+            bootstrap,
+            timeout,
+            addresses: HashMap::new(),
+            brokers: HashMap::new(),
+            any: None,
+            cluster_id: None,
+            topic: String::new(),
+            topic_id: Uuid::ZERO,
+            partitions: BTreeMap::new(),
+        }
+    }
+
+    /// Another client of the same cluster and topic, with connections of its own.
+    pub fn sibling(&self) -> Self {
+        Self {
+            addresses: self.addresses.clone(),
+            topic: self.topic.clone(),
+            ..Self::new(&self.world, self.bootstrap.clone(), self.timeout)
+        }
+    }
+
     /// Connects to a bootstrap address and reads the topic's partitions. `create` allows the cluster to create the topic.
     pub async fn open(
         world: &World,
@@ -108,16 +143,8 @@ impl Cluster {
         timeout: Duration,
         create: bool,
     ) -> Result<Self, CliError> {
-        let mut cluster = Self {
-            world: world.clone(),
-            bootstrap,
-            timeout,
-            addresses: HashMap::new(),
-            brokers: HashMap::new(),
-            any: None,
-            topic: topic.to_owned(),
-            partitions: BTreeMap::new(),
-        };
+        let mut cluster = Self::new(world, bootstrap, timeout);
+        cluster.topic = topic.to_owned();
         let deadline = cluster.deadline();
         loop {
             match cluster.refresh(create).await {
@@ -135,16 +162,7 @@ impl Cluster {
 
     /// Connects to a bootstrap address and reads the brokers' addresses.
     pub async fn open_brokers(world: &World, bootstrap: Vec<HostPort>, timeout: Duration) -> Result<Self, CliError> {
-        let mut cluster = Self {
-            world: world.clone(),
-            bootstrap,
-            timeout,
-            addresses: HashMap::new(),
-            brokers: HashMap::new(),
-            any: None,
-            topic: String::new(),
-            partitions: BTreeMap::new(),
-        };
+        let mut cluster = Self::new(world, bootstrap, timeout);
         let deadline = cluster.deadline();
         loop {
             match cluster.refresh_brokers().await {
@@ -156,10 +174,17 @@ impl Cluster {
     }
 
     pub async fn refresh_brokers(&mut self) -> Result<(), AttemptFailure> {
-        let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
+        self.metadata(Some(&[])).await.map(drop)
+    }
+
+    /// Reads the brokers' addresses and these topics, or all topics for `None`. Creates no topic.
+    pub async fn metadata(&mut self, topics: Option<&[Str]>) -> Result<MetadataResponse, AttemptFailure> {
+        let named = |name: &Str| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
+        let topics = topics.map(|names| names.iter().map(named).collect());
+        let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
         let answer = self.call_any(4, 12, &request).await?;
         self.note_addresses(&answer);
-        Ok(())
+        Ok(answer)
     }
 
     fn note_addresses(&mut self, answer: &MetadataResponse) {
@@ -168,6 +193,7 @@ impl Cluster {
             Some((broker.node_id, HostPort { host: broker.host.to_string(), port }))
         };
         self.addresses = answer.brokers.iter().filter_map(address).collect();
+        self.cluster_id = answer.cluster_id.as_ref().map(Str::to_string);
     }
 
     /// The ids of serving brokers, in ascending order.
@@ -194,10 +220,16 @@ impl Cluster {
         if topic.error_code != 0 {
             return Err(AttemptFailure::Refused(ErrorCode::from_code(topic.error_code)));
         }
+        self.topic_id = topic.topic_id;
         self.partitions = topic
             .partitions
             .iter()
-            .map(|partition| (partition.partition_index, PartitionMetadata { leader: partition.leader_id }))
+            .map(|partition| {
+                (
+                    partition.partition_index,
+                    PartitionMetadata { leader: partition.leader_id, replica_count: partition.replica_nodes.len() },
+                )
+            })
             .collect();
         if self.partitions.is_empty() {
             return Err(AttemptFailure::Refused(ErrorCode::LeaderNotAvailable));
@@ -270,6 +302,33 @@ impl Cluster {
             }
             Err(error) => Err(AttemptFailure::NoResponse(format!("broker {id}: {error}"))),
         }
+    }
+
+    /// Calls several brokers at once. Brokers that do not respond in time are missing from the result.
+    pub async fn call_each<R: Request>(
+        &mut self,
+        within: Duration,
+        (min, max): (i16, i16),
+        requests: impl IntoIterator<Item = (i32, R)>,
+    ) -> BTreeMap<i32, R::Response> {
+        let world = &self.world;
+        let calls = requests.into_iter().map(|(id, request)| {
+            let (open, address) = (self.brokers.remove(&id), self.addresses.get(&id).cloned());
+            world.timeout(within, async move {
+                let mut broker = match open {
+                    Some(broker) => broker,
+                    None => BrokerConnection::open(world, &address?).await.ok()?,
+                };
+                let answer = broker.call(world, within, min, max, &request).await.ok()?;
+                Some((id, broker, answer))
+            })
+        });
+        let mut answers = BTreeMap::new();
+        for (id, broker, answer) in futures::future::join_all(calls).await.into_iter().flatten().flatten() {
+            self.put_back(id, broker);
+            answers.insert(id, answer);
+        }
+        answers
     }
 
     /// The command's error after the last attempt has failed.

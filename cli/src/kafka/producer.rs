@@ -175,6 +175,12 @@ impl Producer {
         self.lanes.keys().copied().collect()
     }
 
+    /// Accepts records for partitions that were added to the topic. Their leaders are read when a batch is due.
+    pub fn grow_to(&mut self, partition_count: usize) {
+        let added = self.lanes.len() as i32..partition_count as i32;
+        self.lanes.extend(added.map(|partition| (partition, PartitionLane::default())));
+    }
+
     /// Requests a producer id. Clusters without that API get batches without one.
     async fn identify(&mut self) -> Result<(), CliError> {
         let deadline = self.cluster.deadline();

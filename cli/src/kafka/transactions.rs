@@ -65,7 +65,7 @@ impl Cluster {
         let request = DescribeTransactionsRequest { transactional_ids: vec![Str::from(id)], ..Default::default() };
         let deadline = self.deadline();
         loop {
-            let asked = match self.coordinator(id).await {
+            let asked = match self.coordinator(TRANSACTIONAL_ID, id).await {
                 Ok(coordinator) => {
                     let answer = self.call(coordinator, self.timeout, (0, 0), &request).await;
                     answer.map(|answer| (coordinator, answer))
@@ -89,9 +89,9 @@ impl Cluster {
         }
     }
 
-    async fn coordinator(&mut self, id: &str) -> Result<i32, AttemptFailure> {
+    pub(super) async fn coordinator(&mut self, key_type: i8, id: &str) -> Result<i32, AttemptFailure> {
         let request = FindCoordinatorRequest {
-            key_type: TRANSACTIONAL_ID,
+            key_type,
             coordinator_keys: vec![Str::from(id)],
             ..FindCoordinatorRequest::default()
         };

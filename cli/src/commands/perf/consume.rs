@@ -4,7 +4,9 @@ use serde::Serialize;
 
 use super::{ProgressPrinter, RecordVolume, milliseconds, rounded};
 use crate::args::PerfConsumeArgs;
+use crate::args::records::Isolation;
 use crate::commands::Context;
+use crate::commands::consume::window::ReadWindow;
 use crate::error::CliError;
 use crate::kafka::Cluster;
 use crate::kafka::consumer::{Consumer, FetchLimits};
@@ -28,8 +30,11 @@ pub async fn execute(context: &Context, command: PerfConsumeArgs) -> Result<(), 
     let begin = world.instant();
     let mut progress = ProgressPrinter::new(world, command.report_interval);
     let cluster = Cluster::open(world, context.bootstrap()?, &command.topic, timeout, false).await?;
-    let mut consumer =
-        Consumer::new(cluster, &command.partition, command.from, command.records.is_none(), timeout).await?;
+    let partitions = cluster.select_partitions(&command.partition)?;
+    let mut consumer = Consumer::new(cluster, Isolation::ReadUncommitted);
+    let window = ReadWindow { from: command.from, until: None, follows: command.records.is_some() };
+    let ranges = window.resolve(&mut consumer, &partitions).await?;
+    consumer.assign(ranges);
     consumer.limit(FetchLimits { bytes_max: command.fetch_bytes, partition_bytes_max: command.partition_bytes });
     let wanted = command.records.unwrap_or(u64::MAX);
     let (mut volume, mut first, mut last) = (RecordVolume::default(), None, world.instant());
@@ -40,7 +45,7 @@ pub async fn execute(context: &Context, command: PerfConsumeArgs) -> Result<(), 
         if found.is_empty() && now.saturating_since(last) >= timeout {
             break;
         }
-        for (_, records) in found {
+        for records in found.iter().map(|fetched| &fetched.records).filter(|records| !records.is_empty()) {
             (first, last) = (first.or(Some(now)), now);
             for record in records.iter().take(usize::try_from(wanted - volume.records).unwrap_or(usize::MAX)) {
                 let len = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, |bytes| bytes.len() as u64);

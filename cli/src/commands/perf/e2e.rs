@@ -7,11 +7,13 @@ use odradek_records::Codec;
 use serde::Serialize;
 
 use super::{LatencySummary, ProgressPrinter};
-use crate::args::{PerfE2eArgs, StartPosition};
+use crate::args::PerfE2eArgs;
+use crate::args::records::Isolation;
 use crate::commands::Context;
 use crate::error::CliError;
 use crate::histogram::Histogram;
-use crate::kafka::consumer::Consumer;
+use crate::kafka::consumer::{Consumer, ENDLESS};
+use crate::kafka::leaders::LATEST;
 use crate::kafka::producer::{Producer, ProducerRecord, ProducerSettings};
 use crate::kafka::{Cluster, no_partition};
 use crate::output;
@@ -43,7 +45,9 @@ pub async fn execute(context: &Context, command: PerfE2eArgs) -> Result<(), CliE
     if !partitions.contains(&partition) {
         return Err(no_partition(&command.topic, partitions.len(), partition));
     }
-    let mut consumer = Consumer::new(open(false).await?, &[partition], StartPosition::Latest, false, timeout).await?;
+    let mut consumer = Consumer::new(open(false).await?, Isolation::ReadUncommitted);
+    let ends = consumer.cluster.offsets(&[partition], LATEST).await?;
+    consumer.assign(ends.into_iter().map(|(partition, end)| (partition, end..ENDLESS)).collect());
     let (mut latencies, mut progress) = (Histogram::new(), ProgressPrinter::new(world, command.report_interval));
     // Other producers may write to the partition, so each record begins with a random mark.
     let (mut mark, begin) = (world.entropy.next_u64(), world.instant());
@@ -81,7 +85,7 @@ async fn consumed(context: &Context, consumer: &mut Consumer, value: &Bytes) -> 
     let deadline = context.world.instant() + context.global.timeout;
     loop {
         let found = consumer.next().await?.unwrap_or_default();
-        if found.iter().flat_map(|(_, records)| records).any(|record| record.value.as_ref() == Some(value)) {
+        if found.iter().flat_map(|fetched| &fetched.records).any(|record| record.value.as_ref() == Some(value)) {
             return Ok(());
         }
         if context.world.instant() >= deadline {

@@ -1,0 +1,254 @@
+//! Arguments of `odradek consume` and `topic copy`, which select records in the same way.
+
+use bytes::Bytes;
+use clap::{Args as ClapArgs, ValueEnum};
+
+use super::{CodecName, StartPosition, end, literal, replaced_by, separator, start};
+use crate::error::CliError;
+use crate::format::field::FieldCondition;
+use crate::format::template::{RecordField, Template};
+use crate::format::{json, units};
+
+/// `--tail` holds its records in memory.
+const TAIL_MAX: i64 = 1_000_000;
+
+#[derive(Debug, ClapArgs)]
+#[command(after_help = "\
+Examples:
+  odradek consume orders                        new records, until Ctrl-C
+  odradek consume orders -e                     all current records
+  odradek consume orders --tail 5 --follow
+  odradek consume orders --key user7
+  odradek consume orders --grep Köln --from -1h
+  odradek consume orders --where 'total>50' --count
+  odradek consume orders --from 'yesterday 14:00' --until today
+  odradek consume orders --from 1200 --partition 3 -n 10 -o json
+  odradek consume orders --group billing --peek -n 1
+  odradek consume orders --format '%p %o %k: %{.city}\\n'
+
+A search reads the current records from the earliest on and then ends, unless --follow is given. Filters, --tail, --until, --count
+and --peek make a search.")]
+pub struct ConsumeArgs {
+    #[arg(required_unless_present = "topic_flag")]
+    topic: Option<String>,
+    #[arg(long = "topic", short = 't', value_name = "TOPIC", hide = true)]
+    topic_flag: Option<String>,
+    // -f means --follow, and in kcat it takes a template. A second word with a % selects kcat's meaning.
+    #[arg(short = 'f', hide = true)]
+    follow_or_format: bool,
+    #[arg(hide = true)]
+    second_word: Option<String>,
+    /// Wait for new records until interrupted; the default, except in a search. Short: -f.
+    #[arg(long, conflicts_with = "exit_at_end")]
+    pub follow: bool,
+    /// Stop at the end that the partitions had when the command started.
+    #[arg(long, short = 'e')]
+    pub exit_at_end: bool,
+    /// Join this consumer group: share partitions with its members, start at its offsets, and commit the records that were read.
+    /// --from applies to partitions without an offset.
+    #[arg(long, short, short_alias = 'G', value_name = "GROUP", conflicts_with = "tail")]
+    pub group: Option<String>,
+    /// Read the records that --group will read next, without joining or committing.
+    #[arg(long, alias = "no-commit", requires = "group")]
+    pub peek: bool,
+    /// Print the number of records instead of the records.
+    #[arg(long, conflicts_with_all = ["print", "format", "key_separator"])]
+    pub count: bool,
+    /// Print the key and this text before each value. With --print, separate fields by this text instead of a tab.
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = separator)]
+    pub key_separator: Option<Bytes>,
+    /// Fields to print of each record, always in the order timestamp, partition, offset, headers, key, value.
+    #[arg(long, value_enum, value_name = "FIELD,...", value_delimiter = ',')]
+    pub print: Vec<RecordField>,
+    /// Print each record with this template, which should end with \n. Directives: %t topic, %p partition, %o offset, %k key,
+    /// %v value, %h headers, %T timestamp in milliseconds, %D in UTC, %L in local time, %K and %V sizes of key and value,
+    /// %{.FIELD} of a JSON value, %{header:NAME}, %%, and kcat's %s, %S and %R. Escapes: \n, \t, \0, \xNN. Short: -f.
+    #[arg(long, value_name = "TEMPLATE", value_parser = template, conflicts_with_all = ["print", "key_separator"])]
+    pub format: Option<Template>,
+    /// The text for a null key or value, except in JSON.
+    #[arg(long, value_name = "TEXT", default_value = "null")]
+    pub null_value: String,
+    #[arg(long = "property", alias = "formatter-property", value_name = "PROPERTY", hide = true,
+          value_parser = replaced_by("--print key,value or --format"))]
+    _property: Option<String>,
+    #[command(flatten)]
+    pub selection: Box<SelectionArgs>,
+}
+
+impl ConsumeArgs {
+    /// Returns the topic, and turns `-f` into `follow` or `format`.
+    pub fn take_topic(&mut self) -> Result<String, CliError> {
+        let words = [self.topic_flag.take(), self.topic.take(), self.second_word.take()].into_iter().flatten();
+        let (templates, topics): (Vec<_>, Vec<_>) = words.partition(|word| self.follow_or_format && word.contains('%'));
+        let has_format = self.format.is_some() || self.key_separator.is_some() || !self.print.is_empty() || self.count;
+        match templates.as_slice() {
+            [] => self.follow |= self.follow_or_format,
+            [template] if !has_format => self.format = Some(Template::parse(template).map_err(CliError::usage)?),
+            _ => return Err(CliError::usage("-f TEMPLATE defines the whole output; leave out other output flags")),
+        }
+        match topics.as_slice() {
+            [_] if self.follow && self.exit_at_end => {
+                Err(CliError::usage("--follow cannot be used with --exit-at-end"))
+            }
+            [topic] => Ok(topic.clone()),
+            [_, number] if self.count && number.parse::<u64>().is_ok() => {
+                Err(CliError::usage(format!("--count takes no number; -n {number} stops after so many records")))
+            }
+            _ => Err(CliError::usage("consume reads one topic; `odradek consume --help` shows examples")),
+        }
+    }
+}
+
+#[derive(Debug, ClapArgs)]
+#[command(after_help = "\
+Examples:
+  odradek topic copy orders orders-backup
+  odradek topic copy orders-dlq orders --from -2h --rate 100
+  odradek topic copy orders orders --to-profile staging --rate 10MiB/s
+
+A missing target is created with the partitions, replication factor and configs of the source. Records are appended to an existing
+one. They keep their partition if both topics have as many, and are placed by their keys otherwise. Offsets are not kept.")]
+pub struct TopicCopyArgs {
+    /// The topic to read.
+    #[arg(value_name = "TOPIC")]
+    pub source: String,
+    /// The topic to write.
+    #[arg(value_name = "TARGET_TOPIC")]
+    pub target: String,
+    /// The highest rate: records per second (500), or bytes (10MiB/s).
+    #[arg(long, aliases = ["rate-limit", "throttle"], value_name = "RATE", value_parser = copy_rate)]
+    pub rate: Option<CopyRate>,
+    /// Continue with new records until interrupted.
+    #[arg(long, short)]
+    pub follow: bool,
+    /// The codec of the new batches.
+    #[arg(long, short = 'z', value_enum, default_value = "none")]
+    pub compression: CodecName,
+    /// Write to the cluster of these brokers.
+    #[arg(long, value_name = "HOST:PORT,...")]
+    pub to_bootstrap: Option<String>,
+    /// Write to the cluster of this profile.
+    #[arg(long, value_name = "PROFILE", conflicts_with = "to_bootstrap")]
+    pub to_profile: Option<String>,
+    /// Count the records without creating or writing anything.
+    #[arg(long, conflicts_with = "follow")]
+    pub dry_run: bool,
+    #[command(flatten)]
+    pub selection: Box<SelectionArgs>,
+}
+
+/// A limit per second.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum CopyRate {
+    Records(f64),
+    Bytes(u64),
+}
+
+#[derive(Clone, Debug, ClapArgs)]
+#[command(next_help_heading = "Range")]
+pub struct SelectionArgs {
+    /// The first record: earliest, latest, an offset (1200), or a time (-1h, 'yesterday 14:00', '2026-01-31 12:00', @SECONDS,
+    /// @MILLISECONDS). Times are local; a date after @ is UTC. Default: earliest, but latest for a consumer that follows.
+    #[arg(long, aliases = ["since", "offset"], value_name = "WHERE", allow_hyphen_values = true, value_parser = start)]
+    pub from: Option<StartPosition>,
+    /// The same as --from earliest.
+    #[arg(long, conflicts_with = "from")]
+    pub from_beginning: bool,
+    /// Stop before this offset, or before each partition's first record at or after this time.
+    #[arg(long, alias = "to", value_name = "WHERE", allow_hyphen_values = true, value_parser = end)]
+    pub until: Option<StartPosition>,
+    /// Only the newest N matching records of all partitions together.
+    #[arg(long, alias = "last", value_name = "N", value_parser = clap::value_parser!(u32).range(..=TAIL_MAX))]
+    pub tail: Option<u32>,
+    /// Stop after this many matching records.
+    #[arg(long, short = 'n', short_alias = 'c', aliases = ["num", "limit", "head"], value_name = "N",
+          value_parser = clap::value_parser!(u64).range(1..))]
+    pub max_messages: Option<u64>,
+    /// Read these partitions only.
+    #[arg(long, short, alias = "partitions", value_name = "N,...", value_delimiter = ',', value_parser = partition)]
+    pub partition: Vec<i32>,
+    /// With read-uncommitted, the records of aborted and open transactions are included.
+    #[arg(long, alias = "isolation-level", value_enum, value_name = "LEVEL", default_value = "read-committed")]
+    pub isolation: Isolation,
+    #[command(flatten)]
+    pub filter: FilterArgs,
+}
+
+impl SelectionArgs {
+    pub fn start(&self) -> Option<StartPosition> {
+        self.from.or(self.from_beginning.then_some(StartPosition::Earliest))
+    }
+}
+
+#[derive(Clone, Debug, Default, ClapArgs)]
+#[command(next_help_heading = "Filters, which must all match")]
+pub struct FilterArgs {
+    /// The key is this text. Reads only the partition that Kafka's Java producer chooses for it.
+    #[arg(long, short, value_name = "KEY", allow_negative_numbers = true, value_parser = literal)]
+    key: Option<Bytes>,
+    /// Like --key, in hexadecimal digits.
+    #[arg(long, value_name = "DIGITS", value_parser = hexadecimal, conflicts_with = "key")]
+    key_hex: Option<Bytes>,
+    /// Look for the key in all partitions: for producers with another partitioner, or after partitions were added.
+    #[arg(long, conflicts_with = "partition")]
+    pub all_partitions: bool,
+    /// The key, the value or a header's value contains this regular expression. Can be repeated.
+    #[arg(long, value_name = "PATTERN")]
+    pub grep: Vec<String>,
+    /// Ignore case in --grep.
+    #[arg(long, short, requires = "grep")]
+    pub ignore_case: bool,
+    /// Take --grep as plain text.
+    #[arg(long, short = 'F', requires = "grep")]
+    pub fixed_strings: bool,
+    /// The record has this header. Can be repeated.
+    #[arg(long, short = 'H', value_name = "NAME[=VALUE]")]
+    pub header: Vec<String>,
+    /// A field of the JSON value fulfils a condition: to.city=Köln, 'state!=paid', 'total>=50'. Can be repeated.
+    #[arg(long = "where", aliases = ["field", "filter"], value_name = "CONDITION", value_parser = FieldCondition::parse)]
+    pub conditions: Vec<FieldCondition>,
+}
+
+impl FilterArgs {
+    pub fn key(&self) -> Option<&Bytes> {
+        self.key.as_ref().or(self.key_hex.as_ref())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.key().is_none() && self.grep.is_empty() && self.header.is_empty() && self.conditions.is_empty()
+    }
+}
+
+/// The numbers are those of Kafka's protocol.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
+pub enum Isolation {
+    #[value(aliases = ["read_committed", "committed"])]
+    ReadCommitted = 1,
+    #[value(aliases = ["read_uncommitted", "uncommitted"])]
+    ReadUncommitted = 0,
+}
+
+fn template(text: &str) -> Result<Template, String> {
+    match text {
+        "json" => Err("use --output json; --format takes a template such as '%k %v\\n'".to_owned()),
+        text => Template::parse(text),
+    }
+}
+
+fn partition(text: &str) -> Result<i32, &'static str> {
+    text.trim().parse().ok().filter(|partition| *partition >= 0).ok_or("it takes partitions from 0, as 3 or 0,1,2")
+}
+
+fn hexadecimal(text: &str) -> Result<Bytes, &'static str> {
+    json::decode_hex(text).ok_or("it takes two hexadecimal digits for each byte, as 00ff")
+}
+
+fn copy_rate(text: &str) -> Result<CopyRate, &'static str> {
+    let amount = text.strip_suffix("/s").unwrap_or(text);
+    // `10k` could mean either.
+    let rate = match amount.ends_with(['B', 'b']) {
+        true => units::bytes(amount).ok().filter(|bytes| *bytes > 0).map(CopyRate::Bytes),
+        false => crate::args::perf::rate(amount).ok().map(CopyRate::Records),
+    };
+    rate.ok_or("it takes records per second, as 500, or bytes, as 10MiB/s")
+}

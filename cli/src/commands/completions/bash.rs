@@ -1,0 +1,66 @@
+//! Splits and quotes words for bash, which does neither for a completion function.
+//!
+//! bash replaces only the text after the last `=`, `:` or opening quote, and inserts a reply as it is. Any client can name a
+//! group, so a reply must quote every character that the shell would obey.
+
+/// A command line up to the cursor.
+pub struct BashLine {
+    /// Without quotes. The last one is under the cursor, and may be empty.
+    pub words: Vec<String>,
+    open_quote: Option<char>,
+}
+
+impl BashLine {
+    pub fn parse(line: &str) -> Self {
+        let (mut words, mut word, mut open_quote) = (Vec::new(), None::<String>, None);
+        let mut rest = line.chars();
+        while let Some(character) = rest.next() {
+            if open_quote.is_none() && character.is_ascii_whitespace() {
+                words.extend(word.take());
+                continue;
+            }
+            let word = word.get_or_insert_default();
+            match (open_quote, character) {
+                (None, '\'' | '"') => open_quote = Some(character),
+                (Some(quote), _) if quote == character => open_quote = None,
+                (None | Some('"'), '\\') => word.extend(rest.next()),
+                _ => word.push(character),
+            }
+        }
+        words.push(word.unwrap_or_default());
+        Self { words, open_quote }
+    }
+
+    /// The text that turns the last word into `candidate`, when bash puts it in the place of `replaced`.
+    pub fn replacement(&self, replaced: &str, candidate: &str) -> Option<String> {
+        let mut text = replaced.to_owned();
+        for character in candidate.strip_prefix(self.words.last()?)?.chars() {
+            let is_plain = character.is_alphanumeric() || "_-./:,=+@%".contains(character);
+            match (self.open_quote, character) {
+                (Some(quote @ '\''), '\'') | (Some(quote @ '"'), '!') => text.extend([quote, '\\', character, quote]),
+                (Some('"'), '"' | '$' | '`' | '\\') => text.extend(['\\', character]),
+                (None, _) if !is_plain => text.extend(['\\', character]),
+                _ => text.push(character),
+            }
+        }
+        Some(text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_continue_the_word_in_its_quotes() {
+        for (line, replaced, candidate, reply) in [
+            ("odradek -b h:1  consume ", "", "orders", "orders"),
+            ("odradek top --topic=or", "or", "--topic=orders", "orders"),
+            (r"odradek a\ ", r"a\ ", "a b;$x", r"a\ b\;\$x"),
+            ("odradek 'a ", "a ", "a b's $x", r"a b'\''s $x"),
+            ("odradek \"a", "a", "a $x!y", r#"a \$x"\!"y"#),
+        ] {
+            assert_eq!(BashLine::parse(line).replacement(replaced, candidate).as_deref(), Some(reply), "{line}");
+        }
+    }
+}

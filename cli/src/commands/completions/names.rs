@@ -1,0 +1,151 @@
+//! The names that complete an argument: topics, groups and brokers of the cluster on the command line, profiles, and configs.
+
+use std::time::Duration;
+
+use clap::{Arg, Args as _, Command, FromArgMatches};
+use odradek_common::config::{self, ConfigDefinition, ConfigType, UpdateMode};
+use odradek_common::fs::RealFs;
+
+use crate::args::GlobalArgs;
+use crate::commands::Context;
+use crate::kafka::Cluster;
+
+/// The longest time for which a cluster that does not respond blocks the prompt. A refused connection is not retried.
+const WITHIN: Duration = Duration::from_millis(600);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NameKind {
+    Topic,
+    Group,
+    Broker,
+    Profile,
+    Position,
+    /// `topic/NAME` and the like.
+    ConfigOwner,
+    ConfigName,
+    /// `NAME=VALUE`.
+    ConfigAssignment,
+}
+
+impl NameKind {
+    /// Follows from the placeholder in `--help`. `path` is as `/odradek/topic/create`.
+    pub fn of(path: &str, arg: &Arg) -> Option<Self> {
+        let placeholder = arg.get_value_names()?.first()?.as_str();
+        let is_under = |noun: &str| path.split('/').nth(2) == Some(noun);
+        let is_broker =
+            arg.get_long().map_or(is_under("broker"), |flag| flag.contains("broker") || is_under("reassign"));
+        Some(match placeholder {
+            _ if !arg.get_action().takes_values() || arg.is_positional() && path.ends_with("/create") => return None,
+            _ if placeholder.contains("TOPIC") => Self::Topic,
+            _ if placeholder.contains("GROUP") => Self::Group,
+            "ID" | "ID,..." if is_broker => Self::Broker,
+            "PROFILE" => Self::Profile,
+            "WHERE" | "WHEN" => Self::Position,
+            "WHAT" if is_under("config") => Self::ConfigOwner,
+            "NAME" if is_under("config") => Self::ConfigName,
+            "NAME=VALUE" if is_under("config") || is_under("topic") => Self::ConfigAssignment,
+            _ => return None,
+        })
+    }
+}
+
+/// The sorted names for a word that begins with `typed`, after the `earlier` words.
+pub async fn list(kind: NameKind, typed: &str, earlier: &[String]) -> Vec<String> {
+    let fixed = |names: &[&str]| names.iter().copied().map(str::to_owned).collect();
+    let mut names = match kind {
+        NameKind::Topic | NameKind::Group | NameKind::Broker => of_cluster(kind, typed, earlier).await,
+        NameKind::Profile => crate::profiles::names(&RealFs),
+        NameKind::Position => fixed(&["earliest", "latest", "today", "yesterday"]),
+        NameKind::ConfigOwner => match typed.split_once('/') {
+            Some((owner, name)) => config_owners(owner, name, earlier).await,
+            None => fixed(&["topic/", "broker/", "brokers", "group/", "client-metrics/"]),
+        },
+        NameKind::ConfigName => definitions(earlier).iter().map(|config| config.name.to_owned()).collect(),
+        NameKind::ConfigAssignment => assignments(typed, earlier),
+    };
+    names.sort_unstable();
+    names.dedup();
+    names
+}
+
+async fn config_owners(owner: &str, typed: &str, earlier: &[String]) -> Vec<String> {
+    let kind = match owner {
+        "topic" => NameKind::Topic,
+        "group" => NameKind::Group,
+        "broker" => NameKind::Broker,
+        _ => return Vec::new(),
+    };
+    of_cluster(kind, typed, earlier).await.iter().map(|name| format!("{owner}/{name}")).collect()
+}
+
+/// The configs of the owner among the words; those of topics if there is none.
+fn definitions(words: &[String]) -> Vec<&'static ConfigDefinition> {
+    let names = |owner: &str| words.iter().skip(1).any(|word| word.starts_with(owner));
+    if names("broker/") || words.iter().any(|word| word == "brokers") {
+        let throttles = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
+        let all =
+            config::broker_definitions().iter().chain(throttles.into_iter().filter_map(config::dynamic_definition));
+        let is_read = words.iter().any(|word| word == "get");
+        return all.filter(|one| is_read || config::update_mode(one.name) != Some(UpdateMode::ReadOnly)).collect();
+    }
+    match (names("group/"), names("client-metrics/")) {
+        (true, _) => config::group_definitions().iter().collect(),
+        (_, true) => config::client_metrics_definitions().iter().collect(),
+        _ => config::topic_definitions().iter().collect(),
+    }
+}
+
+/// `NAME=`, and after the sign the values of a config that has few.
+fn assignments(typed: &str, earlier: &[String]) -> Vec<String> {
+    let definitions = definitions(earlier).into_iter();
+    let Some((name, _)) = typed.split_once('=') else {
+        return definitions.map(|config| format!("{}=", config.name)).collect();
+    };
+    let choices = |config: &ConfigDefinition| match config.kind {
+        ConfigType::Boolean => Some("true, false"),
+        _ => config.valid?.strip_prefix('[')?.strip_suffix(']').filter(|list| !list.contains("...")),
+    };
+    let lists = definitions.filter(|config| config.name == name).filter_map(choices);
+    lists.flat_map(|list| list.split(", ")).map(|value| format!("{name}={value}")).collect()
+}
+
+async fn of_cluster(kind: NameKind, typed: &str, earlier: &[String]) -> Vec<String> {
+    let Some(context) = typed_addresses(earlier).map(Context::new) else { return Vec::new() };
+    context.world.timeout(WITHIN, query(&context, kind, typed)).await.ok().flatten().unwrap_or_default()
+}
+
+async fn query(context: &Context, kind: NameKind, typed: &str) -> Option<Vec<String>> {
+    let mut cluster = Cluster::new(&context.world, context.bootstrap().ok()?, WITHIN);
+    let metadata = cluster.metadata(if kind == NameKind::Topic { None } else { Some(&[]) }).await.ok()?;
+    Some(match kind {
+        NameKind::Topic => {
+            let topics = metadata.topics.into_iter().filter(|topic| !topic.is_internal || !typed.is_empty());
+            topics.filter_map(|topic| Some(topic.name?.to_string())).collect()
+        }
+        NameKind::Group => {
+            cluster.groups_by_coordinator(WITHIN / 2).await.values().flatten().map(ToString::to_string).collect()
+        }
+        _ => cluster.broker_ids().iter().map(i32::to_string).collect(),
+    })
+}
+
+/// Parses only the flags that select the cluster, because the rest of the line is incomplete.
+fn typed_addresses(words: &[String]) -> Option<GlobalArgs> {
+    let (mut kept, mut words) = (vec!["odradek".to_owned()], words.iter());
+    while let Some(word) = words.next() {
+        if ["-b", "--bootstrap", "--broker-list", "--admin", "--profile"].iter().any(|flag| word.starts_with(flag)) {
+            kept.push(word.clone());
+            if word == "-b" || word.starts_with("--") && !word.contains('=') {
+                kept.push(expanded(words.next()?));
+            }
+        }
+    }
+    let matches = GlobalArgs::augment_args(Command::new("odradek")).try_get_matches_from(kept).ok()?;
+    GlobalArgs::from_arg_matches(&matches).ok()
+}
+
+/// Shells pass `$BROKERS` to a completion as it was typed.
+fn expanded(word: &str) -> String {
+    let value = word.strip_prefix('$').and_then(|name| std::env::var(name.trim_matches(['{', '}'])).ok());
+    value.unwrap_or_else(|| word.to_owned())
+}

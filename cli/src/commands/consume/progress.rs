@@ -1,0 +1,143 @@
+//! Shows a person how far a read has come, and that it waits. Prints on standard error, and only if that is a terminal.
+
+use std::io::{self, IsTerminal, Write};
+use std::time::Duration;
+
+use odradek_common::time::Instant;
+use odradek_node::World;
+use rustix::fs::{FileType, fstat};
+
+use crate::format::units;
+use crate::kafka::consumer::FetchedRecords;
+use crate::{output, time};
+
+/// A short read shows no progress.
+const QUIET_START: Duration = Duration::from_secs(1);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
+
+pub struct ReadProgress {
+    pub is_visible: bool,
+    /// The number of offsets to read, if the read has an end.
+    pub offsets_total: Option<u64>,
+    pub matches: u64,
+    offsets: u64,
+    records: u64,
+    /// Of keys and values.
+    bytes: u64,
+    /// The time of the record that was read last.
+    reached_ms: Option<i64>,
+    world: World,
+    began: Instant,
+    /// `None` once another program may be writing to the terminal.
+    redraw_at: Option<Instant>,
+    is_drawn: bool,
+    has_announced_wait: bool,
+}
+
+impl ReadProgress {
+    pub fn new(world: &World) -> Self {
+        Self {
+            is_visible: io::stderr().is_terminal(),
+            offsets_total: None,
+            matches: 0,
+            offsets: 0,
+            records: 0,
+            bytes: 0,
+            reached_ms: None,
+            world: world.clone(),
+            began: world.instant(),
+            redraw_at: Some(world.instant() + QUIET_START),
+            is_drawn: false,
+            has_announced_wait: false,
+        }
+    }
+
+    /// Counts records before they are filtered.
+    pub fn count(&mut self, fetched: &FetchedRecords) {
+        let contents = fetched.records.iter().flat_map(|record| [&record.key, &record.value]).flatten();
+        self.bytes += contents.map(|content| content.len() as u64).sum::<u64>();
+        self.offsets += fetched.offsets.end.abs_diff(fetched.offsets.start);
+        self.records += fetched.records.len() as u64;
+        self.reached_ms = fetched.records.last().map(|record| record.timestamp.0).or(self.reached_ms);
+    }
+
+    pub fn redraw_if_due(&mut self) {
+        if self.is_due() && self.records > 0 && (self.offsets_total.is_some() || self.matches < self.records) {
+            self.show(&self.text(false));
+        }
+    }
+
+    /// Whether it is time to replace the line of progress.
+    pub fn is_due(&self) -> bool {
+        self.is_visible && self.redraw_at.is_some_and(|at| at <= self.world.instant())
+    }
+
+    /// Replaces the line of progress.
+    pub fn show(&mut self, line: &str) {
+        if self.is_visible && self.redraw_at.is_some() {
+            let columns = rustix::termios::tcgetwinsize(io::stderr()).map_or(0, |size| usize::from(size.ws_col));
+            // A line that wraps could not be erased.
+            let width = columns.checked_sub(1).unwrap_or(79);
+            let _ = write!(io::stderr(), "\r{line:.width$}\x1b[K");
+            self.is_drawn = true;
+            self.redraw_at = Some(self.world.instant() + REDRAW_INTERVAL);
+        }
+    }
+
+    pub fn clear(&mut self) {
+        if std::mem::take(&mut self.is_drawn) {
+            let _ = write!(io::stderr(), "\r\x1b[K");
+        }
+    }
+
+    /// Makes room for records on standard output. The reader of a pipe may print them at any later time.
+    pub fn yield_to_output(&mut self) {
+        if !self.is_visible {
+            return;
+        }
+        if io::stdout().is_terminal() {
+            self.clear();
+            self.redraw_at = self.redraw_at.map(|_| self.world.instant() + QUIET_START);
+        } else if fstat(io::stdout()).is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Fifo) {
+            self.stop_drawing();
+        }
+    }
+
+    pub fn stop_drawing(&mut self) {
+        self.clear();
+        self.redraw_at = None;
+    }
+
+    /// Prints a line that stays.
+    pub fn note(&mut self, line: &str) {
+        if self.is_visible {
+            self.clear();
+            output::note(line);
+        }
+    }
+
+    /// Prints once that all current records are read.
+    pub fn announce_wait(&mut self, topic: &str, has_skipped_records: bool) {
+        if !std::mem::replace(&mut self.has_announced_wait, true) {
+            let hint = if has_skipped_records { "; --tail 10 or --from-beginning shows earlier ones" } else { "" };
+            self.note(&format!("waiting for new records in {topic} (Ctrl-C ends){hint}"));
+        }
+    }
+
+    pub fn text(&self, is_complete: bool) -> String {
+        let now = self.world.now();
+        let mut text = format!("{} found, {} read", units::count(self.matches), units::count(self.records));
+        if !is_complete {
+            let percent = self.offsets_total.and_then(|total| self.offsets.saturating_mul(100).checked_div(total));
+            text.extend(percent.map(|percent| format!(" ({}%)", percent.min(100))));
+            text.extend(self.reached_ms.map(|reached| format!(", at {}", time::brief(reached, now.wall.0))));
+        }
+        format!("{text}; {} in {}", output::bytes(self.bytes), units::span(now.instant.saturating_since(self.began)))
+    }
+}
+
+impl Drop for ReadProgress {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}

@@ -1,0 +1,241 @@
+//! Returns the records that the flags of `consume` or `topic copy` select, including those of partitions that are added.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::filter::RecordFilter;
+use super::progress::ReadProgress;
+use super::tail::TailSearch;
+use super::window::ReadWindow;
+use crate::args::StartPosition;
+use crate::args::records::SelectionArgs;
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::kafka::Cluster;
+use crate::kafka::consumer::{Consumer, ENDLESS, FetchedRecords, PartitionRanges};
+use crate::kafka::leaders::LATEST;
+use crate::kafka::partitioner::partition_of;
+use crate::kafka::watcher::TopicWatcher;
+use crate::output;
+
+/// The pause of a group's member without partitions.
+const IDLE_PAUSE: Duration = Duration::from_millis(200);
+
+pub struct TopicReader {
+    pub consumer: Consumer,
+    pub progress: ReadProgress,
+    /// The group assigns partitions, including new ones.
+    pub is_group_member: bool,
+    selection: SelectionArgs,
+    filter: RecordFilter,
+    window: ReadWindow,
+    /// The window's offsets in each selected partition.
+    ranges: PartitionRanges,
+    watcher: TopicWatcher,
+    /// The topic's partitions when `ranges` were last selected.
+    partition_count: usize,
+    opened_ms: i64,
+    /// The remainder of `--max-messages`.
+    records_left: u64,
+}
+
+impl TopicReader {
+    pub async fn open(
+        context: &Context,
+        topic: &str,
+        selection: &SelectionArgs,
+        window: ReadWindow,
+    ) -> Result<Self, CliError> {
+        let filter = RecordFilter::new(&selection.filter)?;
+        window.check()?;
+        let cluster = Cluster::open(&context.world, context.bootstrap()?, topic, context.global.timeout, false).await?;
+        cluster.select_partitions(&selection.partition)?;
+        let mut reader = Self {
+            progress: ReadProgress::new(&context.world),
+            is_group_member: false,
+            selection: selection.clone(),
+            filter,
+            window,
+            ranges: PartitionRanges::new(),
+            watcher: TopicWatcher::start(&cluster),
+            partition_count: cluster.partitions.len(),
+            opened_ms: context.world.timestamp().0,
+            records_left: selection.max_messages.unwrap_or(u64::MAX),
+            consumer: Consumer::new(cluster, selection.isolation),
+        };
+        if let Some(times) = window.times() {
+            reader.progress.note(&format!("reading {topic} {times}"));
+        }
+        let partitions = reader.partitions();
+        reader.ranges = window.resolve(&mut reader.consumer, &partitions).await?;
+        reader.assign(reader.ranges.clone());
+        reader.close_if_due().await?;
+        Ok(reader)
+    }
+
+    /// The partitions that the flags select.
+    pub fn partitions(&self) -> Vec<i32> {
+        let named = &self.selection.partition;
+        match self.routing_key() {
+            Some(key) => vec![partition_of(key, self.partition_count) as i32],
+            None => {
+                (0..self.partition_count as i32).filter(|index| named.is_empty() || named.contains(index)).collect()
+            }
+        }
+    }
+
+    /// Reads only these partitions, from a group's offsets where it has some. Returns the first offsets.
+    pub fn resume(&mut self, partitions: &[i32], committed: &BTreeMap<i32, i64>) -> BTreeMap<i32, i64> {
+        let of_new_partition = 0..if self.window.is_open() { ENDLESS } else { 0 };
+        let range = |partition: &i32| {
+            let window = self.ranges.entry(*partition).or_insert(of_new_partition.clone());
+            (*partition, committed.get(partition).copied().unwrap_or(window.start)..window.end)
+        };
+        let ranges: PartitionRanges = partitions.iter().map(range).collect();
+        let starts = ranges.iter().map(|(partition, range)| (*partition, range.start)).collect();
+        self.assign(ranges);
+        starts
+    }
+
+    /// Returns the next matching records, which may be none. `None` means the end.
+    pub async fn next(&mut self) -> Result<Option<Vec<FetchedRecords>>, CliError> {
+        let found = match self.selection.tail.take() {
+            _ if self.records_left == 0 => None,
+            Some(count) => Some(self.tail(count as usize).await?),
+            None => self.fetch().await?,
+        };
+        Ok(found.map(|found| found.into_iter().map(|fetched| self.limit(fetched)).collect()))
+    }
+
+    /// Reports the extent of a search.
+    pub fn summarize(&mut self, is_complete: bool) {
+        if !is_complete || !self.selection.filter.is_empty() || self.progress.matches == 0 {
+            self.progress.note(&self.progress.text(is_complete));
+        }
+        self.explain_missing_key();
+    }
+
+    pub fn explain_missing_key(&self) {
+        if self.progress.matches == 0 && self.partition_count > 1 && self.routing_key().is_some() {
+            output::note(&format!(
+                "no match in partition {}, where Kafka's Java producer puts this key; add --all-partitions for other \
+                 producers, such as librdkafka, or if partitions were added",
+                output::ids(&self.partitions())
+            ));
+        }
+    }
+
+    /// The key that determines the only partition to read.
+    fn routing_key(&self) -> Option<&Bytes> {
+        let filter = &self.selection.filter;
+        filter.key().filter(|_| !filter.all_partitions && self.selection.partition.is_empty())
+    }
+
+    fn assign(&mut self, ranges: PartitionRanges) {
+        self.consumer.assign(ranges);
+        let lengths = self.consumer.unread().values().map(|range| range.end.abs_diff(range.start));
+        self.progress.offsets_total = (!self.window.follows).then(|| lengths.sum());
+    }
+
+    async fn fetch(&mut self) -> Result<Option<Vec<FetchedRecords>>, CliError> {
+        self.consumer.check_topic(self.watcher.topic_id())?;
+        self.read_added_partitions().await?;
+        self.close_if_due().await?;
+        self.progress.redraw_if_due();
+        if self.window.follows && self.consumer.is_caught_up() {
+            let has_skipped = self.window.from == StartPosition::Latest && !self.is_group_member;
+            self.progress.announce_wait(&self.consumer.cluster.topic, has_skipped);
+        }
+        let Some(mut found) = self.consumer.next().await? else {
+            if !self.window.is_open() {
+                return Ok(None);
+            }
+            self.consumer.cluster.world.sleep(IDLE_PAUSE).await;
+            return Ok(Some(Vec::new()));
+        };
+        for fetched in &mut found {
+            self.stop_at_closing_time(fetched);
+            self.progress.count(fetched);
+            fetched.records.retain(|record| self.filter.matches(record));
+        }
+        Ok(Some(found))
+    }
+
+    /// Finds the newest of the current records, and leaves later ones to `fetch`.
+    async fn tail(&mut self, count: usize) -> Result<Vec<FetchedRecords>, CliError> {
+        let partitions = self.partitions();
+        let ends = self.consumer.cluster.visible_offsets(self.consumer.isolation, &partitions, LATEST).await?;
+        let split = self.consumer.unread().iter().map(|(partition, range)| {
+            let end = ends[partition].clamp(range.start, range.end);
+            ((*partition, range.start..end), (*partition, end..range.end))
+        });
+        let (current, later) = split.unzip();
+        let mut search = TailSearch::new(count, current);
+        while let Some(ranges) = search.next_round() {
+            self.consumer.assign(ranges);
+            while let Some(found) = self.consumer.next().await? {
+                for fetched in found {
+                    self.progress.count(&fetched);
+                    search.add(fetched, |record| self.filter.matches(record));
+                }
+                self.progress.redraw_if_due();
+            }
+        }
+        self.consumer.assign(later);
+        Ok(search.finish())
+    }
+
+    fn limit(&mut self, mut fetched: FetchedRecords) -> FetchedRecords {
+        fetched.truncate(usize::try_from(self.records_left).unwrap_or(usize::MAX));
+        self.records_left -= fetched.records.len() as u64;
+        self.progress.matches += fetched.records.len() as u64;
+        fetched
+    }
+
+    /// All records of a new partition are newer than the command, so it is read from its start.
+    async fn read_added_partitions(&mut self) -> Result<(), CliError> {
+        let count = self.watcher.partition_count();
+        if count <= self.partition_count || !self.window.is_open() || self.is_group_member {
+            return Ok(());
+        }
+        let first_new = std::mem::replace(&mut self.partition_count, count) as i32;
+        let added = self.partitions().into_iter().filter(|partition| !self.ranges.contains_key(partition));
+        // A key may also move to a partition that existed before.
+        let (new, older): (Vec<i32>, Vec<i32>) = added.partition(|partition| *partition >= first_new);
+        let since_opening = ReadWindow { from: StartPosition::Time(self.opened_ms), ..self.window };
+        let mut ranges = since_opening.resolve(&mut self.consumer, &older).await?;
+        ranges.extend(new.into_iter().map(|partition| (partition, 0..ENDLESS)));
+        self.ranges.extend(ranges.clone());
+        ranges.extend(self.consumer.unread().clone());
+        self.assign(ranges);
+        Ok(())
+    }
+
+    /// Ends a partition at its first record that is too new for `--follow --until TIME`.
+    fn stop_at_closing_time(&mut self, fetched: &mut FetchedRecords) {
+        let Some(until) = self.window.closes_at_ms() else { return };
+        if let Some(index) = fetched.records.iter().position(|record| record.timestamp.0 >= until) {
+            fetched.truncate(index);
+            self.consumer.stop_reading(fetched.partition);
+        }
+    }
+
+    /// Gives the partitions their ends once the time of `--follow --until TIME` has passed.
+    async fn close_if_due(&mut self) -> Result<(), CliError> {
+        if self.window.closes_at_ms().is_none_or(|until| self.consumer.cluster.world.timestamp().0 < until) {
+            return Ok(());
+        }
+        self.window.follows = false;
+        let mut unread = self.consumer.unread().clone();
+        let partitions: Vec<i32> = self.ranges.keys().copied().collect();
+        let closed = ReadWindow { from: StartPosition::Latest, ..self.window };
+        let closed = closed.resolve(&mut self.consumer, &partitions).await?;
+        for (partition, range) in unread.iter_mut().chain(&mut self.ranges) {
+            range.end = closed[partition].end;
+        }
+        self.assign(unread);
+        Ok(())
+    }
+}

@@ -1,0 +1,161 @@
+//! Reads the counters from which rates follow.
+//!
+//! Odradek's brokers count their clients' traffic. If any broker does not, the whole sample is an estimate: end offsets count
+//! records in, the sizes of the leaders' logs count bytes in, and committed offsets count the records that groups read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_common::time::Now;
+use odradek_node::traffic::TrafficReport;
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
+use odradek_wire::{DescribeLogDirsRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest, Str, Uuid};
+
+use crate::error::CliError;
+use crate::kafka::group::OFFSET_FETCH;
+use crate::kafka::leaders::{LATEST, LIST_OFFSETS};
+use crate::kafka::traffic::{self, WITHIN};
+use crate::kafka::{AttemptFailure, Cluster};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+pub struct ClusterSample {
+    pub at: Now,
+    /// The serving brokers, and whether each has responded.
+    pub brokers: BTreeMap<i32, bool>,
+    pub counters: SampleCounters,
+}
+
+pub enum SampleCounters {
+    Traffic(BTreeMap<i32, TrafficReport>),
+    Logs(LogSamples),
+}
+
+/// By topic and partition.
+pub type LogSamples = BTreeMap<(Str, i32), LogSample>;
+
+#[derive(Default)]
+pub struct LogSample {
+    pub topic_id: Uuid,
+    pub leader: i32,
+    pub end_offset: Option<i64>,
+    /// On the leader.
+    pub bytes: Option<i64>,
+    /// By group.
+    pub committed: BTreeMap<Str, i64>,
+}
+
+impl ClusterSample {
+    /// An empty list selects all topics. Fails if no broker responds during `--timeout`.
+    pub async fn take(cluster: &mut Cluster, topics: &[String]) -> Result<Self, CliError> {
+        let deadline = cluster.deadline();
+        loop {
+            match Self::take_once(cluster, topics).await {
+                Ok(sample) => return Ok(sample),
+                Err(failure) if cluster.world.instant() >= deadline => return Err(cluster.error_for(&failure)),
+                Err(_) => cluster.world.sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+
+    pub fn is_estimate(&self) -> bool {
+        matches!(self.counters, SampleCounters::Logs(_))
+    }
+
+    async fn take_once(cluster: &mut Cluster, topics: &[String]) -> Result<Self, AttemptFailure> {
+        cluster.refresh_brokers().await?;
+        let reports = traffic::read(cluster).await;
+        if reports.is_empty() {
+            return Err(AttemptFailure::NoResponse("no advertised address responds".to_owned()));
+        }
+        let brokers = cluster.broker_ids().into_iter().map(|id| (id, reports.contains_key(&id))).collect();
+        let selected = |(id, report): (i32, Option<TrafficReport>)| {
+            let mut report = report?;
+            report
+                .flows
+                .retain(|flow| topics.is_empty() || flow.topic.as_ref().is_some_and(|name| topics.contains(name)));
+            Some((id, report))
+        };
+        let at = cluster.world.now();
+        let counters = match reports.into_iter().map(selected).collect() {
+            Some(reports) => SampleCounters::Traffic(reports),
+            None => SampleCounters::Logs(read_logs(cluster, topics).await?),
+        };
+        Ok(Self { at, brokers, counters })
+    }
+}
+
+async fn read_logs(cluster: &mut Cluster, topics: &[String]) -> Result<LogSamples, AttemptFailure> {
+    let names: Vec<Str> = topics.iter().map(Str::from).collect();
+    let mut logs = logs_of(cluster.metadata((!names.is_empty()).then_some(&names)).await?);
+    read_end_offsets(cluster, &mut logs).await;
+    read_sizes(cluster, &mut logs).await;
+    read_commits(cluster, &mut logs).await;
+    Ok(logs)
+}
+
+fn logs_of(metadata: MetadataResponse) -> LogSamples {
+    let mut logs = LogSamples::new();
+    for topic in metadata.topics.into_iter().filter(|topic| !topic.is_internal) {
+        for partition in topic.partitions {
+            let log = LogSample { topic_id: topic.topic_id, leader: partition.leader_id, ..Default::default() };
+            logs.insert((topic.name.clone().unwrap_or_default(), partition.partition_index), log);
+        }
+    }
+    logs
+}
+
+async fn read_end_offsets(cluster: &mut Cluster, logs: &mut LogSamples) {
+    let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic>> = BTreeMap::new();
+    for ((name, index), log) in logs.iter() {
+        let partition = ListOffsetsPartition { partition_index: *index, timestamp: LATEST, ..Default::default() };
+        let topics = by_leader.entry(log.leader).or_default();
+        match topics.last_mut().filter(|topic| topic.name == *name) {
+            Some(topic) => topic.partitions.push(partition),
+            None => {
+                topics.push(ListOffsetsTopic { name: name.clone(), partitions: vec![partition], ..Default::default() })
+            }
+        }
+    }
+    let request = |(id, topics)| (id, ListOffsetsRequest { replica_id: -1, topics, ..Default::default() });
+    let answers = cluster.call_each(WITHIN, LIST_OFFSETS, by_leader.into_iter().map(request)).await;
+    for topic in answers.into_values().flat_map(|answer| answer.topics) {
+        for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
+            let log = logs.entry((topic.name.clone(), partition.partition_index));
+            log.and_modify(|log| log.end_offset = Some(partition.offset));
+        }
+    }
+}
+
+async fn read_sizes(cluster: &mut Cluster, logs: &mut LogSamples) {
+    let request = |id| (id, DescribeLogDirsRequest { topics: None, ..Default::default() });
+    for (id, answer) in cluster.call_each(WITHIN, (1, 4), cluster.broker_ids().into_iter().map(request)).await {
+        for topic in answer.results.into_iter().flat_map(|dir| dir.topics) {
+            for replica in topic.partitions.iter().filter(|replica| !replica.is_future_key) {
+                let log = logs.get_mut(&(topic.name.clone(), replica.partition_index));
+                if let Some(log) = log.filter(|log| log.leader == id) {
+                    log.bytes = Some(replica.partition_size);
+                }
+            }
+        }
+    }
+}
+
+async fn read_commits(cluster: &mut Cluster, logs: &mut LogSamples) {
+    let all_topics = |group_id| OffsetFetchRequestGroup { group_id, topics: None, ..Default::default() };
+    let coordinators = cluster.groups_by_coordinator(WITHIN).await.into_iter().filter(|(_, groups)| !groups.is_empty());
+    let requests = coordinators.map(|(id, groups)| {
+        (id, OffsetFetchRequest { groups: groups.into_iter().map(all_topics).collect(), ..Default::default() })
+    });
+    for group in cluster.call_each(WITHIN, OFFSET_FETCH, requests).await.into_values().flat_map(|answer| answer.groups)
+    {
+        for topic in group.topics {
+            for partition in topic.partitions.iter().filter(|partition| partition.committed_offset >= 0) {
+                if let Some(log) = logs.get_mut(&(topic.name.clone(), partition.partition_index)) {
+                    log.committed.insert(group.group_id.clone(), partition.committed_offset);
+                }
+            }
+        }
+    }
+}
