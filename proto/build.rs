@@ -1,21 +1,64 @@
-//! Compiles the contracts with protox, so that no `protoc` has to be installed, and keeps the descriptors for gRPC
-//! reflection.
+//! Compiles the contracts with protox, so that no `protoc` has to be installed, keeps the descriptors for gRPC
+//! reflection, and implements `AdminCall` for each request of the admin API.
+
+use std::error::Error;
+use std::fmt::Write;
 
 use prost::Message;
+use protox::prost_reflect::DescriptorPool;
 
 const FILES: [&str; 4] =
     ["odradek/metadata.proto", "odradek/broker.proto", "odradek/raft.proto", "odradek/admin.proto"];
+/// Needs no code: the messages of version 2 read and write those of version 1.
+const ADMIN_V1: &str = "odradek/admin_v1.proto";
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let descriptors = protox::compile(FILES, ["."])?;
+fn main() -> Result<(), Box<dyn Error>> {
+    let mut descriptors = protox::compile(FILES.into_iter().chain([ADMIN_V1]), ["."])?;
     let out = std::path::PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    std::fs::write(out.join("calls.rs"), calls(&DescriptorPool::from_file_descriptor_set(descriptors.clone())?)?)?;
+    descriptors.file.retain(|file| file.name() != ADMIN_V1);
     tonic_prost_build::configure()
         .bytes(".odradek.raft.v1")
         .bytes(".odradek.metadata.v1.ForwardedOutcome")
+        .bytes(".odradek.metadata.v1.ChangeList")
         .bytes(".odradek.broker.v1.ForwardRequest")
         .bytes(".odradek.broker.v1.ForwardResponse")
+        // Equal requests must have equal encodings, and the log must not depend on the order of a hash table.
+        .btree_map(".odradek.admin.v2")
+        .generate_default_stubs(true)
         .compile_fds(descriptors)?;
     println!("cargo:rerun-if-changed=odradek");
     Ok(())
+}
+
+/// The accessors of the fields that many requests share.
+const ACCESSORS: [(&str, &str); 3] = [
+    ("validate_only", "fn is_dry_run(&self) -> bool { self.validate_only }"),
+    ("request_id", "fn request_id_mut(&mut self) -> Option<&mut String> { Some(&mut self.request_id) }"),
+    (
+        "min_metadata_offset",
+        "fn min_offset_mut(&mut self) -> Option<&mut Option<i64>> { Some(&mut self.min_metadata_offset) }",
+    ),
+];
+
+fn calls(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
+    let service = pool.get_service_by_name("odradek.admin.v2.AdminService").ok_or("the admin service is missing")?;
+    let mut code = String::new();
+    for method in service.methods() {
+        let (request, response) = (method.input(), method.output());
+        let former = pool.get_message_by_name(&format!("odradek.admin.v1.{}", request.name()));
+        writeln!(code, "impl AdminCall for crate::admin::{} {{", request.name())?;
+        writeln!(code, "type Response = crate::admin::{};", response.name())?;
+        writeln!(code, "const METHOD: &str = {:?};", method.name())?;
+        writeln!(code, "const IS_IN_V1: bool = {};", former.is_some())?;
+        let has_dry_run = former.is_some_and(|former| former.get_field_by_name("validate_only").is_some());
+        writeln!(code, "const HAS_DRY_RUN_IN_V1: bool = {has_dry_run};")?;
+        writeln!(code, "fn offset_mut(response: &mut Self::Response) -> &mut i64 {{ &mut response.metadata_offset }}")?;
+        for (_, accessor) in ACCESSORS.iter().filter(|(field, _)| request.get_field_by_name(field).is_some()) {
+            writeln!(code, "{accessor}")?;
+        }
+        writeln!(code, "}}")?;
+    }
+    Ok(code)
 }

@@ -153,9 +153,6 @@ fn uuid(bytes: &[u8]) -> Uuid {
 
 #[tonic::async_trait]
 impl BrokerService for Service {
-    type LivenessStream = Streamed<LivenessResponse>;
-    type MetadataStream = Streamed<MetadataUpdate>;
-
     async fn register_broker(
         &self,
         request: Request<RegisterBrokerRequest>,
@@ -195,7 +192,7 @@ impl BrokerService for Service {
     async fn liveness(
         &self,
         request: Request<Streaming<LivenessRequest>>,
-    ) -> Result<Response<Self::LivenessStream>, Status> {
+    ) -> Result<Response<Streamed<LivenessResponse>>, Status> {
         let mut messages = request.into_inner();
         let service = self.clone();
         let stream = {
@@ -244,7 +241,7 @@ impl BrokerService for Service {
         Ok(Response::new(Box::pin(tokio_stream::wrappers::ReceiverStream::new(receiver))))
     }
 
-    async fn metadata(&self, request: Request<MetadataRequest>) -> Result<Response<Self::MetadataStream>, Status> {
+    async fn metadata(&self, request: Request<MetadataRequest>) -> Result<Response<Streamed<MetadataUpdate>>, Status> {
         let service = self.clone();
         let committed = self.0.committed.subscribe();
         let next = request.into_inner().next_offset;

@@ -1,30 +1,29 @@
 //! A client for the controllers' admin service that finds the active controller.
 //!
-//! Calls may start at any controller. One that is not active returns FAILED_PRECONDITION and names the active one in the trailer
+//! Calls may start at any controller. One that is not active names the active one in the trailer
 //! `odradek-leader: ID@HOST:PORT`, which is called next. A controller that does not respond is skipped. While there is no
-//! active controller, the call is repeated until `--timeout` has passed.
+//! active controller, the call is repeated until `--timeout` has passed. All attempts of a change carry the same request id.
 
 use std::collections::HashMap;
-use std::future::Future;
 use std::time::Duration;
 
 use odradek_common::config::{HostPort, Voter};
 use odradek_common::time::Instant;
 use odradek_node::{World, grpc};
-use odradek_proto::admin::admin_service_client::AdminServiceClient;
+use odradek_proto::call::{
+    self, AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER, LEADER_TRAILER,
+};
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Status};
 
 use crate::error::{CliError, Exit};
-
-pub type AdminClient = AdminServiceClient<Channel>;
 
 /// The longest wait for one controller, so that one that hangs does not use up the whole timeout.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// Items on one page of a list, and partitions changed by one request. A larger number would delay the controller's other work.
 pub const PAGE: usize = 2_000;
-/// Some responses have no pages, such as a plan for every partition.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// After this time without an active controller, a call that needs none accepts the metadata of any controller.
+const ELECTION_PATIENCE: Duration = Duration::from_secs(1);
 /// The pause after a round in which no controller could help.
 const PAUSE: Duration = Duration::from_millis(25);
 
@@ -33,7 +32,9 @@ pub struct Admin {
     controllers: Vec<HostPort>,
     deadline: Instant,
     timeout: Duration,
-    clients: HashMap<HostPort, AdminClient>,
+    channels: HashMap<HostPort, Channel>,
+    /// The only cluster whose controllers may serve the calls.
+    pub cluster_id: Option<String>,
     /// The controller that another one named as active.
     active: Option<HostPort>,
     /// An attempt of the current call may have taken effect although its response was lost.
@@ -60,19 +61,21 @@ impl Admin {
             controllers,
             deadline,
             timeout,
-            clients: HashMap::new(),
+            channels: HashMap::new(),
+            cluster_id: None,
             active: None,
             in_doubt: false,
         }
     }
 
-    /// Repeats a call until a controller responds. `ask` starts each attempt.
-    pub async fn call<T, F>(&mut self, subject: &str, ask: impl Fn(AdminClient) -> F) -> Result<T, CliError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+    /// Repeats a call until a controller responds.
+    pub async fn call<R: AdminCall>(&mut self, subject: &str, mut request: R) -> Result<R::Response, CliError> {
+        if let Some(id) = request.request_id_mut() {
+            *id = self.world.random_uuid().to_string();
+        }
+        let impatient_from = self.world.instant() + ELECTION_PATIENCE.min(self.timeout / 2);
         self.in_doubt = false;
-        let mut next = 0;
+        let (mut next, mut is_first) = (0, true);
         let mut reason = String::from("no controller was asked");
         let mut passing = None;
         loop {
@@ -88,11 +91,20 @@ impl Admin {
                     None => return Err(self.unreachable(&reason)),
                 },
             };
-            let client = self.client(&target);
-            let outcome = match self.world.timeout(left.min(ATTEMPT_MAX), ask(client)).await {
+            if self.world.instant() >= impatient_from
+                && let Some(min_offset) = request.min_offset_mut()
+            {
+                min_offset.get_or_insert(0);
+                // Only the active controller records an id. A change that no attempt has begun can do without.
+                if !self.in_doubt {
+                    request.request_id_mut().map(std::mem::take);
+                }
+            }
+            let (channel, limit) = (self.channel(&target), left.min(ATTEMPT_MAX));
+            let outcome = match self.world.timeout(limit, self.attempt(channel, &request, limit)).await {
                 Ok(Ok(response)) => {
                     self.active = Some(target);
-                    return Ok(response.into_inner());
+                    return Ok(response);
                 }
                 Ok(Err(status)) => failure(&target, subject, &status),
                 Err(elapsed) => CallFailure::Later { reason: format!("{target}: {elapsed}"), in_doubt: true },
@@ -107,7 +119,11 @@ impl Admin {
                 CallFailure::Elsewhere(address) if address != target => self.active = Some(address),
                 CallFailure::Elsewhere(_) => self.world.sleep(PAUSE).await,
                 CallFailure::Later { reason: new, in_doubt } => {
-                    reason = new;
+                    // An attempt that the timeout has cut short says less than the one before it.
+                    if is_first || !in_doubt || left >= ATTEMPT_MAX {
+                        reason = new;
+                    }
+                    is_first = false;
                     self.in_doubt |= in_doubt;
                     if hinted.is_none() {
                         next += 1;
@@ -130,15 +146,43 @@ impl Admin {
         self.world.instant() < self.deadline
     }
 
-    fn client(&mut self, address: &HostPort) -> AdminClient {
-        let world = &self.world;
-        self.clients
+    fn channel(&mut self, address: &HostPort) -> Channel {
+        self.channels
             .entry(address.clone())
-            .or_insert_with(|| {
-                let client = AdminClient::new(grpc::channel(world, &address.host, address.port));
-                client.max_decoding_message_size(ANSWER_BYTES_MAX)
-            })
+            .or_insert_with(|| grpc::channel(&self.world, &address.host, address.port))
             .clone()
+    }
+
+    async fn attempt<R: AdminCall>(
+        &self,
+        channel: Channel,
+        message: &R,
+        limit: Duration,
+    ) -> Result<R::Response, Status> {
+        let request = || {
+            let mut request = Request::new(message.clone());
+            request.set_timeout(limit);
+            let client_id = std::env::var("USER").map_or("odradek".to_owned(), |user| format!("odradek-{user}"));
+            let tool = concat!("odradek/", env!("CARGO_PKG_VERSION"));
+            for (name, value) in [
+                ("user-agent", Some(tool)),
+                (CLIENT_ID_HEADER, Some(&client_id)),
+                (CLUSTER_ID_HEADER, self.cluster_id.as_deref()),
+            ] {
+                if let Some(value) = value.and_then(|value| value.parse().ok()) {
+                    request.metadata_mut().insert(name, value);
+                }
+            }
+            request
+        };
+        match call::send(channel.clone(), AdminVersion::V2, request()).await {
+            Err(status) if status.code() == Code::Unimplemented => {}
+            result => return result,
+        }
+        if !R::IS_IN_V1 || message.is_dry_run() && !R::HAS_DRY_RUN_IN_V1 {
+            return Err(Status::unimplemented("this controller is older than the command; upgrade the controllers"));
+        }
+        call::send(channel, AdminVersion::V1, request()).await
     }
 
     fn unreachable(&self, reason: &str) -> CliError {
@@ -167,10 +211,10 @@ pub fn exit_for(name: &str) -> Exit {
 
 fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
     let trailer = |name: &str| status.metadata().get(name).and_then(|value| value.to_str().ok());
-    if let Some(leader) = trailer("odradek-leader").and_then(|text| text.parse::<Voter>().ok()) {
+    if let Some(leader) = trailer(LEADER_TRAILER).and_then(|text| text.parse::<Voter>().ok()) {
         return CallFailure::Elsewhere(leader.address);
     }
-    if let Some(name) = trailer("kafka-error") {
+    if let Some(name) = trailer(ERROR_TRAILER) {
         let exit = exit_for(name);
         if exit == Exit::NotFound && name.starts_with("UNKNOWN_TOPIC") {
             return CallFailure::Final(CliError::no_topic(subject));
@@ -188,7 +232,7 @@ fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
     }
     let reason = match status.message() {
         "" => format!("{target}: {}", status.code()),
-        message => format!("{target}: {message}"),
+        _ => format!("{target}: {}", grpc::cause(status)),
     };
     match status.code() {
         Code::Unavailable | Code::FailedPrecondition => CallFailure::Later { reason, in_doubt: false },
@@ -205,57 +249,21 @@ pub(crate) mod tests {
     use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
     use odradek_proto::admin::*;
     use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::Request;
+    use tonic::Response;
 
     use super::*;
 
     /// A controller that responds to ListTopics only, with this function.
     struct Controller(Box<dyn Fn(ListTopicsRequest) -> Result<ListTopicsResponse, Status> + Send + Sync>);
 
-    macro_rules! unanswered {
-        ($($method:ident($request:ty) -> $response:ty;)*) => {
-            #[tonic::async_trait]
-            impl AdminService for Controller {
-                async fn list_topics(
-                    &self,
-                    request: Request<ListTopicsRequest>,
-                ) -> Result<Response<ListTopicsResponse>, Status> {
-                    (self.0)(request.into_inner()).map(Response::new)
-                }
-
-                $(async fn $method(&self, _: Request<$request>) -> Result<Response<$response>, Status> {
-                    Err(Status::unimplemented("not in this test"))
-                })*
-            }
-        };
-    }
-
-    unanswered! {
-        create_topic(CreateTopicRequest) -> CreateTopicResponse;
-        describe_topic(DescribeTopicRequest) -> DescribeTopicResponse;
-        delete_topic(DeleteTopicRequest) -> DeleteTopicResponse;
-        create_partitions(CreatePartitionsRequest) -> CreatePartitionsResponse;
-        list_brokers(ListBrokersRequest) -> ListBrokersResponse;
-        quorum_status(QuorumStatusRequest) -> QuorumStatusResponse;
-        elect_leaders(ElectLeadersRequest) -> ElectLeadersResponse;
-        plan_reassignment(PlanReassignmentRequest) -> PlanReassignmentResponse;
-        alter_reassignments(AlterReassignmentsRequest) -> AlterReassignmentsResponse;
-        list_reassignments(ListReassignmentsRequest) -> ListReassignmentsResponse;
-        decommission_broker(DecommissionBrokerRequest) -> DecommissionStatus;
-        recommission_broker(RecommissionBrokerRequest) -> RecommissionBrokerResponse;
-        describe_decommission(DescribeDecommissionRequest) -> DecommissionStatus;
-        unregister_broker(UnregisterBrokerRequest) -> UnregisterBrokerResponse;
-        fence_broker(FenceBrokerRequest) -> FenceBrokerResponse;
-        unfence_broker(UnfenceBrokerRequest) -> UnfenceBrokerResponse;
-        list_configs(ListConfigsRequest) -> ListConfigsResponse;
-        alter_configs(AlterConfigsRequest) -> AlterConfigsResponse;
-        describe_features(DescribeFeaturesRequest) -> DescribeFeaturesResponse;
-        update_feature(UpdateFeatureRequest) -> UpdateFeatureResponse;
-        list_groups(ListGroupsRequest) -> ListGroupsResponse;
-        describe_group(DescribeGroupRequest) -> DescribeGroupResponse;
-        delete_groups(DeleteGroupsRequest) -> DeleteGroupsResponse;
-        reset_offsets(ResetOffsetsRequest) -> ResetOffsetsResponse;
-        delete_offsets(DeleteOffsetsRequest) -> DeleteOffsetsResponse;
+    #[tonic::async_trait]
+    impl AdminService for Controller {
+        async fn list_topics(
+            &self,
+            request: Request<ListTopicsRequest>,
+        ) -> Result<Response<ListTopicsResponse>, Status> {
+            (self.0)(request.into_inner()).map(Response::new)
+        }
     }
 
     async fn serve(answer: impl Fn() -> Result<(), Status> + Send + Sync + 'static) -> HostPort {
@@ -281,8 +289,7 @@ pub(crate) mod tests {
 
     async fn list(controllers: Vec<HostPort>, timeout_ms: u64) -> Result<(), CliError> {
         let mut admin = Admin::new(&World::real(), controllers, Duration::from_millis(timeout_ms));
-        let ask = |mut client: AdminClient| async move { client.list_topics(ListTopicsRequest::default()).await };
-        admin.call("topics", ask).await.map(|_| ())
+        admin.call("topics", ListTopicsRequest::default()).await.map(|_| ())
     }
 
     /// A port that no program of a user can listen on.

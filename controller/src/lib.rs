@@ -7,6 +7,7 @@
 pub mod decider;
 pub mod grpc;
 pub mod health;
+pub mod history;
 mod kafka_port;
 mod metrics;
 pub mod quorum;

@@ -25,6 +25,7 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
     let last = metrics.last_log_index.map_or(-1, |index| i64::try_from(index).unwrap_or(i64::MAX));
     let now = world.timestamp().0;
     let controllers = membership.nodes().map(|(id, peer)| {
+        let peer = node.formation.address_of(*id).unwrap_or(peer);
         let matched = metrics.replication.as_ref().and_then(|progress| progress.get(id));
         let progress = if *id == metrics.id {
             FollowerProgress { offset: last, last_fetch: now, last_caught_up: now }

@@ -18,7 +18,8 @@ use tokio::sync::oneshot;
 use tonic::transport::Server;
 
 use crate::decider::{DeciderHandle, DeciderOptions, DeciderTask, decider};
-use crate::grpc::{admin_service, broker_service, raft_service};
+use crate::grpc::admin::AdminApi;
+use crate::grpc::{broker_service, raft_service};
 use crate::raft::majority::successor;
 use crate::raft::types::{NodeId, Peer, WatchReceiver};
 use crate::raft::{LogStoreKind, RaftNode, RaftOptions};
@@ -162,12 +163,14 @@ impl Front {
         let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
         let listener = crate::kafka_port::share(listener, &self.world, &self.config, &self.options.cluster_id, &node);
         let incoming = odradek_node::grpc::incoming(self.world.clone(), Arc::from(listener));
-        let serving = self.router(&node, &handle)?.serve_with_incoming(incoming);
+        let admin = AdminApi::new(self.world.clone(), node.clone(), handle.clone(), &self.options);
+        let serving = self.router(&node, &handle, &admin)?.serve_with_incoming(incoming);
         let result = tokio::select! {
             biased;
             served = serving => served.context("the gRPC server failed"),
             Ok(fatal) = failure => Err(fatal.into()),
             wrong = node.formation.refused() => Err(wrong.into()),
+            () = admin.run() => Ok(()),
             () = self.take_snapshots(&node) => Ok(()),
             () = async {
                 self.shutdown.wait().await;
@@ -197,12 +200,12 @@ impl Front {
         decider(self.world.clone(), node.clone(), options)
     }
 
-    fn router(&self, node: &RaftNode, handle: &DeciderHandle) -> anyhow::Result<tonic::transport::server::Router> {
-        let (_, health) = tonic_health::server::health_reporter();
-        let reflection = tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(odradek_proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-            .build_v1()?;
+    fn router(
+        &self,
+        node: &RaftNode,
+        handle: &DeciderHandle,
+        admin: &AdminApi,
+    ) -> anyhow::Result<tonic::transport::server::Router> {
         let cluster_id = self.options.cluster_id.clone();
         let raft = raft_service::RaftApi::new(
             self.world.clone(),
@@ -213,6 +216,7 @@ impl Front {
         Ok(Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .add_routes(admin.routes()?)
             .add_service(raft)
             .add_service(broker_service::BrokerApi::new(
                 self.world.clone(),
@@ -220,10 +224,7 @@ impl Front {
                 handle.clone(),
                 cluster_id,
                 &self.config.listener.name,
-            ))
-            .add_service(admin_service::AdminApi::new(self.world.clone(), node.clone(), handle.clone()))
-            .add_service(health)
-            .add_service(reflection))
+            )))
     }
 
     /// Takes snapshots by size and by time, as Kafka's configs define it. Ends with Raft.

@@ -1,10 +1,11 @@
 //! The gRPC contracts of the project, generated from `proto/odradek/*.proto`: what controllers say to each other
 //! (`raft`), what brokers ask of them (`broker`), what operators ask (`admin`), and the records of the metadata log
-//! (`metadata`). Only messages and stubs; no behaviour.
+//! (`metadata`). [`call`] describes the admin calls as types.
 
-#![allow(clippy::all)]
+pub mod call;
 
 /// The tree of protobuf packages, as the generated code refers to itself.
+#[allow(clippy::all)]
 mod odradek {
     pub mod metadata {
         pub mod v1 {
@@ -22,13 +23,13 @@ mod odradek {
         }
     }
     pub mod admin {
-        pub mod v1 {
-            tonic::include_proto!("odradek.admin.v1");
+        pub mod v2 {
+            tonic::include_proto!("odradek.admin.v2");
         }
     }
 }
 
-pub use odradek::admin::v1 as admin;
+pub use odradek::admin::v2 as admin;
 pub use odradek::broker::v1 as broker;
 pub use odradek::metadata::v1 as metadata;
 pub use odradek::raft::v1 as raft;

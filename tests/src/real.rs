@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odradek_node::{Connection, World};
-use odradek_proto::admin::admin_service_client::AdminServiceClient;
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
+use odradek_proto::call::{self, AdminVersion};
 use odradek_wire::DescribeClusterRequest;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
@@ -26,8 +26,9 @@ pub fn quorum_status(address: &str) -> anyhow::Result<QuorumStatusResponse> {
         .connect_timeout(Duration::from_secs(1))
         .timeout(Duration::from_secs(2));
     block_on(async {
-        let mut client = AdminServiceClient::new(endpoint.connect().await?);
-        Ok(client.quorum_status(QuorumStatusRequest {}).await?.into_inner())
+        // Controllers of every release serve version 1.
+        let request = tonic::Request::new(QuorumStatusRequest { local: true });
+        Ok(call::send(endpoint.connect().await?, AdminVersion::V1, request).await?)
     })
 }
 

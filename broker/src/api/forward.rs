@@ -72,7 +72,7 @@ impl Api {
             match api.ask_controller(&context, envelope.api_key, envelope.version, body, patience).await {
                 Ok(answer) => encode_around(envelope, [Part::Bytes(answer.body)]).unwrap_or(RequestOutcome::Close),
                 Err(error) => {
-                    tracing::warn!(api = %envelope.api_key, %error, "a request could not be forwarded");
+                    tracing::warn!(event = "request.not_forwarded", recurring = "", api = %envelope.api_key, %error, "a request could not be forwarded");
                     failed(error.code(), &error.to_string())
                 }
             }
@@ -95,6 +95,10 @@ impl Api {
                 client_id: context.client_id.to_string(),
                 client_address: context.peer.ip().to_string(),
                 listener: context.listener.to_string(),
+                software: match (&context.software_name, &context.software_version) {
+                    (Some(name), Some(version)) => format!("{name}/{version}"),
+                    _ => String::new(),
+                },
             }),
             broker_id: self.broker_id.0,
             api_key: api_key.code().into(),
@@ -106,7 +110,11 @@ impl Api {
         let answer = self.controller.forward(request, self.cache.image().offset(), patience).await?;
         let left = deadline.saturating_since(self.world.instant()).max(PUBLISH_PATIENCE_MIN);
         if !self.cache.wait_for_offset(&self.world, answer.metadata_offset, left).await {
-            tracing::warn!(offset = answer.metadata_offset, "a change did not reach this broker in time");
+            tracing::warn!(
+                event = "metadata.delayed",
+                offset = answer.metadata_offset,
+                "a change did not reach this broker in time"
+            );
         }
         Ok(answer)
     }

@@ -65,9 +65,7 @@ async fn unregister(context: &Context, admin: &mut Admin, id: i32, force: bool) 
             "broker {id} is serving; stop it first, or remove it while it runs with --force"
         )));
     }
-    let ask = |mut client: crate::admin::AdminClient| async move {
-        client.unregister_broker(UnregisterBrokerRequest { broker_id: id }).await
-    };
+    let ask = UnregisterBrokerRequest { broker_id: Some(id), force, ..Default::default() };
     match admin.call(&format!("broker {id}"), ask).await {
         Ok(_) => {}
         // An earlier attempt, whose response was lost, may have succeeded.
@@ -92,9 +90,7 @@ struct FencingReport {
 }
 
 async fn fence(context: &Context, admin: &mut Admin, id: i32, force: bool) -> Result<(), CliError> {
-    let ask = |mut client: crate::admin::AdminClient| async move {
-        client.fence_broker(FenceBrokerRequest { broker_id: id, force }).await
-    };
+    let ask = FenceBrokerRequest { broker_id: Some(id), force, ..Default::default() };
     admin.call(&format!("broker {id}"), ask).await?;
     output::print(context.global.output, &FencingReport { broker_id: id, fenced_by_operator: true }, |_| {
         format!("broker {id} is fenced, and stays so until `odradek broker unfence {id}`")
@@ -102,9 +98,7 @@ async fn fence(context: &Context, admin: &mut Admin, id: i32, force: bool) -> Re
 }
 
 async fn unfence(context: &Context, admin: &mut Admin, id: i32) -> Result<(), CliError> {
-    let ask = |mut client: crate::admin::AdminClient| async move {
-        client.unfence_broker(UnfenceBrokerRequest { broker_id: id }).await
-    };
+    let ask = UnfenceBrokerRequest { broker_id: Some(id), ..Default::default() };
     admin.call(&format!("broker {id}"), ask).await?;
     output::print(context.global.output, &FencingReport { broker_id: id, fenced_by_operator: false }, |_| {
         format!("broker {id} may serve again, and does as soon as it runs and has caught up")
@@ -126,7 +120,7 @@ fn description(broker: &BrokerEntry) -> String {
 }
 
 async fn brokers(admin: &mut Admin) -> Result<Vec<BrokerDescription>, CliError> {
-    let ask = |mut client: crate::admin::AdminClient| async move { client.list_brokers(ListBrokersRequest {}).await };
+    let ask = ListBrokersRequest::default();
     let mut brokers = admin.call("brokers", ask).await?.brokers;
     brokers.sort_by_key(|broker| broker.broker_id);
     Ok(brokers)

@@ -42,7 +42,7 @@ pub async fn execute(context: &Context, command: ConfigCommand) -> Result<(), Cl
 }
 
 fn change(name: String, operation: ConfigOperation, value: String) -> ConfigChange {
-    ConfigChange { name, operation: operation.into(), value }
+    ConfigChange { name, operation: Some(operation.into()), value: Some(value) }
 }
 
 /// The owner as it is typed.
@@ -72,10 +72,7 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
     let (mut admin, mut found, mut more) = (context.admin()?, Vec::<ConfiguredResource>::new(), true);
     while more {
         let after = found.last().and_then(|last| last.resource.clone());
-        let ask = |mut client: crate::admin::AdminClient| {
-            let request = ListConfigsRequest { r#type: wanted, limit: PAGE as i32, after: after.clone() };
-            async move { client.list_configs(request).await }
-        };
+        let ask = ListConfigsRequest { r#type: wanted, limit: PAGE as i32, after: after.clone(), ..Default::default() };
         let page = admin.call("configs", ask).await?;
         more = page.more;
         found.extend(page.resources);
@@ -85,7 +82,7 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
     let resources = found.into_iter().filter_map(|found| {
         let resource = found.resource?;
         let kind = kinds.into_iter().find(|kind| i32::from(kind.code()) == resource.r#type)?;
-        let resource = owner_text(&ConfigOwner { kind, name: resource.name });
+        let resource = owner_text(&ConfigOwner { kind, name: resource.name.unwrap_or_default() });
         Some(OwnerEntry { resource, configs: found.configs.into_iter().collect() })
     });
     let listing = ConfigsReport { resources: resources.collect() };
@@ -210,10 +207,9 @@ async fn alter(
     validate_only: bool,
 ) -> Result<(), CliError> {
     let names = changes.iter().map(|change| change.name.clone()).collect();
-    let ask = |mut client: crate::admin::AdminClient| {
-        let resource = ConfigResource { r#type: i32::from(of.kind.code()), name: of.name.clone() };
-        let request = AlterConfigsRequest { resource: Some(resource), changes: changes.clone(), validate_only };
-        async move { client.alter_configs(request).await }
+    let ask = {
+        let resource = ConfigResource { r#type: i32::from(of.kind.code()), name: Some(of.name.clone()) };
+        AlterConfigsRequest { resource: Some(resource), changes: changes.clone(), validate_only, ..Default::default() }
     };
     context.admin()?.call(&of.name, ask).await?;
     let done = ConfigChangeReport { resource: owner_text(of), configs: names, changed: !validate_only };

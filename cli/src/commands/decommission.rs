@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::Context;
 use super::pace::{self, MovePace};
 use super::reassign::sizes;
-use crate::admin::{Admin, AdminClient};
+use crate::admin::Admin;
 use crate::args::DecommissionArgs;
 use crate::error::CliError;
 use crate::kafka::log_dirs::ReplicaSizes;
@@ -36,10 +36,9 @@ struct DecommissionProgress {
 pub async fn decommission(context: &Context, command: DecommissionArgs) -> Result<(), CliError> {
     let id = command.id;
     let mut admin = context.admin()?;
-    let request = DecommissionBrokerRequest { broker_id: id, validate_only: command.dry_run };
-    let asked = admin
-        .call("decommission", |mut client: AdminClient| async move { client.decommission_broker(request).await })
-        .await;
+    let request =
+        DecommissionBrokerRequest { broker_id: Some(id), validate_only: command.dry_run, ..Default::default() };
+    let asked = admin.call("decommission", request).await;
     let status = match asked {
         // An earlier attempt, whose response was lost, may have succeeded.
         Err(_) if admin.in_doubt && !is_registered(&mut admin, id).await? => return done(context, id),
@@ -73,10 +72,8 @@ async fn watch(
         }
         context.world.sleep(POLL_INTERVAL).await;
         admin.renew();
-        let request = DescribeDecommissionRequest { broker_id: id };
-        let asked = admin
-            .call("decommission", |mut client: AdminClient| async move { client.describe_decommission(request).await })
-            .await;
+        let request = DescribeDecommissionRequest { broker_id: Some(id), ..Default::default() };
+        let asked = admin.call("decommission", request).await;
         status = match asked {
             Ok(status) if !status.decommissioning => {
                 return Err(CliError::failed(format!("broker {id} was recommissioned meanwhile")));
@@ -91,7 +88,7 @@ async fn watch(
 
 /// Whether the broker is still registered. It is not once it is decommissioned.
 async fn is_registered(admin: &mut Admin, id: i32) -> Result<bool, CliError> {
-    let ask = |mut client: AdminClient| async move { client.list_brokers(ListBrokersRequest {}).await };
+    let ask = ListBrokersRequest::default();
     Ok(admin.call("brokers", ask).await?.brokers.iter().any(|broker| broker.broker_id == id))
 }
 
@@ -158,9 +155,8 @@ struct RecommissionReport {
 }
 
 pub async fn recommission(context: &Context, id: i32) -> Result<(), CliError> {
-    let request = RecommissionBrokerRequest { broker_id: id };
-    let ask = |mut client: AdminClient| async move { client.recommission_broker(request).await };
-    let undone = context.admin()?.call("recommission", ask).await?.undone;
+    let request = RecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
+    let undone = context.admin()?.call("recommission", request).await?.undone;
     output::print(context.global.output, &RecommissionReport { broker_id: id, undone }, |kept| {
         format!(
             "broker {} stays; {} moves were undone. What has moved away stays away: `odradek reassign plan` evens it out",

@@ -4,7 +4,7 @@ use odradek_proto::admin::{DescribeTopicRequest, ElectLeadersRequest, ElectionTy
 use serde::Serialize;
 
 use super::Context;
-use crate::admin::{Admin, AdminClient};
+use crate::admin::Admin;
 use crate::args::{ElectCommand, TopicOrPartition};
 use crate::error::CliError;
 use crate::output::{self, table};
@@ -16,13 +16,13 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     };
     let mut admin = context.admin()?;
     let partitions = partitions(&mut admin, &targets.targets).await?;
-    let request = ElectLeadersRequest { election_type: election.into(), partitions, all: targets.all };
-    let answer = admin
-        .call("elections", |mut client: AdminClient| {
-            let request = request.clone();
-            async move { client.elect_leaders(request).await }
-        })
-        .await?;
+    let request = ElectLeadersRequest {
+        election_type: Some(election.into()),
+        partitions,
+        all: targets.all,
+        ..Default::default()
+    };
+    let answer = admin.call("elections", request).await?;
     let elections = ElectionsReport { elections: answer.partitions.into_iter().map(ElectionEntry::from).collect() };
     output::print(context.global.output, &elections, text)?;
     let refused = elections.elections.iter().filter(|one| one.error.is_some() && !one.is_unneeded()).count();
@@ -38,15 +38,13 @@ pub async fn partitions(admin: &mut Admin, targets: &[TopicOrPartition]) -> Resu
     for target in targets {
         let topic = target.topic.clone();
         match target.partition {
-            Some(partition) => partitions.push(PartitionName { topic, partition }),
+            Some(partition) => partitions.push(PartitionName { topic, partition: Some(partition) }),
             None => {
-                let ask = |mut client: AdminClient| {
-                    let request = DescribeTopicRequest { name: topic.clone() };
-                    async move { client.describe_topic(request).await }
-                };
+                let ask = DescribeTopicRequest { name: topic.clone(), ..Default::default() };
                 let described = admin.call(&topic, ask).await?;
                 let named = described.partitions.iter();
-                partitions.extend(named.map(|one| PartitionName { topic: topic.clone(), partition: one.partition }));
+                partitions
+                    .extend(named.map(|one| PartitionName { topic: topic.clone(), partition: Some(one.partition) }));
             }
         }
     }

@@ -13,7 +13,7 @@ use odradek_proto::admin::{
 use serde::Serialize;
 
 use super::Context;
-use crate::admin::{Admin, AdminClient, exit_for};
+use crate::admin::{Admin, exit_for};
 use crate::args::{GroupCommand, GroupDescribeArgs, GroupListArgs, GroupSelection};
 use crate::error::{CliError, Exit};
 use crate::output::{self, OutputFormat, ids, table};
@@ -68,11 +68,7 @@ struct GroupEntry {
 }
 
 async fn list_groups(admin: &mut Admin, request: ListGroupsRequest) -> Result<ListGroupsResponse, CliError> {
-    let ask = |mut client: AdminClient| {
-        let request = request.clone();
-        async move { client.list_groups(request).await }
-    };
-    admin.call("groups", ask).await
+    admin.call("groups", request).await
 }
 
 /// Runs a command for each selected group. It continues after failures and reports all of them. The exit code is that of the failures
@@ -109,7 +105,7 @@ async fn for_each_group(
 }
 
 async fn list(context: &Context, command: GroupListArgs) -> Result<(), CliError> {
-    let request = ListGroupsRequest { states: command.state, types: command.kind };
+    let request = ListGroupsRequest { states: command.state, types: command.kind, ..Default::default() };
     let is_filtered = !request.states.is_empty() || !request.types.is_empty();
     let answer = list_groups(&mut context.admin()?, request).await?;
     let groups = answer.groups.into_iter().map(|group| GroupEntry {
@@ -182,10 +178,7 @@ struct GroupPartitionEntry {
 }
 
 async fn ask(admin: &mut Admin, group: &str, history: bool) -> Result<DescribeGroupResponse, CliError> {
-    let ask = |mut client: AdminClient| {
-        let request = DescribeGroupRequest { group: group.to_owned(), history };
-        async move { client.describe_group(request).await }
-    };
+    let ask = DescribeGroupRequest { group: Some(group.to_owned()), history, ..Default::default() };
     admin.call(&format!("group {group}"), ask).await
 }
 
@@ -384,13 +377,9 @@ struct GroupDeletionEntry {
 }
 
 async fn delete(context: &Context, groups: Vec<String>) -> Result<(), CliError> {
-    let request = DeleteGroupsRequest { groups };
+    let request = DeleteGroupsRequest { groups, ..Default::default() };
     let mut admin = context.admin()?;
-    let ask = |mut client: AdminClient| {
-        let request = request.clone();
-        async move { client.delete_groups(request).await }
-    };
-    let outcomes = admin.call("groups", ask).await?.groups;
+    let outcomes = admin.call("groups", request).await?.groups;
     // An earlier attempt, whose response was lost, may have deleted the group.
     let is_done = |outcome: &GroupOutcome| outcome.error.is_empty() || admin.in_doubt && outcome.error == NOT_FOUND;
     let failed: Vec<&GroupOutcome> = outcomes.iter().filter(|outcome| !is_done(outcome)).collect();

@@ -65,9 +65,7 @@ struct FeatureEntry {
 }
 
 async fn features(context: &Context) -> Result<(), CliError> {
-    let ask = |mut client: crate::admin::AdminClient| async move {
-        client.describe_features(DescribeFeaturesRequest {}).await
-    };
+    let ask = DescribeFeaturesRequest::default();
     let answer = context.admin()?.call("features", ask).await?;
     let features = answer.features.into_iter().map(|feature| FeatureEntry {
         feature: feature.name,
@@ -103,10 +101,15 @@ async fn set_feature(
     validate_only: bool,
 ) -> Result<(), CliError> {
     let upgrade_type = if downgrade { UpgradeType::SafeDowngrade } else { UpgradeType::Upgrade };
-    let ask = |mut client: crate::admin::AdminClient| {
+    let ask = {
         let upgrade_type = upgrade_type.into();
-        let request = UpdateFeatureRequest { name: name.clone(), level, upgrade_type, validate_only };
-        async move { client.update_feature(request).await }
+        UpdateFeatureRequest {
+            name: name.clone(),
+            level: Some(level),
+            upgrade_type,
+            validate_only,
+            ..Default::default()
+        }
     };
     context.admin()?.call(&name, ask).await?;
     let done = FeatureChangeReport { feature: name.clone(), level, changed: !validate_only };
@@ -122,7 +125,7 @@ fn known(number: i64) -> Option<i64> {
 }
 
 async fn status(context: &Context) -> Result<(), CliError> {
-    let ask = |mut client: crate::admin::AdminClient| async move { client.quorum_status(QuorumStatusRequest {}).await };
+    let ask = QuorumStatusRequest::default();
     let status = QuorumReport::from(context.admin()?.call("quorum", ask).await?);
     output::print(context.global.output, &status, |status| {
         let number = |n: Option<i64>| n.map_or_else(|| "-".to_owned(), |n| n.to_string());

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Context;
 use super::elect::partitions;
 use super::pace::{self, MovePace};
-use crate::admin::{Admin, AdminClient, PAGE};
+use crate::admin::{Admin, PAGE};
 use crate::args::{ReassignCancelArgs, ReassignCommand, ReassignPlanArgs, ReassignRunArgs};
 use crate::error::CliError;
 use crate::input::read_text_or_stdin;
@@ -67,13 +67,10 @@ async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), CliErr
         topics: command.topic,
         brokers: command.brokers,
         replication_factor: command.replication_factor.unwrap_or(0),
+        ..Default::default()
     };
     let subject = request.topics.join(",");
-    let ask = |mut client: AdminClient| {
-        let request = request.clone();
-        async move { client.plan_reassignment(request).await }
-    };
-    let moves = context.admin()?.call(&subject, ask).await?.moves;
+    let moves = context.admin()?.call(&subject, request).await?.moves;
     let sizes = match moves.is_empty() {
         true => None,
         false => sizes(context).await,
@@ -98,7 +95,7 @@ pub async fn sizes(context: &Context) -> Option<ReplicaSizes> {
 
 /// One address of each serving broker.
 async fn listed_brokers(context: &Context) -> Result<Vec<HostPort>, CliError> {
-    let ask = |mut client: AdminClient| async move { client.list_brokers(ListBrokersRequest {}).await };
+    let ask = ListBrokersRequest::default();
     let brokers = context.admin()?.call("brokers", ask).await?.brokers;
     let address = |endpoint: &String| endpoint.split_once("://").and_then(|(_, address)| address.parse().ok());
     Ok(brokers
@@ -158,7 +155,12 @@ fn read_plan(context: &Context, path: &Path) -> Result<ReassignmentPlan, CliErro
 }
 
 async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), CliError> {
-    let reassignment = |topic: String, partition, replicas| Reassignment { topic, partition, replicas, cancel: false };
+    let reassignment = |topic: String, partition, replicas| Reassignment {
+        topic,
+        partition: Some(partition),
+        replicas,
+        cancel: false,
+    };
     let reassignments: Vec<Reassignment> = match &command.plan {
         Some(path) => {
             let partitions = read_plan(context, path)?.partitions.into_iter();
@@ -173,7 +175,12 @@ async fn run(context: &Context, command: ReassignRunArgs) -> Result<(), CliError
 }
 
 async fn cancel(context: &Context, command: ReassignCancelArgs) -> Result<(), CliError> {
-    let cancelled = |topic: String, partition| Reassignment { topic, partition, replicas: Vec::new(), cancel: true };
+    let cancelled = |topic: String, partition| Reassignment {
+        topic,
+        partition: Some(partition),
+        replicas: Vec::new(),
+        cancel: true,
+    };
     let reassignments: Vec<Reassignment> = match (&command.plan, command.all) {
         (Some(path), _) => {
             let partitions = read_plan(context, path)?.partitions.into_iter();
@@ -195,8 +202,8 @@ async fn cancel(context: &Context, command: ReassignCancelArgs) -> Result<(), Cl
             let is_meant = |topic: &str, partition: i32| {
                 !whole.contains(&topic) || ongoing.iter().any(|one| one.topic == topic && one.partition == partition)
             };
-            let named = named.into_iter().filter(|one| is_meant(&one.topic, one.partition));
-            named.map(|one| cancelled(one.topic, one.partition)).collect()
+            let named = named.into_iter().filter(|one| is_meant(&one.topic, one.partition()));
+            named.map(|one| cancelled(one.topic.clone(), one.partition())).collect()
         }
     };
     let outcomes = alter(context, reassignments, false).await?;
@@ -210,13 +217,10 @@ async fn alter(
 ) -> Result<Vec<PartitionOutcome>, CliError> {
     let (mut admin, mut done) = (context.admin()?, Vec::with_capacity(reassignments.len()));
     for piece in reassignments.chunks(PAGE) {
-        let request = AlterReassignmentsRequest { reassignments: piece.to_vec(), keep_replication_factor };
-        let ask = |mut client: AdminClient| {
-            let request = request.clone();
-            async move { client.alter_reassignments(request).await }
-        };
+        let request =
+            AlterReassignmentsRequest { reassignments: piece.to_vec(), keep_replication_factor, ..Default::default() };
         admin.renew();
-        let answer = admin.call("reassignments", ask).await;
+        let answer = admin.call("reassignments", request).await;
         let mut outcomes = answer.map_err(|error| with_progress(error, done.len(), reassignments.len()))?.partitions;
         if admin.in_doubt && piece.iter().all(|one| one.cancel) {
             // An earlier attempt, whose response was lost, may have cancelled the move.
@@ -289,11 +293,13 @@ fn report(context: &Context, outcomes: Vec<PartitionOutcome>, done: &str, is_beg
 async fn ongoing(admin: &mut Admin, topics: &[String]) -> Result<Vec<OngoingReassignment>, CliError> {
     let (mut found, mut more) = (Vec::<OngoingReassignment>::new(), true);
     while more {
-        let after = found.last().map(|last| PartitionName { topic: last.topic.clone(), partition: last.partition });
-        let ask = |mut client: AdminClient| {
-            let request =
-                ListReassignmentsRequest { topics: topics.to_vec(), limit: PAGE as i32, after: after.clone() };
-            async move { client.list_reassignments(request).await }
+        let after =
+            found.last().map(|last| PartitionName { topic: last.topic.clone(), partition: Some(last.partition) });
+        let ask = ListReassignmentsRequest {
+            topics: topics.to_vec(),
+            limit: PAGE as i32,
+            after: after.clone(),
+            ..Default::default()
         };
         let page = admin.call("reassignments", ask).await?;
         more = page.more;

@@ -40,23 +40,20 @@ struct TopicCreationReport {
 
 async fn create(context: &Context, command: TopicCreateArgs) -> Result<(), CliError> {
     let assignment = command.assignment.unwrap_or(ReplicaLists(Vec::new()));
-    let assignments = (0..).zip(assignment.0).map(|(partition, brokers)| ReplicaAssignment { partition, brokers });
+    let assignments =
+        (0..).zip(assignment.0).map(|(partition, brokers)| ReplicaAssignment { partition: Some(partition), brokers });
     let request = CreateTopicRequest {
         name: command.topic.clone(),
-        partitions: command.partitions.unwrap_or(-1),
-        replication_factor: command.replication_factor.unwrap_or(-1),
+        partitions: command.partitions,
+        replication_factor: command.replication_factor,
         assignments: assignments.collect(),
         configs: command.config.into_iter().collect(),
         validate_only: command.validate_only,
+        ..Default::default()
     };
     let topic = command.topic;
     let mut admin = context.admin()?;
-    let answer = admin
-        .call(&topic, |mut client| {
-            let request = request.clone();
-            async move { client.create_topic(request).await }
-        })
-        .await;
+    let answer = admin.call(&topic, request).await;
     let created = match answer {
         Ok(answer) => TopicCreationReport {
             topic,
@@ -108,10 +105,8 @@ async fn all_topics(admin: &mut Admin, include_internal: bool) -> Result<Vec<Top
     let (mut found, mut more) = (Vec::<TopicListing>::new(), true);
     while more {
         let after = found.last().map(|last| last.name.clone()).unwrap_or_default();
-        let ask = |mut client: crate::admin::AdminClient| {
-            let request = ListTopicsRequest { include_internal, limit: PAGE as i32, after: after.clone() };
-            async move { client.list_topics(request).await }
-        };
+        let ask =
+            ListTopicsRequest { include_internal, limit: PAGE as i32, after: after.clone(), ..Default::default() };
         let page = admin.call("topics", ask).await?;
         more = page.more;
         found.extend(page.topics);
@@ -201,10 +196,7 @@ impl From<DescribeTopicResponse> for TopicReport {
 }
 
 async fn describe(context: &Context, topic: String) -> Result<(), CliError> {
-    let ask = |mut client: crate::admin::AdminClient| {
-        let request = DescribeTopicRequest { name: topic.clone() };
-        async move { client.describe_topic(request).await }
-    };
+    let ask = DescribeTopicRequest { name: topic.clone(), ..Default::default() };
     let description = TopicReport::from(context.admin()?.call(&topic, ask).await?);
     output::print(context.global.output, &description, |description| {
         let configs: Vec<String> = description.configs.iter().map(|(name, value)| format!("{name}={value}")).collect();
@@ -241,13 +233,12 @@ async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), CliErro
     let assignments = command.assignment.map_or(Vec::new(), |assignment| assignment.0).into_iter();
     let assignments = (existing as i32..)
         .zip(assignments)
-        .map(|(partition, brokers)| ReplicaAssignment { partition, brokers })
+        .map(|(partition, brokers)| ReplicaAssignment { partition: Some(partition), brokers })
         .collect::<Vec<_>>();
     let answer = admin
-        .call(&topic, |mut client| {
+        .call(&topic, {
             let (name, assignments) = (topic.clone(), assignments.clone());
-            let request = CreatePartitionsRequest { name, partitions, assignments, validate_only };
-            async move { client.create_partitions(request).await }
+            CreatePartitionsRequest { name, partitions, assignments, validate_only, ..Default::default() }
         })
         .await;
     match answer {
@@ -267,10 +258,7 @@ async fn alter(context: &Context, command: TopicAlterArgs) -> Result<(), CliErro
 }
 
 async fn count_partitions(admin: &mut crate::admin::Admin, topic: &str) -> Result<usize, CliError> {
-    let ask = |mut client: crate::admin::AdminClient| {
-        let request = DescribeTopicRequest { name: topic.to_owned() };
-        async move { client.describe_topic(request).await }
-    };
+    let ask = DescribeTopicRequest { name: topic.to_owned(), ..Default::default() };
     Ok(admin.call(topic, ask).await?.partitions.len())
 }
 
@@ -282,12 +270,7 @@ struct TopicDeletionReport {
 
 async fn delete(context: &Context, topic: String, if_exists: bool) -> Result<(), CliError> {
     let mut admin = context.admin()?;
-    let answer = admin
-        .call(&topic, |mut client| {
-            let request = DeleteTopicRequest { name: topic.clone() };
-            async move { client.delete_topic(request).await }
-        })
-        .await;
+    let answer = admin.call(&topic, DeleteTopicRequest { name: topic.clone(), ..Default::default() }).await;
     let deleted = match answer {
         Ok(_) => true,
         // An earlier attempt, whose response was lost, may have deleted the topic.
@@ -322,9 +305,10 @@ mod tests {
         let pages = serve_topics(|request| {
             let first = request.after.parse::<usize>().map_or(0, |last| last + 1);
             let last = TOPICS.min(first + request.limit as usize);
-            Ok(ListTopicsResponse { topics: named(first..last), more: last < TOPICS })
+            Ok(ListTopicsResponse { topics: named(first..last), more: last < TOPICS, ..Default::default() })
         });
-        let whole = serve_topics(|_| Ok(ListTopicsResponse { topics: named(0..TOPICS), more: false }));
+        let whole =
+            serve_topics(|_| Ok(ListTopicsResponse { topics: named(0..TOPICS), more: false, ..Default::default() }));
         for controller in [pages.await, whole.await] {
             let mut admin = Admin::new(&World::real(), vec![controller], Duration::from_secs(60));
             let topics = all_topics(&mut admin, false).await.expect("listed");

@@ -17,7 +17,7 @@
 use std::io::{self, Read, Write};
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_proto::metadata::{Record, SnapshotHeader};
+use odradek_proto::metadata::{History, Record, SnapshotHeader};
 use prost::Message;
 
 use crate::batch::{self, BatchError};
@@ -32,7 +32,7 @@ const BATCH: u8 = 2;
 const END: u8 = 3;
 /// A frame is closed when it reaches this size, so that reader and writer need little memory.
 const FRAME_BYTES_TARGET: usize = 64 * 1024;
-/// No written frame is near this size. A larger length is damage.
+/// No written frame reaches this size. A larger length is damage.
 const FRAME_BYTES_MAX: u32 = 16 * 1024 * 1024;
 
 /// Why a snapshot cannot be read.
@@ -65,6 +65,19 @@ pub struct Position {
 /// # Errors
 /// The errors of `out`.
 pub fn write(image: &Image, position: Position, out: &mut impl Write) -> io::Result<()> {
+    write_with_history(image, position, None, out)
+}
+
+/// As [`write`], with a history in the header. Readers of version 0.1.0 skip the history.
+///
+/// # Errors
+/// The errors of `out`.
+pub fn write_with_history(
+    image: &Image,
+    position: Position,
+    history: Option<History>,
+    out: &mut impl Write,
+) -> io::Result<()> {
     out.write_all(MAGIC)?;
     out.write_all(&FORMAT_VERSION.to_be_bytes())?;
     let header = SnapshotHeader {
@@ -72,6 +85,7 @@ pub fn write(image: &Image, position: Position, out: &mut impl Write) -> io::Res
         last_offset: position.last_offset,
         last_term: position.last_term,
         timestamp_ms: position.timestamp_ms,
+        history,
     };
     write_frame(out, HEADER, &header.encode_to_vec())?;
     let (mut records, mut bytes, mut count) = (Vec::new(), 0, 0u64);
@@ -121,6 +135,14 @@ fn frame_crc(kind: u8, length: u32, payload: &[u8]) -> u32 {
 /// # Errors
 /// [`SnapshotError`]; nothing of a damaged snapshot is returned.
 pub fn read(input: &mut impl Read) -> Result<(Position, Image), SnapshotError> {
+    read_with_history(input).map(|(position, image, _)| (position, image))
+}
+
+/// As [`read`], with the header's history.
+///
+/// # Errors
+/// As there.
+pub fn read_with_history(input: &mut impl Read) -> Result<(Position, Image, Option<History>), SnapshotError> {
     let mut reader = Reader { input, position: 0 };
     reader.magic()?;
     let (kind, payload) = reader.frame()?;
@@ -161,7 +183,7 @@ pub fn read(input: &mut impl Read) -> Result<(Position, Image), SnapshotError> {
     image.set_offset(header.last_offset);
     let position =
         Position { last_offset: header.last_offset, last_term: header.last_term, timestamp_ms: header.timestamp_ms };
-    Ok((position, image))
+    Ok((position, image, header.history))
 }
 
 struct Reader<'a, R> {

@@ -123,13 +123,6 @@ pub enum Event {
     },
 }
 
-impl Event {
-    /// Whether an operator must act.
-    pub fn is_error(&self) -> bool {
-        matches!(self, Event::UncleanElection { .. } | Event::PartitionOffline { .. } | Event::RecordsLost { .. })
-    }
-}
-
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -225,6 +218,20 @@ impl Decider {
     /// Notes an entry without records at `offset`: a leader's blank entry, or a change of the Raft membership.
     pub fn skip(&mut self, offset: i64) {
         self.overlay.set_offset(offset);
+    }
+
+    /// Takes a decision on a copy of the state, and keeps only its response.
+    pub fn dry_run<R>(&self, decide: impl FnOnce(&mut Self) -> Decision<R>) -> Decision<R> {
+        let mut copy = Self {
+            settings: self.settings.clone(),
+            overlay: self.overlay.clone(),
+            liveness: self.liveness.clone(),
+            log_ends: self.log_ends.clone(),
+            full: self.full.clone(),
+            request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
+            ..*self
+        };
+        self.answer(decide(&mut copy).response)
     }
 
     pub(crate) fn draft(&self, context: &Context<'_>) -> Draft {

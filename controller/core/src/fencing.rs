@@ -79,7 +79,7 @@ fn check_others_lead(image: &Image, id: BrokerId) -> Result<(), ApiError> {
     };
     let message = format!(
         "Broker {id} cannot be fenced: it is the only in-sync replica of {}-{index}{others}, which would have no leader. \
-         Wait for the others to catch up, move those partitions away, or use --force.",
+         Wait for the others to catch up, move those partitions away, or use --force (`force` in the API).",
         topic.name
     );
     Err(ApiError::new(ErrorCode::InvalidRequest, message))

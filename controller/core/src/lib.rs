@@ -6,7 +6,7 @@
 //! the response.
 //!
 //! - [`topics`], [`create_partitions`], [`configs`], [`elect_leaders`], [`reassignment`],
-//!   [`decommission`], [`fencing`], [`plan`]: requests of administrators
+//!   [`decommission`], [`fencing`], [`plan`], [`guards`]: requests of administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`formation`]: the formation of the quorum
@@ -34,6 +34,7 @@ pub mod features;
 pub mod fencing;
 pub mod formation;
 mod forwarded;
+pub mod guards;
 pub mod heartbeat;
 mod liveness;
 pub mod losses;

@@ -44,7 +44,7 @@ pub struct LogEnd {
 }
 
 /// The reported log ends of partitions without a replica that is known to be complete. Bounded by the number of replicas.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct LogEnds(BTreeMap<TopicIdPartition, BTreeMap<BrokerId, (BrokerEpoch, LogEnd)>>);
 
 impl LogEnds {

@@ -4,32 +4,32 @@ use std::fmt;
 
 use odradek_common::BrokerId;
 use odradek_controller_core::{Context, Decider, Decision, Event, StreamId};
-use odradek_metadata::proto::{ForwardedOutcome, Record};
+use odradek_metadata::proto::{Author, CallOutcome, ForwardedOutcome, Record};
+use odradek_proto::call::LEADER_TRAILER;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
-use crate::raft::Raft;
+use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, Peer};
 
-/// Names the active controller in the trailers of a refusal: `ID@HOST:PORT`.
-pub const LEADER_TRAILER: &str = "odradek-leader";
-
-/// This controller is not the active one. If it was while it held the request, the request may have taken effect.
+/// This controller is not the active one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotActive {
     /// The active controller, if it is known here.
     pub leader: Option<(NodeId, Peer)>,
+    /// The leadership ended after the request was proposed, so the request may take effect.
+    pub in_doubt: bool,
 }
 
 impl NotActive {
-    pub(super) fn of(raft: &Raft) -> Self {
-        let metrics = raft.server_metrics();
+    pub(super) fn of(node: &RaftNode) -> Self {
+        let metrics = node.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let leader = metrics.current_leader.filter(|leader| *leader != metrics.id);
-        let peer = leader.and_then(|id| Some((id, metrics.membership_config.membership().get_node(&id)?.clone())));
-        Self { leader: peer }
+        let peer = leader.and_then(|id| Some((id, node.formation.address_of(id)?.clone())));
+        Self { leader: peer, in_doubt: false }
     }
 }
 
@@ -59,12 +59,21 @@ impl From<NotActive> for Status {
 /// Sends the response, with the offset at which it holds, or the reason why there is none.
 pub(super) type Responder = Box<dyn FnOnce(Result<i64, NotActive>) + Send>;
 
+/// The facts of a request that its batch carries beside the records.
+#[derive(Default)]
+pub struct BatchNotes {
+    pub author: Option<Author>,
+    /// With an outcome, the batch is proposed even without records.
+    pub call: Option<CallOutcome>,
+}
+
 /// A decision whose response is inside its responder, so that decisions of all types share a queue.
 pub(super) struct PendingDecision {
     pub records: Vec<Record>,
     pub offset: i64,
     pub events: Vec<Event>,
     pub forwarded: Option<ForwardedOutcome>,
+    pub notes: BatchNotes,
     pub respond: Responder,
 }
 
@@ -72,7 +81,7 @@ impl PendingDecision {
     /// A decision of the controller itself, which has no caller.
     pub fn without_caller<R>(decision: Decision<R>) -> (Self, R) {
         let Decision { records, response, offset, events, forwarded } = decision;
-        (Self { records, offset, events, forwarded, respond: Box::new(|_| ()) }, response)
+        (Self { records, offset, events, forwarded, notes: BatchNotes::default(), respond: Box::new(|_| ()) }, response)
     }
 }
 
@@ -97,16 +106,16 @@ pub(super) enum BrokerSignal {
 pub struct DeciderHandle {
     requests: mpsc::Sender<DecisionRequest>,
     signals: mpsc::UnboundedSender<BrokerSignal>,
-    raft: Raft,
+    node: RaftNode,
 }
 
 impl DeciderHandle {
     pub(super) fn new(
         requests: mpsc::Sender<DecisionRequest>,
         signals: mpsc::UnboundedSender<BrokerSignal>,
-        raft: Raft,
+        node: RaftNode,
     ) -> Self {
-        Self { requests, signals, raft }
+        Self { requests, signals, node }
     }
 
     /// Takes a decision, waits until it is applied here, and returns its response.
@@ -128,21 +137,39 @@ impl DeciderHandle {
         &self,
         decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<R> + Send + 'static,
     ) -> Result<(R, i64), NotActive> {
+        self.decide_noted(|decider, context| (decide(decider, context), BatchNotes::default())).await
+    }
+
+    /// As [`DeciderHandle::decide_at`], for a decision with notes for its batch.
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn decide_noted<R: Send + 'static>(
+        &self,
+        decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> (Decision<R>, BatchNotes) + Send + 'static,
+    ) -> Result<(R, i64), NotActive> {
         let (sender, response) = oneshot::channel();
         let (refuse, refusal) = oneshot::channel();
         let decide: DecideFn = Box::new(move |decider, context| {
-            let Decision { records, response, offset, events, forwarded } = decide(decider, context);
-            let respond: Responder =
-                Box::new(move |applied| drop(sender.send(applied.map(|offset| (response, offset)))));
-            PendingDecision { records, offset, events, forwarded, respond }
+            let (Decision { records, response, mut offset, events, forwarded }, notes) = decide(decider, context);
+            if notes.call.is_some() {
+                offset = context.next_offset;
+                decider.skip(offset);
+            }
+            let in_doubt = !records.is_empty();
+            let respond: Responder = Box::new(move |applied| {
+                let applied = applied.map_err(|refusal| NotActive { in_doubt, ..refusal });
+                drop(sender.send(applied.map(|offset| (response, offset))));
+            });
+            PendingDecision { records, offset, events, forwarded, notes, respond }
         });
         if self.requests.send(DecisionRequest { decide, refuse }).await.is_err() {
-            return Err(NotActive::of(&self.raft));
+            return Err(NotActive::of(&self.node));
         }
         // A request that was decided gets its response; one that was refused drops the sender unused.
         match response.await {
             Ok(response) => response,
-            Err(_) => Err(refusal.await.unwrap_or_else(|_| NotActive::of(&self.raft))),
+            Err(_) => Err(refusal.await.unwrap_or_else(|_| NotActive { in_doubt: true, ..NotActive::of(&self.node) })),
         }
     }
 

@@ -7,7 +7,7 @@ use futures::stream::FuturesOrdered;
 use odradek_controller_core::Decider;
 
 use super::handle::{NotActive, Responder};
-use crate::raft::Raft;
+use crate::raft::RaftNode;
 
 /// The offset at which a proposal was applied; an error when it was refused or discarded.
 pub(super) type Proposal = futures::future::BoxFuture<'static, Result<i64, ()>>;
@@ -64,9 +64,9 @@ impl Leadership {
     }
 
     /// Refuses every waiting caller. Returns the proposals whose outcome is still open.
-    pub fn end(self, raft: &Raft) -> FuturesOrdered<Proposal> {
+    pub fn end(self, node: &RaftNode) -> FuturesOrdered<Proposal> {
         for (_, respond) in self.waiting {
-            respond(Err(NotActive::of(raft)));
+            respond(Err(NotActive::of(node)));
         }
         self.proposals
     }

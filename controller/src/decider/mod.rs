@@ -32,7 +32,7 @@ use tokio::sync::mpsc;
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, Peer};
 
-pub use self::handle::{DeciderHandle, LEADER_TRAILER, NotActive};
+pub use self::handle::{BatchNotes, DeciderHandle, NotActive};
 pub use self::task::{DeciderTask, FatalError};
 
 /// Requests that may wait for the decider. Further callers wait for a place.
@@ -65,6 +65,6 @@ impl DeciderOptions {
 pub fn decider(world: World, node: RaftNode, options: DeciderOptions) -> (DeciderHandle, DeciderTask) {
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let (signals, received) = mpsc::unbounded_channel();
-    let handle = DeciderHandle::new(requests, signals, node.raft.clone());
+    let handle = DeciderHandle::new(requests, signals, node.clone());
     (handle, DeciderTask::new(world, node, options, queue, received))
 }

@@ -96,7 +96,7 @@ impl DeciderTask {
                 biased;
                 () = shutdown.wait() => {
                     if let Some(last) = leadership.take() {
-                        drop(last.end(&self.node.raft));
+                        drop(last.end(&self.node));
                     }
                     return Ok(());
                 }
@@ -133,7 +133,7 @@ impl DeciderTask {
                         self.decide(leadership, request.decide).await?;
                     }
                     // The leadership ends at the top of the loop.
-                    _ => drop(request.refuse.send(NotActive::of(&self.node.raft))),
+                    _ => drop(request.refuse.send(NotActive::of(&self.node))),
                 },
             }
         }
@@ -184,7 +184,7 @@ impl DeciderTask {
         let decider = Decider::new(self.options.settings.clone(), image, self.world.instant())
             .with_request_outcomes(request_outcomes);
         let mut leadership = Leadership::new(term, decider, offset);
-        tracing::info!(term, offset, "this is the active controller");
+        tracing::info!(event = "controller.active", term, offset, "this is the active controller");
         // The bootstrap metadata counts only while the quorum's log is empty; then its memory is released.
         if !leadership.decider.image().cluster_id().is_empty() {
             self.options.bootstrap = None;
@@ -202,8 +202,12 @@ impl DeciderTask {
 
     fn end(&mut self, leadership: &mut Option<Leadership>) {
         if let Some(former) = leadership.take() {
-            tracing::info!(term = former.term, "this controller is no longer the active one");
-            self.unsettled.push(former.end(&self.node.raft));
+            tracing::info!(
+                event = "controller.inactive",
+                term = former.term,
+                "this controller is no longer the active one"
+            );
+            self.unsettled.push(former.end(&self.node));
         }
     }
 
@@ -228,23 +232,18 @@ impl DeciderTask {
 
     /// Logs the decision's events, proposes its records, and queues its response.
     async fn commit(&mut self, leadership: &mut Leadership, decision: PendingDecision) -> Result<(), FatalError> {
-        for event in &decision.events {
-            if event.is_error() {
-                tracing::error!("{event}");
-            } else {
-                tracing::info!("{event}");
-            }
-        }
-        if !decision.records.is_empty() {
+        crate::health::log_decision(&decision.events);
+        if !decision.records.is_empty() || decision.notes.call.is_some() {
             let mut batch = batch::new(decision.records, self.world.timestamp());
             batch.offset = leadership.next_offset;
             // Present in any case: its absence marks the batch of a controller that logs no outcomes.
             batch.forwarded = Some(decision.forwarded.unwrap_or_default());
+            (batch.author, batch.call) = (decision.notes.author, decision.notes.call);
             let bytes = batch::encode(&batch);
             let (responder, result) = ProgressResponder::complete_only();
             let proposal = self.node.raft.write(EncodedBatch(Bytes::from(bytes))).responder(responder);
             if proposal.with_leader(CommittedLeaderId::new(leadership.term)).await.is_err() {
-                (decision.respond)(Err(NotActive::of(&self.node.raft)));
+                (decision.respond)(Err(NotActive::of(&self.node)));
                 return Err(self.raft_stopped());
             }
             leadership.proposed(Box::pin(async move {

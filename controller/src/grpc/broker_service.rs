@@ -3,11 +3,9 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use futures::Stream;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
@@ -17,20 +15,19 @@ use odradek_controller_core::{ForwardError, ForwardedApi, ForwardedRequest, forw
 use odradek_node::World;
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_server::{BrokerService, BrokerServiceServer};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, uuid};
 use super::liveness_stream::LivenessStream;
 use super::metadata_stream;
 use super::port_probe::PortProbe;
-use crate::decider::DeciderHandle;
-use crate::quorum;
+use crate::decider::{BatchNotes, DeciderHandle};
 use crate::raft::RaftNode;
+use crate::{history, quorum};
 
 /// A broker that leads very many partitions reports all of their ISRs in one message.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-
-type BoxStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Serves brokers on one controller.
 pub struct BrokerApi {
@@ -60,9 +57,6 @@ impl BrokerApi {
 
 #[tonic::async_trait]
 impl BrokerService for BrokerApi {
-    type LivenessStream = BoxStream<proto::LivenessResponse>;
-    type MetadataStream = BoxStream<proto::MetadataUpdate>;
-
     async fn register_broker(
         &self,
         request: Request<proto::RegisterBrokerRequest>,
@@ -84,7 +78,7 @@ impl BrokerService for BrokerApi {
     async fn liveness(
         &self,
         request: Request<Streaming<proto::LivenessRequest>>,
-    ) -> Result<Response<Self::LivenessStream>, Status> {
+    ) -> Result<Response<BoxStream<proto::LivenessResponse>>, Status> {
         let id = self.next_stream_id.fetch_add(1, Ordering::Relaxed);
         let probe = PortProbe::new(self.world.clone(), self.node.view.clone());
         let stream = LivenessStream::new(self.decider.clone(), request.into_inner(), id, probe);
@@ -94,7 +88,7 @@ impl BrokerService for BrokerApi {
     async fn metadata(
         &self,
         request: Request<proto::MetadataRequest>,
-    ) -> Result<Response<Self::MetadataStream>, Status> {
+    ) -> Result<Response<BoxStream<proto::MetadataUpdate>>, Status> {
         let request = request.into_inner();
         if *request.cluster_id != *self.cluster_id {
             let message = format!(
@@ -219,8 +213,12 @@ impl BrokerService for BrokerApi {
             let known = quorum::describe(&self.world, &self.node, brokers);
             (answer_describe_quorum(&known, &self.listener, version, body), offset)
         } else {
+            let author = request.context.map(|sender| {
+                history::author(&sender.principal, &sender.client_id, &sender.client_address, &sender.software)
+            });
+            let notes = BatchNotes { author, call: None };
             let request = ForwardedRequest { api_key, version, body, attempt };
-            self.decider.decide_at(move |decider, context| decider.forward(context, request)).await?
+            self.decider.decide_noted(move |decider, context| (decider.forward(context, request), notes)).await?
         };
         if let Err(ForwardError::OutcomeUnknown) = body {
             let response = proto::ForwardResponse { outcome_unknown: true, metadata_offset, ..Default::default() };

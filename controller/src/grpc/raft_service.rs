@@ -63,7 +63,7 @@ impl RaftApi {
             return Ok(());
         }
         tracing::error!(
-            theirs = cluster_id, ours = %self.cluster_id,
+            event = "quorum.refused", recurring = "", theirs = cluster_id, ours = %self.cluster_id,
             "a controller of another cluster sent a Raft message; its or our `controller.quorum.voters` is wrong"
         );
         Err(Status::failed_precondition(format!(
@@ -226,7 +226,7 @@ impl RaftService for RaftApi {
         let announced = meta.last_log_id;
         let checked = file.clone();
         let found = self.world.on_disk(move || snapshot::read(&checked)).await;
-        let (found, _, _) = found.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let (found, _) = found.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if found.last_log_id != announced {
             return Err(invalid(Malformed::Invalid("meta.last_log_id")));
         }

@@ -22,6 +22,7 @@ use prost::Message;
 
 use super::convert;
 use super::types::SnapshotMeta;
+use crate::history::MetadataHistory;
 
 const MAGIC: &[u8; 8] = b"ODRKSNAP";
 /// The only version so far. Another one is refused.
@@ -45,6 +46,14 @@ pub struct SnapshotFile {
 pub struct StoredSnapshot {
     pub meta: SnapshotMeta,
     pub snapshot: SnapshotFile,
+}
+
+/// The state that a snapshot holds.
+#[derive(Debug)]
+pub struct SnapshotContent {
+    pub position: snapshot::Position,
+    pub image: Image,
+    pub history: MetadataHistory,
 }
 
 fn damaged(path: &Path, what: impl std::fmt::Display) -> io::Error {
@@ -92,6 +101,7 @@ pub fn write(
     dir: &Path,
     meta: &SnapshotMeta,
     image: &Image,
+    history: &MetadataHistory,
     timestamp_ms: i64,
 ) -> io::Result<StoredSnapshot> {
     let name = file_name(meta);
@@ -111,7 +121,7 @@ pub fn write(
         last_term: last.map_or(0, |id| id.leader_id.term as i64),
         timestamp_ms,
     };
-    snapshot::write(image, position, &mut out)?;
+    snapshot::write_with_history(image, position, Some(history.stored()), &mut out)?;
     out.flush()?;
     drop(out);
     finish(fs, dir, meta, &unfinished, file)
@@ -163,7 +173,7 @@ pub fn begin(fs: &dyn Fs, dir: &Path, name: &str) -> io::Result<(Arc<dyn File>, 
 ///
 /// # Errors
 /// `InvalidData` with the file's name when it is damaged, cut short or of an unknown format.
-pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, snapshot::Position, Image)> {
+pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotContent)> {
     let path = &file.path;
     let mut input = BufReader::with_capacity(BUFFER_BYTES, FileReader { file: file.file.clone(), position: 0 });
     let mut magic = [0; 8];
@@ -190,11 +200,12 @@ pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, snapshot::Position
     }
     let meta = proto::SnapshotMeta::decode(&*encoded).map_err(|error| damaged(path, error))?;
     let meta = convert::meta_from_proto(&meta).map_err(|error| damaged(path, error))?;
-    let (position, image) = snapshot::read(&mut input).map_err(|error| damaged(path, error))?;
+    let (position, image, history) = snapshot::read_with_history(&mut input).map_err(|error| damaged(path, error))?;
     if position.last_offset != meta.last_log_id.map_or(-1, |id| id.index as i64) {
         return Err(damaged(path, "its two halves are of different offsets"));
     }
-    Ok((meta, position, image))
+    let history = MetadataHistory::restore(history.unwrap_or_default(), position.last_offset, position.timestamp_ms);
+    Ok((meta, SnapshotContent { position, image, history }))
 }
 
 /// The newest snapshot of a directory. Removes unfinished ones.

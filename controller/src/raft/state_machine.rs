@@ -15,9 +15,10 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use super::in_dir;
-use super::snapshot::{self, SnapshotFile, StoredSnapshot};
+use super::snapshot::{self, SnapshotContent, SnapshotFile, StoredSnapshot};
 use super::types::{Applied, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 use super::view::{AppliedBatch, MetadataView};
+use crate::history::{self, MetadataHistory};
 
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -60,8 +61,8 @@ impl StateMachine {
                 }
             })
             .await?;
-        if let Some(((meta, position, image), snapshot)) = read {
-            machine.adopt(StoredSnapshot { meta, snapshot }, position.timestamp_ms, image);
+        if let Some(((meta, content), snapshot)) = read {
+            machine.adopt(StoredSnapshot { meta, snapshot }, content);
         }
         Ok(machine)
     }
@@ -71,12 +72,12 @@ impl StateMachine {
         self.view.clone()
     }
 
-    fn adopt(&mut self, stored: StoredSnapshot, timestamp_ms: i64, image: Image) {
+    fn adopt(&mut self, stored: StoredSnapshot, content: SnapshotContent) {
         self.applied = stored.meta.last_log_id;
         self.membership = stored.meta.last_membership.clone();
-        self.timestamp_ms = timestamp_ms;
-        self.image = image;
-        self.view.reset(self.image.clone(), self.applied.map_or(0, |id| id.leader_id.term));
+        self.timestamp_ms = content.position.timestamp_ms;
+        self.image = content.image;
+        self.view.reset(self.image.clone(), content.history, self.applied.map_or(0, |id| id.leader_id.term));
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
     }
 
@@ -96,9 +97,12 @@ impl StateMachine {
                 };
                 let batch = batch::decode(&bytes.0).map_err(|error| cannot(&error))?;
                 if batch.offset == 0 || batch.offset == offset {
+                    let before = self.image.clone();
                     self.image.apply(&batch, offset).map_err(|error| cannot(&error))?;
                     self.timestamp_ms = batch.timestamp_ms;
-                    applied = Some(AppliedBatch { encoded: bytes.0, forwarded: batch.forwarded });
+                    let changes = history::changes(&batch, &before, &self.image);
+                    applied =
+                        Some(AppliedBatch { encoded: bytes.0, forwarded: batch.forwarded, changes, call: batch.call });
                 } else {
                     tracing::warn!(
                         event = "raft.entry_void",
@@ -147,6 +151,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             world: self.world.clone(),
             dir: self.dir.clone(),
             image: self.image.clone(),
+            history: self.view.history(),
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
             timestamp_ms: self.timestamp_ms,
             current: self.current.clone(),
@@ -155,10 +160,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> Result<(), io::Error> {
         let (fs, dir, meta) = (self.world.fs.clone(), self.dir.clone(), meta.clone());
-        let (stored, position, image) = self
+        let (stored, content) = self
             .world
             .on_disk(move || -> io::Result<_> {
-                let (found, position, image) = snapshot::read(&snapshot)?;
+                let (found, content) = snapshot::read(&snapshot)?;
                 if found.last_log_id != meta.last_log_id {
                     return Err(io::Error::new(
                         io::ErrorKind::InvalidData,
@@ -170,16 +175,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 } else {
                     snapshot::copy(&*fs, &dir, &meta, &snapshot)?
                 };
-                Ok((stored, position, image))
+                Ok((stored, content))
             })
             .await
             .map_err(|error| in_dir(&self.dir, &error))?;
         tracing::info!(
             event = "raft.snapshot_installed",
-            offset = position.last_offset,
+            offset = content.position.last_offset,
             "installed a snapshot of the metadata"
         );
-        self.adopt(stored, position.timestamp_ms, image);
+        self.adopt(stored, content);
         Ok(())
     }
 
@@ -194,6 +199,7 @@ pub struct Builder {
     world: World,
     dir: PathBuf,
     image: Image,
+    history: MetadataHistory,
     meta: SnapshotMeta,
     timestamp_ms: i64,
     current: Arc<Mutex<Option<StoredSnapshot>>>,
@@ -204,8 +210,9 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let (fs, dir, image) = (self.world.fs.clone(), self.dir.clone(), self.image.clone());
-        let (meta, timestamp_ms) = (self.meta.clone(), self.timestamp_ms);
-        let stored = self.world.on_disk(move || snapshot::write(&*fs, &dir, &meta, &image, timestamp_ms)).await;
+        let (meta, history, timestamp_ms) = (self.meta.clone(), self.history.clone(), self.timestamp_ms);
+        let stored =
+            self.world.on_disk(move || snapshot::write(&*fs, &dir, &meta, &image, &history, timestamp_ms)).await;
         let stored = stored.map_err(|error| in_dir(&self.dir, &error))?;
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         // A newer one may have been received while this was written.

@@ -1,18 +1,21 @@
 //! What this controller has applied, for everybody beside Raft: the image, the recent entries for the brokers' metadata
-//! streams, and the outcomes of forwarded requests for when this controller leads.
+//! streams, the history, and the outcomes of forwarded requests for when this controller leads.
 //!
 //! The state machine is the only writer. Readers clone the image (a few pointers) and wait on a `watch` of the offset. No lock
 //! is held across a wait, and a slow reader costs nothing: when the entries that it needs are dropped, it starts over from a
 //! snapshot.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use odradek_controller_core::request_outcomes::RequestOutcomes;
 use odradek_metadata::Image;
-use odradek_metadata::proto::ForwardedOutcome;
+use odradek_metadata::proto::{CallOutcome, ForwardedOutcome};
+use odradek_proto::admin::Change;
 use tokio::sync::watch;
+
+use crate::history::{ChangeFilter, ChangePage, MetadataHistory};
 
 /// Recent entries are kept up to this many bytes: some thousand changes, or a few creations of large topics.
 const RECENT_BYTES_MAX: usize = 1024 * 1024;
@@ -41,6 +44,8 @@ pub struct RecentEntry {
 pub(super) struct AppliedBatch {
     pub encoded: Bytes,
     pub forwarded: Option<ForwardedOutcome>,
+    pub changes: Vec<Change>,
+    pub call: Option<CallOutcome>,
 }
 
 /// The log from an offset on.
@@ -55,15 +60,16 @@ pub enum LogTail {
 struct ViewState {
     image: Image,
     request_outcomes: RequestOutcomes,
+    history: MetadataHistory,
     recent: VecDeque<RecentEntry>,
     bytes: usize,
     bytes_applied: u64,
 }
 
 impl ViewState {
-    fn starting_at(image: Image, bytes_applied: u64) -> Self {
+    fn starting_at(image: Image, history: MetadataHistory, bytes_applied: u64) -> Self {
         let request_outcomes = RequestOutcomes::starting_after(image.offset());
-        Self { image, request_outcomes, recent: VecDeque::new(), bytes: 0, bytes_applied }
+        Self { image, request_outcomes, history, recent: VecDeque::new(), bytes: 0, bytes_applied }
     }
 }
 
@@ -75,7 +81,7 @@ pub struct MetadataView {
 
 impl Default for MetadataView {
     fn default() -> Self {
-        let state = Mutex::new(ViewState::starting_at(Image::new(), 0));
+        let state = Mutex::new(ViewState::starting_at(Image::new(), MetadataHistory::default(), 0));
         Self { state, progress: watch::Sender::new(AppliedPosition { offset: -1, term: 0 }) }
     }
 }
@@ -94,6 +100,20 @@ impl MetadataView {
     pub fn image_and_request_outcomes(&self) -> (Image, RequestOutcomes) {
         let state = self.state();
         (state.image.clone(), state.request_outcomes.clone())
+    }
+
+    pub fn changes(&self, filter: ChangeFilter) -> ChangePage {
+        let state = self.state();
+        state.history.page(filter, state.image.offset())
+    }
+
+    /// The outcome of the admin call with this request id.
+    pub fn call_outcome(&self, request_id: &str) -> Option<Arc<CallOutcome>> {
+        self.state().history.call(request_id)
+    }
+
+    pub(super) fn history(&self) -> MetadataHistory {
+        self.state().history.clone()
     }
 
     pub fn progress(&self) -> AppliedPosition {
@@ -137,6 +157,10 @@ impl MetadataView {
             state.image = image;
             let batch = applied.map(|applied| {
                 state.request_outcomes.replay(applied.forwarded, offset);
+                applied.changes.iter().for_each(|change| state.history.push(change));
+                if let Some(call) = applied.call {
+                    state.history.remember(call);
+                }
                 applied.encoded
             });
             state.bytes_applied += batch.as_ref().map_or(0, Bytes::len) as u64;
@@ -151,11 +175,11 @@ impl MetadataView {
     }
 
     /// Starts over from a snapshot.
-    pub(super) fn reset(&self, image: Image, term: u64) {
+    pub(super) fn reset(&self, image: Image, history: MetadataHistory, term: u64) {
         let offset = image.offset();
         {
             let mut state = self.state();
-            *state = ViewState::starting_at(image, state.bytes_applied);
+            *state = ViewState::starting_at(image, history, state.bytes_applied);
         }
         self.progress.send_replace(AppliedPosition { offset, term });
     }

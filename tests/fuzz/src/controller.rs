@@ -118,7 +118,8 @@ pub fn raft_snapshot_seeds() -> Vec<Vec<u8>> {
     let dir = Path::new("/raft");
     fs.create_dir_all(dir).expect("made");
     let meta = convert::meta_from_proto(&a_meta()).expect("well formed");
-    let stored = snapshot::write(&fs, dir, &meta, &an_image(), POSITION.timestamp_ms).expect("written");
+    let stored =
+        snapshot::write(&fs, dir, &meta, &an_image(), &Default::default(), POSITION.timestamp_ms).expect("written");
     vec![odradek_common::fs::read_file(&fs, &stored.snapshot.path, FILE_BYTES_MAX).expect("read")]
 }
 

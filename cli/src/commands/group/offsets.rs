@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::super::Context;
 use super::{csv, number};
-use crate::admin::{Admin, AdminClient, exit_for};
+use crate::admin::{Admin, exit_for};
 use crate::args::{PartitionSelection, ResetOffsetsArgs, ResetTarget};
 use crate::error::CliError;
 use crate::input::read_text_or_stdin;
@@ -104,7 +104,7 @@ async fn reset_one(
             rows.into_iter().map(OffsetReset::from).collect()
         }
     };
-    let ResetOffsetsResponse { offsets, is_new } = match command.to.shift_by {
+    let ResetOffsetsResponse { offsets, is_new, .. } = match command.to.shift_by {
         Some(_) if command.execute => shift(admin, group, resets).await?,
         _ => ask(admin, group, resets, !command.execute).await?,
     };
@@ -152,17 +152,18 @@ async fn ask(
     resets: Vec<OffsetReset>,
     validate_only: bool,
 ) -> Result<ResetOffsetsResponse, CliError> {
-    let request = ResetOffsetsRequest { group: group.to_owned(), resets, validate_only };
-    let ask = |mut client: AdminClient| {
-        let request = request.clone();
-        async move { client.reset_offsets(request).await }
-    };
-    admin.call(&format!("group {group}"), ask).await
+    let request = ResetOffsetsRequest { group: Some(group.to_owned()), resets, validate_only, ..Default::default() };
+    admin.call(&format!("group {group}"), request).await
 }
 
 impl From<csv::OffsetRow> for OffsetReset {
     fn from(row: csv::OffsetRow) -> Self {
-        Self { topic: row.topic, partitions: vec![row.partition], kind: ResetKind::Offset.into(), value: row.offset }
+        Self {
+            topic: Some(row.topic),
+            partitions: vec![row.partition],
+            kind: ResetKind::Offset.into(),
+            value: Some(row.offset),
+        }
     }
 }
 
@@ -174,10 +175,10 @@ async fn shift(admin: &mut Admin, group: &str, resets: Vec<OffsetReset>) -> Resu
         return Ok(planned);
     }
     let to_offset = |offset: &ResetOffset| OffsetReset {
-        topic: offset.topic.clone(),
+        topic: Some(offset.topic.clone()),
         partitions: vec![offset.partition],
         kind: ResetKind::Offset.into(),
-        value: offset.new_offset,
+        value: Some(offset.new_offset),
     };
     let offsets = planned.offsets.iter().map(to_offset).collect();
     let done = ask(admin, group, offsets, false).await?.offsets;
@@ -196,10 +197,10 @@ fn plan(context: &Context, command: &ResetOffsetsArgs) -> Result<ResetPlan, CliE
     }
     let (kind, value) = kind_and_value(to, context.world.timestamp().0);
     let reset = |selection: &PartitionSelection| OffsetReset {
-        topic: selection.topic.clone(),
+        topic: Some(selection.topic.clone()),
         partitions: selection.partitions.clone(),
         kind: kind.into(),
-        value,
+        value: Some(value),
     };
     // An empty topic selects everything that the group has committed.
     let everything = PartitionSelection { topic: String::new(), partitions: Vec::new() };
@@ -268,12 +269,8 @@ struct OffsetDeletionEntry {
 
 pub async fn delete(context: &Context, group: String, topics: Vec<PartitionSelection>) -> Result<(), CliError> {
     let topics = topics.into_iter().map(|one| TopicPartitions { topic: one.topic, partitions: one.partitions });
-    let request = DeleteOffsetsRequest { group: group.clone(), topics: topics.collect() };
-    let ask = |mut client: AdminClient| {
-        let request = request.clone();
-        async move { client.delete_offsets(request).await }
-    };
-    let outcomes = context.admin()?.call(&format!("group {group}"), ask).await?.partitions;
+    let request = DeleteOffsetsRequest { group: Some(group.clone()), topics: topics.collect(), ..Default::default() };
+    let outcomes = context.admin()?.call(&format!("group {group}"), request).await?.partitions;
     let partitions = outcomes.iter().map(|outcome| OffsetDeletionEntry {
         topic: outcome.topic.clone(),
         partition: outcome.partition,

@@ -187,22 +187,22 @@ impl Client {
 
     /// Decommissions a broker: the cluster moves its replicas away and then unregisters it.
     pub async fn decommission(&mut self, controllers: usize, broker_id: i32) -> Result<(), tonic::Status> {
-        let request = DecommissionBrokerRequest { broker_id, validate_only: false };
-        let ask = |mut client: AdminServiceClient<_>| async move { client.decommission_broker(request).await };
+        let request = || DecommissionBrokerRequest { broker_id: Some(broker_id), ..Default::default() };
+        let ask = |mut client: AdminServiceClient<_>| async move { client.decommission_broker(request()).await };
         self.ask_controller(controllers, ask).await.map(drop)
     }
 
     /// Cancels the decommission of a broker.
     pub async fn recommission(&mut self, controllers: usize, broker_id: i32) -> Result<(), tonic::Status> {
-        let request = RecommissionBrokerRequest { broker_id };
-        let ask = |mut client: AdminServiceClient<_>| async move { client.recommission_broker(request).await };
+        let request = || RecommissionBrokerRequest { broker_id: Some(broker_id), ..Default::default() };
+        let ask = |mut client: AdminServiceClient<_>| async move { client.recommission_broker(request()).await };
         self.ask_controller(controllers, ask).await.map(drop)
     }
 
     /// Whether the broker is no longer registered.
     pub async fn is_decommissioned(&mut self, controllers: usize, broker_id: i32) -> Result<bool, tonic::Status> {
-        let request = DescribeDecommissionRequest { broker_id };
-        let ask = |mut client: AdminServiceClient<_>| async move { client.describe_decommission(request).await };
+        let request = || DescribeDecommissionRequest { broker_id: Some(broker_id), ..Default::default() };
+        let ask = |mut client: AdminServiceClient<_>| async move { client.describe_decommission(request()).await };
         match self.ask_controller(controllers, ask).await {
             Ok(_) => Ok(false),
             Err(status) if status.code() == tonic::Code::NotFound => Ok(true),

@@ -91,10 +91,13 @@ impl Client {
         name: &str,
         value: &str,
     ) -> Result<(), tonic::Status> {
-        let resource = ConfigResource { r#type: ConfigResourceType::Broker.into(), name: broker.to_owned() };
-        let change =
-            ConfigChange { name: name.to_owned(), operation: ConfigOperation::Set.into(), value: value.to_owned() };
-        let request = AlterConfigsRequest { resource: Some(resource), changes: vec![change], validate_only: false };
+        let resource = ConfigResource { r#type: ConfigResourceType::Broker.into(), name: Some(broker.to_owned()) };
+        let change = ConfigChange {
+            name: name.to_owned(),
+            operation: Some(ConfigOperation::Set.into()),
+            value: Some(value.to_owned()),
+        };
+        let request = AlterConfigsRequest { resource: Some(resource), changes: vec![change], ..Default::default() };
         let ask = |mut client: super::admin::Admin| {
             let request = request.clone();
             async move { client.alter_configs(request).await }

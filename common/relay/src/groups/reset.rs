@@ -1,8 +1,6 @@
 //! Plans the new offset of a group in one partition: a pure function of the committed offset and the log's range, as in Kafka's
 //! `kafka-consumer-groups --reset-offsets`.
 
-#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
-
 use odradek_proto::admin::ResetKind;
 
 /// The requested position.

@@ -1,39 +1,33 @@
 //! The operators' API of consumer groups. The brokers coordinate groups; this module relays each request to them over the Kafka
 //! protocol and combines their responses. It makes no decisions and keeps no state.
 
-#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
-
 mod offsets;
-mod relay;
+mod removal;
 mod reset;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::future::join_all;
 use odradek_common::{ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
-use odradek_metadata::Image;
 use odradek_proto::admin as proto;
 use odradek_wire::consumer_group_describe_response::{self as consumer, Assignment};
 use odradek_wire::describe_groups_response::{DescribedGroup, DescribedGroupMember};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
 use odradek_wire::{
-    ConsumerGroupDescribeRequest, ConsumerProtocolAssignment, DeleteGroupsRequest, DescribeGroupsRequest,
+    ConsumerGroupDescribeRequest, ConsumerProtocolAssignment, ConsumerProtocolSubscription, DescribeGroupsRequest,
     ListGroupsRequest, OffsetFetchRequest, Str, decode_versioned_up_to, own,
 };
 use prost::Message as _;
-use tonic::Status;
 
-pub use self::offsets::{delete_offsets, reset_offsets};
-pub use self::relay::Relay;
-use self::relay::{CoordinatorResponse, Peer, SilentBroker};
-use super::status::status;
+use crate::client::{Relay, each};
+use crate::coordinators::{CoordinatorKey, CoordinatorResponse, first_code};
+use crate::records::OffsetQuery;
+use crate::status::{omitted, outcome};
 
 /// The versions of the requests to brokers.
 const LIST_GROUPS: i16 = 5;
 const DESCRIBE_GROUPS: i16 = 6;
 const CONSUMER_GROUP_DESCRIBE: i16 = 1;
-const DELETE_GROUPS: i16 = 2;
 const OFFSET_FETCH: i16 = 9;
 
 /// The protocol type of consumers, whose assignments can be decoded.
@@ -41,87 +35,59 @@ const CONSUMERS: &str = "consumer";
 /// The topic of groups and offsets.
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
-/// Lists the groups of all live brokers. If one does not respond, all are asked again while there is time: its groups may have
-/// moved to another broker by then.
+/// Lists the groups of all live brokers.
 pub async fn list_groups(
-    relay: &Relay<'_>,
+    relay: &Relay,
     request: proto::ListGroupsRequest,
-) -> Result<proto::ListGroupsResponse, Status> {
+) -> Result<proto::ListGroupsResponse, ApiError> {
     let texts = |texts: Vec<String>| texts.into_iter().map(Str::from).collect();
     let request = ListGroupsRequest {
         states_filter: texts(request.states),
         types_filter: texts(request.types),
         ..ListGroupsRequest::default()
     };
-    loop {
-        let peers = relay.brokers();
-        let answers = join_all(peers.iter().map(|peer| relay.ask(peer, LIST_GROUPS, &request))).await;
-        let (mut groups, mut failures) = (BTreeMap::new(), Vec::new());
-        for (peer, answer) in peers.iter().zip(answers) {
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(unanswered) => {
-                    failures.push(failure(&unanswered));
-                    continue;
-                }
+    let (responses, failures) =
+        relay.ask_coordinators(OFFSETS_TOPIC, LIST_GROUPS, &request, |response| response.error_code).await?;
+    let mut groups = BTreeMap::new();
+    for (broker, response) in responses {
+        for group in response.groups {
+            let listing = proto::GroupListing {
+                group: group.group_id.to_string(),
+                r#type: group.group_type.to_string(),
+                state: group.group_state.to_string(),
+                protocol_type: group.protocol_type.to_string(),
+                coordinator: broker.0,
             };
-            let code = ErrorCode::from_code(answer.error_code);
-            if code.is_error() {
-                let message = format!("broker {} at {} cannot list its groups: {code}", peer.id, peer.address());
-                failures.push(proto::BrokerFailure { broker_id: peer.id.0, message });
-            }
-            groups.extend(answer.groups.into_iter().map(|group| {
-                let listing = proto::GroupListing {
-                    group: group.group_id.to_string(),
-                    r#type: group.group_type.to_string(),
-                    state: group.group_state.to_string(),
-                    protocol_type: group.protocol_type.to_string(),
-                    coordinator: peer.id.0,
-                };
-                (listing.group.clone(), listing)
-            }));
+            groups.insert(group.group_id, listing);
         }
-        failures.extend(without_coordinator(&relay.image()));
-        if failures.is_empty() && !peers.is_empty() || !relay.has_time() {
-            if peers.is_empty() {
-                let message = "no broker serves; `odradek broker list` shows all";
-                return Err(status(&ApiError::new(ErrorCode::CoordinatorNotAvailable, message)));
-            }
-            return Ok(proto::ListGroupsResponse { groups: groups.into_values().collect(), failures });
-        }
-        relay.pause().await;
     }
-}
-
-/// Reports the groups without a coordinator, which are missing from the list.
-fn without_coordinator(image: &Image) -> Option<proto::BrokerFailure> {
-    let topic = image.topic_by_name(OFFSETS_TOPIC)?;
-    let offline = topic.partitions().filter(|(_, partition)| !image.is_alive(partition.leader)).count();
-    (offline > 0).then(|| proto::BrokerFailure {
-        broker_id: -1,
-        message: format!(
-            "{offline} partitions of {OFFSETS_TOPIC} have no leader, and the groups in them no coordinator"
-        ),
-    })
-}
-
-fn failure(unanswered: &SilentBroker) -> proto::BrokerFailure {
-    proto::BrokerFailure { broker_id: unanswered.broker.0, message: unanswered.message.clone() }
+    Ok(proto::ListGroupsResponse { groups: groups.into_values().collect(), failures, ..Default::default() })
 }
 
 // ---------------------------------------------------------------- describe
 
-pub async fn describe_group(
-    relay: &Relay<'_>,
-    request: proto::DescribeGroupRequest,
-) -> Result<proto::DescribeGroupResponse, Status> {
-    let proto::DescribeGroupRequest { group, history: with_history } = request;
-    let CoordinatorResponse { coordinator, response: described, .. } =
-        ask_description(relay, &group, with_history).await.map_err(|error| status(&error))?;
-    if described.code.is_error() {
-        return Err(status(&group_error(&group, described.code)));
+/// Describes groups, some at a time.
+pub async fn describe_groups(relay: &Relay, groups: Vec<String>) -> proto::DescribeGroupsResponse {
+    let request = |group| proto::DescribeGroupRequest { group: Some(group), ..Default::default() };
+    let results = each(groups.clone(), |group| describe_group(relay, request(group))).await;
+    let mut response = proto::DescribeGroupsResponse::default();
+    for (group, result) in groups.into_iter().zip(results) {
+        let (error, message) = outcome(&result);
+        match result {
+            Ok(described) => response.groups.push(described),
+            Err(_) => response.failed.push(proto::GroupOutcome { group, error, message }),
+        }
     }
-    let committed = committed(relay, &group).await.map_err(|error| status(&error))?;
+    response
+}
+
+pub async fn describe_group(
+    relay: &Relay,
+    request: proto::DescribeGroupRequest,
+) -> Result<proto::DescribeGroupResponse, ApiError> {
+    let group = request.group().to_owned();
+    let CoordinatorResponse { coordinator, response: described } = ask_existing(relay, &group, request.history).await?;
+    let committed = committed(relay, &group).await?;
     let GroupDescription { state, protocol_type, protocol, members, history, .. } = described;
     let mut holders = BTreeMap::new();
     for member in &members {
@@ -131,18 +97,14 @@ pub async fn describe_group(
         }
     }
     let all: BTreeSet<&TopicPartition> = committed.keys().chain(holders.keys()).collect();
-    let asked = |at: &TopicPartition| (at.clone(), committed.get(at).map(|(offset, _)| *offset));
-    let ends = relay.ends(all.iter().map(|at| asked(at)).collect()).await;
+    let query = |at| OffsetQuery { unread_from: committed.get(at).map(|(offset, _)| *offset), ..OffsetQuery::LATEST };
+    let asked = all.iter().map(|at| ((*at).clone(), query(*at))).collect();
+    let ends = relay.ask_leaders(asked).await;
     let now_ms = relay.now_ms();
-    let unanswered: BTreeMap<i32, proto::BrokerFailure> = ends
-        .values()
-        .filter_map(|end| end.as_ref().err()?.unanswered.as_ref())
-        .map(|unanswered| (unanswered.broker.0, failure(unanswered)))
-        .collect();
     let offsets = all.into_iter().map(|at| {
         let (offset, metadata) = committed.get(at).cloned().unzip();
-        let end = ends.get(at);
-        let found = end.and_then(|end| end.as_ref().ok());
+        let end = ends.of(at);
+        let found = end.as_ref().ok();
         let log_end = found.map(|found| found.offset);
         let oldest = found.and_then(|found| found.oldest_unread);
         proto::GroupOffset {
@@ -154,10 +116,7 @@ pub async fn describe_group(
             lag: log_end.zip(offset).map(|(end, committed)| end.saturating_sub(committed)),
             lag_ms: offset.and(oldest).and_then(|oldest| own::age_ms(oldest, now_ms)),
             member_id: holders.get(at).cloned().unwrap_or_default(),
-            error: end
-                .and_then(|end| end.as_ref().err())
-                .map(|unknown| unknown.code.name().to_owned())
-                .unwrap_or_default(),
+            error: outcome(&end).0,
         }
     });
     let offsets = offsets.collect();
@@ -170,8 +129,9 @@ pub async fn describe_group(
         coordinator_address: coordinator.address(),
         members,
         offsets,
-        failures: unanswered.into_values().collect(),
+        failures: ends.silent.into_iter().map(Into::into).collect(),
         history,
+        ..Default::default()
     })
 }
 
@@ -182,23 +142,39 @@ struct GroupDescription {
     protocol_type: String,
     protocol: String,
     members: Vec<proto::GroupMember>,
+    /// The topics that members subscribe to by name.
+    subscribed: BTreeSet<Str>,
     history: Option<proto::GroupHistory>,
+}
+
+/// Asks the coordinator to describe a group that must exist.
+async fn ask_existing(
+    relay: &Relay,
+    group: &str,
+    with_history: bool,
+) -> Result<CoordinatorResponse<GroupDescription>, ApiError> {
+    let answer = ask_description(relay, group, with_history).await?;
+    match answer.response.code {
+        ErrorCode::None => Ok(answer),
+        code => Err(group_error(group, code)),
+    }
 }
 
 /// Asks the coordinator to describe a group. GROUP_ID_NOT_FOUND is a regular result.
 async fn ask_description(
-    relay: &Relay<'_>,
+    relay: &Relay,
     group: &str,
     with_history: bool,
 ) -> Result<CoordinatorResponse<GroupDescription>, ApiError> {
-    let CoordinatorResponse { coordinator, response, in_doubt } =
-        ask_classic_description(relay, group, with_history).await?;
+    let CoordinatorResponse { coordinator, response } = ask_classic_description(relay, group, with_history).await?;
     let history = own::field(&response.unknown_tagged_fields, own::HISTORY);
     let history = history.and_then(|history| proto::GroupHistory::decode(history.clone()).ok());
     let response = match ErrorCode::from_code(response.error_code) {
         ErrorCode::GroupIdNotFound => GroupDescription { history, ..ask_consumer_description(relay, group).await? },
         code => GroupDescription {
-            code,
+            // Before Kafka 4.0, an unknown group is a dead one.
+            code: if response.group_state == "Dead" && !code.is_error() { ErrorCode::GroupIdNotFound } else { code },
+            subscribed: response.members.iter().flat_map(subscription).collect(),
             state: response.group_state.to_string(),
             protocol_type: response.protocol_type.to_string(),
             protocol: response.protocol_data.to_string(),
@@ -206,19 +182,16 @@ async fn ask_description(
             history,
         },
     };
-    Ok(CoordinatorResponse { coordinator, response, in_doubt })
+    Ok(CoordinatorResponse { coordinator, response })
 }
 
 /// Describes a group of the consumer protocol (KIP-848).
-async fn ask_consumer_description(relay: &Relay<'_>, group: &str) -> Result<GroupDescription, ApiError> {
+async fn ask_consumer_description(relay: &Relay, group: &str) -> Result<GroupDescription, ApiError> {
     let request = ConsumerGroupDescribeRequest { group_ids: vec![Str::from(group)], ..Default::default() };
-    let answer = relay.ask_coordinator(group, CONSUMER_GROUP_DESCRIBE, &request, |response| {
+    let answer = relay.ask_coordinator(CoordinatorKey::Group(group), CONSUMER_GROUP_DESCRIBE, &request, |response| {
         first_code(response.groups.iter().map(|group| group.error_code))
     });
-    let CoordinatorResponse { coordinator, response, .. } = answer.await?;
-    let Some(described) = response.groups.into_iter().next() else {
-        return Err(unanswered_group(&coordinator, group));
-    };
+    let described = answer.await?.response.groups.pop().ok_or_else(|| omitted(group))?;
     let code = match ErrorCode::from_code(described.error_code) {
         // The cluster has no groups of this protocol.
         ErrorCode::UnsupportedVersion => ErrorCode::GroupIdNotFound,
@@ -230,6 +203,7 @@ async fn ask_consumer_description(relay: &Relay<'_>, group: &str) -> Result<Grou
         protocol_type: CONSUMERS.to_owned(),
         protocol: described.assignor_name.to_string(),
         members: described.members.iter().map(consumer_member).collect(),
+        subscribed: described.members.into_iter().flat_map(|member| member.subscribed_topic_names).collect(),
         history: None,
     })
 }
@@ -259,7 +233,7 @@ fn in_order(topics: impl Iterator<Item = (String, Vec<i32>)>) -> Vec<proto::Topi
 }
 
 async fn ask_classic_description(
-    relay: &Relay<'_>,
+    relay: &Relay,
     group: &str,
     with_history: bool,
 ) -> Result<CoordinatorResponse<DescribedGroup>, ApiError> {
@@ -269,14 +243,19 @@ async fn ask_classic_description(
         unknown_tagged_fields: history.into_iter().collect(),
         ..DescribeGroupsRequest::default()
     };
-    let answer = relay.ask_coordinator(group, DESCRIBE_GROUPS, &request, |response| {
+    let answer = relay.ask_coordinator(CoordinatorKey::Group(group), DESCRIBE_GROUPS, &request, |response| {
         first_code(response.groups.iter().map(|group| group.error_code))
     });
-    let CoordinatorResponse { coordinator, response, in_doubt } = answer.await?;
+    let CoordinatorResponse { coordinator, response } = answer.await?;
     match response.groups.into_iter().next() {
-        Some(response) => Ok(CoordinatorResponse { coordinator, response, in_doubt }),
-        None => Err(unanswered_group(&coordinator, group)),
+        Some(response) => Ok(CoordinatorResponse { coordinator, response }),
+        None => Err(omitted(group)),
     }
+}
+
+fn subscription(member: &DescribedGroupMember) -> Vec<Str> {
+    let decoded = decode_versioned_up_to::<ConsumerProtocolSubscription>(member.member_metadata.clone());
+    decoded.map(|(_, subscription)| subscription.topics).unwrap_or_default()
 }
 
 fn member(group: &DescribedGroup, member: &DescribedGroupMember) -> proto::GroupMember {
@@ -297,16 +276,13 @@ fn member(group: &DescribedGroup, member: &DescribedGroupMember) -> proto::Group
 }
 
 /// The committed offsets of a group, with their metadata. Empty if the group does not exist.
-async fn committed(relay: &Relay<'_>, group: &str) -> Result<BTreeMap<TopicPartition, (i64, String)>, ApiError> {
+async fn committed(relay: &Relay, group: &str) -> Result<BTreeMap<TopicPartition, (i64, String)>, ApiError> {
     let asked = OffsetFetchRequestGroup { group_id: Str::from(group), topics: None, ..Default::default() };
     let request = OffsetFetchRequest { groups: vec![asked], ..OffsetFetchRequest::default() };
-    let answer = relay.ask_coordinator(group, OFFSET_FETCH, &request, |response| {
+    let answer = relay.ask_coordinator(CoordinatorKey::Group(group), OFFSET_FETCH, &request, |response| {
         first_code(response.groups.iter().map(|group| group.error_code))
     });
-    let CoordinatorResponse { coordinator, response, .. } = answer.await?;
-    let Some(fetched) = response.groups.into_iter().next() else {
-        return Err(unanswered_group(&coordinator, group));
-    };
+    let fetched = answer.await?.response.groups.pop().ok_or_else(|| omitted(group))?;
     let code = ErrorCode::from_code(fetched.error_code);
     if code.is_error() && code != ErrorCode::GroupIdNotFound {
         return Err(group_error(group, code));
@@ -321,49 +297,6 @@ async fn committed(relay: &Relay<'_>, group: &str) -> Result<BTreeMap<TopicParti
     Ok(offsets.collect())
 }
 
-// ---------------------------------------------------------------- delete
-
-pub async fn delete_groups(
-    relay: &Relay<'_>,
-    request: proto::DeleteGroupsRequest,
-) -> Result<proto::DeleteGroupsResponse, Status> {
-    let names: BTreeSet<String> = request.groups.into_iter().collect();
-    let groups = join_all(names.into_iter().map(|group| async move {
-        let (error, message) = match delete_group(relay, &group).await {
-            Ok(()) => (String::new(), String::new()),
-            Err(error) => (error.code.name().to_owned(), error.message),
-        };
-        proto::GroupOutcome { group, error, message }
-    }));
-    Ok(proto::DeleteGroupsResponse { groups: groups.await })
-}
-
-async fn delete_group(relay: &Relay<'_>, group: &str) -> Result<(), ApiError> {
-    let request = DeleteGroupsRequest { groups_names: vec![Str::from(group)], ..DeleteGroupsRequest::default() };
-    let answer = relay.ask_coordinator(group, DELETE_GROUPS, &request, |response| {
-        first_code(response.results.iter().map(|result| result.error_code))
-    });
-    let CoordinatorResponse { response, in_doubt, .. } = answer.await?;
-    match first_code(response.results.iter().map(|result| result.error_code)) {
-        ErrorCode::None => Ok(()),
-        // An earlier attempt whose response was lost may have deleted the group.
-        ErrorCode::GroupIdNotFound if in_doubt => Ok(()),
-        code => Err(group_error(group, code)),
-    }
-}
-
-// ---------------------------------------------------------------- errors
-
-/// The first error of a response, so that a retriable error is noticed in any position.
-fn first_code(mut codes: impl Iterator<Item = i16>) -> ErrorCode {
-    ErrorCode::from_code(codes.find(|code| *code != 0).unwrap_or_default())
-}
-
-fn unanswered_group(coordinator: &Peer, group: &str) -> ApiError {
-    let message = format!("broker {} at {} did not speak of group {group}", coordinator.id, coordinator.address());
-    ApiError::new(ErrorCode::UnknownServerError, message)
-}
-
 /// The operator's error for a coordinator's error code.
 fn group_error(group: &str, code: ErrorCode) -> ApiError {
     let message = match code {
@@ -372,7 +305,7 @@ fn group_error(group: &str, code: ErrorCode) -> ApiError {
             "group {group} has active members: stop its consumers, or wait until their sessions are over, then try again"
         ),
         ErrorCode::InvalidGroupId => format!("`{group}` is no name of a group"),
-        ErrorCode::GroupAuthorizationFailed => format!("the controllers may not work on group {group}"),
+        ErrorCode::GroupAuthorizationFailed => format!("this client may not work on group {group}"),
         code => format!("the coordinator of group {group} says {code}"),
     };
     ApiError::new(code, message)

@@ -1,0 +1,233 @@
+//! Resets and deletes the committed offsets of a group.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_common::{ErrorCode, TopicPartition};
+use odradek_controller_core::ApiError;
+use odradek_metadata::Image;
+use odradek_proto::admin as proto;
+use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use odradek_wire::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
+use odradek_wire::{OffsetCommitRequest, OffsetDeleteRequest, Str};
+
+use super::reset::{self, PartitionOffsets, ResetTarget};
+use super::{CONSUMERS, ask_description, ask_existing, committed, group_error};
+use crate::coordinators::{CoordinatorKey, first_code};
+use crate::leaders::{by_topic, check_exists, partitions, selected};
+use crate::records::OffsetQuery;
+use crate::status::{checked, omitted, outcome, settled};
+use crate::{Relay, RelayedChange};
+
+/// The versions of the requests to brokers.
+const OFFSET_COMMIT: i16 = 9;
+const OFFSET_DELETE: i16 = 0;
+
+/// The partitions of a request, each with its target.
+type ChosenPartitions = BTreeMap<TopicPartition, ResetTarget>;
+
+impl RelayedChange for proto::ResetOffsetsRequest {
+    async fn plan(&self, relay: &Relay) -> Result<proto::ResetOffsetsResponse, ApiError> {
+        let group = self.group();
+        let described = ask_description(relay, group, false).await?.response;
+        let is_new = match described.code {
+            ErrorCode::None if matches!(described.state.as_str(), "Empty" | "Dead") => false,
+            ErrorCode::None => {
+                return Err(has_members(group, Some(described.state.as_str())));
+            }
+            // The commit creates the group.
+            ErrorCode::GroupIdNotFound => true,
+            code => return Err(group_error(group, code)),
+        };
+        let committed = committed(relay, group).await?;
+        let chosen = choose(&relay.image(), committed.keys(), &self.resets)?;
+        Ok(proto::ResetOffsetsResponse { offsets: plan(relay, chosen, &committed).await, is_new, ..Default::default() })
+    }
+
+    async fn execute(&self, relay: &Relay, plan: &mut proto::ResetOffsetsResponse) -> Result<(), ApiError> {
+        let is_whole = plan.offsets.iter().all(|offset| offset.error.is_empty());
+        if is_whole && !plan.offsets.is_empty() { commit(relay, self.group(), &mut plan.offsets).await } else { Ok(()) }
+    }
+
+    fn summary(&self) -> String {
+        format!("reset offsets of group {}", self.group())
+    }
+}
+
+fn choose<'a>(
+    image: &Image,
+    committed: impl Iterator<Item = &'a TopicPartition> + Clone,
+    resets: &[proto::OffsetReset],
+) -> Result<ChosenPartitions, ApiError> {
+    let mut chosen = ChosenPartitions::new();
+    // The last reset of a partition counts, so a repeated selection needs no second look.
+    let mut seen = BTreeSet::new();
+    for reset in resets.iter().rev() {
+        let aim = ResetTarget::new(reset.kind, reset.value())
+            .ok_or_else(|| ApiError::new(ErrorCode::InvalidRequest, format!("{} is no kind of reset", reset.kind)))?;
+        let named = match reset.topic() {
+            topic if !seen.insert((topic, &reset.partitions)) => continue,
+            "" => committed.clone().cloned().collect(),
+            topic => partitions(image, topic, &reset.partitions),
+        };
+        for at in named {
+            chosen.entry(at).or_insert(aim);
+        }
+    }
+    Ok(chosen)
+}
+
+async fn plan(
+    relay: &Relay,
+    chosen: ChosenPartitions,
+    committed: &BTreeMap<TopicPartition, (i64, String)>,
+) -> Vec<proto::ResetOffset> {
+    let ask = |query: fn(ResetTarget) -> Option<OffsetQuery>| {
+        relay.ask_leaders(chosen.iter().filter_map(|(at, aim)| Some((at.clone(), query(*aim)?))).collect())
+    };
+    let at_time = |aim| if let ResetTarget::Timestamp(at) = aim { Some(OffsetQuery::at(at)) } else { None };
+    let (starts, ends, found) =
+        futures::join!(ask(|_| Some(OffsetQuery::EARLIEST)), ask(|_| Some(OffsetQuery::LATEST)), ask(at_time));
+    let planned = chosen.iter().map(|(at, aim)| {
+        let committed = committed.get(at).map(|(offset, _)| *offset);
+        let row = proto::ResetOffset {
+            topic: at.topic.clone(),
+            partition: at.partition.0,
+            old_offset: committed,
+            new_offset: -1,
+            ..proto::ResetOffset::default()
+        };
+        let planned = starts.of(at).and_then(|start| {
+            let known = PartitionOffsets {
+                committed,
+                log_start: start.offset,
+                log_end: ends.of(at)?.offset,
+                at_timestamp: match aim {
+                    ResetTarget::Timestamp(_) => Some(found.of(at)?.offset).filter(|offset| *offset >= 0),
+                    _ => None,
+                },
+            };
+            reset::plan(*aim, known).map_err(|error| ApiError::new(ErrorCode::InvalidRequest, format!("{at}: {error}")))
+        });
+        match planned {
+            Ok(planned) => proto::ResetOffset { new_offset: planned.offset, asked_offset: planned.asked, ..row },
+            Err(error) => proto::ResetOffset { error: error.code.name().to_owned(), message: error.message, ..row },
+        }
+    });
+    planned.collect()
+}
+
+async fn commit(relay: &Relay, group: &str, offsets: &mut [proto::ResetOffset]) -> Result<(), ApiError> {
+    let mut topics: BTreeMap<&str, Vec<OffsetCommitRequestPartition>> = BTreeMap::new();
+    for offset in offsets.iter() {
+        topics.entry(&offset.topic).or_default().push(OffsetCommitRequestPartition {
+            partition_index: offset.partition,
+            committed_offset: offset.new_offset,
+            committed_metadata: Some(Str::from_static("")),
+            ..OffsetCommitRequestPartition::default()
+        });
+    }
+    let topics = topics.into_iter().map(|(name, partitions)| OffsetCommitRequestTopic {
+        name: Str::from(name),
+        partitions,
+        ..OffsetCommitRequestTopic::default()
+    });
+    let request = OffsetCommitRequest {
+        group_id: Str::from(group),
+        generation_id_or_member_epoch: -1,
+        topics: topics.collect(),
+        ..OffsetCommitRequest::default()
+    };
+    let answer = relay.ask_coordinator(CoordinatorKey::Group(group), OFFSET_COMMIT, &request, |response| {
+        first_code(response.topics.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code))
+    });
+    let response = answer.await?.response;
+    let outcomes = response.topics.iter().flat_map(|topic| {
+        topic
+            .partitions
+            .iter()
+            .map(|one| (TopicPartition::new(&*topic.name, one.partition_index), ErrorCode::from_code(one.error_code)))
+    });
+    let outcomes: BTreeMap<TopicPartition, ErrorCode> = outcomes.collect();
+    // A member has joined since the group was described: only its own commits count.
+    if outcomes.values().any(|code| matches!(code, ErrorCode::UnknownMemberId | ErrorCode::RebalanceInProgress)) {
+        return Err(has_members(group, None));
+    }
+    for offset in offsets {
+        let at = TopicPartition::new(offset.topic.as_str(), offset.partition);
+        let code = outcomes.get(&at).copied().unwrap_or(ErrorCode::UnknownServerError);
+        (offset.error, offset.message) = settled(&checked(code.code(), &at))?;
+    }
+    Ok(())
+}
+
+impl RelayedChange for proto::DeleteOffsetsRequest {
+    async fn plan(&self, relay: &Relay) -> Result<proto::DeleteOffsetsResponse, ApiError> {
+        let group = self.group();
+        let described = ask_existing(relay, group, false).await?.response;
+        if !described.members.is_empty() && described.protocol_type != CONSUMERS {
+            return Err(group_error(group, ErrorCode::NonEmptyGroup));
+        }
+        // The assignments reveal subscriptions by a regular expression.
+        let assigned = described.members.iter().flat_map(|member| &member.assigned).map(|one| one.topic.as_str());
+        let read: BTreeSet<&str> = described.subscribed.iter().map(Str::as_str).chain(assigned).collect();
+        let image = relay.image();
+        let partitions = selected(&image, &self.topics, ()).into_keys().map(|at| {
+            let code =
+                if read.contains(at.topic.as_str()) { ErrorCode::GroupSubscribedToTopic } else { ErrorCode::None };
+            let (error, message) = outcome(&check_exists(&image, &at).and(deletion(group, &at, code.code())));
+            proto::PartitionOutcome { topic: at.topic, partition: at.partition.0, error, message }
+        });
+        Ok(proto::DeleteOffsetsResponse { partitions: partitions.collect(), ..Default::default() })
+    }
+
+    async fn execute(&self, relay: &Relay, plan: &mut proto::DeleteOffsetsResponse) -> Result<(), ApiError> {
+        let group = self.group();
+        let rows: Vec<_> = plan.partitions.iter_mut().filter(|row| row.error.is_empty()).collect();
+        let named = rows
+            .iter()
+            .map(|row| (row.topic.as_str(), OffsetDeleteRequestPartition { partition_index: row.partition }));
+        let topics = by_topic(named).map(|(name, partitions)| OffsetDeleteRequestTopic { name, partitions }).collect();
+        let request = OffsetDeleteRequest { group_id: Str::from(group), topics };
+        let answer = relay.ask_coordinator(CoordinatorKey::Group(group), OFFSET_DELETE, &request, |response| {
+            ErrorCode::from_code(response.error_code)
+        });
+        let response = answer.await?.response;
+        match ErrorCode::from_code(response.error_code) {
+            ErrorCode::None => {}
+            // The group has expired since an earlier attempt deleted its last offset.
+            ErrorCode::GroupIdNotFound => return Ok(()),
+            code => return Err(group_error(group, code)),
+        }
+        let codes = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|one| (TopicPartition::new(&*topic.name, one.partition_index), one.error_code))
+        });
+        let codes: BTreeMap<_, _> = codes.collect();
+        for row in rows {
+            let at = TopicPartition::new(&row.topic, row.partition);
+            (row.error, row.message) = settled(&deletion(group, &at, *codes.get(&at).ok_or_else(|| omitted(&at))?))?;
+        }
+        Ok(())
+    }
+
+    fn summary(&self) -> String {
+        format!("delete offsets of group {}", self.group())
+    }
+}
+
+fn deletion(group: &str, at: &TopicPartition, code: i16) -> Result<(), ApiError> {
+    match ErrorCode::from_code(code) {
+        code @ ErrorCode::GroupSubscribedToTopic => {
+            Err(ApiError::new(code, format!("members of group {group} read topic {}: stop them first", at.topic)))
+        }
+        _ => checked(code, at),
+    }
+}
+
+fn has_members(group: &str, state: Option<&str>) -> ApiError {
+    let state = state.map(|state| format!(" (state {state})")).unwrap_or_default();
+    let message = format!(
+        "group {group} has active members{state}, and its offsets can only be reset while it has none: stop its consumers, \
+         or wait until their sessions are over, then try again"
+    );
+    ApiError::new(ErrorCode::NonEmptyGroup, message)
+}

@@ -1,0 +1,142 @@
+//! Brokers for operators: their registrations, fencing and decommission. The requests have no field that a decision could find
+//! wrong, so every refusal concerns the cluster's state.
+
+use odradek_common::BrokerId;
+use odradek_controller_core::decommission::{self, DecommissionProgress};
+use odradek_controller_core::{ApiError, guards, queries};
+use odradek_proto::admin as proto;
+use odradek_relay::status::status_of_state;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::Call;
+use super::lists::{self, PROGRESS_ITEMS_MAX, ids};
+
+pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::ListBrokersResponse, Status> {
+    let brokers = queries::brokers(&call.image).into_iter().map(|summary| {
+        let broker = summary.broker;
+        let endpoints = broker.endpoints.iter().map(ToString::to_string);
+        proto::BrokerDescription {
+            broker_id: broker.id.0,
+            broker_epoch: broker.epoch.0,
+            incarnation_id: broker.incarnation.to_string(),
+            endpoints: endpoints.collect(),
+            rack: broker.rack.clone(),
+            fenced: broker.fenced,
+            in_controlled_shutdown: broker.in_controlled_shutdown,
+            leaders: summary.leaders,
+            replicas: summary.replicas,
+            decommissioning: broker.decommissioning,
+            fenced_by_operator: broker.fenced_by_operator,
+        }
+    });
+    Ok(proto::ListBrokersResponse { brokers: brokers.collect(), ..Default::default() })
+}
+
+fn empty<T: Default>(result: Result<(), ApiError>) -> Result<T, Status> {
+    result.map(|()| T::default()).map_err(|error| status_of_state(&error))
+}
+
+pub async fn unregister(
+    call: Call,
+    request: proto::UnregisterBrokerRequest,
+) -> Result<proto::UnregisterBrokerResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        let id = BrokerId(request.broker_id());
+        match guards::check_unregistration(decider.image(), id) {
+            Err(error) if !request.force => decider.answer(Err(status_of_state(&error))),
+            _ => decider.unregister_broker(context, id).map(empty),
+        }
+    });
+    decided.await
+}
+
+pub async fn fence(call: Call, request: proto::FenceBrokerRequest) -> Result<proto::FenceBrokerResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.fence_broker(context, BrokerId(request.broker_id()), request.force).map(empty)
+    });
+    decided.await
+}
+
+pub async fn unfence(call: Call, request: proto::UnfenceBrokerRequest) -> Result<proto::UnfenceBrokerResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.unfence_broker(context, BrokerId(request.broker_id())).map(empty)
+    });
+    decided.await
+}
+
+pub async fn decommission(
+    call: Call,
+    request: proto::DecommissionBrokerRequest,
+) -> Result<proto::DecommissionStatus, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        let id = BrokerId(request.broker_id());
+        decider
+            .decommission_broker(context, id, request.validate_only)
+            .map(|progress| decommission_status(id, progress))
+    });
+    decided.await
+}
+
+pub async fn recommission(
+    call: Call,
+    request: proto::RecommissionBrokerRequest,
+) -> Result<proto::RecommissionBrokerResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.recommission_broker(context, BrokerId(request.broker_id())).map(|undone| {
+            let undone = undone.map_err(|error| status_of_state(&error))?;
+            Ok(proto::RecommissionBrokerResponse {
+                undone: i32::try_from(undone).unwrap_or(i32::MAX),
+                ..Default::default()
+            })
+        })
+    });
+    decided.await
+}
+
+pub async fn describe_decommission(
+    call: Call,
+    request: proto::DescribeDecommissionRequest,
+) -> Result<proto::DecommissionStatus, Status> {
+    call.require_active_in_v1().await?;
+    let id = BrokerId(request.broker_id());
+    decommission_status(id, decommission::progress(&call.image, id))
+}
+
+pub async fn watch_decommission(
+    call: Call,
+    request: proto::WatchDecommissionRequest,
+) -> Result<BoxStream<proto::DecommissionProgress>, Status> {
+    let id = BrokerId(request.broker_id());
+    Ok(lists::progress::<proto::WatchDecommissionRequest>(call.api, move |image| {
+        let Ok(status) = decommission_status(id, decommission::progress(image, id)) else {
+            return (proto::DecommissionProgress { unregistered: true, ..Default::default() }, true);
+        };
+        let progress = proto::DecommissionProgress {
+            decommissioning: status.decommissioning,
+            partitions_left: i32::try_from(status.partitions.len()).unwrap_or(i32::MAX),
+            moving: status.partitions.into_iter().filter(|left| left.moving).take(PROGRESS_ITEMS_MAX).collect(),
+            ..Default::default()
+        };
+        (progress, !status.decommissioning)
+    }))
+}
+
+fn decommission_status(
+    id: BrokerId,
+    progress: Result<DecommissionProgress, ApiError>,
+) -> Result<proto::DecommissionStatus, Status> {
+    let progress = progress.map_err(|error| status_of_state(&error))?;
+    let left = progress.left.into_iter().map(|left| proto::PartitionLeft {
+        topic: left.partition.topic,
+        partition: left.partition.partition.0,
+        moving: left.is_moving,
+        waits_for: ids(&left.waits_for),
+    });
+    Ok(proto::DecommissionStatus {
+        broker_id: id.0,
+        decommissioning: progress.is_decommissioning,
+        partitions: left.collect(),
+        ..Default::default()
+    })
+}

@@ -1,0 +1,254 @@
+//! The steps that all admin calls share: the caller's identity and deadline, the checks of the request, and the wait for the
+//! metadata that the response must reflect.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use odradek_common::ErrorCode;
+use odradek_common::time::Instant;
+use odradek_controller_core::ApiError;
+use odradek_metadata::Image;
+use odradek_metadata::proto::Author;
+use odradek_proto::call::{AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER};
+use odradek_relay::Relay;
+use odradek_relay::status::{DOMAIN, NOT_ACTIVE, status_of_state};
+use tonic::codegen::BoxStream;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status};
+use tonic_types::{ErrorDetails, StatusExt};
+
+use super::fields::{self, CheckedFields};
+use super::{AdminApi, lists, v1};
+use crate::decider::NotActive;
+use crate::history;
+
+/// The user of a connection without authentication.
+const ANONYMOUS: &str = "User:ANONYMOUS";
+/// The call ends this long before its deadline. At the deadline itself, tonic would return CANCELLED.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(20);
+/// The longest wait for a metadata offset.
+const OFFSET_PATIENCE: Duration = Duration::from_secs(3);
+/// The same wait for a call of version 1, which then reads the state that this controller has.
+const V1_OFFSET_PATIENCE: Duration = Duration::from_millis(500);
+/// The time for retries at brokers. The command line waits longer, and so receives the error that names the silent broker.
+const RELAY_PATIENCE: Duration = Duration::from_secs(4);
+
+/// One call in progress.
+pub struct Call {
+    pub api: AdminApi,
+    pub version: AdminVersion,
+    pub author: Author,
+    pub deadline: Option<Instant>,
+    /// The metadata that a read answers from.
+    pub image: Image,
+    /// The caller accepts brokers that are behind.
+    accepts_stale: bool,
+}
+
+impl AdminApi {
+    pub(super) async fn serve<R, F>(
+        &self,
+        request: Request<R>,
+        handler: impl FnOnce(Call, R) -> F,
+    ) -> Result<Response<R::Response>, Status>
+    where
+        R: AdminCall + CheckedFields,
+        F: Future<Output = Result<R::Response, Status>>,
+    {
+        let handler = |call: Call, request| async move {
+            let offset = call.image.offset();
+            handler(call, request).await.map(|response| with_offset::<R>(response, offset))
+        };
+        self.run_call(request, handler).await
+    }
+
+    pub(super) async fn serve_stream<R, F>(
+        &self,
+        request: Request<R>,
+        handler: impl FnOnce(Call, R) -> F,
+    ) -> Result<Response<BoxStream<R::Response>>, Status>
+    where
+        R: AdminCall + CheckedFields,
+        F: Future<Output = Result<BoxStream<R::Response>, Status>>,
+    {
+        let handler = |call: Call, mut request: R| async move {
+            // Watch reads no image, and sets all of its offsets itself, 0 included.
+            let offset = request.min_offset_mut().map_or(0, |_| call.image.offset());
+            let expiry = call.expiry();
+            let stream = handler(call, request).await?.map_ok(move |response| with_offset::<R>(response, offset));
+            Ok(lists::until(Box::pin(stream), expiry))
+        };
+        self.run_call(request, handler).await
+    }
+
+    async fn run_call<R, T, F>(
+        &self,
+        request: Request<R>,
+        handler: impl FnOnce(Call, R) -> F,
+    ) -> Result<Response<T>, Status>
+    where
+        R: AdminCall + CheckedFields,
+        F: Future<Output = Result<T, Status>>,
+    {
+        let (headers, extensions, mut request) = request.into_parts();
+        let mut call = Call::new(self, &headers, &extensions)?;
+        let (version, expiry) = (call.version, call.expiry());
+        if version == AdminVersion::V1 && !R::IS_IN_V1 {
+            return Err(Status::unimplemented(format!("{} is a call of {}", R::METHOD, AdminVersion::V2.service())));
+        }
+        fields::check(&mut request, version)?;
+        let work = async {
+            if let Some(min_offset) = request.min_offset_mut() {
+                call.catch_up(*min_offset).await?;
+            }
+            handler(call, request).await
+        };
+        let result = tokio::select! {
+            biased;
+            expired = expiry => Err(expired),
+            result = work => result,
+        };
+        result
+            .map(Response::new)
+            .map_err(|status| if version == AdminVersion::V1 { v1::status(status) } else { status })
+    }
+}
+
+/// Fills in the offset of a response whose handler has set none.
+fn with_offset<R: AdminCall>(mut response: R::Response, offset: i64) -> R::Response {
+    let field = R::offset_mut(&mut response);
+    if *field == 0 {
+        *field = offset.max(0);
+    }
+    response
+}
+
+impl Call {
+    fn new(api: &AdminApi, headers: &MetadataMap, extensions: &tonic::Extensions) -> Result<Self, Status> {
+        let header = |name| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+        if let Some(wanted) = header(CLUSTER_ID_HEADER).filter(|wanted| **wanted != *api.cluster_id) {
+            let message = format!(
+                "this controller belongs to cluster {}, and the call is for cluster {wanted}; check the address",
+                api.cluster_id
+            );
+            return Err(status_of_state(&ApiError::new(ErrorCode::InconsistentClusterId, message)));
+        }
+        let address = extensions.get::<SocketAddr>().map(|peer| peer.ip().to_string()).unwrap_or_default();
+        let [client_id, tool] = [CLIENT_ID_HEADER, "user-agent"].map(|name| header(name).unwrap_or_default());
+        let timeout = header("grpc-timeout").and_then(|text| timeout(&text));
+        Ok(Self {
+            api: api.clone(),
+            version: extensions.get().copied().unwrap_or(AdminVersion::V2),
+            author: history::author(ANONYMOUS, &client_id, &address, &tool),
+            deadline: timeout
+                .map(|timeout| api.world.instant() + timeout.saturating_sub(DEADLINE_MARGIN.min(timeout / 5))),
+            image: api.node.view.image(),
+            accepts_stale: true,
+        })
+    }
+
+    /// Completes at the deadline.
+    fn expiry(&self) -> impl Future<Output = Status> + use<> {
+        let sleep = self.deadline.map(|deadline| self.api.world.clock.sleep_until(deadline));
+        async move {
+            match sleep {
+                Some(sleep) => sleep.await,
+                None => std::future::pending().await,
+            }
+            expired()
+        }
+    }
+
+    /// Waits until this controller has applied an offset, by default that of the active controller.
+    pub async fn catch_up(&mut self, min_offset: Option<i64>) -> Result<(), Status> {
+        let AdminApi { world, node, decider, peers, .. } = &self.api;
+        let applied = async {
+            let wanted = match min_offset {
+                Some(offset) => offset,
+                None => match decider.decide(|decider, _| decider.answer(())).await {
+                    Ok(()) => return Ok(()),
+                    Err(refusal) => peers.offset_of_leader(&refusal).await.ok_or_else(|| not_active(refusal))?,
+                },
+            };
+            let mut progress = node.view.subscribe();
+            let reached = progress.wait_for(|progress| progress.offset >= wanted).await;
+            reached.map(drop).map_err(|_| Status::unavailable("this controller is stopping"))
+        };
+        match self.version {
+            AdminVersion::V1 => drop(world.timeout(V1_OFFSET_PATIENCE, applied).await),
+            AdminVersion::V2 => world.timeout(OFFSET_PATIENCE, applied).await.map_err(|_| {
+                let wanted = min_offset.map_or("the active controller's".to_owned(), |offset| offset.to_string());
+                let applied = node.view.progress().offset;
+                Status::unavailable(format!("this controller is at metadata offset {applied}, and has not reached {wanted}; try another controller"))
+            })??,
+        }
+        self.accepts_stale = self.version == AdminVersion::V1 || min_offset == Some(0);
+        self.image = node.view.image();
+        Ok(())
+    }
+
+    /// Refuses a call of version 1 unless this controller is active. That version promises so for the progress of moves.
+    pub async fn require_active_in_v1(&self) -> Result<(), Status> {
+        match self.version {
+            AdminVersion::V1 => self.api.decider.decide(|decider, _| decider.answer(())).await.map_err(not_active),
+            AdminVersion::V2 => Ok(()),
+        }
+    }
+
+    /// A client for brokers. Its retries end early enough for the caller to learn their cause.
+    pub fn relay(&self) -> Relay {
+        let left = self.deadline.map(|deadline| deadline.saturating_since(self.api.world.instant()));
+        let patience = left.map_or(RELAY_PATIENCE, |left| RELAY_PATIENCE.min(left * 4 / 5));
+        let view = self.api.node.view.clone();
+        Relay::new(&self.api.world, move || view.image(), patience).awaiting_metadata(!self.accepts_stale)
+    }
+}
+
+pub fn expired() -> Status {
+    Status::deadline_exceeded("the call's deadline has passed")
+}
+
+/// The call changed nothing, and belongs to the active controller.
+pub fn not_active(refusal: NotActive) -> Status {
+    let leader = refusal
+        .leader
+        .iter()
+        .flat_map(|(id, peer)| [("leader_id", id.to_string()), ("leader_address", peer.to_string())]);
+    let facts: HashMap<String, String> = leader.map(|(name, value)| (name.to_owned(), value)).collect();
+    let (details, plain) = (ErrorDetails::with_error_info(NOT_ACTIVE, DOMAIN, facts), Status::from(refusal));
+    Status::with_error_details_and_metadata(Code::Unavailable, plain.message(), details, plain.metadata().clone())
+}
+
+/// Reads the header `grpc-timeout`: a number and a unit. A year or more counts as no deadline.
+fn timeout(text: &str) -> Option<Duration> {
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(number.parse().ok()?).filter(|timeout| timeout.as_secs() < 365 * 86_400)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timeouts_are_read_in_every_unit() {
+        for (text, micros) in
+            [("2H", 7_200_000_000), ("1M", 60_000_000), ("3S", 3_000_000), ("5m", 5_000), ("7u", 7), ("9000n", 9)]
+        {
+            assert_eq!(timeout(text), Some(Duration::from_micros(micros)), "{text}");
+        }
+        for text in ["", "S", "5", "-5S", "5ä", "99999999H"] {
+            assert_eq!(timeout(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! The history of changes for its three readers: ListChanges, Watch, and this controller's own log.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use odradek_proto::admin::{self as proto, Change, ChangeKind, GroupListing, WatchResponse};
+use odradek_relay::groups::list_groups;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::lists::{chunks, while_in_quorum};
+use super::{AdminApi, Call};
+use crate::history::{ChangeFilter, ChangePage};
+
+/// Groups are not in the metadata log, so a stream compares their list at intervals.
+const GROUPS_INTERVAL: Duration = Duration::from_millis(500);
+/// The changes of one request that its log line spells out.
+const LOGGED_CHANGES_MAX: usize = 4;
+
+pub async fn list(call: Call, request: proto::ListChangesRequest) -> Result<proto::ListChangesResponse, Status> {
+    let proto::ListChangesRequest { since_ms, after_offset, requested_only, .. } = request;
+    let page = call.api.node.view.changes(ChangeFilter { after_offset, since_ms, requested_only });
+    Ok(proto::ListChangesResponse {
+        changes: page.changes().collect(),
+        more: page.more,
+        complete_since_ms: page.dropped_timestamp_ms,
+        metadata_offset: page.last_offset,
+    })
+}
+
+/// Waits for an entry behind the filter's offset, and returns the page that starts there.
+async fn next_page(api: &AdminApi, filter: ChangeFilter) -> ChangePage {
+    // `api` keeps the sender alive.
+    drop(api.node.view.subscribe().wait_for(|applied| applied.offset > filter.after_offset).await);
+    api.node.view.changes(filter)
+}
+
+/// Writes one line for each requested change. Never ends.
+pub async fn log_requested(api: &AdminApi) {
+    // A start replays older entries, whose lines exist already.
+    let mut filter = ChangeFilter { after_offset: -1, since_ms: api.world.timestamp().0, requested_only: true };
+    loop {
+        let page = next_page(api, filter).await;
+        filter.after_offset = page.last_offset;
+        for changes in Vec::from_iter(page.changes()).chunk_by(|a, b| a.offset == b.offset) {
+            let Some(Change { offset, author: Some(author), .. }) = changes.first() else { continue };
+            let mut summaries: Vec<_> =
+                changes.iter().take(LOGGED_CHANGES_MAX).map(|change| change.summary.clone()).collect();
+            if changes.len() > LOGGED_CHANGES_MAX {
+                summaries.push(format!("{} more in `odradek changes`", changes.len() - LOGGED_CHANGES_MAX));
+            }
+            tracing::info!(
+                event = "metadata.changed", change = %summaries.join("; "), user = %author.user, client_id = %author.client_id,
+                address = %author.address, tool = %author.tool, offset, "a request changed the metadata"
+            );
+        }
+    }
+}
+
+pub async fn watch(mut call: Call, request: proto::WatchRequest) -> Result<BoxStream<WatchResponse>, Status> {
+    call.catch_up(None).await?;
+    let present = call.image.offset();
+    let start = request.after_offset.unwrap_or(present);
+    if start > present {
+        return Err(Status::out_of_range(format!(
+            "the metadata log ends at offset {present}; read the state, and watch from its offset"
+        )));
+    }
+    let api = call.api.clone();
+    let changes = stream::try_unfold((api.clone(), start), move |(api, after_offset)| async move {
+        let page = next_page(&api, ChangeFilter { after_offset, ..Default::default() }).await;
+        if page.dropped_offset > after_offset {
+            let message = format!(
+                "changes up to offset {} are no longer kept; read the state, and watch from its offset",
+                page.dropped_offset
+            );
+            return Err(Status::out_of_range(message));
+        }
+        let changes = page.changes().filter(|change| is_selected(&request, change)).collect();
+        Ok(Some((
+            WatchResponse { changes, metadata_offset: page.last_offset, ..Default::default() },
+            (api, page.last_offset),
+        )))
+    });
+    let watcher = (request.groups || selects_all(&request)).then(|| GroupWatcher {
+        call,
+        known: BTreeMap::new(),
+        is_synced: false,
+        unsent: VecDeque::new(),
+    });
+    let groups = stream::unfold(watcher, |mut watcher| async { Some((Ok(watcher.as_mut()?.next().await), watcher)) });
+    // Every response carries the offset that the changes have reached.
+    let mut reached = start;
+    let responses =
+        stream::iter([Ok(WatchResponse::default())]).chain(stream::select(changes, groups)).map_ok(move |response| {
+            reached = reached.max(response.metadata_offset);
+            WatchResponse { metadata_offset: reached, ..response }
+        });
+    Ok(while_in_quorum(api, Box::pin(responses)))
+}
+
+fn selects_all(request: &proto::WatchRequest) -> bool {
+    !(request.topics || request.brokers || request.groups)
+}
+
+fn is_selected(request: &proto::WatchRequest, change: &Change) -> bool {
+    selects_all(request)
+        || request.topics && (change.kind() == ChangeKind::PartitionsChanged || change.resource.starts_with("topic/"))
+        || request.brokers && change.resource.starts_with("broker")
+        || request.groups && change.resource.starts_with("group/")
+}
+
+/// Compares the groups that exist with those that a stream has reported.
+struct GroupWatcher {
+    call: Call,
+    known: BTreeMap<String, GroupListing>,
+    is_synced: bool,
+    unsent: VecDeque<WatchResponse>,
+}
+
+impl GroupWatcher {
+    async fn next(&mut self) -> WatchResponse {
+        loop {
+            if let Some(response) = self.unsent.pop_front() {
+                return response;
+            }
+            self.call.api.world.sleep(GROUPS_INTERVAL).await;
+            if let Ok(listed) = list_groups(&self.call.relay(), Default::default()).await {
+                self.compare(listed);
+            }
+        }
+    }
+
+    fn compare(&mut self, listed: proto::ListGroupsResponse) {
+        let mut missing = std::mem::take(&mut self.known);
+        let changed =
+            listed.groups.iter().filter(|group| missing.remove(&group.group).as_ref() != Some(group)).cloned();
+        self.unsent.extend(chunks(changed).map(|groups| WatchResponse { groups, ..Default::default() }));
+        self.known.extend(listed.groups.into_iter().map(|group| (group.group.clone(), group)));
+        if listed.failures.is_empty() {
+            self.unsent.extend(
+                chunks(missing.into_keys())
+                    .map(|deleted_groups| WatchResponse { deleted_groups, ..Default::default() }),
+            );
+            self.unsent.push_back(WatchResponse { groups_synced: !self.is_synced, ..Default::default() });
+            self.is_synced = true;
+        } else {
+            // The groups of a silent coordinator still exist.
+            self.known.append(&mut missing);
+        }
+        self.unsent.retain(|response| *response != WatchResponse::default());
+    }
+}

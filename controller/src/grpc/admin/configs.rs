@@ -1,0 +1,147 @@
+//! Configs for operators.
+//!
+//! Controllers decide on changes. A broker's config must also fit the broker's file, which no controller knows. The broker that
+//! receives a client's change checks that; here the affected brokers are asked for the same check, by a request that only
+//! validates. A broker that does not answer does not hold up the change: it ignores a config that does not fit its file.
+
+use futures::future::join_all;
+use odradek_common::ErrorCode;
+use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
+use odradek_controller_core::{ApiError, Context, Decider, Decision};
+use odradek_metadata::{ConfigResource, ResourceType};
+use odradek_proto::admin as proto;
+use odradek_relay::Relay;
+use odradek_relay::configs::alter_at;
+use odradek_relay::status::{outcome, status, status_at};
+use tonic::Status;
+
+use super::Call;
+use super::lists::{only, page};
+use crate::history::shown_value;
+
+/// The configs that were set on each resource.
+pub async fn list(call: Call, request: proto::ListConfigsRequest) -> Result<proto::ListConfigsResponse, Status> {
+    let (wanted, after) = (request.r#type, request.after.unwrap_or_default());
+    let configured = call
+        .image
+        .configs()
+        .filter(|(resource, _)| wanted == 0 || i32::from(resource.kind.code()) == wanted)
+        .filter(|(resource, _)| (i32::from(resource.kind.code()), &*resource.name) > (after.r#type, after.name()));
+    let resources = configured.map(|(resource, configs)| proto::ConfiguredResource {
+        resource: Some(proto::ConfigResource {
+            r#type: i32::from(resource.kind.code()),
+            name: Some(resource.name.to_string()),
+        }),
+        configs: configs
+            .iter()
+            .map(|(name, value)| (name.to_string(), shown_value(resource.kind, name, value).to_owned()))
+            .collect(),
+    });
+    let (resources, more) = page(resources, request.limit);
+    Ok(proto::ListConfigsResponse { resources, more, ..Default::default() })
+}
+
+pub async fn alter(call: Call, request: proto::AlterConfigsRequest) -> Result<proto::AlterConfigsResponse, Status> {
+    let changes = checked(&call, std::slice::from_ref(&request)).await?;
+    let decided = call.decide(request, move |decider, context, _| {
+        decide(decider, context, changes)
+            .map(|results| only(results)?.map(|()| Default::default()).map_err(|error| status_at("changes", &error)))
+    });
+    decided.await
+}
+
+pub async fn alter_all(
+    call: Call,
+    request: proto::BatchAlterConfigsRequest,
+) -> Result<proto::BatchAlterConfigsResponse, Status> {
+    let changes = checked(&call, &request.resources).await?;
+    let decided = call.decide(request, move |decider, context, request| {
+        decide(decider, context, changes).map(|results| {
+            let resources = request.resources.into_iter().zip(results).map(|(asked, result)| {
+                let (error, message) = outcome(&result);
+                proto::ResourceOutcome { resource: asked.resource, error, message }
+            });
+            Ok(proto::BatchAlterConfigsResponse { resources: resources.collect(), ..Default::default() })
+        })
+    });
+    decided.await
+}
+
+/// A change, and a broker's refusal of it.
+type CheckedChange = (ConfigChange, Option<ApiError>);
+
+/// Returns the results in the order of the changes.
+fn decide(
+    decider: &mut Decider,
+    context: &mut Context<'_>,
+    changes: Vec<CheckedChange>,
+) -> Decision<Vec<Result<(), ApiError>>> {
+    let (mut accepted, mut refusals) = (Vec::new(), Vec::new());
+    for (change, refusal) in changes {
+        let Some(of_broker) = refusal else {
+            accepted.push(change);
+            refusals.push(None);
+            continue;
+        };
+        // The controller's own reason comes first, because it holds for every broker.
+        let own = decider.incremental_alter_configs(context, &[change], true).response.pop();
+        refusals.push(own.and_then(|own| own.result.err()).or(Some(of_broker)));
+    }
+    decider.incremental_alter_configs(context, &accepted, false).map(|outcomes| {
+        let mut results = outcomes.into_iter().map(|outcome| outcome.result);
+        refusals.into_iter().filter_map(|refusal| refusal.map(Err).or_else(|| results.next())).collect()
+    })
+}
+
+fn config_change(request: &proto::AlterConfigsRequest) -> Result<ConfigChange, Status> {
+    let named = request.resource.as_ref().ok_or_else(|| Status::invalid_argument("the request names no resource"))?;
+    let kind = ResourceType::from_code(named.r#type).ok_or_else(|| {
+        let message = format!("Unknown config resource type {}", named.r#type);
+        status(&ApiError::new(ErrorCode::InvalidRequest, message))
+    })?;
+    let operations = request.changes.iter().map(|change| {
+        let value = change.value().to_owned();
+        let operation = match proto::ConfigOperation::try_from(change.operation.unwrap_or_default()) {
+            Ok(proto::ConfigOperation::Set) => ConfigOperation::Set(value),
+            Ok(proto::ConfigOperation::Delete) => ConfigOperation::Delete,
+            Ok(proto::ConfigOperation::Append) => ConfigOperation::Append(value),
+            Ok(proto::ConfigOperation::Subtract) => ConfigOperation::Subtract(value),
+            Err(unknown) => return Err(Status::invalid_argument(format!("unknown operation {}", unknown.0))),
+        };
+        Ok((change.name.clone(), operation))
+    });
+    let resource = ConfigResource { kind, name: named.name().into() };
+    Ok(ConfigChange { resource, operations: operations.collect::<Result<_, _>>()? })
+}
+
+/// Asks each affected broker whether the changes fit its file.
+async fn checked(call: &Call, requests: &[proto::AlterConfigsRequest]) -> Result<Vec<CheckedChange>, Status> {
+    let (relay, mut changes) = (call.relay(), Vec::new());
+    for request in requests {
+        let change = config_change(request)?;
+        // A broker may not have applied the change before this one yet, so only a repeated refusal counts.
+        let mut refused = refusal(&relay, request).await;
+        if refused.is_some() {
+            relay.pause().await;
+            refused = refusal(&relay, request).await;
+        }
+        changes.push((change, refused));
+    }
+    Ok(changes)
+}
+
+async fn refusal(relay: &Relay, request: &proto::AlterConfigsRequest) -> Option<ApiError> {
+    let resource =
+        request.resource.as_ref().filter(|resource| resource.r#type() == proto::ConfigResourceType::Broker)?;
+    let mut peers = relay.brokers();
+    peers.retain(|peer| resource.name().is_empty() || resource.name() == peer.id.to_string());
+    let answers = join_all(peers.iter().map(|peer| alter_at(relay, peer, resource, &request.changes, true))).await;
+    for (peer, answer) in peers.iter().zip(answers) {
+        let Err(ApiError { code, message }) = answer else { continue };
+        if matches!(code, ErrorCode::InvalidRequest | ErrorCode::InvalidConfig) {
+            return Some(ApiError::new(code, format!("broker {} refuses it: {message}", peer.id)));
+        }
+        tracing::warn!(event = "config.not_checked", error = %message, "a broker did not check a change of its configs");
+    }
+    None
+}

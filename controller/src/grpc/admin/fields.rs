@@ -1,0 +1,153 @@
+//! Checks the fields of requests, as far as the cluster's state does not matter, and names the wrong ones by their paths.
+//!
+//! A call of version 1 cannot send a zero, and keeps the errors that its decision returns. Only its `request_id` and the one value
+//! that it must not omit are checked.
+
+mod rules;
+
+use odradek_common::ErrorCode;
+use odradek_controller_core::ApiError;
+use odradek_proto::call::{AdminCall, AdminVersion};
+use odradek_relay::status::status_with;
+use tonic::{Code, Status};
+use tonic_types::FieldViolation;
+
+/// The limit of a string in Kafka's protocol.
+const TEXT_BYTES_MAX: usize = i16::MAX as usize;
+const REQUEST_ID_BYTES_MAX: usize = 128;
+/// The topics, resources, groups or transactional ids of one request.
+const ITEMS_MAX: usize = 10_000;
+/// More would not fit into the trailers.
+const VIOLATIONS_MAX: usize = 8;
+
+/// A message with rules for its fields.
+pub trait CheckedFields {
+    fn check(&self, fields: &mut FieldChecker);
+}
+
+/// # Errors
+/// INVALID_ARGUMENT with `google.rpc.BadRequest`.
+pub fn check<R: AdminCall + CheckedFields>(request: &mut R, version: AdminVersion) -> Result<(), Status> {
+    let mut fields = FieldChecker { version, path: String::new(), violations: Vec::new() };
+    if request.request_id_mut().is_some_and(|id| id.len() > REQUEST_ID_BYTES_MAX) {
+        fields.refuse("request_id", "is longer than 128 bytes");
+    }
+    fields.at_least("min_metadata_offset", request.min_offset_mut().and_then(|offset| *offset), 0);
+    request.check(&mut fields);
+    fields.finish()
+}
+
+/// Collects the wrong fields of one request.
+pub struct FieldChecker {
+    version: AdminVersion,
+    /// The path of the message under check, such as `topics[2].`.
+    path: String,
+    violations: Vec<FieldViolation>,
+}
+
+impl FieldChecker {
+    fn finish(self) -> Result<(), Status> {
+        if self.violations.is_empty() {
+            return Ok(());
+        }
+        let problems: Vec<_> = self.violations.iter().map(|one| format!("{} {}", one.field, one.description)).collect();
+        Err(status_with(
+            Code::InvalidArgument,
+            &ApiError::new(ErrorCode::InvalidRequest, problems.join("; ")),
+            self.violations,
+        ))
+    }
+
+    /// Refuses a field in every version.
+    fn refuse(&mut self, field: &str, problem: &str) {
+        if self.violations.len() < VIOLATIONS_MAX {
+            self.violations.push(FieldViolation::new(format!("{}{field}", self.path).trim_end_matches('.'), problem));
+        }
+    }
+
+    fn ensure(&mut self, field: &str, holds: bool, problem: &str) -> &mut Self {
+        if !holds && self.version == AdminVersion::V2 {
+            self.refuse(field, problem);
+        }
+        self
+    }
+
+    fn required(&mut self, field: &str, is_set: bool) -> &mut Self {
+        self.ensure(field, is_set, "is required")
+    }
+
+    /// A number that may be absent.
+    fn at_least(&mut self, field: &str, number: Option<impl Into<i64>>, least: i64) -> &mut Self {
+        match number.map(Into::into) {
+            Some(number) if number < least => {
+                self.ensure(field, false, &format!("is {number}, and must be at least {least}"))
+            }
+            _ => self,
+        }
+    }
+
+    /// A required id, index or offset.
+    fn number(&mut self, field: &str, number: Option<impl Into<i64>>) -> &mut Self {
+        self.required(field, number.is_some()).at_least(field, number, 0)
+    }
+
+    fn short(&mut self, field: &str, text: &str) -> &mut Self {
+        self.ensure(field, text.len() <= TEXT_BYTES_MAX, "is longer than 32,767 bytes")
+    }
+
+    /// A required text that may be empty.
+    fn text(&mut self, field: &str, text: &Option<String>) -> &mut Self {
+        self.required(field, text.is_some()).short(field, text.as_deref().unwrap_or_default())
+    }
+
+    /// A text that must not be empty.
+    fn name(&mut self, field: &str, name: &str) -> &mut Self {
+        self.required(field, !name.is_empty()).short(field, name)
+    }
+
+    fn known<E: TryFrom<i32>>(&mut self, field: &str, number: i32) -> &mut Self {
+        self.ensure(field, E::try_from(number).is_ok(), "is no value of its enum")
+    }
+
+    fn within(&mut self, field: &str, check: impl FnOnce(&mut Self)) -> &mut Self {
+        let length = self.path.len();
+        self.path.extend([field, "."]);
+        check(self);
+        self.path.truncate(length);
+        self
+    }
+
+    /// A list that may be empty.
+    fn each(&mut self, field: &str, items: &[impl CheckedFields]) -> &mut Self {
+        for (index, item) in items.iter().enumerate() {
+            if self.violations.len() == VIOLATIONS_MAX {
+                break;
+            }
+            self.within(&format!("{field}[{index}]"), |fields| item.check(fields));
+        }
+        self
+    }
+
+    /// A list that must not be empty.
+    fn list(&mut self, field: &str, items: &[impl CheckedFields]) -> &mut Self {
+        self.required(field, !items.is_empty()).each(field, items)
+    }
+
+    /// A list whose items each cost a decision or a request to a broker.
+    fn limited(&mut self, field: &str, items: &[impl CheckedFields]) -> &mut Self {
+        match items.len() {
+            0..=ITEMS_MAX => self.list(field, items),
+            _ => self.ensure(field, false, "has more than 10,000 items; send them in several calls"),
+        }
+    }
+
+    /// The fields that count for a whole batch. An ignored `validate_only` would turn a dry run into a change.
+    fn not_in_batch(&mut self, validate_only: bool, request_id: &str) -> &mut Self {
+        let (is_top, problem) = (self.path.is_empty(), "belongs to the batch's own request");
+        self.ensure("validate_only", is_top || !validate_only, problem).ensure(
+            "request_id",
+            is_top || request_id.is_empty(),
+            problem,
+        )
+    }
+}

@@ -1,0 +1,137 @@
+//! The rules for the fields of each message, in the order of `admin.proto`. A request without a row does not compile.
+
+use odradek_proto::admin::*;
+
+use super::{CheckedFields, FieldChecker};
+
+/// `m` is the message, and `f` collects its wrong fields.
+macro_rules! rules {
+    (|$m:ident, $f:ident| $($($message:ty),+ => $rule:expr;)*) => {
+        $($(impl CheckedFields for $message {
+            #[allow(unused_variables)]
+            fn check(&self, $f: &mut FieldChecker) {
+                let $m = self;
+                $rule;
+            }
+        })+)*
+    };
+}
+
+rules! { |m, f|
+    String => f.short("", m);
+    ListBrokersRequest, QuorumStatusRequest, DescribeFeaturesRequest => {};
+
+    CreateTopicRequest => {
+        f.name("name", &m.name).each("assignments", &m.assignments).not_in_batch(m.validate_only, &m.request_id);
+        for (field, count) in [("partitions", m.partitions), ("replication_factor", m.replication_factor)] {
+            let count = count.filter(|count| *count != -1);
+            f.at_least(field, count, 1);
+            f.ensure(field, count.is_none() || m.assignments.is_empty(), "must be absent with assignments");
+        }
+        f.ensure("replication_factor", m.replication_factor() <= i16::MAX.into(), "is above 32,767")
+    };
+    ReplicaAssignment => f.number("partition", m.partition).required("brokers", !m.brokers.is_empty());
+    BatchCreateTopicsRequest, BatchDeleteTopicsRequest, BatchCreatePartitionsRequest => f.limited("topics", &m.topics);
+    ListTopicsRequest, ListReassignmentsRequest => f.number("limit", Some(m.limit));
+    DescribeTopicRequest => f.name("name", &m.name);
+    DescribeTopicsRequest => f.each("names", &m.names);
+    DeleteTopicRequest => {
+        let is_id = m.topic_id.is_empty() || m.topic_id.parse::<odradek_common::Uuid>().is_ok();
+        f.name("name", &m.name).not_in_batch(m.validate_only, &m.request_id);
+        f.ensure("topic_id", is_id, "is no id as DescribeTopic returns it")
+    };
+    CreatePartitionsRequest => {
+        f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1);
+        f.each("assignments", &m.assignments).not_in_batch(m.validate_only, &m.request_id)
+    };
+
+    TopicPartitions => f.name("topic", &m.topic);
+    ListOffsetsRequest => {
+        f.list("topics", &m.topics).required("position", m.position != 0).known::<OffsetPosition>("position", m.position);
+        match m.position() {
+            OffsetPosition::AtTime => f.number("timestamp_ms", m.timestamp_ms),
+            _ => f.ensure("timestamp_ms", m.timestamp_ms.is_none(), "needs the position AT_TIME"),
+        }
+    };
+    DeleteRecordsRequest => f.list("partitions", &m.partitions);
+    RecordDeletion => {
+        f.name("topic", &m.topic).number("partition", m.partition);
+        f.required("before_offset", m.before_offset.is_some()).at_least("before_offset", m.before_offset, -1)
+    };
+
+    FenceBrokerRequest, UnfenceBrokerRequest, UnregisterBrokerRequest, DecommissionBrokerRequest,
+    RecommissionBrokerRequest, DescribeDecommissionRequest, WatchDecommissionRequest => f.number("broker_id", m.broker_id);
+    DescribeLogDirsRequest, WatchReassignmentsRequest => f.each("topics", &m.topics);
+    AlterReplicaLogDirsRequest => f.number("broker_id", m.broker_id).name("path", &m.path).list("partitions", &m.partitions);
+
+    PartitionName => f.name("topic", &m.topic).number("partition", m.partition);
+    ElectLeadersRequest => {
+        f.required("election_type", m.election_type.is_some());
+        f.known::<ElectionType>("election_type", m.election_type.unwrap_or_default());
+        match m.all {
+            true => f.ensure("partitions", m.partitions.is_empty(), "must be empty with all"),
+            false => f.list("partitions", &m.partitions),
+        }
+    };
+    PlanReassignmentRequest => f.each("topics", &m.topics).number("replication_factor", Some(m.replication_factor));
+    AlterReassignmentsRequest => f.list("reassignments", &m.reassignments);
+    Reassignment => {
+        f.name("topic", &m.topic).number("partition", m.partition);
+        f.ensure("replicas", m.replicas.is_empty() == m.cancel, "is required, and must be empty with cancel")
+    };
+
+    ListConfigsRequest => f.known::<ConfigResourceType>("type", m.r#type).number("limit", Some(m.limit));
+    ConfigResource => f.required("type", m.r#type != 0).known::<ConfigResourceType>("type", m.r#type).text("name", &m.name);
+    DescribeConfigsRequest => f.limited("resources", &m.resources).each("names", &m.names);
+    AlterConfigsRequest => {
+        if let Some(resource) = &m.resource {
+            f.within("resource", |f| resource.check(f));
+            f.ensure("resource.type", resource.r#type() != ConfigResourceType::BrokerLogger, "belongs to SetLogLevels");
+        }
+        f.required("resource", m.resource.is_some()).list("changes", &m.changes).not_in_batch(m.validate_only, &m.request_id)
+    };
+    ConfigChange => {
+        f.name("name", &m.name).known::<ConfigOperation>("operation", m.operation.unwrap_or_default());
+        // An empty policy is valid, and ends all retention without a word. Not even version 1 sets it by omission.
+        if m.value.is_none() && m.operation() == ConfigOperation::Set && m.name.ends_with("cleanup.policy") {
+            f.refuse("value", "is required");
+        } else {
+            f.required("value", m.value.is_some() || m.operation() == ConfigOperation::Delete);
+        }
+    };
+    BatchAlterConfigsRequest => f.limited("resources", &m.resources);
+    SetLogLevelsRequest => {
+        f.number("broker_id", m.broker_id).limited("changes", &m.changes);
+        f.ensure("changes", m.changes.iter().all(|change| change.value().len() <= 16), "has a value that is no level")
+    };
+    UpdateFeatureRequest => f.name("name", &m.name).number("level", m.level).known::<UpgradeType>("upgrade_type", m.upgrade_type);
+
+    ListGroupsRequest => f.each("states", &m.states).each("types", &m.types);
+    DescribeGroupRequest => f.text("group", &m.group);
+    DescribeGroupsRequest => f.each("groups", &m.groups);
+    DeleteGroupsRequest => f.limited("groups", &m.groups);
+    RemoveGroupMembersRequest => {
+        f.text("group", &m.group).short("reason", &m.reason);
+        let has_list = !m.member_ids.is_empty() || !m.instance_ids.is_empty();
+        f.ensure("all", m.all != has_list, "or a list of members is required, and not both")
+    };
+    ResetOffsetsRequest => f.text("group", &m.group).list("resets", &m.resets);
+    OffsetReset => {
+        f.text("topic", &m.topic).required("kind", m.kind != 0).known::<ResetKind>("kind", m.kind);
+        f.ensure("partitions", m.partitions.is_empty() || m.topic.as_deref() != Some(""), "needs a topic");
+        match m.kind() {
+            // ListOffsets would read a negative time as the log's start or end.
+            ResetKind::Timestamp => f.number("value", m.value),
+            kind => f.required("value", m.value.is_some() || !matches!(kind, ResetKind::Offset | ResetKind::Shift)),
+        }
+    };
+    DeleteOffsetsRequest => f.text("group", &m.group).list("topics", &m.topics);
+
+    DescribeProducersRequest => f.list("topics", &m.topics);
+    ListTransactionsRequest => f.each("states", &m.states).short("pattern", &m.pattern).at_least("longer_than_ms", m.longer_than_ms, 0);
+    DescribeTransactionsRequest, FenceProducersRequest => f.limited("transactional_ids", &m.transactional_ids);
+    AbortTransactionRequest => f.name("topic", &m.topic).number("partition", m.partition).number("start_offset", m.start_offset);
+
+    ListChangesRequest => f.number("after_offset", Some(m.after_offset));
+    WatchRequest => f.at_least("after_offset", m.after_offset, 0);
+}

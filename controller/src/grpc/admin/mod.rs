@@ -1,0 +1,202 @@
+//! The gRPC service for operators and tools. The table at the end maps each call to a function of the module for its subject.
+//!
+//! - `call`: the steps that all calls share: deadline, cluster id, the checks in `fields`, and the wait for a metadata offset
+//! - `once`: dry runs and request ids of changes
+//! - `lists`: pages and streams
+//! - `v1`: the first version of the API, served by the same functions
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+mod brokers;
+mod call;
+mod changes;
+mod configs;
+mod features;
+mod fields;
+mod lists;
+mod once;
+mod partitions;
+mod peers;
+mod quorum_status;
+mod relayed;
+mod topics;
+mod v1;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_node::World;
+use odradek_proto::admin as proto;
+use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
+use odradek_proto::call::{AdminCall, AdminVersion};
+use tonic::codec::CompressionEncoding;
+use tonic::codegen::BoxStream;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+use tonic_health::ServingStatus;
+use tonic_health::pb::health_server::HealthServer;
+use tonic_health::server::{HealthReporter, HealthService};
+
+use self::call::Call;
+use self::once::RunningRequests;
+use self::peers::PeerControllers;
+use crate::decider::DeciderHandle;
+use crate::raft::{RaftNode, RaftOptions};
+
+/// A request may name very many partitions. The limit holds after decompression, too.
+const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A name for health checks that only the active controller serves.
+const ACTIVE_CONTROLLER: &str = "odradek.active";
+const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Serves operators on one controller. Cheap to clone.
+#[derive(Clone)]
+pub struct AdminApi {
+    world: World,
+    node: RaftNode,
+    decider: DeciderHandle,
+    cluster_id: Arc<str>,
+    peers: Arc<PeerControllers>,
+    running: RunningRequests,
+    health: HealthReporter,
+}
+
+impl AdminApi {
+    pub fn new(world: World, node: RaftNode, decider: DeciderHandle, options: &RaftOptions) -> Self {
+        let (cluster_id, peers) = (options.cluster_id.clone(), Arc::new(PeerControllers::new(&world, options)));
+        Self {
+            world,
+            node,
+            decider,
+            cluster_id,
+            peers,
+            running: RunningRequests::default(),
+            health: HealthReporter::new(),
+        }
+    }
+
+    /// Both versions of the API, health checks, and both versions of reflection.
+    pub fn routes(&self) -> anyhow::Result<Routes> {
+        macro_rules! with_gzip {
+            ($service:expr) => {
+                $service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip)
+            };
+        }
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(odradek_proto::DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+                .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
+        };
+        let admin = with_gzip!(AdminServiceServer::new(self.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        Ok(Routes::new(admin.clone())
+            .add_service(v1::FirstVersion(admin))
+            .add_service(with_gzip!(HealthServer::new(HealthService::from_health_reporter(self.health.clone()))))
+            .add_service(with_gzip!(reflection().build_v1()?))
+            .add_service(with_gzip!(reflection().build_v1alpha()?)))
+    }
+
+    /// The work beside the calls. Never ends.
+    pub async fn run(&self) {
+        futures::join!(self.report_health(), self.peers.keep_contact(), changes::log_requested(self));
+    }
+
+    async fn report_health(&self) {
+        let mut reported = None;
+        loop {
+            let has_quorum =
+                self.node.hears_majority(self.world.instant()) && !self.node.view.image().cluster_id().is_empty();
+            let is_active = has_quorum && self.node.raft.is_leader();
+            if reported.replace((has_quorum, is_active)) != Some((has_quorum, is_active)) {
+                for (name, serves) in [
+                    (AdminVersion::V1.service(), has_quorum),
+                    (AdminVersion::V2.service(), has_quorum),
+                    (ACTIVE_CONTROLLER, is_active),
+                ] {
+                    let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
+                    self.health.set_service_status(name, status).await;
+                }
+            }
+            self.world.sleep(HEALTH_INTERVAL).await;
+        }
+    }
+}
+
+macro_rules! calls {
+    (
+        single { $($method:ident($request:ident) => $handler:path;)* }
+        streams { $($streaming:ident($stream_request:ident) => $stream_handler:path;)* }
+    ) => {
+        #[tonic::async_trait]
+        impl AdminService for AdminApi {
+            $(async fn $method(
+                &self,
+                request: Request<proto::$request>,
+            ) -> Result<Response<<proto::$request as AdminCall>::Response>, Status> {
+                self.serve(request, $handler).await
+            })*
+
+            $(async fn $streaming(
+                &self,
+                request: Request<proto::$stream_request>,
+            ) -> Result<Response<BoxStream<<proto::$stream_request as AdminCall>::Response>>, Status> {
+                self.serve_stream(request, $stream_handler).await
+            })*
+        }
+    };
+}
+
+calls! {
+    single {
+        create_topic(CreateTopicRequest) => topics::create;
+        batch_create_topics(BatchCreateTopicsRequest) => topics::create_all;
+        list_topics(ListTopicsRequest) => topics::list;
+        describe_topic(DescribeTopicRequest) => topics::describe;
+        delete_topic(DeleteTopicRequest) => topics::delete;
+        batch_delete_topics(BatchDeleteTopicsRequest) => topics::delete_all;
+        create_partitions(CreatePartitionsRequest) => topics::create_partitions;
+        batch_create_partitions(BatchCreatePartitionsRequest) => topics::create_partitions_of_all;
+        list_offsets(ListOffsetsRequest) => relayed::list_offsets;
+        delete_records(DeleteRecordsRequest) => Call::relay_change;
+        list_brokers(ListBrokersRequest) => brokers::list;
+        fence_broker(FenceBrokerRequest) => brokers::fence;
+        unfence_broker(UnfenceBrokerRequest) => brokers::unfence;
+        unregister_broker(UnregisterBrokerRequest) => brokers::unregister;
+        decommission_broker(DecommissionBrokerRequest) => brokers::decommission;
+        recommission_broker(RecommissionBrokerRequest) => brokers::recommission;
+        describe_decommission(DescribeDecommissionRequest) => brokers::describe_decommission;
+        alter_replica_log_dirs(AlterReplicaLogDirsRequest) => Call::relay_change;
+        elect_leaders(ElectLeadersRequest) => partitions::elect_leaders;
+        plan_reassignment(PlanReassignmentRequest) => partitions::plan_reassignment;
+        alter_reassignments(AlterReassignmentsRequest) => partitions::alter_reassignments;
+        list_reassignments(ListReassignmentsRequest) => partitions::list_reassignments;
+        list_configs(ListConfigsRequest) => configs::list;
+        alter_configs(AlterConfigsRequest) => configs::alter;
+        batch_alter_configs(BatchAlterConfigsRequest) => configs::alter_all;
+        set_log_levels(SetLogLevelsRequest) => Call::relay_change;
+        quorum_status(QuorumStatusRequest) => quorum_status::describe;
+        describe_features(DescribeFeaturesRequest) => features::describe;
+        update_feature(UpdateFeatureRequest) => features::update;
+        list_groups(ListGroupsRequest) => relayed::list_groups;
+        describe_group(DescribeGroupRequest) => relayed::describe_group;
+        delete_groups(DeleteGroupsRequest) => Call::relay_change;
+        remove_group_members(RemoveGroupMembersRequest) => Call::relay_change;
+        reset_offsets(ResetOffsetsRequest) => Call::relay_change;
+        delete_offsets(DeleteOffsetsRequest) => Call::relay_change;
+        describe_producers(DescribeProducersRequest) => relayed::describe_producers;
+        describe_transactions(DescribeTransactionsRequest) => relayed::describe_transactions;
+        fence_producers(FenceProducersRequest) => Call::relay_change;
+        abort_transaction(AbortTransactionRequest) => Call::relay_change;
+        list_changes(ListChangesRequest) => changes::list;
+    }
+    streams {
+        describe_topics(DescribeTopicsRequest) => topics::describe_all;
+        watch_decommission(WatchDecommissionRequest) => brokers::watch_decommission;
+        describe_log_dirs(DescribeLogDirsRequest) => relayed::describe_log_dirs;
+        watch_reassignments(WatchReassignmentsRequest) => partitions::watch_reassignments;
+        describe_configs(DescribeConfigsRequest) => relayed::describe_configs;
+        describe_groups(DescribeGroupsRequest) => relayed::describe_groups;
+        list_transactions(ListTransactionsRequest) => relayed::list_transactions;
+        watch(WatchRequest) => changes::watch;
+    }
+}

@@ -1,0 +1,229 @@
+//! Carries out a change at most once for each request id, or as a dry run.
+//!
+//! The batch of a decision carries the call's id and outcome, so both are committed together, and every controller can answer a
+//! repetition. A change at brokers logs its plan first and its outcome afterwards. Attempts with the same id run one after the
+//! other: the second one finds the outcome of the first in the applied history.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use odradek_common::ErrorCode;
+use odradek_controller_core::{ApiError, Context, Decider, Decision};
+use odradek_metadata::proto::CallOutcome;
+use odradek_metadata::proto::call_outcome::Result as LoggedResult;
+use odradek_proto::call::{AdminCall, ERROR_TRAILER};
+use odradek_relay::status::{outcome_unknown, status, status_at};
+use odradek_relay::{RelayedChange, carry_out};
+use prost::Message;
+use siphasher::sip::SipHasher13;
+use tokio::sync::watch;
+use tonic::{Code, Status};
+use tonic_types::StatusExt;
+
+use super::call::{Call, expired, not_active};
+use crate::decider::BatchNotes;
+use crate::raft::view::MetadataView;
+
+/// A longer response is left out of the log.
+const LOGGED_BYTES_MAX: usize = 1 << 20;
+
+/// The ids of the requests that this controller works on.
+#[derive(Clone, Default)]
+pub struct RunningRequests(watch::Sender<BTreeSet<String>>);
+
+/// The right to work on a request id. A decision holds the ticket until its batch is applied, even if the caller has left.
+struct RequestTicket {
+    id: String,
+    fingerprint: u64,
+    running: RunningRequests,
+    view: Arc<MetadataView>,
+}
+
+impl Drop for RequestTicket {
+    fn drop(&mut self) {
+        self.running.0.send_if_modified(|ids| ids.remove(&self.id));
+    }
+}
+
+/// The stage that a request has reached.
+enum RequestStage<T> {
+    Planned(T),
+    Done(Result<T, Status>),
+}
+
+impl RequestTicket {
+    /// The stage of an earlier attempt.
+    fn recall<T: Message + Default>(&self) -> Option<RequestStage<T>> {
+        let earlier = self.view.call_outcome(&self.id)?;
+        let decode = |bytes: &[u8]| T::decode(bytes).map_err(|error| Status::internal(error.to_string()));
+        Some(RequestStage::Done(match &earlier.result {
+            _ if earlier.fingerprint != self.fingerprint => {
+                Err(wrong_id("was used for another request; give each request its own id"))
+            }
+            Some(LoggedResult::Plan(plan)) => match decode(plan) {
+                Ok(plan) => return Some(RequestStage::Planned(plan)),
+                failure => failure,
+            },
+            Some(LoggedResult::Response(response)) => decode(response),
+            Some(LoggedResult::Refusal(refusal)) => Err(restored(refusal)),
+            None => Err(Status::already_exists(
+                "this request was carried out, and its response was too long to keep; read the state",
+            )),
+        }))
+    }
+
+    /// The stage as the log stores it. `None` for a failure that a repetition may overcome.
+    fn logged<T: Message>(&self, stage: &RequestStage<T>) -> Option<CallOutcome> {
+        let result = match stage {
+            RequestStage::Planned(plan) => Some(LoggedResult::Plan(plan.encode_to_vec())),
+            RequestStage::Done(Ok(response)) => {
+                (response.encoded_len() <= LOGGED_BYTES_MAX).then(|| LoggedResult::Response(response.encode_to_vec()))
+            }
+            RequestStage::Done(Err(status)) => match status.code() {
+                Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound | Code::AlreadyExists => {
+                    Some(LoggedResult::Refusal(status.details().to_vec()))
+                }
+                _ => return None,
+            },
+        };
+        Some(CallOutcome { request_id: self.id.clone(), fingerprint: self.fingerprint, result })
+    }
+}
+
+impl<T> RequestStage<T> {
+    fn into_result(self) -> Result<T, Status> {
+        match self {
+            Self::Planned(_) => Err(outcome_unknown("the change has begun")),
+            Self::Done(result) => result,
+        }
+    }
+}
+
+fn wrong_id(problem: &str) -> Status {
+    status_at("request_id", &ApiError::new(ErrorCode::InvalidRequest, format!("request_id {problem}")))
+}
+
+/// Rebuilds a refusal from its details, which are a `google.rpc.Status`.
+fn restored(details: &[u8]) -> Status {
+    let Ok(decoded) = tonic_types::Status::decode(details) else {
+        return Status::internal("the logged refusal is damaged");
+    };
+    let mut status = Status::with_details(decoded.code.into(), decoded.message, details.to_vec().into());
+    if let Some(name) = status.get_details_error_info().and_then(|info| info.reason.parse().ok()) {
+        status.metadata_mut().insert(ERROR_TRAILER, name);
+    }
+    status
+}
+
+impl Call {
+    /// Waits for the end of other attempts with the request's id. `None` without an id, and for a dry run.
+    async fn ticket<R: AdminCall>(&self, request: &mut R) -> Option<Arc<RequestTicket>> {
+        let id = std::mem::take(request.request_id_mut()?);
+        if id.is_empty() || request.is_dry_run() {
+            return None;
+        }
+        // The offset may differ between attempts.
+        request.min_offset_mut().map(Option::take);
+        let fingerprint = SipHasher13::new().hash(&[R::METHOD.as_bytes(), &request.encode_to_vec()].concat());
+        let running = self.api.running.clone();
+        while !running.0.send_if_modified(|ids| ids.insert(id.clone())) {
+            drop(running.0.subscribe().wait_for(|ids| !ids.contains(&id)).await);
+        }
+        Some(Arc::new(RequestTicket { id, fingerprint, running, view: self.api.node.view.clone() }))
+    }
+
+    /// Changes the metadata. `decide` ignores `validate_only`: a dry run gives it a copy of the decider.
+    pub async fn decide<R: AdminCall>(
+        &self,
+        mut request: R,
+        decide: impl FnOnce(&mut Decider, &mut Context<'_>, R) -> Decision<Result<R::Response, Status>> + Send + 'static,
+    ) -> Result<R::Response, Status> {
+        let ticket = self.ticket(&mut request).await;
+        if let Some(earlier) = ticket.as_ref().and_then(|ticket| ticket.recall()) {
+            return earlier.into_result();
+        }
+        let (deadline, is_logged) = (self.deadline, ticket.is_some());
+        let stage = self.advance(ticket, false, move |decider, context| {
+            let mut decision = if deadline.is_some_and(|deadline| context.now.instant >= deadline) {
+                decider.answer(Err(expired()))
+            } else if request.is_dry_run() {
+                decider.dry_run(|copy| decide(copy, context, request))
+            } else {
+                decide(decider, context, request)
+            };
+            if let Ok(response) = &mut decision.response {
+                *R::offset_mut(response) = if is_logged { context.next_offset } else { decision.offset };
+            }
+            decision.map(RequestStage::Done)
+        });
+        stage.await?.into_result()
+    }
+
+    /// Changes state that brokers hold.
+    pub async fn relay_change<R: RelayedChange>(self, mut request: R) -> Result<R::Response, Status> {
+        let ticket = self.ticket(&mut request).await;
+        let relay = self.relay();
+        let mut stage = match ticket.as_ref().and_then(|ticket| ticket.recall()) {
+            Some(RequestStage::Done(result)) => return result,
+            Some(planned) => planned,
+            None => match request.plan(&relay).await {
+                Ok(plan) if request.is_dry_run() => return Ok(plan),
+                Ok(plan) if ticket.is_some() && plan.encoded_len() > LOGGED_BYTES_MAX => {
+                    return Err(wrong_id("allows a response of at most 1 MiB; name fewer items in each call"));
+                }
+                Ok(mut plan) => {
+                    *R::offset_mut(&mut plan) = self.image.offset();
+                    RequestStage::Planned(plan)
+                }
+                Err(error) => RequestStage::Done(Err(status(&error))),
+            },
+        };
+        if ticket.is_some() {
+            stage = self.advance(ticket.clone(), false, |decider, _| decider.answer(stage)).await?;
+        }
+        let RequestStage::Planned(plan) = stage else { return stage.into_result() };
+        let author = &self.author;
+        tracing::info!(
+            event = "admin.relayed", request = %request.summary(), user = %author.user, client_id = %author.client_id,
+            address = %author.address, tool = %author.tool, "a caller changes state that brokers hold"
+        );
+        let result = carry_out(&relay, &request, plan).await;
+        if ticket.is_some() {
+            let done = RequestStage::Done(result.clone());
+            // The plan stays in the log if this append fails, and a repetition then completes the plan again.
+            drop(self.advance(ticket, true, |decider, _| decider.answer(done)).await);
+        }
+        result
+    }
+
+    /// Decides and logs the next stage of a request, unless an earlier attempt has done so.
+    async fn advance<T: Message + Default + 'static>(
+        &self,
+        ticket: Option<Arc<RequestTicket>>,
+        ends_plan: bool,
+        decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<RequestStage<T>> + Send + 'static,
+    ) -> Result<RequestStage<T>, Status> {
+        let author = Some(self.author.clone());
+        let decided = self.api.decider.decide_noted(move |decider, context| {
+            // Only the active controller is sure to have applied the batches of former leaders.
+            let earlier = ticket.as_ref().and_then(|ticket| ticket.recall());
+            let (decision, call) =
+                match earlier.filter(|stage| !(ends_plan && matches!(stage, RequestStage::Planned(_)))) {
+                    Some(earlier) => (decider.answer(earlier), None),
+                    None => {
+                        let decision = decide(decider, context);
+                        let call = ticket.as_ref().and_then(|ticket| ticket.logged(&decision.response));
+                        (decision, call)
+                    }
+                };
+            (decision.map(|stage| (stage, ticket)), BatchNotes { author, call })
+        });
+        match decided.await {
+            Ok(((stage, _ticket), _)) => Ok(stage),
+            Err(refusal) if refusal.in_doubt => {
+                Err(outcome_unknown("this controller lost its leadership after it had proposed the change"))
+            }
+            Err(refusal) => Err(not_active(refusal)),
+        }
+    }
+}

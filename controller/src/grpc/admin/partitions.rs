@@ -1,0 +1,123 @@
+//! Elections and reassignments for operators: the same decisions that the Kafka protocol reaches, in the admin service's messages.
+
+use std::collections::BTreeSet;
+
+use odradek_common::{BrokerId, TopicPartition};
+use odradek_controller_core::ApiError;
+use odradek_controller_core::elect_leaders::ElectionType;
+use odradek_controller_core::plan::{PlanRequest, plan};
+use odradek_controller_core::reassignment::{Reassignment, ongoing};
+use odradek_metadata::Image;
+use odradek_proto::admin as proto;
+use odradek_relay::status::{self, status};
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::Call;
+use super::lists::{self, PROGRESS_ITEMS_MAX, ids, page};
+
+fn outcome(partition: TopicPartition, result: Result<(), ApiError>) -> proto::PartitionOutcome {
+    let (error, message) = status::outcome(&result);
+    proto::PartitionOutcome { topic: partition.topic, partition: partition.partition.0, error, message }
+}
+
+pub async fn elect_leaders(
+    call: Call,
+    request: proto::ElectLeadersRequest,
+) -> Result<proto::ElectLeadersResponse, Status> {
+    let election = match request.election_type() {
+        proto::ElectionType::Preferred => ElectionType::Preferred,
+        proto::ElectionType::Unclean => ElectionType::Unclean,
+    };
+    let named = request.partitions.iter().map(|one| TopicPartition::new(one.topic.as_str(), one.partition()));
+    let partitions: Option<Vec<TopicPartition>> = (!request.all).then(|| named.collect());
+    let decided = call.decide(request, move |decider, context, _| {
+        decider.elect_leaders(context, election, partitions.as_deref()).map(|outcomes| {
+            let partitions = outcomes.into_iter().map(|one| outcome(one.partition, one.result)).collect();
+            Ok(proto::ElectLeadersResponse { partitions, ..Default::default() })
+        })
+    });
+    decided.await
+}
+
+pub async fn plan_reassignment(
+    call: Call,
+    request: proto::PlanReassignmentRequest,
+) -> Result<proto::PlanReassignmentResponse, Status> {
+    let replication_factor = usize::try_from(request.replication_factor)
+        .map_err(|_| Status::invalid_argument("a replication factor is positive"))?;
+    let wanted = PlanRequest {
+        topics: request.topics,
+        brokers: request.brokers.into_iter().map(BrokerId).collect(),
+        replication_factor: (replication_factor > 0).then_some(replication_factor),
+    };
+    let moves = plan(&call.image, &wanted).map_err(|error| status(&error))?.into_iter();
+    let moves = moves.map(|planned| proto::PlannedMove {
+        topic: planned.partition.topic,
+        partition: planned.partition.partition.0,
+        current: ids(&planned.current),
+        target: ids(&planned.target),
+    });
+    Ok(proto::PlanReassignmentResponse { moves: moves.collect(), ..Default::default() })
+}
+
+pub async fn alter_reassignments(
+    call: Call,
+    request: proto::AlterReassignmentsRequest,
+) -> Result<proto::AlterReassignmentsResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        let may_change = !request.keep_replication_factor;
+        let wanted = request.reassignments.into_iter().map(|one| Reassignment {
+            partition: TopicPartition::new(&one.topic, one.partition()),
+            replicas: (!one.cancel).then(|| one.replicas.into_iter().map(BrokerId).collect()),
+        });
+        let wanted: Vec<Reassignment> = wanted.collect();
+        decider.alter_partition_reassignments(context, &wanted, may_change).map(|outcomes| {
+            let partitions = outcomes.into_iter().map(|one| outcome(one.partition, one.result)).collect();
+            Ok(proto::AlterReassignmentsResponse { partitions, ..Default::default() })
+        })
+    });
+    decided.await
+}
+
+pub async fn list_reassignments(
+    call: Call,
+    request: proto::ListReassignmentsRequest,
+) -> Result<proto::ListReassignmentsResponse, Status> {
+    call.require_active_in_v1().await?;
+    let (after, topics) = (request.after.unwrap_or_default(), BTreeSet::from_iter(request.topics));
+    let rest =
+        running(&call.image, &topics).filter(|one| (&one.topic, one.partition) > (&after.topic, after.partition()));
+    let (reassignments, more) = page(rest, request.limit);
+    Ok(proto::ListReassignmentsResponse { reassignments, more, ..Default::default() })
+}
+
+pub async fn watch_reassignments(
+    call: Call,
+    request: proto::WatchReassignmentsRequest,
+) -> Result<BoxStream<proto::ReassignmentProgress>, Status> {
+    let topics = BTreeSet::from_iter(request.topics);
+    Ok(lists::progress::<proto::WatchReassignmentsRequest>(call.api, move |image| {
+        let mut running = running(image, &topics);
+        let reassignments: Vec<_> = running.by_ref().take(PROGRESS_ITEMS_MAX).collect();
+        let partitions_left = i32::try_from(reassignments.len() + running.count()).unwrap_or(i32::MAX);
+        (proto::ReassignmentProgress { partitions_left, reassignments, ..Default::default() }, partitions_left == 0)
+    }))
+}
+
+/// The running reassignments of these topics, or of all.
+fn running(image: &Image, wanted: &BTreeSet<String>) -> impl Iterator<Item = proto::OngoingReassignment> {
+    let topics =
+        ongoing(image, None).into_iter().filter(|(topic, _)| wanted.is_empty() || wanted.contains(&*topic.name));
+    topics.flat_map(|(topic, partitions)| {
+        partitions.into_iter().map(|(index, partition)| proto::OngoingReassignment {
+            topic: topic.name.to_string(),
+            partition: index.0,
+            replicas: ids(&partition.replicas),
+            adding: ids(&partition.adding),
+            removing: ids(&partition.removing),
+            isr: ids(&partition.isr),
+            leader: partition.leader.0,
+        })
+    })
+}

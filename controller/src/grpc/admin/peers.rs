@@ -1,0 +1,92 @@
+//! Calls to the other controllers on behalf of operators, and the time at which each was last heard.
+//!
+//! Raft's followers never talk to each other, and a new leader knows nothing of a controller that died before its term. Each
+//! controller therefore calls the others at intervals.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_node::{World, grpc};
+use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
+use odradek_proto::broker::ForwardRequest;
+use odradek_proto::broker::broker_service_client::BrokerServiceClient;
+use odradek_proto::call::{self, AdminVersion};
+use odradek_wire::{ApiKey, Encoder, ListPartitionReassignmentsRequest, Message};
+use tonic::transport::Channel;
+use tonic::{Request, Status};
+
+use crate::decider::NotActive;
+use crate::raft::RaftOptions;
+
+const CONTACT_INTERVAL: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_millis(500);
+
+struct PeerController {
+    channel: Channel,
+    /// Milliseconds since 1970 UTC; -1: never.
+    last_heard_ms: AtomicI64,
+}
+
+/// See the module.
+pub struct PeerControllers {
+    world: World,
+    by_id: BTreeMap<i32, PeerController>,
+}
+
+impl PeerControllers {
+    pub fn new(world: &World, options: &RaftOptions) -> Self {
+        let others = options.voters.iter().filter(|(id, _)| **id != options.node_id).filter_map(|(id, peer)| {
+            let channel = grpc::channel(world, &peer.host, peer.port);
+            Some((i32::try_from(*id).ok()?, PeerController { channel, last_heard_ms: AtomicI64::new(-1) }))
+        });
+        Self { world: world.clone(), by_id: others.collect() }
+    }
+
+    /// Never ends.
+    pub async fn keep_contact(&self) {
+        loop {
+            self.views().await;
+            self.world.sleep(CONTACT_INTERVAL).await;
+        }
+    }
+
+    pub fn last_heard_ms(&self, id: i32) -> i64 {
+        self.by_id.get(&id).map_or(-1, |peer| peer.last_heard_ms.load(Ordering::Relaxed))
+    }
+
+    /// The quorum as each other controller sees it. DEADLINE_EXCEEDED for a controller that is silent.
+    pub async fn views(&self) -> BTreeMap<i32, Result<QuorumStatusResponse, Status>> {
+        let asking: Vec<_> = self.by_id.values().map(|peer| self.view_of(peer)).collect();
+        let views = join_all(asking).await;
+        self.by_id.keys().copied().zip(views).collect()
+    }
+
+    async fn view_of(&self, peer: &PeerController) -> Result<QuorumStatusResponse, Status> {
+        // Controllers of every release serve version 1.
+        let asked =
+            call::send(peer.channel.clone(), AdminVersion::V1, Request::new(QuorumStatusRequest { local: true }));
+        let view = self
+            .world
+            .timeout(PATIENCE, asked)
+            .await
+            .map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))??;
+        peer.last_heard_ms.store(self.world.timestamp().0, Ordering::Relaxed);
+        Ok(view)
+    }
+
+    /// The metadata offset of the controller that a refusal names, if that one is active. The response to any forwarded request has
+    /// the offset, in every release; this request costs the least.
+    pub async fn offset_of_leader(&self, refusal: &NotActive) -> Option<i64> {
+        let leader = self.by_id.get(&i32::try_from(refusal.leader.as_ref()?.0).ok()?)?;
+        let mut body = Encoder::new();
+        ListPartitionReassignmentsRequest { topics: Some(Vec::new()), ..Default::default() }
+            .encode(&mut body, 0)
+            .ok()?;
+        let api_key = ApiKey::ListPartitionReassignments.code().into();
+        let request = ForwardRequest { api_key, body: body.into_bytes()?, ..Default::default() };
+        let response = BrokerServiceClient::new(leader.channel.clone()).forward(request).await;
+        Some(response.ok()?.into_inner().metadata_offset)
+    }
+}

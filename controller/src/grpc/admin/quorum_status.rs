@@ -1,0 +1,74 @@
+//! The state of the quorum for operators.
+
+use std::time::Duration;
+
+use odradek_proto::admin as proto;
+use tonic::{Code, Status};
+
+use super::{AdminApi, Call};
+use crate::quorum;
+
+/// A decider that waits for a lost majority must not hide that loss. The response then lacks the brokers.
+const DECIDER_PATIENCE: Duration = Duration::from_millis(400);
+
+/// Combines the views of all controllers that respond.
+pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result<proto::QuorumStatusResponse, Status> {
+    if request.local {
+        return Ok(own_view(&call.api).await);
+    }
+    let others = call.api.peers.views().await;
+    let own = own_view(&call.api).await;
+    // Only the active controller knows how far the others are.
+    let of_leader = others.get(&own.leader_id).and_then(|view| view.as_ref().ok());
+    let mut status = of_leader.unwrap_or(&own).clone();
+    for controller in &mut status.controllers {
+        let id = controller.controller_id;
+        let reports = others.values().flatten().chain([&own]).flat_map(|view| &view.controllers);
+        let heard = reports.filter(|report| report.controller_id == id).map(|report| report.last_fetch_timestamp_ms);
+        controller.last_fetch_timestamp_ms = heard.max().unwrap_or(-1);
+        controller.reachable = Some(others.get(&id).is_none_or(Result::is_ok));
+    }
+    // Raft notices a dead controller only after a timeout. A refused connection shows it at once; silence may be load.
+    let is_dead = |id| matches!(others.get(&id), Some(Err(failure)) if failure.code() != Code::DeadlineExceeded);
+    let (dead, alive): (Vec<_>, Vec<_>) =
+        status.controllers.iter().filter(|one| one.voter).partition(|one| is_dead(one.controller_id));
+    if is_dead(status.leader_id) || alive.len() <= dead.len() {
+        status.leader_id = -1;
+    }
+    Ok(status)
+}
+
+async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
+    let AdminApi { world, node, decider, peers, .. } = api;
+    let brokers = world.timeout(DECIDER_PATIENCE, decider.decide(|decider, _| decider.broker_progress())).await;
+    let brokers = brokers.ok().and_then(Result::ok).unwrap_or_default();
+    let known = quorum::describe(world, node, brokers);
+    let lag = |offset: i64| if offset < 0 { -1 } else { (known.committed - offset).max(0) };
+    let controllers = known.controllers.iter().map(|controller| proto::ControllerStatus {
+        controller_id: controller.id.0,
+        host: controller.host.clone(),
+        port: u32::from(controller.port),
+        voter: controller.is_voter,
+        log_end_offset: controller.progress.offset,
+        lag: lag(controller.progress.offset),
+        last_fetch_timestamp_ms: controller.progress.last_fetch.max(peers.last_heard_ms(controller.id.0)),
+        reachable: None,
+        last_caught_up_timestamp_ms: controller.progress.last_caught_up,
+    });
+    let observers = known.observers.iter().map(|broker| proto::ObserverStatus {
+        broker_id: broker.id.0,
+        metadata_offset: broker.progress.offset,
+        lag: lag(broker.progress.offset),
+        last_fetch_timestamp_ms: broker.progress.last_fetch,
+        last_caught_up_timestamp_ms: broker.progress.last_caught_up,
+    });
+    proto::QuorumStatusResponse {
+        cluster_id: node.view.image().cluster_id().to_owned(),
+        leader_id: known.leader.map_or(-1, |id| id.0),
+        leader_epoch: i64::try_from(known.term).unwrap_or(i64::MAX),
+        high_watermark: known.committed,
+        controllers: controllers.collect(),
+        observers: observers.collect(),
+        metadata_offset: known.committed,
+    }
+}

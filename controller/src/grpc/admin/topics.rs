@@ -1,0 +1,292 @@
+//! Topics for operators: the decisions that the Kafka protocol reaches too, and questions about the applied metadata.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
+use std::sync::Arc;
+
+use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
+use odradek_controller_core::create_partitions::NewPartitions;
+use odradek_controller_core::topics::{NewTopic, TopicRef};
+use odradek_controller_core::{ApiError, Context, Decider, Decision, guards, queries};
+use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
+use odradek_proto::admin as proto;
+use odradek_proto::call::AdminVersion;
+use odradek_relay::status::{outcome, status, status_at, status_of_state};
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::Call;
+use super::lists::{chunks, ids, only, page, pieces, streamed};
+
+const PARTITIONS_PER_ENTRY: usize = 10_000;
+
+/// The id or the error of each topic, by its name.
+type TopicResults = BTreeMap<String, Result<String, ApiError>>;
+
+pub async fn create(call: Call, request: proto::CreateTopicRequest) -> Result<proto::CreateTopicResponse, Status> {
+    let topic = new_topic(&request, call.version)?;
+    let decided = call.decide(request, move |decider, context, _| {
+        decider.create_topics(context, &[topic], false).map(|outcomes| {
+            let created = only(outcomes)?.result.map_err(|error| refusal(&error))?;
+            Ok(proto::CreateTopicResponse {
+                topic_id: created.id.to_string(),
+                partitions: created.partitions,
+                replication_factor: i32::from(created.replication_factor),
+                ..Default::default()
+            })
+        })
+    });
+    decided.await
+}
+
+pub async fn create_all(call: Call, request: proto::BatchCreateTopicsRequest) -> Result<proto::TopicOutcomes, Status> {
+    let topics = request.topics.iter().map(|topic| new_topic(topic, call.version)).collect::<Result<Vec<_>, _>>()?;
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.create_topics(context, &topics, false).map(|outcomes| {
+            let results = outcomes.into_iter().map(|one| (one.name, one.result.map(|created| created.id.to_string())));
+            Ok(in_order(request.topics.into_iter().map(|topic| topic.name), results.collect()))
+        })
+    });
+    decided.await
+}
+
+pub async fn list(call: Call, request: proto::ListTopicsRequest) -> Result<proto::ListTopicsResponse, Status> {
+    let topics = queries::topics(&call.image, request.include_internal, &request.after);
+    let topics = topics.map(|summary| proto::TopicListing {
+        name: summary.topic.name.to_string(),
+        topic_id: summary.topic.id.to_string(),
+        partitions: summary.partitions,
+        replication_factor: summary.replication_factor,
+        internal: summary.topic.is_internal(),
+        under_replicated: summary.under_replicated,
+        offline: summary.offline,
+    });
+    let (topics, more) = page(topics, request.limit);
+    Ok(proto::ListTopicsResponse { topics, more, ..Default::default() })
+}
+
+pub async fn describe(
+    call: Call,
+    request: proto::DescribeTopicRequest,
+) -> Result<proto::DescribeTopicResponse, Status> {
+    let topic = call.image.topic_by_name(&request.name).ok_or_else(|| unknown_topic(&request.name))?;
+    Ok(description(&call.image, topic))
+}
+
+pub async fn describe_all(
+    call: Call,
+    request: proto::DescribeTopicsRequest,
+) -> Result<BoxStream<proto::DescribeTopicsResponse>, Status> {
+    let (image, mut unknown) = (call.image, BTreeSet::from_iter(request.names));
+    let of_all = unknown.is_empty();
+    let is_wanted = |topic: &&Arc<Topic>| {
+        if of_all { request.include_internal || !topic.is_internal() } else { unknown.remove(&*topic.name) }
+    };
+    let topics: Vec<_> = image.topics_by_name().filter(is_wanted).cloned().collect();
+    let entries = topics.into_iter().flat_map(move |topic| {
+        let mut whole = description(&image, &topic);
+        pieces(take(&mut whole.partitions), PARTITIONS_PER_ENTRY)
+            .map(move |partitions| proto::DescribeTopicResponse { partitions, ..whole.clone() })
+    });
+    let mut unknown = Vec::from_iter(unknown);
+    Ok(streamed(chunks(entries).map(move |topics| proto::DescribeTopicsResponse {
+        topics,
+        unknown: take(&mut unknown),
+        ..Default::default()
+    })))
+}
+
+fn description(image: &Image, topic: &Topic) -> proto::DescribeTopicResponse {
+    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone()));
+    proto::DescribeTopicResponse {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        internal: topic.is_internal(),
+        partitions: topic.partitions().map(|(index, registration)| partition(index, registration)).collect(),
+        configs: configs
+            .into_iter()
+            .flat_map(|configs| configs.iter())
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect(),
+        metadata_offset: image.offset(),
+    }
+}
+
+pub async fn delete(call: Call, request: proto::DeleteTopicRequest) -> Result<proto::DeleteTopicResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        delete_guarded(decider, context, &[request]).map(|results| {
+            let topic_id = only(results.into_values().collect())?.map_err(|error| status_of_state(&error))?;
+            Ok(proto::DeleteTopicResponse { topic_id, ..Default::default() })
+        })
+    });
+    decided.await
+}
+
+pub async fn delete_all(call: Call, request: proto::BatchDeleteTopicsRequest) -> Result<proto::TopicOutcomes, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        delete_guarded(decider, context, &request.topics)
+            .map(|results| Ok(in_order(request.topics.into_iter().map(|topic| topic.name), results)))
+    });
+    decided.await
+}
+
+fn delete_guarded(
+    decider: &mut Decider,
+    context: &mut Context<'_>,
+    requests: &[proto::DeleteTopicRequest],
+) -> Decision<TopicResults> {
+    let refused = |request: &proto::DeleteTopicRequest| {
+        let topic = decider.image().topic_by_name(&request.name)?;
+        if !request.topic_id.is_empty() && request.topic_id != topic.id.to_string() {
+            let message =
+                format!("topic {} has the id {}, not {}: it was created anew", topic.name, topic.id, request.topic_id);
+            return Some(ApiError::new(ErrorCode::UnknownTopicId, message));
+        }
+        guards::check_deletion(topic).err().filter(|_| !request.force)
+    };
+    let mut results: TopicResults =
+        requests.iter().filter_map(|request| Some((request.name.clone(), Err(refused(request)?)))).collect();
+    let allowed = requests.iter().filter(|request| !results.contains_key(&request.name));
+    let allowed: Vec<_> = allowed.map(|request| TopicRef::Name(request.name.clone())).collect();
+    decider.delete_topics(context, &allowed).map(|outcomes| {
+        results.extend(
+            outcomes.into_iter().map(|one| (one.name.unwrap_or_default(), one.result.map(|()| one.id.to_string()))),
+        );
+        results
+    })
+}
+
+pub async fn create_partitions(
+    call: Call,
+    request: proto::CreatePartitionsRequest,
+) -> Result<proto::CreatePartitionsResponse, Status> {
+    let wanted = new_partitions(request.clone())?;
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.create_partitions(context, &[wanted], false).map(|outcomes| match only(outcomes)?.result {
+            Ok(()) => Ok(Default::default()),
+            Err(error) if error.code == ErrorCode::UnknownTopicOrPartition => Err(unknown_topic(&request.name)),
+            Err(error) => Err(refusal(&error)),
+        })
+    });
+    decided.await
+}
+
+pub async fn create_partitions_of_all(
+    call: Call,
+    request: proto::BatchCreatePartitionsRequest,
+) -> Result<proto::TopicOutcomes, Status> {
+    let wanted = request.topics.iter().cloned().map(new_partitions).collect::<Result<Vec<_>, _>>()?;
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.create_partitions(context, &wanted, false).map(|outcomes| {
+            let results = outcomes.into_iter().map(|one| (one.name, one.result.map(|()| String::new())));
+            Ok(in_order(request.topics.into_iter().map(|topic| topic.name), results.collect()))
+        })
+    });
+    decided.await
+}
+
+fn in_order(names: impl Iterator<Item = String>, results: TopicResults) -> proto::TopicOutcomes {
+    let topics = names.filter_map(|name| {
+        let result = results.get(&name)?;
+        let (error, message) = outcome(result);
+        Some(proto::TopicOutcome { name, topic_id: result.clone().unwrap_or_default(), error, message })
+    });
+    proto::TopicOutcomes { topics: topics.collect(), ..Default::default() }
+}
+
+/// The refusal of new partitions, with the field that caused it.
+fn refusal(error: &ApiError) -> Status {
+    let field = match error.code {
+        ErrorCode::InvalidReplicaAssignment => "assignments",
+        ErrorCode::InvalidConfig => "configs",
+        ErrorCode::PolicyViolation => "partitions",
+        _ => "name",
+    };
+    status_at(field, error)
+}
+
+fn unknown_topic(name: &str) -> Status {
+    status(&ApiError::new(
+        ErrorCode::UnknownTopicOrPartition,
+        format!("There is no topic `{name}`; `odradek topic list` names those that are."),
+    ))
+}
+
+fn new_topic(request: &proto::CreateTopicRequest, version: AdminVersion) -> Result<NewTopic, Status> {
+    let absent = if version == AdminVersion::V1 { 0 } else { -1 };
+    let replicas = request.replication_factor.unwrap_or(absent);
+    let replication_factor = i16::try_from(replicas).map_err(|_| {
+        status(&ApiError::new(
+            ErrorCode::InvalidReplicationFactor,
+            format!("The replication factor {replicas} is out of range."),
+        ))
+    })?;
+    let assignments = request
+        .assignments
+        .iter()
+        .map(|one| (PartitionIndex(one.partition()), one.brokers.iter().copied().map(BrokerId).collect()));
+    Ok(NewTopic {
+        name: request.name.clone(),
+        partitions: request.partitions.unwrap_or(absent),
+        replication_factor,
+        assignments: assignments.collect(),
+        configs: request.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
+    })
+}
+
+/// The partitions named in the assignments must be the new ones, in order. They are checked from the last one backwards,
+/// because only the decision knows how many partitions exist: the image here may be behind.
+fn new_partitions(request: proto::CreatePartitionsRequest) -> Result<NewPartitions, Status> {
+    let named = request.assignments.iter().rev().map(|assignment| i64::from(assignment.partition()));
+    let last = i64::from(request.partitions) - 1;
+    if !named.eq((0..).map(|back| last - back).take(request.assignments.len())) {
+        let message =
+            format!("The assignments must be those of the new partitions, in their order, up to that of {last}.");
+        return Err(refusal(&ApiError::new(ErrorCode::InvalidReplicaAssignment, message)));
+    }
+    let brokers = |assignment: proto::ReplicaAssignment| assignment.brokers.into_iter().map(BrokerId).collect();
+    let assignments: Vec<Vec<BrokerId>> = request.assignments.into_iter().map(brokers).collect();
+    let assignments = (!assignments.is_empty()).then_some(assignments);
+    Ok(NewPartitions { topic: request.name, count: request.partitions, assignments })
+}
+
+fn partition(index: PartitionIndex, partition: &PartitionRegistration) -> proto::PartitionDescription {
+    proto::PartitionDescription {
+        partition: index.0,
+        leader: partition.leader.0,
+        leader_epoch: partition.leader_epoch.0,
+        partition_epoch: partition.partition_epoch.0,
+        replicas: ids(&partition.replicas),
+        isr: ids(&partition.isr),
+        elr: ids(&partition.elr),
+        last_known_elr: ids(&partition.last_known_elr),
+        adding_replicas: ids(&partition.adding),
+        removing_replicas: ids(&partition.removing),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn assignments_name_the_new_partitions_up_to_the_last() {
+        let of = |partitions: i32, named: &[i32]| {
+            let assigned = |partition: &i32| proto::ReplicaAssignment { partition: Some(*partition), brokers: vec![1] };
+            let assignments = named.iter().map(assigned).collect();
+            new_partitions(proto::CreatePartitionsRequest {
+                name: "t".to_owned(),
+                partitions,
+                assignments,
+                ..Default::default()
+            })
+        };
+        for (partitions, named, count) in [(5, &[3, 4][..], Some(2)), (1, &[0], Some(1)), (5, &[], None)] {
+            let wanted = of(partitions, named).expect("in order");
+            assert_eq!((wanted.count, wanted.assignments.map(|all| all.len())), (partitions, count), "{named:?}");
+        }
+        for (partitions, named) in [(5, &[4, 3][..]), (5, &[2, 3]), (5, &[4, 4]), (5, &[4, 5]), (i32::MIN, &[0])] {
+            assert!(of(partitions, named).is_err(), "{partitions}: {named:?}");
+        }
+    }
+}

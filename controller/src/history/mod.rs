@@ -1,0 +1,245 @@
+//! The recent past of the metadata log: its changes in words, with their authors, and the outcomes of admin calls by request id.
+//!
+//! Each controller derives the history from the batches that it applies, and stores it in its snapshots. Every part has a limit,
+//! and drops its oldest items. Requested changes have a list of their own, so that a flapping broker cannot displace them.
+
+mod describe;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odradek_proto::admin::Change;
+use odradek_proto::metadata::{self as proto, CallOutcome};
+use prost::Message;
+
+pub use self::describe::{author, changes, shown_value};
+
+/// The limits together stay below the 16 MiB of a snapshot's frame. One list and one page stay below gRPC's usual 4 MiB.
+const REQUESTED_BYTES_MAX: usize = 3 << 20;
+const AUTOMATIC_BYTES_MAX: usize = 2 << 20;
+const CALLS_BYTES_MAX: usize = 4 << 20;
+const CALLS_MAX: usize = 5_000;
+const PAGE_BYTES: usize = 512 << 10;
+
+#[derive(Clone, Debug)]
+struct StoredChange {
+    offset: i64,
+    timestamp_ms: i64,
+    encoded: Bytes,
+}
+
+impl StoredChange {
+    fn bytes(&self) -> usize {
+        size_of::<Self>() + self.encoded.len()
+    }
+}
+
+#[derive(Clone, Debug)]
+struct ChangeList {
+    /// Ascending by offset.
+    changes: VecDeque<StoredChange>,
+    bytes: usize,
+    /// The offset and the time of the newest change that may be missing.
+    dropped: (i64, i64),
+}
+
+impl ChangeList {
+    fn starting_after(dropped: (i64, i64)) -> Self {
+        Self { changes: VecDeque::new(), bytes: 0, dropped }
+    }
+
+    fn restore(stored: proto::ChangeList) -> Self {
+        let mut list = Self::starting_after((stored.dropped_offset, stored.dropped_timestamp_ms));
+        for change in stored.changes.into_iter().filter_map(|encoded| Change::decode(encoded).ok()) {
+            list.push(&change, usize::MAX);
+        }
+        list
+    }
+
+    fn stored(&self) -> proto::ChangeList {
+        let changes = self.changes.iter().map(|change| change.encoded.clone()).collect();
+        proto::ChangeList { changes, dropped_offset: self.dropped.0, dropped_timestamp_ms: self.dropped.1 }
+    }
+
+    fn push(&mut self, change: &Change, bytes_max: usize) {
+        let stored = StoredChange {
+            offset: change.offset,
+            timestamp_ms: change.timestamp_ms,
+            encoded: change.encode_to_vec().into(),
+        };
+        self.bytes += stored.bytes();
+        self.changes.push_back(stored);
+        while self.bytes > bytes_max
+            && let Some(oldest) = self.changes.pop_front()
+        {
+            self.bytes -= oldest.bytes();
+            self.dropped = (oldest.offset, oldest.timestamp_ms);
+        }
+    }
+
+    fn after(&self, offset: i64) -> impl Iterator<Item = &StoredChange> {
+        self.changes.range(self.changes.partition_point(|change| change.offset <= offset)..)
+    }
+}
+
+/// Selects changes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ChangeFilter {
+    pub after_offset: i64,
+    pub since_ms: i64,
+    pub requested_only: bool,
+}
+
+/// The changes of consecutive offsets.
+#[derive(Debug)]
+pub struct ChangePage {
+    encoded: Vec<Bytes>,
+    /// The page is complete up to this offset.
+    pub last_offset: i64,
+    pub more: bool,
+    /// The newest change that may be missing from the history.
+    pub dropped_offset: i64,
+    pub dropped_timestamp_ms: i64,
+}
+
+impl ChangePage {
+    pub fn changes(&self) -> impl Iterator<Item = Change> {
+        self.encoded.iter().filter_map(|encoded| Change::decode(&**encoded).ok())
+    }
+}
+
+/// See the module.
+#[derive(Clone, Debug)]
+pub struct MetadataHistory {
+    requested: ChangeList,
+    automatic: ChangeList,
+    calls: BTreeMap<Arc<str>, Arc<CallOutcome>>,
+    /// The keys of `calls`, the oldest first.
+    call_ids: VecDeque<Arc<str>>,
+    call_bytes: usize,
+}
+
+impl Default for MetadataHistory {
+    fn default() -> Self {
+        Self::restore(proto::History::default(), -1, 0)
+    }
+}
+
+impl MetadataHistory {
+    /// The history of a snapshot. Without stored lists, the history starts behind the snapshot's offset and time.
+    pub fn restore(stored: proto::History, offset: i64, timestamp_ms: i64) -> Self {
+        let list =
+            |stored: Option<_>| stored.map_or(ChangeList::starting_after((offset, timestamp_ms)), ChangeList::restore);
+        let (requested, automatic) = (list(stored.requested), list(stored.automatic));
+        let mut history =
+            Self { requested, automatic, calls: BTreeMap::new(), call_ids: VecDeque::new(), call_bytes: 0 };
+        stored.calls.into_iter().for_each(|call| history.remember(call));
+        history
+    }
+
+    /// The form for a snapshot.
+    pub fn stored(&self) -> proto::History {
+        let calls =
+            self.call_ids.iter().filter_map(|id| self.calls.get(id)).map(|call| CallOutcome::clone(call)).collect();
+        proto::History { requested: Some(self.requested.stored()), automatic: Some(self.automatic.stored()), calls }
+    }
+
+    pub fn push(&mut self, change: &Change) {
+        match change.author {
+            Some(_) => self.requested.push(change, REQUESTED_BYTES_MAX),
+            None => self.automatic.push(change, AUTOMATIC_BYTES_MAX),
+        }
+    }
+
+    /// Stores the outcome of a call. A response replaces the call's plan.
+    pub fn remember(&mut self, call: CallOutcome) {
+        let id: Arc<str> = call.request_id.as_str().into();
+        self.call_bytes += call.encoded_len();
+        match self.calls.insert(id.clone(), Arc::new(call)) {
+            Some(replaced) => self.call_bytes -= replaced.encoded_len(),
+            None => self.call_ids.push_back(id),
+        }
+        while (self.calls.len() > CALLS_MAX || self.call_bytes > CALLS_BYTES_MAX)
+            && let Some(oldest) = self.call_ids.pop_front()
+        {
+            self.call_bytes -= self.calls.remove(&oldest).map_or(0, |call| call.encoded_len());
+        }
+    }
+
+    pub fn call(&self, request_id: &str) -> Option<Arc<CallOutcome>> {
+        self.calls.get(request_id).cloned()
+    }
+
+    /// The first page of the selected changes. `applied` is the last offset of the log.
+    pub fn page(&self, filter: ChangeFilter, applied: i64) -> ChangePage {
+        let lists: &[&ChangeList] =
+            if filter.requested_only { &[&self.requested] } else { &[&self.requested, &self.automatic] };
+        let (dropped_offset, dropped_timestamp_ms) = lists.iter().map(|list| list.dropped).max().unwrap_or_default();
+        let mut page =
+            ChangePage { encoded: Vec::new(), last_offset: applied, more: false, dropped_offset, dropped_timestamp_ms };
+        let later = lists.iter().flat_map(|list| list.after(filter.after_offset));
+        let mut selected: Vec<_> = later.filter(|change| change.timestamp_ms >= filter.since_ms).collect();
+        // Stable, and linear for two sorted runs.
+        selected.sort_by_key(|change| change.offset);
+        let (mut bytes, mut previous) = (0, filter.after_offset);
+        for change in selected {
+            if bytes >= PAGE_BYTES && change.offset != previous {
+                return ChangePage { last_offset: previous, more: true, ..page };
+            }
+            (bytes, previous) = (bytes + change.encoded.len(), change.offset);
+            page.encoded.push(change.encoded.clone());
+        }
+        page
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(offset: i64, is_requested: bool, bytes: usize) -> Change {
+        let author = is_requested.then(Default::default);
+        Change { offset, timestamp_ms: offset * 10, author, summary: "x".repeat(bytes), ..Change::default() }
+    }
+
+    fn offsets(page: &ChangePage) -> Vec<i64> {
+        page.changes().map(|change| change.offset).collect()
+    }
+
+    #[test]
+    fn pages_merge_both_lists_and_never_split_an_offset() {
+        let mut history = MetadataHistory::default();
+        for (offset, is_requested) in [(1, false), (2, true), (2, true), (2, true), (3, false), (5, true)] {
+            history.push(&change(offset, is_requested, PAGE_BYTES / 2));
+        }
+        let first = history.page(ChangeFilter::default(), 6);
+        assert_eq!((offsets(&first), first.last_offset, first.more), (vec![1, 2, 2, 2], 2, true));
+        let second = history.page(ChangeFilter { after_offset: 2, ..Default::default() }, 6);
+        assert_eq!((offsets(&second), second.last_offset, second.more), (vec![3, 5], 6, false));
+        assert_eq!(offsets(&history.page(ChangeFilter { since_ms: 31, ..Default::default() }, 6)), [5]);
+    }
+
+    #[test]
+    fn automatic_changes_displace_no_requested_one_and_a_snapshot_keeps_the_gap() {
+        let mut history = MetadataHistory::default();
+        history.push(&change(1, true, 10));
+        (2..10).for_each(|offset| history.push(&change(offset, false, AUTOMATIC_BYTES_MAX / 3)));
+        let history = MetadataHistory::restore(history.stored(), 9, 90);
+        let requested = history.page(ChangeFilter { requested_only: true, ..Default::default() }, 9);
+        assert_eq!((offsets(&requested), requested.dropped_offset), (vec![1], -1));
+        let all = history.page(ChangeFilter::default(), 9);
+        assert_eq!((all.dropped_offset, all.dropped_timestamp_ms), (7, 70));
+        let of_older_version = MetadataHistory::restore(proto::History::default(), 9, 90);
+        assert_eq!(of_older_version.page(ChangeFilter::default(), 9).dropped_offset, 9);
+    }
+
+    #[test]
+    fn the_oldest_calls_are_forgotten() {
+        let mut history = MetadataHistory::default();
+        (0..=CALLS_MAX)
+            .for_each(|id| history.remember(CallOutcome { request_id: id.to_string(), ..Default::default() }));
+        let history = MetadataHistory::restore(history.stored(), 0, 0);
+        assert!(history.call("0").is_none() && history.call("1").is_some());
+    }
+}
