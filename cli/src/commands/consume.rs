@@ -19,7 +19,7 @@ use self::reader::TopicReader;
 use self::window::ReadWindow;
 use super::Context;
 use crate::args::{ConsumeArgs, StartPosition};
-use crate::error::CliError;
+use crate::error::{CliError, Exit};
 
 pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), CliError> {
     let topic = command.take_topic()?;
@@ -44,7 +44,8 @@ pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), 
     };
     let printed = interrupt.or(print_all(&mut reader, &mut printer, membership.as_mut())).await;
     reader.progress.clear();
-    let left = match membership {
+    let is_cut_off = matches!(&printed, Some(Err(error)) if error.exit == Exit::Unreachable);
+    let left = match membership.filter(|_| !is_cut_off) {
         Some(membership) => membership.leave().await,
         None => Ok(()),
     };

@@ -48,6 +48,10 @@ struct CopySummary {
 }
 
 pub async fn execute(context: &Context, CopyCommand::Copy(command): CopyCommand) -> Result<(), CliError> {
+    run(context, command).await
+}
+
+pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), CliError> {
     let from = command.selection.start().unwrap_or(StartPosition::Earliest);
     let window = ReadWindow { from, until: command.selection.until, follows: command.follow };
     let mut reader = TopicReader::open(context, &command.source, &command.selection, window).await?;
