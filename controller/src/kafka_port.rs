@@ -112,9 +112,16 @@ impl KafkaServer {
         };
         let response = tokio::select! {
             biased;
-            response = self.requests.handle(frame) => response?,
+            response = self.requests.handle(frame) => response,
             () = disconnected => anyhow::bail!("the client left before the response"),
         };
-        Ok(send_parts(&mut *socket.writer, &response).await?)
+        if let Err(error) = &response {
+            tracing::warn!(
+                event = "listener.wrong_protocol", recurring = "Kafka", peer = %socket.peer, %error,
+                remedy = "give this client the address of a broker",
+                "a Kafka client sends requests that a controller does not serve"
+            );
+        }
+        Ok(send_parts(&mut *socket.writer, &response?).await?)
     }
 }

@@ -1,4 +1,7 @@
 //! Log levels as Kafka's config resource `BROKER_LOGGER` (KIP-412), with Kafka's errors. Brokers and controllers serve it alike.
+//!
+//! `kafka-configs` refuses a colon in a name, so loggers are listed with dots, as `odradek_broker.replica`. Requests may also spell
+//! them as `RUST_LOG` does, as `odradek_broker::replica`.
 
 use odradek_common::ErrorCode;
 use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
@@ -19,9 +22,16 @@ const SUBTRACT: i8 = 3;
 /// An error code and its message.
 pub type LoggerRefusal = (ErrorCode, String);
 
+/// Returns the name under which a logger is listed.
+pub fn dotted(logger: &str) -> String {
+    logger.replace("::", ".")
+}
+
 /// Lists the selected loggers with their levels.
 pub fn describe(is_selected: impl Fn(&str) -> bool) -> Vec<DescribeConfigsResourceResult> {
-    let selected = telemetry::loggers().into_iter().filter(|(logger, _)| is_selected(logger));
+    let selected = telemetry::loggers()
+        .into_iter()
+        .filter_map(|(path, level)| Some(([dotted(&path), path].into_iter().find(|name| is_selected(name))?, level)));
     let results = selected.map(|(logger, level)| DescribeConfigsResourceResult {
         name: logger.into(),
         value: Some(level.into()),
@@ -55,8 +65,9 @@ fn check(logger: &str, operation: i8, value: &str) -> Result<LevelChange, Logger
         );
         (ErrorCode::InvalidConfig, message)
     };
+    let path = logger.replace('.', "::");
     let level = match operation {
-        SET | DELETE if !telemetry::is_logger(logger) => {
+        SET | DELETE if !telemetry::is_logger(&path) => {
             Err((ErrorCode::InvalidConfig, format!("Logger {logger} does not exist!")))
         }
         SET => telemetry::level(value).map(Some).ok_or_else(unsupported),
@@ -68,5 +79,5 @@ fn check(logger: &str, operation: i8, value: &str) -> Result<LevelChange, Logger
         SUBTRACT => not_allowed("SUBTRACT operation"),
         other => not_allowed(&format!("Unknown operation type {other}")),
     };
-    Ok(LevelChange { logger: logger.to_owned(), level: level? })
+    Ok(LevelChange { logger: path, level: level? })
 }
