@@ -37,8 +37,8 @@ the missing parts. The exit code is 0 if an archive was written, even an incompl
 Examples:
   odradek log-level                                         the levels of all nodes
   odradek log-level --node 1 --all                          every logger of node 1
-  odradek log-level odradek_broker::replica=debug --node 1
-  odradek log-level odradek_broker::replica=reset           the level of the logger above it applies again
+  odradek log-level odradek_broker.replica=debug --node 1
+  odradek log-level odradek_broker.replica=reset            the level of the logger above it applies again
   odradek log-level warn --node 101                         the same as root=warn
 
 A level holds until the node stops. Without --node, a change applies to every node that has the logger.")]

@@ -8,10 +8,10 @@ use std::process::{Command, Stdio};
 use futures::future::{join_all, select_ok};
 use odradek_node::diagnostics::NodeRole;
 use odradek_node::world::process::on_own_thread;
-use odradek_wire::MetadataRequest;
+use odradek_wire::{ListGroupsRequest, MetadataRequest};
 
 use super::archive::ReportPart;
-use super::nodes::{FoundCluster, FoundNode, NodeClient};
+use super::nodes::{FoundCluster, FoundNode, NodeClient, check};
 use crate::output::{id, ids, table};
 
 /// Each file with the command that prints it.
@@ -33,7 +33,11 @@ pub async fn collect(client: &NodeClient, cluster: &FoundCluster) -> Vec<ReportP
     let outputs = join_all(COMMANDS.iter().map(|(file, command)| async move {
         ReportPart::new(format!("cluster/{file}.txt"), run(client, command, flags).await)
     }));
-    let (mut parts, partitions) = futures::join!(outputs, partitions(client, cluster));
+    let groups = join_all(responding_brokers(cluster).map(|node| async move {
+        ReportPart::new(format!("{}/groups.txt", node.at.name()), coordinated_groups(client, node).await)
+    }));
+    let (mut parts, groups, partitions) = futures::join!(outputs, groups, partitions(client, cluster));
+    parts.extend(groups);
     parts.push(ReportPart::new("cluster/partitions.txt".to_owned(), partitions));
     parts
 }
@@ -76,15 +80,26 @@ async fn read_pipe(pipe: Option<impl Read + Send + 'static>) -> io::Result<Strin
     on_own_thread(|_| pipe.map_or(Ok(String::new()), io::read_to_string)).await
 }
 
+fn responding_brokers(cluster: &FoundCluster) -> impl Iterator<Item = &FoundNode> {
+    cluster.nodes.iter().filter(|node| node.at.role == NodeRole::Broker && node.version.is_ok())
+}
+
+/// A full description of the groups needs all their brokers. Their states need only the coordinator.
+async fn coordinated_groups(client: &NodeClient, broker: &FoundNode) -> io::Result<String> {
+    let response = client.call(&broker.at.address, 4, &ListGroupsRequest::default()).await?;
+    check(response.error_code, None)?;
+    let rows = response.groups.iter().map(|group| vec![group.group_id.to_string(), group.group_state.to_string()]);
+    Ok(table(&["GROUP", "STATE"], &rows.collect::<Vec<_>>()))
+}
+
 /// A broker answers from its own copy of the metadata, also without a quorum.
 async fn partitions(client: &NodeClient, cluster: &FoundCluster) -> io::Result<String> {
     let request = &MetadataRequest { topics: None, ..Default::default() };
-    let brokers = cluster.nodes.iter().filter(|node| node.at.role == NodeRole::Broker && node.version.is_ok());
     let ask = |node: &FoundNode| {
         let at = node.at.clone();
         Box::pin(async move { Ok::<_, io::Error>((at.name(), client.call(&at.address, 9, request).await?)) })
     };
-    let calls: Vec<_> = brokers.take(2).map(ask).collect();
+    let calls: Vec<_> = responding_brokers(cluster).take(2).map(ask).collect();
     if calls.is_empty() {
         return Err(io::Error::other("no broker responds"));
     }

@@ -1,6 +1,5 @@
 //! `odradek report`: collects all parts at the same time, and lists those that are missing.
 
-use std::io::Write;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -70,8 +69,9 @@ async fn find_nodes(
 ) -> Result<(FoundCluster, Vec<LocalNode>), CliError> {
     let given = arguments.dir.as_deref().map(LocalNode::all_in).transpose()?;
     let mut seeds: Vec<NodeAddress> = given.iter().flatten().filter_map(LocalNode::address).collect();
+    let global = &context.global;
     // `--dir` names a cluster, as the other flags do, and so overrides the environment.
-    if given.is_none() || context.global.admin.is_some() || context.global.bootstrap.is_some() {
+    if given.is_none() || global.admin.is_some() || global.bootstrap.is_some() || global.profile.is_some() {
         seeds.extend(nodes::seeds(context)?);
     }
     let mut cluster = nodes::discover(&context.world, seeds, limit).await;
@@ -127,7 +127,7 @@ async fn stacks(
     if seconds == 0 || answering(cluster).next().is_none() {
         return Vec::new();
     }
-    let _ = writeln!(std::io::stderr(), "sampling stacks for {seconds} s; Ctrl-C writes the report without them");
+    output::note(&format!("sampling stacks for {seconds} s; Ctrl-C writes the report without them"));
     let client = &NodeClient::new(world, Duration::from_secs(seconds) + grace);
     let sampled = join_all(answering(cluster).map(|node| async move {
         ReportPart::new(

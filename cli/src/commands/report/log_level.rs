@@ -5,7 +5,7 @@ use std::io;
 use std::str::FromStr;
 
 use futures::future::join_all;
-use odradek_node::loggers::{DELETE, RESOURCE_TYPE, SET};
+use odradek_node::loggers::{DELETE, RESOURCE_TYPE, SET, dotted};
 use odradek_node::telemetry::{self, ROOT};
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
 use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -16,7 +16,7 @@ use super::LogLevelArgs;
 use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient, check};
 use crate::commands::Context;
 use crate::error::{CliError, Exit};
-use crate::output::{self, table};
+use crate::output::{self, Table};
 
 /// Levels by logger.
 type NodeLevels = BTreeMap<String, String>;
@@ -40,7 +40,7 @@ impl FromStr for LevelEdit {
             level if telemetry::level(level).is_some() => Some(level.to_owned()),
             _ => return Err("write LEVEL or LOGGER=LEVEL, with error, warn, info, debug, trace or reset"),
         };
-        Ok(Self { logger: logger.to_owned(), level })
+        Ok(Self { logger: dotted(logger), level })
     }
 }
 
@@ -174,15 +174,14 @@ fn entries(node: &NodeAddress, levels: &NodeLevels, arguments: &LogLevelArgs) ->
     shown.into_iter().map(entry).collect()
 }
 
-/// Kafka separates the parts of a logger's name by dots.
 fn inherited_level<'a>(levels: &'a NodeLevels, logger: &str) -> Option<&'a String> {
-    let parents = logger.rmatch_indices([':', '.']).map(|(end, _)| &logger[..end]);
+    let parents = logger.rmatch_indices('.').map(|(end, _)| &logger[..end]);
     parents.chain([ROOT]).find_map(|parent| levels.get(parent))
 }
 
-fn text(report: &LevelsReport) -> String {
+fn text(report: &LevelsReport) -> Table {
     let row = |entry: &LevelEntry| {
         vec![output::id(entry.node_id.unwrap_or(-1)), entry.role.clone(), entry.logger.clone(), entry.level.clone()]
     };
-    table(&["NODE", "ROLE", "LOGGER", "LEVEL"], &report.levels.iter().map(row).collect::<Vec<_>>())
+    Table::new(&["NODE", "ROLE", "LOGGER", "LEVEL"], report.levels.iter().map(row))
 }

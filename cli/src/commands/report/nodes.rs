@@ -53,10 +53,8 @@ pub struct FoundCluster {
 
 /// The addresses of the flags, the environment or the profile.
 pub fn seeds(context: &Context) -> Result<Vec<NodeAddress>, CliError> {
-    let (brokers, controllers) = (
-        context.bootstrap().unwrap_or_default(),
-        context.global.admin.iter().flat_map(|all| all.split(',')).flat_map(str::parse).collect(),
-    );
+    let target = context.target()?;
+    let (brokers, controllers) = (target.addresses.brokers.clone(), target.addresses.controllers.clone());
     let of = |role, all: Vec<HostPort>| all.into_iter().map(move |address| NodeAddress { role, id: None, address });
     Ok(of(NodeRole::Broker, brokers).chain(of(NodeRole::Controller, controllers)).collect())
 }

@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use futures::future::try_join_all;
 use odradek_common::config::HostPort;
+use odradek_node::diagnostics::{NodeIdentity, NodeQuery, NodeRole};
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
 use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
 use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
 use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataRequest, MetadataResponse};
 
-use super::nodes::{NodeClient, check};
+use super::nodes::{NodeAddress, NodeClient, check};
 use crate::commands::Context;
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -26,7 +27,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const TOPIC_RESOURCE: i8 = 2;
 
 pub async fn execute(context: &Context) -> Result<(), CliError> {
-    let (brokers, timeout) = (BTreeSet::from_iter(context.bootstrap()?), context.global.timeout);
+    let (brokers, timeout) = (BTreeSet::from_iter(context.target()?.addresses.brokers), context.global.timeout);
+    if brokers.is_empty() {
+        return Err(CliError::usage("name the brokers to wait for with --bootstrap HOST:PORT,..."));
+    }
     let client = NodeClient::new(&context.world, timeout);
     let mut obstacle = None;
     while let Err(error) = check_cluster(&client, &brokers).await {
@@ -55,19 +59,26 @@ async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>) -> Res
     let views = views.await?;
     let serving = |view: &MetadataResponse| view.brokers.iter().map(|broker| broker.node_id).collect::<BTreeSet<_>>();
     for (address, view) in brokers.iter().zip(&views) {
-        if view.brokers.len() < brokers.len() {
-            return Err(CliError::failed(format!(
-                "only {} of {} brokers are serving",
-                view.brokers.len(),
-                brokers.len()
-            )));
-        } else if serving(view) != serving(&views[0]) {
-            return Err(CliError::failed("the brokers disagree on which of them are serving"));
+        let (ids, count) = (serving(view), brokers.len());
+        let problem = match broker_id(client, address).await {
+            Some(id) if !ids.contains(&id) => Some(format!("broker {id} is fenced")),
+            None if ids.len() < count => Some(format!("only {} of {count} brokers are serving", ids.len())),
+            _ => (ids != serving(&views[0])).then(|| "the brokers disagree on which of them are serving".to_owned()),
+        };
+        if let Some(problem) = problem {
+            return Err(CliError::failed(problem));
         }
         check_partitions(client, address, view).await.map_err(|error| CliError::failed(error.to_string()))?;
     }
     let quorum = try_join_all(brokers.iter().map(|address| check_quorum(client, address))).await;
     quorum.map(drop).map_err(|error| CliError::failed(format!("a broker reaches no active controller: {error}")))
+}
+
+/// A broker without diagnostics does not name itself.
+async fn broker_id(client: &NodeClient, address: &HostPort) -> Option<i32> {
+    let node = NodeAddress { role: NodeRole::Broker, id: None, address: address.clone() };
+    let answer = client.query(&node, NodeQuery::Identity).await.ok()?;
+    serde_json::from_slice(&answer).ok().map(|identity: NodeIdentity| identity.node_id)
 }
 
 async fn check_partitions(client: &NodeClient, broker: &HostPort, view: &MetadataResponse) -> io::Result<()> {
