@@ -1,5 +1,7 @@
 //! The script `deploy/cluster`: its commands, the files that it writes, and its messages for wrong arguments.
 
+mod safety;
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
