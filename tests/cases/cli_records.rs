@@ -5,7 +5,7 @@ mod completion;
 mod copying;
 mod finding;
 mod following;
-mod operator;
+pub mod operator;
 mod producing;
 mod rates;
 
