@@ -54,6 +54,7 @@ pages! {
     reassignment: "reassignment.md",
     storage: "storage.md",
     tuning: "tuning.md",
+    diagnostics: "diagnostics.md",
 }
 
 /// The tests of the frameworks run the first page, and those of the log check the second.
