@@ -166,6 +166,18 @@ fn a_short_isr_is_logged_with_the_writes_and_coordinators_that_it_stops() {
 }
 
 #[test]
+fn a_lost_directory_is_logged_with_its_replicas() {
+    Spec::new(1, 1).run(|cluster| {
+        let (broker, second) = (cluster.broker(1), cluster.scratch("second")?);
+        crate::disks::restart_on(cluster, 1, &[&broker.data(), &second])?;
+        cluster.client().create_topic(&NewTopic::new("spread", 4, 1))?;
+        fs::rename(&second, second.with_extension("away"))?;
+        wait_line(broker, "disk.offline", &["ERROR", &second.display().to_string(), "state=began", "remedy="])?;
+        wait_line(broker, "replica.offline", &["ERROR", "partitions=2"]).map(drop)
+    });
+}
+
+#[test]
 fn a_wrong_advertised_listener_is_logged_by_its_followers() {
     let address = format!("PLAINTEXT://127.0.0.1:{}", free_port());
     Spec::new(1, 2).set_broker(1, "advertised.listeners", &address).run(|cluster| {

@@ -1,7 +1,7 @@
 //! Ten outages, as their logs show them: the cause, few lines on every node, and the end.
 //!
-//! Each lasts until its cause is logged, or ten minutes in a long run. Only a long run requires the cause within ten seconds,
-//! because other runs share their machine.
+//! Each lasts some seconds, or ten minutes in a long run. Only a long run requires the cause within ten seconds, because
+//! other runs share their machine.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use odradek_tests::cluster::Node;
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::wire::Batch;
-use odradek_tests::{Cluster, Spec, is_long};
+use odradek_tests::{Cluster, Spec, is_long, wait_for};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 
 use crate::disks::restart_on;
@@ -20,6 +20,8 @@ use crate::logs::{join_and_leave, wait_line, wait_line_after};
 use crate::values;
 
 const NAMED_WITHIN: Duration = Duration::from_secs(10);
+/// Long enough for one line for each request of a client to exceed `LINES_MAX`.
+const SHORT_OUTAGE: Duration = Duration::from_secs(4);
 const LONG_OUTAGE: Duration = Duration::from_secs(600);
 const LINES_MAX: usize = 100;
 const BYTES_MAX: usize = 64 << 10;
@@ -77,11 +79,9 @@ impl<'a> Outage<'a> {
                 self.open.push((self.cluster.node(&node.name), (*event).to_owned()));
             }
         }
-        if is_long() {
-            std::thread::sleep(LONG_OUTAGE.saturating_sub(self.began.elapsed()));
-            self.expect_state("state=lasts")?;
-        }
-        Ok(())
+        let duration = if is_long() { LONG_OUTAGE } else { SHORT_OUTAGE };
+        std::thread::sleep(duration.saturating_sub(self.began.elapsed()));
+        if is_long() { self.expect_state("state=lasts") } else { Ok(()) }
     }
 
     fn expect_state(&self, state: &str) -> anyhow::Result<()> {
@@ -91,6 +91,12 @@ impl<'a> Outage<'a> {
     /// Waits for the end of each condition, and checks the size of all logs.
     fn has_ended(self) -> anyhow::Result<()> {
         self.expect_state("state=ended")?;
+        for node in self.cluster.nodes().iter().filter(|_| is_long()) {
+            wait_for(&format!("every condition of {} ends", node.name), LONG_OUTAGE, || {
+                let text = &node.log_text()[self.mark(node)..];
+                Ok((text.matches("state=began").count() <= text.matches("state=ended").count()).then_some(()))
+            })?;
+        }
         for node in self.cluster.nodes() {
             let text = &node.log_text()[self.mark(node)..];
             let size = format!("{}: {} lines, {} bytes", node.name, text.lines().count(), text.len());
@@ -261,10 +267,12 @@ fn a_wrong_listener() {
         let mut outage = Outage::begin(cluster);
         let lines: &[ExpectedLine] = &[
             (broker, "listener.wrong_protocol", &["speaks TLS", "security.protocol=PLAINTEXT", "peer=127.0.0.1:"]),
+            (controller, "listener.wrong_protocol", &["speaks TLS"]),
             (controller, "listener.wrong_protocol", &["the address of a broker"]),
         ];
         outage.lasts(lines, || {
             Connection::open(&broker.address)?.send_raw(TLS_HELLO)?;
+            Connection::open(&controller.address)?.send_raw(TLS_HELLO)?;
             Connection::open(&controller.address)?.metadata(Some(&["orders"]), false).map(drop)
         })?;
         ensure!(!broker.log_text().contains("socket.request.max.bytes"), "the size is not the problem");

@@ -86,8 +86,8 @@ impl AsyncRead for ServerSocket {
         if std::mem::take(&mut self.is_new) && buffer.filled().get(before).is_some_and(|first| *first != b'P') {
             tracing::warn!(
                 event = "listener.wrong_protocol", recurring = "", peer = %self.socket.peer,
-                remedy = "give Kafka clients the address of a broker; use gRPC without TLS here",
-                "a client does not speak gRPC to this controller's port"
+                remedy = "correct the address in this client, or turn its TLS off",
+                "a client speaks TLS or another protocol that this controller does not serve"
             );
         }
         Poll::Ready(Ok(()))
