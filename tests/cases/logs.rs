@@ -201,8 +201,7 @@ fn the_limit_of_connections_is_logged_while_clients_wait() {
 fn kafka_configs_sets_the_level_of_any_module() {
     let Some(tools) = KafkaTools::new() else { return };
     Spec::new(1, 1).run(|cluster| {
-        let levels =
-            "odradek_broker::replica=DEBUG,odradek_broker_storage::log::open=WARN,odradek_broker::network=DEBUG";
+        let levels = "odradek_broker.replica=DEBUG,odradek_broker_storage.log.open=WARN,odradek_broker.network=DEBUG";
         let arguments =
             ["--bootstrap-server", cluster.bootstrap(), "--broker-logger", "1", "--alter", "--add-config", levels];
         tools.ok("org.apache.kafka.tools.ConfigCommand", &arguments)?;

@@ -165,6 +165,8 @@ impl Directives {
                 None if directive.parse::<LevelFilter>().is_ok() => (ROOT, directive),
                 None => (directive, "trace"),
             };
+            // Kafka's tools show loggers with dots.
+            let logger = &logger.replace('.', "::");
             // The library also reads digits and the empty text as levels.
             match level.parse().ok().filter(|_| level.len() > 1 && is_path(logger)) {
                 Some(level) => drop(directives.levels.insert(logger.to_owned(), level)),
@@ -222,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_logger_inherits_from_its_nearest_parent() {
-        let directives = Directives::parse("WARN, a=info,a::b=trace,a[span]=debug", LevelFilter::INFO);
+        let directives = Directives::parse("WARN, a=info,a.b=trace,a[span]=debug", LevelFilter::INFO);
         let levels = ["other", "a::c", "a::b::c", "openraft"].map(|logger| level_name(directives.effective(logger)));
         assert_eq!(levels, ["WARN", "INFO", "TRACE", "ERROR"]);
         assert!(directives.text().ends_with(",a[span]=debug"));
