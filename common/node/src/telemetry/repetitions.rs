@@ -39,7 +39,7 @@ impl LineBudget {
         match line.event.as_str() {
             // An operator has asked for these lines.
             _ if line.is_verbose || line.is_about_node() => Self::new(10_000, 10),
-            "metadata.changed" => Self::new(10_000, 1_000),
+            "metadata.changed" | "admin.relayed" => Self::new(10_000, 1_000),
             "group.changed" => Self::new(50, 20_000),
             _ if line.level == Level::ERROR => Self::new(20, 60_000),
             _ => Self::new(10, 60_000),
