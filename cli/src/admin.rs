@@ -141,11 +141,6 @@ impl Admin {
         self.deadline = self.world.instant() + self.timeout;
     }
 
-    /// Whether `--timeout` has not passed yet.
-    pub fn has_time(&self) -> bool {
-        self.world.instant() < self.deadline
-    }
-
     fn channel(&mut self, address: &HostPort) -> Channel {
         self.channels
             .entry(address.clone())
@@ -189,7 +184,7 @@ impl Admin {
         let asked: Vec<String> = self.controllers.iter().map(HostPort::to_string).collect();
         CliError::unreachable(format!(
             "no controller at {} could answer within {} s ({reason}); is the cluster up (`deploy/cluster status`), and are \
-             these its controllers (--admin)?",
+             these its controllers (--admin)? With -b alone, commands go through a broker",
             asked.join(","),
             self.timeout.as_secs_f64()
         ))
@@ -209,26 +204,30 @@ pub fn exit_for(name: &str) -> Exit {
     }
 }
 
+/// The command's error for a refusal.
+pub fn error_of(subject: &str, status: &Status) -> CliError {
+    let Some(name) = trailer(status, ERROR_TRAILER) else { return CliError::unreachable(status.message()) };
+    let message = match (status.message(), name) {
+        _ if name.starts_with("UNKNOWN_TOPIC") => return CliError::no_topic(subject),
+        ("", _) => format!("{subject}: {name}"),
+        // Kafka's message does not name the remedy.
+        (message, "POLICY_VIOLATION") => format!("{} ({name}); request fewer at a time", message.trim_end_matches('.')),
+        (message, _) => format!("{message} ({name})"),
+    };
+    CliError::new(exit_for(name), message)
+}
+
+fn trailer<'a>(status: &'a Status, name: &str) -> Option<&'a str> {
+    status.metadata().get(name)?.to_str().ok()
+}
+
 fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
-    let trailer = |name: &str| status.metadata().get(name).and_then(|value| value.to_str().ok());
-    if let Some(leader) = trailer(LEADER_TRAILER).and_then(|text| text.parse::<Voter>().ok()) {
+    if let Some(leader) = trailer(status, LEADER_TRAILER).and_then(|text| text.parse::<Voter>().ok()) {
         return CallFailure::Elsewhere(leader.address);
     }
-    if let Some(name) = trailer(ERROR_TRAILER) {
-        let exit = exit_for(name);
-        if exit == Exit::NotFound && name.starts_with("UNKNOWN_TOPIC") {
-            return CallFailure::Final(CliError::no_topic(subject));
-        }
-        let message = match (status.message(), name) {
-            ("", _) => format!("{subject}: {name}"),
-            // Kafka's message does not name the remedy.
-            (message, "POLICY_VIOLATION") => {
-                format!("{} ({name}); request fewer at a time", message.trim_end_matches('.'))
-            }
-            (message, _) => format!("{message} ({name})"),
-        };
-        let error = CliError::new(exit, message);
-        return if exit == Exit::Unreachable { CallFailure::Passing(error) } else { CallFailure::Final(error) };
+    if trailer(status, ERROR_TRAILER).is_some() {
+        let error = error_of(subject, status);
+        return if error.exit == Exit::Unreachable { CallFailure::Passing(error) } else { CallFailure::Final(error) };
     }
     let reason = match status.message() {
         "" => format!("{target}: {}", status.code()),

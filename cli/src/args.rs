@@ -6,7 +6,6 @@ mod perf;
 mod profile;
 pub mod records;
 
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -25,30 +24,38 @@ use crate::output::OutputFormat;
 pub mod adopt;
 pub mod config;
 mod group;
+mod status;
+mod topic;
 mod transactions;
 
 pub use adopt::AdoptArgs;
-pub use config::{ConfigCommand, ConfigEdit, ConfigOwner, ConfigOwnerKind};
+pub use config::{ConfigChangeFlags, ConfigCommand, ConfigEdit, ConfigOwner, ConfigOwnerKind};
 pub use group::{
-    GroupCommand, GroupDescribeArgs, GroupListArgs, GroupSelection, PartitionSelection, ResetOffsetsArgs, ResetTarget,
+    GroupCommand, GroupDescribeArgs, GroupLagArgs, GroupListArgs, GroupSelection, PartitionSelection, ResetOffsetsArgs,
+    ResetTarget,
+};
+pub use status::{ChangesArgs, StatusArgs};
+pub use topic::{
+    ReplicaLists, TopicAlterArgs, TopicCommand, TopicCreateArgs, TopicDeleteArgs, TopicListArgs, TopicOrder,
 };
 pub use transactions::{TxnAbortArgs, TxnCommand, TxnFindHangingArgs, TxnListArgs};
 
-/// Operates an Odradek cluster: topics, brokers, the quorum; produces to it and consumes from it.
+/// Operates a cluster of Odradek or Apache Kafka, produces to it and consumes from it.
 #[derive(Debug, Parser)]
 #[command(
     name = "odradek",
     version = odradek_node::version::text(),
-    disable_help_subcommand = true,
     after_help = "\
-The cluster's addresses are taken from --admin and --bootstrap, else from ADMIN and BOOTSTRAP in the environment, else from the
-file .odradek/env that `deploy/cluster up` writes, in this directory or one above.
+The first of these chooses the cluster: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or ODRADEK_PROFILE in the
+environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above.
 
-Exit codes: 0 success; 1 failed or refused; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group or
+Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group or
 broker does not exist; 5 the topic exists already.
 
 Examples:
-  odradek topic create orders --partitions 6 --replication-factor 3 --config retention.ms=86400000
+  odradek -b kafka1:9092 status
+  odradek group lag
+  odradek topic create orders --partitions 6 --replication-factor 3 --config retention.ms=7d
   echo 'key1:hello' | odradek produce orders --key-separator :
   odradek consume orders --from earliest --exit-at-end
   odradek perf produce orders --records 100000 --record-bytes 100
@@ -62,6 +69,7 @@ pub struct Args {
 }
 
 #[derive(Clone, Debug, ClapArgs)]
+#[command(next_help_heading = "Options of all commands")]
 pub struct GlobalArgs {
     /// Addresses of brokers. One is enough to find the whole cluster.
     #[arg(long, short, global = true, visible_alias = "bootstrap-server", aliases = ["bootstrap-servers", "broker-list"], value_name = "HOST:PORT,...")]
@@ -75,33 +83,41 @@ pub struct GlobalArgs {
     /// The output format.
     #[arg(long, short, global = true, value_enum, default_value_t)]
     pub output: OutputFormat,
-    /// Seconds to wait for a cluster that does not respond.
-    #[arg(long, global = true, value_name = "SECONDS", default_value = "15", value_parser = seconds)]
+    /// The wait for a cluster that does not respond: seconds, or a duration such as 2m.
+    #[arg(long, global = true, value_name = "SECONDS", default_value = "15", value_parser = crate::format::units::seconds)]
     pub timeout: Duration,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Show whether the cluster is healthy, and the command to type next if not.
+    #[command(alias = "health")]
+    Status(StatusArgs),
+    /// Show live rates by topic, producer, consumer and broker.
+    Top(records::TopArgs),
+    /// Show who changed topics, configs and brokers, and when.
+    #[command(alias = "history")]
+    Changes(ChangesArgs),
     /// Create, list, describe and delete topics.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["topics"])]
     Topic(TopicCommand),
     /// Show, set and unset configs of topics, brokers, groups and client metrics.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["configs"])]
     Config(ConfigCommand),
     /// List, fence, retire and unregister brokers, and show their disks.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["brokers"])]
     Broker(BrokerCommand),
     /// Show consumer groups with their lag and members, reset their offsets, and delete them.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
     Group(GroupCommand),
     /// Show transactions, find those that nothing will end, and abort them.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["txns", "transaction", "transactions"])]
     Txn(TxnCommand),
     /// Elect leaders: the preferred ones, or any replica of a partition without a leader.
     #[command(subcommand)]
     Elect(ElectCommand),
     /// Move partitions to other brokers, or change their number of replicas.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["reassignments"])]
     Reassign(ReassignCommand),
     /// Delete records.
     #[command(subcommand)]
@@ -110,7 +126,7 @@ pub enum Command {
     #[command(subcommand)]
     Quorum(QuorumCommand),
     /// Name clusters, and switch between them.
-    #[command(subcommand)]
+    #[command(subcommand, aliases = ["profiles", "context"])]
     Profile(ProfileCommand),
     /// Create cluster ids and format the directories of nodes.
     #[command(subcommand)]
@@ -128,8 +144,6 @@ pub enum Command {
     #[command(subcommand)]
     Perf(PerfCommand),
     #[command(flatten)]
-    Top(crate::commands::top::TopCommand),
-    #[command(flatten)]
     Report(crate::commands::report::ReportCommand),
     /// Print a script that completes this command line in a shell.
     #[command(after_help = "\
@@ -142,6 +156,13 @@ For the current shell only: source <(odradek completions bash)")]
         #[arg(value_enum)]
         shell: Shell,
     },
+    /// Print the completions of a command line. The scripts of `completions` call this.
+    #[command(name = "__complete", hide = true)]
+    Complete {
+        shell: Shell,
+        #[arg(last = true)]
+        words: Vec<String>,
+    },
 }
 
 /// Shells with completion.
@@ -153,107 +174,12 @@ pub enum Shell {
 }
 
 #[derive(Debug, Subcommand)]
-pub enum TopicCommand {
-    /// Create a topic.
-    #[command(after_help = "\
-Examples:
-  odradek topic create orders
-  odradek topic create orders --partitions 12 --replication-factor 3 --config min.insync.replicas=2
-  odradek topic create orders --assignment 1:2:3,2:3:1        partition 0 on brokers 1, 2, 3 and partition 1 on 2, 3, 1")]
-    Create(TopicCreateArgs),
-    /// List all topics.
-    List {
-        /// Include internal topics, such as __consumer_offsets.
-        #[arg(long)]
-        internal: bool,
-    },
-    /// Show a topic's partitions, replicas, ISR and configs.
-    Describe { topic: String },
-    /// Add partitions to a topic. Existing records stay, so new records of a key may go to another partition.
-    #[command(after_help = "\
-Examples:
-  odradek topic alter orders --partitions 12
-  odradek topic alter orders --partitions 8 --assignment 1:2:3,2:3:1        brokers of the two new partitions of a topic with 6
-
-`odradek config set topic/NAME` changes configs, `odradek reassign` moves replicas.")]
-    Alter(TopicAlterArgs),
-    /// Show the first and next offset of each partition, or the offset at a point in time.
-    #[command(after_help = "\
-Examples:
-  odradek topic offsets orders
-  odradek topic offsets orders --at @2026-01-31T12:00:00Z --partition 3")]
-    Offsets {
-        topic: String,
-        /// The first offset at or after this time: earliest, latest, @2026-01-31T12:00:00Z or @MILLISECONDS.
-        #[arg(long, value_name = "WHEN", value_parser = records::when)]
-        at: Option<StartPosition>,
-        /// Only this partition. Can be repeated.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
-        partition: Vec<i32>,
-    },
-    /// Show the idempotent and transactional producers that have written to a topic recently.
-    Producers {
-        topic: String,
-        /// Only this partition. Can be repeated.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
-        partition: Vec<i32>,
-    },
-    #[command(flatten)]
-    Copy(crate::commands::copy::CopyCommand),
-    /// Delete a topic with all its records.
-    Delete {
-        topic: String,
-        /// Succeed if the topic does not exist.
-        #[arg(long)]
-        if_exists: bool,
-    },
-}
-
-#[derive(Debug, ClapArgs)]
-pub struct TopicCreateArgs {
-    pub topic: String,
-    /// The number of partitions. Default: num.partitions of the controllers.
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..), conflicts_with = "assignment")]
-    pub partitions: Option<i32>,
-    /// The number of replicas of each partition. Default: default.replication.factor of the controllers.
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..=32767), conflicts_with = "assignment")]
-    pub replication_factor: Option<i32>,
-    /// The brokers of each partition, the preferred leader first, as 1:2:3,2:3:1.
-    #[arg(long, value_name = "ID:ID:...,...", value_parser = assignment)]
-    pub assignment: Option<ReplicaLists>,
-    /// A config of the topic, such as retention.ms=86400000. Can be repeated.
-    #[arg(long, short, value_name = "NAME=VALUE", value_parser = pair)]
-    pub config: Vec<(String, String)>,
-    /// Succeed if the topic exists already, whatever its partitions and configs are.
-    #[arg(long)]
-    pub if_not_exists: bool,
-    /// Check the request without creating the topic.
-    #[arg(long)]
-    pub validate_only: bool,
-}
-
-#[derive(Debug, ClapArgs)]
-pub struct TopicAlterArgs {
-    pub topic: String,
-    /// The new total number of partitions.
-    #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
-    pub partitions: i32,
-    /// The brokers of each new partition, the preferred leader first.
-    #[arg(long, value_name = "ID:ID:...,...", value_parser = assignment)]
-    pub assignment: Option<ReplicaLists>,
-    /// Check the request without adding partitions.
-    #[arg(long)]
-    pub validate_only: bool,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct ReplicaLists(pub Vec<Vec<i32>>);
-
-#[derive(Debug, Subcommand)]
 pub enum BrokerCommand {
     /// List all brokers.
+    #[command(visible_alias = "ls")]
     List,
     /// Show one broker.
+    #[command(aliases = ["show", "info", "desc"])]
     Describe {
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
@@ -323,7 +249,8 @@ unregistered and its process ends. If it is started again, it joins the cluster 
 
 #[derive(Debug, Subcommand)]
 pub enum QuorumCommand {
-    /// Show the active controller, and how far the other controllers and the brokers are behind it.
+    /// Show the active controller, and how far the other controllers and the brokers are behind it. Fails without a majority.
+    #[command(alias = "describe")]
     Status,
     /// Show the finalized features of the cluster, or change one.
     #[command(after_help = "\
@@ -338,7 +265,7 @@ Examples:
         #[arg(long, requires = "set")]
         downgrade: bool,
         /// Check the request without changing the feature.
-        #[arg(long, requires = "set")]
+        #[arg(long, visible_alias = "dry-run", requires = "set")]
         validate_only: bool,
     },
 }
@@ -375,14 +302,6 @@ pub(super) fn pair(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err("it takes NAME=VALUE".to_owned()),
-    }
-}
-
-fn seconds(text: &str) -> Result<Duration, String> {
-    const ALLOWED: RangeInclusive<f64> = 0.001..=86_400.0;
-    match text.parse::<f64>() {
-        Ok(seconds) if ALLOWED.contains(&seconds) => Ok(Duration::from_secs_f64(seconds)),
-        _ => Err("it takes seconds, from 0.001 to 86400".to_owned()),
     }
 }
 

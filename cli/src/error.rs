@@ -6,6 +6,8 @@ use std::process::ExitCode;
 
 use odradek_common::ErrorCode;
 
+use crate::output;
+
 /// Exit codes other than 0. Scripts depend on the numbers; `odradek --help` lists them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Exit {
@@ -32,12 +34,20 @@ impl From<Exit> for ExitCode {
 pub struct CliError {
     pub exit: Exit,
     pub message: String,
+    pub missing: Option<MissingName>,
     broken_pipe: bool,
+}
+
+/// A name that the cluster does not know, and that may be a near miss.
+#[derive(Debug)]
+pub enum MissingName {
+    Topic(String),
+    Group(String),
 }
 
 impl CliError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), broken_pipe: false }
+        Self { exit, message: message.into(), missing: None, broken_pipe: false }
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
@@ -54,12 +64,33 @@ impl CliError {
 
     /// The topic does not exist.
     pub fn no_topic(topic: &str) -> Self {
-        Self::new(
-            Exit::NotFound,
-            format!(
-                "there is no topic {topic}; `odradek topic list` shows all, `odradek topic create {topic}` makes it"
-            ),
-        )
+        let word = output::quote(topic);
+        let message = format!(
+            "there is no topic {topic}; `odradek topic list` shows all, `odradek topic create {word}` makes it"
+        );
+        Self { missing: Some(MissingName::Topic(topic.to_owned())), ..Self::new(Exit::NotFound, message) }
+    }
+
+    /// Records the group of a call whose only missing thing can be that group.
+    pub fn about_group(self, group: &str) -> Self {
+        Self { missing: (self.exit == Exit::NotFound).then(|| MissingName::Group(group.to_owned())), ..self }
+    }
+
+    /// A failure that the command's output has described already.
+    pub fn reported() -> Self {
+        Self::failed("")
+    }
+
+    /// Prints all failures but the last, and returns that one. Its exit code stays only if all failures share it.
+    pub fn of_all(mut failures: Vec<Self>) -> Result<(), Self> {
+        let Some(mut last) = failures.pop() else { return Ok(()) };
+        for failure in failures {
+            output::note(&failure.message);
+            if failure.exit != last.exit {
+                last.exit = Exit::Failed;
+            }
+        }
+        Err(last)
     }
 
     /// The reader of standard output has gone, as with `| head`.
@@ -118,6 +149,6 @@ impl std::error::Error for CliError {}
 /// Errors of standard input and output.
 impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
-        Self { exit: Exit::Failed, broken_pipe: error.kind() == io::ErrorKind::BrokenPipe, message: error.to_string() }
+        Self { broken_pipe: error.kind() == io::ErrorKind::BrokenPipe, ..Self::failed(error.to_string()) }
     }
 }

@@ -29,6 +29,18 @@ pub enum OutputFormat {
     Tsv,
 }
 
+impl OutputFormat {
+    /// A size in a table: rounded for people, exact for programs.
+    pub fn bytes(self, count: u64) -> String {
+        if self == Self::Text { bytes(count) } else { count.to_string() }
+    }
+
+    /// A time in a table: local and UTC for people, RFC 3339 for programs.
+    pub fn time(self, milliseconds: i64) -> String {
+        if self == Self::Text { crate::time::both(milliseconds) } else { crate::time::format(milliseconds) }
+    }
+}
+
 /// The properties of standard output. The default is a pipe.
 #[derive(Clone, Copy, Debug, Default)]
 struct Screen {
@@ -77,6 +89,20 @@ pub fn print<T: Serialize, P: Into<Page>>(
         OutputFormat::Text => page(value).into().text(Screen::of_stdout()),
         OutputFormat::Tsv => page(value).into().tsv(),
     })
+}
+
+/// Like [`print`], for a command whose exit code or further work matters even if the reader has gone, as with `| head -1`.
+pub fn print_verdict<T: Serialize>(
+    format: OutputFormat,
+    value: &T,
+    page: impl FnOnce(&T) -> Page,
+) -> Result<(), CliError> {
+    print(format, value, page).or_else(|error| if error.is_broken_pipe() { Ok(()) } else { Err(error) })
+}
+
+/// The last line of a deletion's preview.
+pub fn preview_hint(is_dry_run: bool) -> String {
+    format!("Nothing is deleted yet. Repeat with --execute{}.", if is_dry_run { " instead of --dry-run" } else { "" })
 }
 
 /// Prints text in a format with its own escapes, such as CSV.

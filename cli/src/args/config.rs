@@ -3,6 +3,7 @@
 use clap::{Subcommand, ValueEnum};
 
 use super::pair;
+use crate::format::units::config_value;
 
 /// The owner of configs: a topic, a broker, all brokers, a group, or a subscription to client metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +44,7 @@ pub enum ConfigEdit {
 #[derive(Debug, Subcommand)]
 pub enum ConfigCommand {
     /// List all configs that have been set.
+    #[command(visible_alias = "ls")]
     List {
         /// Only configs of this kind of owner.
         #[arg(long = "type", value_enum, value_name = "KIND")]
@@ -55,6 +57,7 @@ Examples:
   odradek config get topic/orders retention.ms max.message.bytes
   odradek config get broker/1 --all
   odradek config get brokers                the defaults of all brokers")]
+    #[command(aliases = ["describe", "show"])]
     Get {
         /// topic/NAME, broker/ID, brokers, group/NAME or client-metrics/NAME.
         #[arg(value_name = "WHAT", value_parser = configured)]
@@ -69,18 +72,18 @@ Examples:
     /// Set configs. Either all of them are set, or none.
     #[command(after_help = "\
 Examples:
-  odradek config set topic/orders retention.ms=86400000 min.insync.replicas=2
+  odradek config set topic/orders retention.ms=7d segment.bytes=1GiB
+  odradek config set 'topic/svc.*' retention.ms=7d               all topics that start with svc.; try --dry-run first
   odradek config set topic/orders cleanup.policy+=compact        adds to a list; -= removes
-  odradek config set brokers log.retention.ms=3600000            the default of all brokers")]
+  odradek config set brokers log.retention.ms=1h                 the default of all brokers")]
     Set {
         /// topic/NAME, broker/ID, brokers, group/NAME or client-metrics/NAME.
         #[arg(value_name = "WHAT", value_parser = configured)]
         of: ConfigOwner,
         #[arg(value_name = "NAME=VALUE", required = true, value_parser = config_edit)]
         configs: Vec<ConfigEdit>,
-        /// Check the request without changing configs.
-        #[arg(long)]
-        validate_only: bool,
+        #[command(flatten)]
+        flags: ConfigChangeFlags,
     },
     /// Return configs to their defaults.
     Unset {
@@ -89,10 +92,25 @@ Examples:
         of: ConfigOwner,
         #[arg(value_name = "NAME", required = true)]
         names: Vec<String>,
-        /// Check the request without changing configs.
-        #[arg(long)]
-        validate_only: bool,
+        #[command(flatten)]
+        flags: ConfigChangeFlags,
     },
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ConfigChangeFlags {
+    /// Check the request without changing configs.
+    #[arg(long, visible_alias = "dry-run")]
+    pub validate_only: bool,
+    /// Change even the cleanup.policy of an internal topic, which can lose groups or transactions.
+    #[arg(long)]
+    pub force: bool,
+}
+
+/// Parses NAME=VALUE, and converts a unit in the value.
+pub(super) fn config_pair(text: &str) -> Result<(String, String), String> {
+    let (name, value) = pair(text)?;
+    config_value(&name, &value).map(|value| (name, value))
 }
 
 fn configured(text: &str) -> Result<ConfigOwner, String> {
@@ -102,9 +120,9 @@ fn configured(text: &str) -> Result<ConfigOwner, String> {
     }
     let (kind, name) = text.split_once('/').filter(|(_, name)| !name.is_empty()).ok_or_else(wrong)?;
     let kind = match kind {
-        "topic" => ConfigOwnerKind::Topic,
+        "topic" | "topics" => ConfigOwnerKind::Topic,
         "broker" if name.parse::<u32>().is_ok_and(|id| i32::try_from(id).is_ok()) => ConfigOwnerKind::Broker,
-        "group" => ConfigOwnerKind::Group,
+        "group" | "groups" => ConfigOwnerKind::Group,
         "client-metrics" => ConfigOwnerKind::ClientMetrics,
         _ => return Err(wrong()),
     };
@@ -117,7 +135,7 @@ fn config_edit(text: &str) -> Result<ConfigEdit, String> {
     Ok(match (stripped('+'), stripped('-')) {
         (Some(name), _) => ConfigEdit::Append(name, value),
         (None, Some(name)) => ConfigEdit::Subtract(name, value),
-        (None, None) => ConfigEdit::Set(name, value),
+        (None, None) => ConfigEdit::Set(name.clone(), config_value(&name, &value)?),
     })
 }
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args as ClapArgs, Subcommand};
 
+use crate::format::units::duration;
+
 /// The states that groups of any type can be in, as Kafka names them.
 const STATES: [&str; 8] =
     ["Stable", "Empty", "PreparingRebalance", "CompletingRebalance", "Dead", "Assigning", "Reconciling", "NotReady"];
@@ -19,7 +21,23 @@ Examples:
   odradek group list
   odradek group list --state empty                    groups without consumers
   odradek group list --state stable,empty --type classic --output json")]
+    #[command(visible_alias = "ls")]
     List(GroupListArgs),
+    /// Show how far the groups are behind and why, the worst first.
+    #[command(after_help = "\
+Examples:
+  odradek group lag
+  odradek group lag 'billing-*' --sample 10s        with the rates of late members
+
+BEHIND is the age of the oldest unread record. With --output json or tsv, all groups are listed, in seconds and exact numbers.")]
+    Lag(GroupLagArgs),
+    /// Explain the lag of one group, with the rates of its members.
+    Why {
+        group: String,
+        /// The time to measure rates, if members are late. It should span some of their commits.
+        #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = crate::format::units::seconds)]
+        sample: Duration,
+    },
     /// Show a group's committed offsets and lag in each partition, or its last rebalances.
     #[command(after_help = "\
 Examples:
@@ -33,6 +51,7 @@ of them by its timestamp; it is 0.0 when everything is read. A dash means that t
 If the lag grows although every partition has a member, add consumers, up to one for each partition.
 
 The history begins when the group's current coordinator took over.")]
+    #[command(aliases = ["show", "info", "desc"])]
     Describe(GroupDescribeArgs),
     /// Show a group's members with their partitions.
     #[command(after_help = "\
@@ -54,16 +73,26 @@ Examples:
 Stop the group's consumers first; a group with active members is not changed. An offset outside a partition's range is replaced by
 the nearest one inside, with a warning. If one partition of a group cannot be reset, none is; other groups are reset all the same.
 Files have the format of Kafka's tool: TOPIC,PARTITION,OFFSET on each line, or GROUP,TOPIC,PARTITION,OFFSET for several groups.")]
+    #[command(aliases = ["reset", "seek"])]
     ResetOffsets(ResetOffsetsArgs),
     /// Delete groups with their committed offsets.
     #[command(after_help = "\
-Example:
+Examples:
   odradek group delete readers old-readers
+  odradek group delete 'console-consumer-*' --execute
 
 Stop the group's consumers first; a group with active members is not deleted.")]
+    #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete {
+        /// Names, or patterns with * and ?.
         #[arg(value_name = "GROUP", required = true)]
         groups: Vec<String>,
+        /// Only show the groups; the default with a pattern.
+        #[arg(long, conflicts_with = "execute")]
+        dry_run: bool,
+        /// Delete the groups that a pattern matches.
+        #[arg(long)]
+        execute: bool,
     },
     /// Delete a group's committed offsets for some topics.
     #[command(after_help = "\
@@ -81,7 +110,23 @@ Topics that active members of the group read are not changed.")]
 }
 
 #[derive(Debug, ClapArgs)]
+pub struct GroupLagArgs {
+    /// Names, or patterns with * and ?. Default: all groups.
+    #[arg(value_name = "GROUP")]
+    pub groups: Vec<String>,
+    /// Include groups that are less than a second behind.
+    #[arg(long, short, alias = "all-groups")]
+    pub all: bool,
+    /// Measure the rates of late members for this time. It should span some of their commits.
+    #[arg(long, value_name = "DURATION", value_parser = crate::format::units::seconds)]
+    pub sample: Option<Duration>,
+}
+
+#[derive(Debug, ClapArgs)]
 pub struct GroupListArgs {
+    /// Only groups that match this pattern with * and ?.
+    #[arg(value_name = "GROUP")]
+    pub pattern: Option<String>,
     /// Only groups in these states.
     #[arg(long, value_name = "STATE,...", value_delimiter = ',', ignore_case = true,
           value_parser = PossibleValuesParser::new(STATES).map(|state| state.to_lowercase()))]
@@ -95,6 +140,7 @@ pub struct GroupListArgs {
 /// The groups that a command applies to.
 #[derive(Debug, Default, ClapArgs)]
 pub struct GroupSelection {
+    /// Names, or patterns with * and ?.
     #[arg(value_name = "GROUP", required_unless_present = "all_groups", conflicts_with = "all_groups")]
     pub groups: Vec<String>,
     /// All groups of the cluster.
@@ -154,8 +200,9 @@ pub struct ResetTarget {
     /// N records forward, or back if N is negative.
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub shift_by: Option<i64>,
-    /// The first record at or after a time such as 2026-01-31T12:00:00. Z, +01:00 or nothing (UTC) may follow.
-    #[arg(long, value_name = "TIME", value_parser = datetime)]
+    /// The first record at or after a time such as -1h, 'yesterday 14:00' or 2026-01-31T12:00:00. A date without a zone is
+    /// UTC, as in Kafka's tool.
+    #[arg(long, value_name = "TIME", alias = "to-time", allow_hyphen_values = true, value_parser = crate::time::moment_utc)]
     pub to_datetime: Option<i64>,
     /// The first record that is not older than a duration such as P1DT2H, PT90M, 2d, 36h, 90m or 30s.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
@@ -184,71 +231,6 @@ fn selection(text: &str) -> Result<PartitionSelection, String> {
     if topic.is_empty() { Err(wrong()) } else { Ok(PartitionSelection { topic: topic.to_owned(), partitions }) }
 }
 
-/// Parses a time as milliseconds since 1970 UTC. A time without a zone is UTC, as in Kafka's tool.
-fn datetime(text: &str) -> Result<i64, String> {
-    let wrong = || "it takes a time such as 2026-01-31T12:00:00.000, with Z or +01:00 for a zone".to_owned();
-    let plain = |text: &str| crate::time::parse(text).or_else(|| crate::time::parse(&format!("{text}Z")));
-    if let Some(milliseconds) = plain(text) {
-        return Ok(milliseconds);
-    }
-    let at = text.len().checked_sub("+01:00".len()).ok_or_else(wrong)?;
-    let (Some(local), Some(zone)) = (text.get(..at), text.get(at..)) else { return Err(wrong()) };
-    let sign = match zone.get(..1) {
-        Some("+") => 1,
-        Some("-") => -1,
-        _ => return Err(wrong()),
-    };
-    let two_digits =
-        |text: Option<&str>| text.filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?.parse().ok();
-    let (hours, minutes): (i64, i64) = two_digits(zone.get(1..3)).zip(two_digits(zone.get(4..))).ok_or_else(wrong)?;
-    if zone.get(3..4) != Some(":") || hours > 18 || minutes > 59 || !local.contains('T') {
-        return Err(wrong());
-    }
-    plain(local).map(|milliseconds| milliseconds - sign * (hours * 60 + minutes) * 60_000).ok_or_else(wrong)
-}
-
-/// Parses ISO 8601's `PnDTnHnMnS`, as Java does, or one number with its unit.
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
-    let wrong = || "it takes a duration such as P1DT2H, PT90M or PT0.5S; or 2d, 36h, 90m, 30s".to_owned();
-    let upper = text.to_ascii_uppercase();
-    let (days, time) = match upper.strip_prefix('P') {
-        None => return parts(&upper, "DHMS").filter(|(count, _)| *count == 1).map(|(_, all)| all).ok_or_else(wrong),
-        Some(rest) => match rest.split_once('T') {
-            // A T without a time after it is a mistake.
-            Some((_, "")) => return Err(wrong()),
-            Some((days, time)) => (days, time),
-            None => (rest, ""),
-        },
-    };
-    let (days, time) = parts(days, "D").zip(parts(time, "HMS")).ok_or_else(wrong)?;
-    if days.0 + time.0 == 0 { Err(wrong()) } else { days.1.checked_add(time.1).ok_or_else(wrong) }
-}
-
-/// Parses numbers with units in the order of `units`. Returns how many there are, and their sum. Only seconds may have a fraction.
-fn parts(text: &str, units: &str) -> Option<(usize, Duration)> {
-    let (mut count, mut sum, mut rest, mut units) = (0, Duration::ZERO, text, units);
-    while !rest.is_empty() {
-        let end = rest.find(|c: char| !c.is_ascii_digit() && c != '.')?;
-        let (number, unit) = (rest.get(..end)?, rest.get(end..=end)?);
-        let place = units.find(unit)?;
-        let part = match unit {
-            "S" => Duration::try_from_secs_f64(number.parse().ok()?).ok()?,
-            _ => {
-                let seconds = match unit {
-                    "D" => 86_400,
-                    "H" => 3_600,
-                    _ => 60,
-                };
-                Duration::from_secs(number.parse::<u64>().ok()?.checked_mul(seconds)?)
-            }
-        };
-        sum = sum.checked_add(part)?;
-        count += 1;
-        (rest, units) = (rest.get(end + 1..)?, units.get(place + 1..)?);
-    }
-    Some((count, sum))
-}
-
 #[cfg(test)]
 mod tests {
     use clap::Parser;
@@ -257,52 +239,13 @@ mod tests {
     use crate::args::Args;
 
     #[test]
-    fn topics_times_and_durations_are_read() {
+    fn topics_are_read_with_their_partitions() {
         let of = |topic: &str, partitions: &[i32]| {
             Ok(PartitionSelection { topic: topic.to_owned(), partitions: partitions.to_vec() })
         };
         assert_eq!((selection("orders"), selection("orders:0,3")), (of("orders", &[]), of("orders", &[0, 3])));
         for text in ["", ":1", "orders:", "orders:x", "orders:-1", "orders:1,"] {
             assert!(selection(text).is_err(), "{text}");
-        }
-        let noon = Ok(1_709_208_000_000);
-        for text in [
-            "2024-02-29T12:00:00",
-            "2024-02-29T12:00:00.000",
-            "2024-02-29T12:00:00Z",
-            "2024-02-29T13:30:00.000+01:30",
-            "2024-02-29T07:00:00-05:00",
-            "1709208000000",
-        ] {
-            assert_eq!(datetime(text), noon, "{text}");
-        }
-        for text in [
-            "",
-            "soon",
-            "2024-02-30T12:00:00",
-            "2024-02-29T12:00:00+1",
-            "2024-02-29T12:00:00+19:00",
-            "+01:00",
-            "é+01:00",
-        ] {
-            assert!(datetime(text).is_err(), "{text}");
-        }
-        for (text, millis) in [
-            ("P1DT2H3M4.5S", 93_784_500),
-            ("PT90M", 5_400_000),
-            ("pt30s", 30_000),
-            ("P0D", 0),
-            ("2d", 172_800_000),
-            ("36h", 129_600_000),
-            ("90m", 5_400_000),
-            ("0.5s", 500),
-        ] {
-            assert_eq!(duration(text), Ok(Duration::from_millis(millis)), "{text}");
-        }
-        for text in
-            ["", "P", "PT", "P1DT", "P1H", "PT1D", "PT1M1H", "P-1D", "1h30m", "h", "5", "P1.5D", "P999999999999999999D"]
-        {
-            assert!(duration(text).is_err(), "{text}");
         }
     }
 

@@ -63,7 +63,7 @@ Examples:
 `reassign plan --output json` prints a plan, in the format of Kafka's own tool.
 
 To protect clients, limit the rate at which new replicas fetch, in bytes per second:
-  odradek config set brokers leader.replication.throttled.rate=20000000 follower.replication.throttled.rate=20000000
+  odradek config set brokers leader.replication.throttled.rate=20MB follower.replication.throttled.rate=20MB
   odradek config set topic/orders 'leader.replication.throttled.replicas=*' 'follower.replication.throttled.replicas=*'")]
     Run(ReassignRunArgs),
     /// Show the progress of moves until all are complete.
@@ -80,6 +80,7 @@ Examples:
   odradek reassign cancel --all")]
     Cancel(ReassignCancelArgs),
     /// List moves that have not completed.
+    #[command(visible_alias = "ls")]
     List {
         /// Only partitions of these topics.
         #[arg(value_name = "TOPIC")]
@@ -89,7 +90,7 @@ Examples:
 
 #[derive(Debug, ClapArgs)]
 pub struct ReassignPlanArgs {
-    /// Plan for this topic only. Can be repeated.
+    /// Plan only for this topic or pattern. Can be repeated.
     #[arg(long, value_name = "TOPIC")]
     pub topic: Vec<String>,
     /// The brokers that may have replicas. Default: all that are serving.
@@ -136,44 +137,19 @@ pub enum RecordsCommand {
 Examples:
   odradek records delete orders --before latest                 all current records
   odradek records delete orders --partition 3 --before 1200     offsets 0 to 1199 of partition 3")]
+    #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete(RecordsDeleteArgs),
 }
 
 #[derive(Debug, ClapArgs)]
 pub struct RecordsDeleteArgs {
     pub topic: String,
-    /// The first offset to keep, or latest.
-    #[arg(long, value_name = "OFFSET", value_parser = before)]
-    pub before: DeletionEnd,
-    /// Only this partition. Can be repeated. Default: all partitions.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
+    /// The first offset to keep, a time such as -7d or 'yesterday 14:00', or latest.
+    #[arg(long, value_name = "WHEN", allow_hyphen_values = true, value_parser = super::records::end)]
+    pub before: super::StartPosition,
+    /// Only these partitions. Default: all partitions.
+    #[arg(long, short, value_name = "N,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Vec<i32>,
-}
-
-/// The first offset that a deletion keeps.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DeletionEnd {
-    Latest,
-    Offset(i64),
-}
-
-impl From<DeletionEnd> for super::StartPosition {
-    fn from(end: DeletionEnd) -> Self {
-        match end {
-            DeletionEnd::Latest => Self::Latest,
-            DeletionEnd::Offset(offset) => Self::Offset(offset),
-        }
-    }
-}
-
-impl DeletionEnd {
-    /// The offset for a DeleteRecords request.
-    pub fn offset(self) -> i64 {
-        match self {
-            Self::Latest => -1,
-            Self::Offset(offset) => offset,
-        }
-    }
 }
 
 #[derive(Debug, ClapArgs)]
@@ -212,16 +188,6 @@ fn assign(text: &str) -> Result<PartitionReplicas, String> {
     Ok(PartitionReplicas { topic, partition, replicas: replicas.ok_or_else(wrong)? })
 }
 
-fn before(text: &str) -> Result<DeletionEnd, String> {
-    match text {
-        "latest" | "end" => Ok(DeletionEnd::Latest),
-        text => match text.parse() {
-            Ok(offset @ 0..) => Ok(DeletionEnd::Offset(offset)),
-            _ => Err("it takes latest, or an offset from 0".to_owned()),
-        },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -237,7 +203,5 @@ mod tests {
             Ok(PartitionReplicas { topic: "orders".to_owned(), partition: 1, replicas: vec![3, 4] })
         );
         assert!(assign("orders=3").is_err() && assign("orders:1=").is_err() && assign("orders:1=3,x").is_err());
-        assert_eq!((before("latest"), before("7")), (Ok(DeletionEnd::Latest), Ok(DeletionEnd::Offset(7))));
-        assert!(before("-1").is_err());
     }
 }

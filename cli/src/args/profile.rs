@@ -30,11 +30,13 @@ Profiles are files in ~/.config/odradek, or in $XDG_CONFIG_HOME/odradek."
         none: bool,
     },
     /// List the profiles.
+    #[command(visible_alias = "ls")]
     List,
     /// Show the cluster that commands go to, and the source of its addresses.
     #[command(alias = "show")]
     Current,
     /// Delete a profile. Its cluster is not changed.
+    #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete {
         #[arg(value_name = "PROFILE")]
         name: String,

@@ -25,11 +25,13 @@ Examples:
   odradek txn list
   odradek txn list --state ongoing --longer-than 5m      transactions open for more than five minutes
   odradek txn list --pattern 'payments-.*' --output json")]
+    #[command(visible_alias = "ls")]
     List(TxnListArgs),
     /// Show the state, timeout, start and partitions of transactions.
     #[command(after_help = "\
 Example:
   odradek txn describe payments-1 payments-2")]
+    #[command(aliases = ["show", "info", "desc"])]
     Describe {
         #[arg(value_name = "TRANSACTIONAL-ID", required = true)]
         ids: Vec<String>,
@@ -64,7 +66,7 @@ pub struct TxnListArgs {
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     pub producer_id: Vec<i64>,
     /// Only transactions older than this, such as 30s, 5m or 2h.
-    #[arg(long, value_name = "DURATION", value_parser = super::group::duration)]
+    #[arg(long, value_name = "DURATION", value_parser = crate::format::units::duration)]
     pub longer_than: Option<Duration>,
     /// Only ids that this regular expression matches completely.
     #[arg(long, value_name = "REGEX")]
@@ -80,7 +82,7 @@ pub struct TxnFindHangingArgs {
     #[arg(long, value_name = "N", requires = "topic", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
     /// The silence after which a producer is checked; at least transaction.max.timeout.ms.
-    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = super::group::duration)]
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = crate::format::units::duration)]
     pub longer_than: Duration,
 }
 

@@ -8,10 +8,10 @@ use odradek_proto::admin::{
 use serde::Serialize;
 
 use super::Context;
-use crate::admin::Admin;
 use crate::args::BrokerCommand;
+use crate::cluster::ClusterAdmin;
 use crate::error::{CliError, Exit};
-use crate::output::{self, table};
+use crate::output::{self, Page, Table};
 
 /// The interval of `broker wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -31,8 +31,8 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
             output::print(context.global.output, &broker, description)
         }
         BrokerCommand::Unregister { id, force } => unregister(context, &mut admin()?, id, force).await,
-        BrokerCommand::Fence { id, force } => fence(context, &mut admin()?, id, force).await,
-        BrokerCommand::Unfence { id } => unfence(context, &mut admin()?, id).await,
+        BrokerCommand::Fence { id, force } => fence(context, id, force).await,
+        BrokerCommand::Unfence { id } => unfence(context, id).await,
         BrokerCommand::Wait { count } => {
             let brokers = wait(context, &mut admin()?, count).await?;
             match context.global.output {
@@ -44,7 +44,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
     }
 }
 
-async fn find(admin: &mut Admin, id: i32) -> Result<BrokerDescription, CliError> {
+async fn find(admin: &mut ClusterAdmin, id: i32) -> Result<BrokerDescription, CliError> {
     let found = brokers(admin).await?.into_iter().find(|broker| broker.broker_id == id);
     let missing = || format!("no broker {id} is registered; `odradek broker list` shows all");
     found.ok_or_else(|| CliError::new(Exit::NotFound, missing()))
@@ -58,7 +58,7 @@ struct UnregistrationReport {
     replicas: i32,
 }
 
-async fn unregister(context: &Context, admin: &mut Admin, id: i32, force: bool) -> Result<(), CliError> {
+async fn unregister(context: &Context, admin: &mut ClusterAdmin, id: i32, force: bool) -> Result<(), CliError> {
     let broker = find(admin, id).await?;
     if !broker.fenced && !force {
         return Err(CliError::failed(format!(
@@ -69,7 +69,7 @@ async fn unregister(context: &Context, admin: &mut Admin, id: i32, force: bool) 
     match admin.call(&format!("broker {id}"), ask).await {
         Ok(_) => {}
         // An earlier attempt, whose response was lost, may have succeeded.
-        Err(error) if error.exit == Exit::NotFound && admin.in_doubt => {}
+        Err(error) if error.exit == Exit::NotFound && admin.in_doubt() => {}
         Err(error) => return Err(error),
     }
     let done = UnregistrationReport { broker_id: id, unregistered: true, replicas: broker.replicas };
@@ -89,23 +89,23 @@ struct FencingReport {
     fenced_by_operator: bool,
 }
 
-async fn fence(context: &Context, admin: &mut Admin, id: i32, force: bool) -> Result<(), CliError> {
+async fn fence(context: &Context, id: i32, force: bool) -> Result<(), CliError> {
     let ask = FenceBrokerRequest { broker_id: Some(id), force, ..Default::default() };
-    admin.call(&format!("broker {id}"), ask).await?;
+    context.controllers("broker fence").await?.call(&format!("broker {id}"), ask).await?;
     output::print(context.global.output, &FencingReport { broker_id: id, fenced_by_operator: true }, |_| {
         format!("broker {id} is fenced, and stays so until `odradek broker unfence {id}`")
     })
 }
 
-async fn unfence(context: &Context, admin: &mut Admin, id: i32) -> Result<(), CliError> {
+async fn unfence(context: &Context, id: i32) -> Result<(), CliError> {
     let ask = UnfenceBrokerRequest { broker_id: Some(id), ..Default::default() };
-    admin.call(&format!("broker {id}"), ask).await?;
+    context.controllers("broker unfence").await?.call(&format!("broker {id}"), ask).await?;
     output::print(context.global.output, &FencingReport { broker_id: id, fenced_by_operator: false }, |_| {
         format!("broker {id} may serve again, and does as soon as it runs and has caught up")
     })
 }
 
-fn description(broker: &BrokerEntry) -> String {
+fn description(broker: &BrokerEntry) -> Page {
     let rows = [
         ("broker", broker.broker_id.to_string()),
         ("state", broker.state.to_owned()),
@@ -113,27 +113,28 @@ fn description(broker: &BrokerEntry) -> String {
         ("rack", broker.rack.clone().unwrap_or_else(|| "-".to_owned())),
         ("leaders", broker.leaders.to_string()),
         ("replicas", broker.replicas.to_string()),
-        ("epoch", broker.broker_epoch.to_string()),
-        ("incarnation", broker.incarnation_id.clone()),
+        ("epoch", output::number(broker.broker_epoch)),
+        ("incarnation", output::number(broker.incarnation_id.as_ref())),
     ];
-    rows.iter().map(|(name, value)| format!("{name:<12} {value}\n")).collect()
+    Page::default().fields(rows)
 }
 
-async fn brokers(admin: &mut Admin) -> Result<Vec<BrokerDescription>, CliError> {
+async fn brokers(admin: &mut ClusterAdmin) -> Result<Vec<BrokerDescription>, CliError> {
     let ask = ListBrokersRequest::default();
     let mut brokers = admin.call("brokers", ask).await?.brokers;
     brokers.sort_by_key(|broker| broker.broker_id);
     Ok(brokers)
 }
 
-async fn wait(context: &Context, admin: &mut Admin, count: usize) -> Result<Vec<BrokerDescription>, CliError> {
+async fn wait(context: &Context, admin: &mut ClusterAdmin, count: usize) -> Result<Vec<BrokerDescription>, CliError> {
+    let deadline = context.world.instant() + context.global.timeout;
     loop {
         let brokers = brokers(admin).await?;
         let serving = brokers.iter().filter(|broker| !broker.fenced && !broker.in_controlled_shutdown).count();
         if serving >= count {
             return Ok(brokers);
         }
-        if !admin.has_time() {
+        if context.world.instant() >= deadline {
             return Err(CliError::failed(format!(
                 "only {serving} of {count} brokers are serving after {} s ({} are registered)",
                 context.global.timeout.as_secs_f64(),
@@ -157,8 +158,9 @@ struct BrokerEntry {
     rack: Option<String>,
     leaders: i32,
     replicas: i32,
-    broker_epoch: i64,
-    incarnation_id: String,
+    /// Both are absent without access to Odradek's controllers.
+    broker_epoch: Option<i64>,
+    incarnation_id: Option<String>,
     fenced: bool,
     in_controlled_shutdown: bool,
     decommissioning: bool,
@@ -181,8 +183,8 @@ impl From<BrokerDescription> for BrokerEntry {
             rack: broker.rack,
             leaders: broker.leaders,
             replicas: broker.replicas,
-            broker_epoch: broker.broker_epoch,
-            incarnation_id: broker.incarnation_id,
+            broker_epoch: Some(broker.broker_epoch).filter(|epoch| *epoch >= 0),
+            incarnation_id: Some(broker.incarnation_id).filter(|id| !id.is_empty()),
             fenced: broker.fenced,
             in_controlled_shutdown: broker.in_controlled_shutdown,
             decommissioning: broker.decommissioning,
@@ -191,10 +193,7 @@ impl From<BrokerDescription> for BrokerEntry {
     }
 }
 
-fn text(listing: &BrokersReport) -> String {
-    if listing.brokers.is_empty() {
-        return "no broker has registered".to_owned();
-    }
+fn text(listing: &BrokersReport) -> Table {
     let row = |broker: &BrokerEntry| {
         vec![
             broker.broker_id.to_string(),
@@ -203,9 +202,12 @@ fn text(listing: &BrokersReport) -> String {
             broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
             broker.leaders.to_string(),
             broker.replicas.to_string(),
-            broker.broker_epoch.to_string(),
+            output::number(broker.broker_epoch),
         ]
     };
     let rows: Vec<Vec<String>> = listing.brokers.iter().map(row).collect();
-    table(&["BROKER", "STATE", "ENDPOINTS", "RACK", "LEADERS", "REPLICAS", "EPOCH"], &rows)
+    Table::new(&["BROKER", "STATE", "ENDPOINTS", "RACK", "LEADERS", "REPLICAS", "EPOCH"], &rows)
+        .optional(&["EPOCH", "RACK", "REPLICAS"])
+        .alarms(listing.brokers.iter().map(|broker| broker.fenced))
+        .if_empty("no broker has registered")
 }

@@ -1,48 +1,65 @@
 //! `odradek config`. Controllers change configs. Brokers report the effective ones, because only a broker knows its file.
 
+mod alter;
+
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use odradek_common::ErrorCode;
-use odradek_proto::admin::{
-    AlterConfigsRequest, ConfigChange, ConfigOperation, ConfigResource, ConfiguredResource, ListConfigsRequest,
-};
-use odradek_wire::Str;
-use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
-use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
+use odradek_proto::admin::{ConfigChange, ConfigOperation, ConfigResourceType, ConfiguredResource, ListConfigsRequest};
+use odradek_wire::describe_configs_response::{DescribeConfigsResourceResult, DescribeConfigsResult};
 use serde::Serialize;
 
-use super::Context;
+use self::alter::alter;
+pub use self::alter::with_near_config;
+use super::{Context, selection};
 use crate::admin::PAGE;
 use crate::args::{ConfigCommand, ConfigEdit, ConfigOwner, ConfigOwnerKind};
-use crate::error::{CliError, Exit};
-use crate::kafka::{AttemptFailure, Cluster};
-use crate::output::{self, table};
-
-/// The longest wait for one broker.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+use crate::cluster::{ClusterAdmin, configs};
+use crate::error::CliError;
+use crate::format::units::config_text;
+use crate::output::{self, OutputFormat, Table, quote};
 
 pub async fn execute(context: &Context, command: ConfigCommand) -> Result<(), CliError> {
     match command {
         ConfigCommand::List { kind } => list(context, kind).await,
         ConfigCommand::Get { of, names, all } => get(context, &of, &names, all).await,
-        ConfigCommand::Set { of, configs, validate_only } => {
+        ConfigCommand::Set { of, configs, flags } => {
             let changes = configs.into_iter().map(|edit| match edit {
                 ConfigEdit::Set(name, value) => change(name, ConfigOperation::Set, value),
                 ConfigEdit::Append(name, value) => change(name, ConfigOperation::Append, value),
                 ConfigEdit::Subtract(name, value) => change(name, ConfigOperation::Subtract, value),
             });
-            alter(context, &of, changes.collect(), validate_only).await
+            alter(context, &of, changes.collect(), flags).await
         }
-        ConfigCommand::Unset { of, names, validate_only } => {
+        ConfigCommand::Unset { of, names, flags } => {
             let changes = names.into_iter().map(|name| change(name, ConfigOperation::Delete, String::new()));
-            alter(context, &of, changes.collect(), validate_only).await
+            alter(context, &of, changes.collect(), flags).await
         }
     }
 }
 
 fn change(name: String, operation: ConfigOperation, value: String) -> ConfigChange {
-    ConfigChange { name, operation: Some(operation.into()), value: Some(value) }
+    ConfigChange {
+        name,
+        operation: Some(operation.into()),
+        value: (operation != ConfigOperation::Delete).then_some(value),
+    }
+}
+
+/// The names that an owner stands for. Topics and groups may be given by a pattern.
+async fn owner_names(admin: &mut ClusterAdmin, of: &ConfigOwner) -> Result<Vec<String>, CliError> {
+    let typed = vec![of.name.clone()];
+    match of.kind {
+        ConfigOwnerKind::Topic => selection::topic_names(admin, typed).await,
+        ConfigOwnerKind::Group => selection::group_names(admin, &typed).await,
+        ConfigOwnerKind::Broker | ConfigOwnerKind::ClientMetrics => Ok(typed),
+    }
+}
+
+/// A value, and for people also its unit: `604800000 (7d)`.
+fn value_text(name: &str, value: &str, format: OutputFormat) -> String {
+    let with_unit = config_text(name, value).filter(|_| format == OutputFormat::Text);
+    with_unit.map_or_else(|| value.to_owned(), |with_unit| format!("{value} ({with_unit})"))
 }
 
 /// The owner as it is typed.
@@ -87,17 +104,16 @@ async fn list(context: &Context, kind: Option<ConfigOwnerKind>) -> Result<(), Cl
     });
     let listing = ConfigsReport { resources: resources.collect() };
     output::print(context.global.output, &listing, |listing| {
-        if listing.resources.is_empty() {
-            return "nothing is set; `odradek config get WHAT --all` shows defaults".to_owned();
-        }
         let rows: Vec<Vec<String>> = (listing.resources.iter())
             .flat_map(|listed| {
-                let row =
-                    |(name, value): (&String, &String)| vec![listed.resource.clone(), name.clone(), value.clone()];
+                let row = |(name, value): (&String, &String)| {
+                    vec![listed.resource.clone(), name.clone(), value_text(name, value, context.global.output)]
+                };
                 listed.configs.iter().map(row).collect::<Vec<_>>()
             })
             .collect();
-        table(&["WHAT", "CONFIG", "VALUE"], &rows)
+        Table::new(&["WHAT", "CONFIG", "VALUE"], &rows)
+            .if_empty("nothing is set; `odradek config get WHAT --all` shows defaults")
     })
 }
 
@@ -135,32 +151,31 @@ fn source(code: i8) -> &'static str {
 const DEFAULT: i8 = 5;
 
 async fn get(context: &Context, of: &ConfigOwner, names: &[String], all: bool) -> Result<(), CliError> {
-    let mut cluster = Cluster::open_brokers(&context.world, context.bootstrap()?, context.global.timeout).await?;
-    let brokers = cluster.broker_ids();
-    let asked = match (of.kind, of.name.parse::<i32>()) {
-        // Only the broker itself knows its file.
-        (ConfigOwnerKind::Broker, Ok(id)) if brokers.contains(&id) => id,
-        (ConfigOwnerKind::Broker, Ok(id)) => {
-            let message = format!("broker {id} is not serving; `odradek broker list` shows all");
-            return Err(CliError::new(Exit::NotFound, message));
-        }
-        _ => brokers.first().copied().ok_or_else(|| CliError::unreachable("no broker is serving"))?,
-    };
-    let keys: Vec<Str> = names.iter().map(|name| name.as_str().into()).collect();
-    let request = DescribeConfigsRequest {
-        resources: vec![DescribeConfigsResource {
-            resource_type: of.kind.code(),
-            resource_name: of.name.as_str().into(),
-            configuration_keys: if keys.is_empty() { None } else { Some(keys) },
-            ..DescribeConfigsResource::default()
-        }],
-        ..DescribeConfigsRequest::default()
-    };
-    let within = context.global.timeout.min(ANSWER_MAX);
-    let answer = cluster.call(asked, within, (1, 4), &request).await.map_err(|failure| cluster.error_for(&failure))?;
-    let result = answer.results.into_iter().next();
-    let result =
-        result.ok_or_else(|| cluster.error_for(&AttemptFailure::NoResponse("the answer is empty".to_owned())))?;
+    let kind = ConfigResourceType::try_from(i32::from(of.kind.code())).unwrap_or_default();
+    let owners = owner_names(&mut context.admin()?, of).await?;
+    let with_owner = owners != [of.name.as_str()];
+    let resources: Vec<_> = owners.into_iter().map(|name| (kind, name)).collect();
+    let mut brokers = context.brokers().await?;
+    let mut brokers = brokers.owner_of(&(kind, of.name.clone())).await?.unwrap_or(brokers);
+    let results =
+        configs::describe(&mut brokers, &resources, &names.iter().map(String::as_str).collect::<Vec<_>>()).await?;
+    let reports: Vec<_> =
+        results.into_iter().map(|result| report(of.kind, result, names, all)).collect::<Result<_, _>>()?;
+    let (format, owner) = (context.global.output, owner_text(of));
+    let nothing = format!("nothing is set for {owner}; `odradek config get {} --all` shows defaults", quote(&owner));
+    match format {
+        OutputFormat::Json => reports.iter().try_for_each(|report| output::print(format, report, |_| String::new())),
+        _ => output::print(format, &reports, |reports| table(reports, with_owner, format).if_empty(nothing)),
+    }
+}
+
+fn report(
+    kind: ConfigOwnerKind,
+    result: DescribeConfigsResult,
+    names: &[String],
+    all: bool,
+) -> Result<OwnerReport, CliError> {
+    let of = &ConfigOwner { kind, name: result.resource_name.into() };
     if result.error_code != 0 {
         let code = ErrorCode::from_code(result.error_code);
         return Err(CliError::kafka(code, &of.name, result.error_message.as_deref()));
@@ -174,47 +189,24 @@ async fn get(context: &Context, of: &ConfigOwner, names: &[String], all: bool) -
         read_only: config.read_only,
         sensitive: config.is_sensitive,
     });
-    let found = OwnerReport { resource: owner_text(of), configs: configs.collect() };
+    let mut found = OwnerReport { resource: owner_text(of), configs: configs.collect() };
     if let Some(unknown) = names.iter().find(|name| !found.configs.iter().any(|config| config.name == **name)) {
-        let message = format!("{0} has no config {unknown}; `odradek config get {0} --all` shows all", found.resource);
-        return Err(CliError::failed(message));
+        let (owner, word) = (&found.resource, quote(&found.resource));
+        let message = format!("{owner} has no config {unknown}; `odradek config get {word} --all` shows all");
+        return Err(with_near_config(CliError::failed(message), kind, names));
     }
-    output::print(context.global.output, &found, |found| {
-        if found.configs.is_empty() {
-            return format!("nothing is set for {0}; `odradek config get {0} --all` shows defaults", found.resource);
-        }
-        let row = |config: &ConfigEntry| {
-            let hidden = if config.sensitive { "[hidden]" } else { "-" };
-            let value = config.value.clone().unwrap_or_else(|| hidden.to_owned());
-            vec![config.name.clone(), value, config.source.to_owned()]
-        };
-        let rows: Vec<Vec<String>> = found.configs.iter().map(row).collect();
-        table(&["CONFIG", "VALUE", "SET BY"], &rows)
-    })
+    found.configs.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(found)
 }
 
-#[derive(Serialize)]
-struct ConfigChangeReport {
-    resource: String,
-    configs: Vec<String>,
-    changed: bool,
-}
-
-async fn alter(
-    context: &Context,
-    of: &ConfigOwner,
-    changes: Vec<ConfigChange>,
-    validate_only: bool,
-) -> Result<(), CliError> {
-    let names = changes.iter().map(|change| change.name.clone()).collect();
-    let ask = {
-        let resource = ConfigResource { r#type: i32::from(of.kind.code()), name: Some(of.name.clone()) };
-        AlterConfigsRequest { resource: Some(resource), changes: changes.clone(), validate_only, ..Default::default() }
-    };
-    context.admin()?.call(&of.name, ask).await?;
-    let done = ConfigChangeReport { resource: owner_text(of), configs: names, changed: !validate_only };
-    output::print(context.global.output, &done, |done| match done.changed {
-        true => format!("{}: changed {}", done.resource, done.configs.join(", ")),
-        false => format!("{}: could change {}", done.resource, done.configs.join(", ")),
-    })
+fn table(reports: &[OwnerReport], with_owner: bool, format: OutputFormat) -> Table {
+    let first = usize::from(!with_owner);
+    let rows = reports.iter().flat_map(|report| {
+        report.configs.iter().map(move |config| {
+            let value = config.value.as_deref().unwrap_or(if config.sensitive { "[hidden]" } else { "-" });
+            let value = value_text(&config.name, value, format);
+            vec![report.resource.clone(), config.name.clone(), value, config.source.to_owned()].split_off(first)
+        })
+    });
+    Table::new(&["WHAT", "CONFIG", "VALUE", "SET BY"][first..], rows)
 }

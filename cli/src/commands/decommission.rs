@@ -35,7 +35,7 @@ struct DecommissionProgress {
 
 pub async fn decommission(context: &Context, command: DecommissionArgs) -> Result<(), CliError> {
     let id = command.id;
-    let mut admin = context.admin()?;
+    let mut admin = context.controllers("broker decommission").await?;
     let request =
         DecommissionBrokerRequest { broker_id: Some(id), validate_only: command.dry_run, ..Default::default() };
     let asked = admin.call("decommission", request).await;
@@ -156,7 +156,7 @@ struct RecommissionReport {
 
 pub async fn recommission(context: &Context, id: i32) -> Result<(), CliError> {
     let request = RecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
-    let undone = context.admin()?.call("recommission", request).await?.undone;
+    let undone = context.controllers("broker recommission").await?.call("recommission", request).await?.undone;
     output::print(context.global.output, &RecommissionReport { broker_id: id, undone }, |kept| {
         format!(
             "broker {} stays; {} moves were undone. What has moved away stays away: `odradek reassign plan` evens it out",

@@ -4,10 +4,10 @@ use odradek_proto::admin::{DescribeTopicRequest, ElectLeadersRequest, ElectionTy
 use serde::Serialize;
 
 use super::Context;
-use crate::admin::Admin;
 use crate::args::{ElectCommand, TopicOrPartition};
+use crate::cluster::ClusterAdmin;
 use crate::error::CliError;
-use crate::output::{self, table};
+use crate::output::{self, Table};
 
 pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), CliError> {
     let (election, targets) = match command {
@@ -33,7 +33,10 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
 }
 
 /// The selected partitions. A topic without a partition selects all of them.
-pub async fn partitions(admin: &mut Admin, targets: &[TopicOrPartition]) -> Result<Vec<PartitionName>, CliError> {
+pub async fn partitions(
+    admin: &mut ClusterAdmin,
+    targets: &[TopicOrPartition],
+) -> Result<Vec<PartitionName>, CliError> {
     let mut partitions = Vec::new();
     for target in targets {
         let topic = target.topic.clone();
@@ -84,10 +87,7 @@ impl From<PartitionOutcome> for ElectionEntry {
     }
 }
 
-fn text(elections: &ElectionsReport) -> String {
-    if elections.elections.is_empty() {
-        return "no partition needs an election".to_owned();
-    }
+fn text(elections: &ElectionsReport) -> Table {
     let row = |one: &ElectionEntry| {
         let result = match (&one.error, &one.message) {
             (None, _) => "elected".to_owned(),
@@ -97,5 +97,6 @@ fn text(elections: &ElectionsReport) -> String {
         };
         vec![one.topic.clone(), one.partition.to_string(), result]
     };
-    table(&["TOPIC", "PARTITION", "RESULT"], &elections.elections.iter().map(row).collect::<Vec<_>>())
+    Table::new(&["TOPIC", "PARTITION", "RESULT"], elections.elections.iter().map(row))
+        .if_empty("no partition needs an election")
 }

@@ -1,7 +1,8 @@
-//! `odradek group`. The controllers forward its requests to the brokers that coordinate the groups.
+//! `odradek group`.
 
 mod csv;
 mod history;
+mod lag;
 mod offsets;
 
 use std::collections::HashMap;
@@ -12,12 +13,16 @@ use odradek_proto::admin::{
 };
 use serde::Serialize;
 
-use super::Context;
-use crate::admin::{Admin, exit_for};
+use super::{Context, selection};
+use crate::admin::exit_for;
 use crate::args::{GroupCommand, GroupDescribeArgs, GroupListArgs, GroupSelection};
+use crate::cluster::ClusterAdmin;
 use crate::error::{CliError, Exit};
-use crate::output::{self, OutputFormat, ids, table};
+use crate::insight::lag::{longest_ms, total_records};
+use crate::names::NamePattern;
+use crate::output::{self, OutputFormat, Page, Table, counted, dash, ids, number};
 
+const NO_GROUPS: &str = "there are no groups; a consumer makes one when it joins";
 /// Kafka's error for a group that does not exist.
 const NOT_FOUND: &str = "GROUP_ID_NOT_FOUND";
 
@@ -27,22 +32,19 @@ pub async fn execute(context: &Context, command: GroupCommand) -> Result<(), Cli
         GroupCommand::Describe(command) => describe(context, command).await,
         GroupCommand::Members { group } => members(context, group).await,
         GroupCommand::ResetOffsets(command) => offsets::reset(context, command).await,
-        GroupCommand::Delete { groups } => delete(context, groups).await,
+        GroupCommand::Lag(command) => lag::lag(context, command).await,
+        GroupCommand::Why { group, sample } => lag::why(context, group, sample).await,
+        GroupCommand::Delete { groups, dry_run, execute } => {
+            let names = selection::group_names(&mut context.admin()?, &groups).await?;
+            let has_pattern = groups.iter().any(|typed| crate::names::is_pattern(typed) && !names.contains(typed));
+            delete(context, names, (dry_run || has_pattern && !execute).then(|| output::preview_hint(dry_run))).await
+        }
         GroupCommand::DeleteOffsets { group, topic } => offsets::delete(context, group, topic).await,
     }
 }
 
-/// `-` for an empty text.
-fn dash(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
-}
-
-fn number(number: Option<i64>) -> String {
-    number.map_or_else(|| "-".to_owned(), |number| number.to_string())
-}
-
 /// Fails if brokers are missing from a result.
-fn check_complete(what: &str, failures: &[BrokerFailure]) -> Result<(), CliError> {
+pub fn check_complete(what: &str, failures: &[BrokerFailure]) -> Result<(), CliError> {
     if failures.is_empty() {
         return Ok(());
     }
@@ -67,20 +69,20 @@ struct GroupEntry {
     coordinator: i32,
 }
 
-async fn list_groups(admin: &mut Admin, request: ListGroupsRequest) -> Result<ListGroupsResponse, CliError> {
+async fn list_groups(admin: &mut ClusterAdmin, request: ListGroupsRequest) -> Result<ListGroupsResponse, CliError> {
     admin.call("groups", request).await
 }
 
 /// Runs a command for each selected group. It continues after failures and reports all of them. The exit code is that of the failures
 /// if it is the same for all.
 async fn for_each_group(
-    admin: &mut Admin,
+    admin: &mut ClusterAdmin,
     groups: GroupSelection,
-    mut work: impl AsyncFnMut(&mut Admin, &str, bool) -> Result<(), CliError>,
+    mut work: impl AsyncFnMut(&mut ClusterAdmin, &str, bool) -> Result<(), CliError>,
 ) -> Result<(), CliError> {
     let mut failures = Vec::new();
     let names = match groups.all_groups {
-        false => groups.groups,
+        false => selection::group_names(admin, &groups.groups).await?,
         true => {
             let answer = list_groups(admin, ListGroupsRequest::default()).await?;
             failures.extend(check_complete("some groups are missing", &answer.failures).err());
@@ -88,27 +90,22 @@ async fn for_each_group(
         }
     };
     for (position, group) in names.iter().enumerate() {
-        admin.renew();
         match work(admin, group, position > 0).await {
             Err(error) if error.is_broken_pipe() => return Err(error),
             outcome => failures.extend(outcome.err()),
         }
     }
-    let Some(mut last) = failures.pop() else { return Ok(()) };
-    for failure in failures {
-        eprintln!("odradek: {failure}");
-        if failure.exit != last.exit {
-            last.exit = Exit::Failed;
-        }
-    }
-    Err(last)
+    CliError::of_all(failures)
 }
 
 async fn list(context: &Context, command: GroupListArgs) -> Result<(), CliError> {
     let request = ListGroupsRequest { states: command.state, types: command.kind, ..Default::default() };
-    let is_filtered = !request.states.is_empty() || !request.types.is_empty();
+    let is_filtered = !request.states.is_empty() || !request.types.is_empty() || command.pattern.is_some();
+    let typed = command.pattern.as_deref().unwrap_or("*");
+    let pattern = NamePattern::parse(typed)?;
+    let is_named = |name: &str| name == typed || pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
     let answer = list_groups(&mut context.admin()?, request).await?;
-    let groups = answer.groups.into_iter().map(|group| GroupEntry {
+    let groups = answer.groups.into_iter().filter(|group| is_named(&group.group)).map(|group| GroupEntry {
         group: group.group,
         kind: group.r#type,
         state: group.state,
@@ -117,14 +114,6 @@ async fn list(context: &Context, command: GroupListArgs) -> Result<(), CliError>
     });
     let listing = GroupsReport { groups: groups.collect() };
     output::print(context.global.output, &listing, |listing| {
-        if listing.groups.is_empty() {
-            let text = if is_filtered {
-                "no group matches"
-            } else {
-                "there are no groups; a consumer makes one when it joins"
-            };
-            return text.to_owned();
-        }
         let row = |group: &GroupEntry| {
             vec![
                 group.group.clone(),
@@ -135,7 +124,9 @@ async fn list(context: &Context, command: GroupListArgs) -> Result<(), CliError>
             ]
         };
         let rows: Vec<Vec<String>> = listing.groups.iter().map(row).collect();
-        table(&["GROUP", "TYPE", "STATE", "COORDINATOR", "PROTOCOL"], &rows)
+        Table::new(&["GROUP", "TYPE", "STATE", "COORDINATOR", "PROTOCOL"], &rows)
+            .optional(&["PROTOCOL", "COORDINATOR"])
+            .if_empty(if is_filtered { "no group matches" } else { NO_GROUPS })
     })?;
     check_complete("the list is not complete", &answer.failures)
 }
@@ -152,9 +143,9 @@ struct GroupReport {
     coordinator: i32,
     coordinator_address: String,
     members: usize,
-    /// The sum over all partitions. Absent if the lag of a partition with a committed offset is unknown.
+    /// The sum over all partitions. Absent without commits, or if the lag of a partition with a committed offset is unknown.
     lag: Option<i64>,
-    /// The longest of all partitions. Absent if that of a partition with a committed offset is unknown.
+    /// The longest of all partitions. Absent without commits, or if that of a partition with a committed offset is unknown.
     lag_seconds: Option<f64>,
     partitions: Vec<GroupPartitionEntry>,
 }
@@ -177,36 +168,40 @@ struct GroupPartitionEntry {
     error: Option<String>,
 }
 
-async fn ask(admin: &mut Admin, group: &str, history: bool) -> Result<DescribeGroupResponse, CliError> {
+async fn ask(admin: &mut ClusterAdmin, group: &str, history: bool) -> Result<DescribeGroupResponse, CliError> {
     let ask = DescribeGroupRequest { group: Some(group.to_owned()), history, ..Default::default() };
-    admin.call(&format!("group {group}"), ask).await
+    admin.call(&format!("group {group}"), ask).await.map_err(|error| error.about_group(group))
 }
 
 async fn describe(context: &Context, command: GroupDescribeArgs) -> Result<(), CliError> {
     let GroupDescribeArgs { groups, history } = command;
-    let one = async |admin: &mut Admin, group: &str, follows| match history {
+    let one = async |admin: &mut ClusterAdmin, group: &str, follows| match history {
         true => print_history(context, admin, group, follows).await,
         false => describe_one(context, admin, group, follows).await,
     };
     for_each_group(&mut context.admin()?, groups, one).await
 }
 
-async fn print_history(context: &Context, admin: &mut Admin, group: &str, follows: bool) -> Result<(), CliError> {
+async fn print_history(
+    context: &Context,
+    admin: &mut ClusterAdmin,
+    group: &str,
+    follows: bool,
+) -> Result<(), CliError> {
     let mut answer = ask(admin, group, true).await?;
     let Some(history) = answer.history.take() else {
         let message = format!(
-            "group {group}: its coordinator, broker {}, returned no history; upgrade the broker if it has an older version",
+            "group {group}: its coordinator, broker {}, returned no history; only brokers of Odradek keep one",
             answer.coordinator
         );
         return Err(CliError::failed(message));
     };
-    output::print(context.global.output, &history::of(&answer, history), |told| match follows {
-        true => format!("\n{}", history::text(told)),
-        false => history::text(told),
+    output::print(context.global.output, &history::of(&answer, history), |history| {
+        history::text(history, context.global.output).apart(follows)
     })
 }
 
-async fn describe_one(context: &Context, admin: &mut Admin, group: &str, follows: bool) -> Result<(), CliError> {
+async fn describe_one(context: &Context, admin: &mut ClusterAdmin, group: &str, follows: bool) -> Result<(), CliError> {
     let answer = ask(admin, group, false).await?;
     let members: HashMap<&str, &GroupMember> =
         answer.members.iter().map(|member| (member.member_id.as_str(), member)).collect();
@@ -215,9 +210,6 @@ async fn describe_one(context: &Context, admin: &mut Admin, group: &str, follows
         .iter()
         .map(|offset| partition(offset, members.get(offset.member_id.as_str()).copied()))
         .collect();
-    let is_timed = |partition: &GroupPartitionEntry| partition.committed.is_none() || partition.lag_seconds.is_some();
-    let longest = partitions.iter().filter_map(|partition| partition.lag_seconds).fold(0.0, f64::max);
-    let is_known = |partition: &GroupPartitionEntry| partition.committed.is_none() || partition.lag.is_some();
     let described = GroupReport {
         state: answer.state,
         protocol_type: answer.protocol_type,
@@ -225,14 +217,13 @@ async fn describe_one(context: &Context, admin: &mut Admin, group: &str, follows
         coordinator: answer.coordinator,
         coordinator_address: answer.coordinator_address,
         members: answer.members.len(),
-        lag: partitions.iter().all(is_known).then(|| partitions.iter().filter_map(|partition| partition.lag).sum()),
-        lag_seconds: partitions.iter().all(is_timed).then_some(longest),
+        lag: total_records(&answer.offsets),
+        lag_seconds: longest_ms(&answer.offsets).map(|age| age as f64 / 1_000.0),
         partitions,
         group: answer.group,
     };
-    output::print(context.global.output, &described, |described| match follows {
-        true => format!("\n{}", description(described)),
-        false => description(described),
+    output::print(context.global.output, &described, |described| {
+        description(described, context.global.output).apart(follows)
     })?;
     check_complete(&format!("group {group}: log ends are missing"), &answer.failures)
 }
@@ -263,21 +254,21 @@ fn seconds(seconds: Option<f64>) -> String {
     }
 }
 
-fn description(described: &GroupReport) -> String {
-    let known: i64 = described.partitions.iter().filter_map(|partition| partition.lag).sum();
+fn description(described: &GroupReport, format: OutputFormat) -> Page {
+    let known = described.partitions.iter().filter_map(|partition| partition.lag).reduce(i64::saturating_add);
+    let unknown = known.map_or_else(|| "unknown".to_owned(), |known| format!("at least {known}"));
     let head = [
         ("group", described.group.clone()),
         ("state", described.state.clone()),
         ("coordinator", format!("{} ({})", described.coordinator, described.coordinator_address)),
         ("assignor", described.assignor.clone().unwrap_or_else(|| "-".to_owned())),
         ("members", described.members.to_string()),
-        ("lag", described.lag.map_or_else(|| format!("at least {known}"), |lag| lag.to_string())),
-        ("behind", described.lag_seconds.map_or_else(|| "-".to_owned(), |lag| format!("{} s", seconds(Some(lag))))),
+        ("lag", described.lag.map_or(unknown, |lag| lag.to_string())),
+        (
+            "behind",
+            described.lag_seconds.map_or_else(|| "unknown".to_owned(), |lag| format!("{} s", seconds(Some(lag)))),
+        ),
     ];
-    let head: String = head.iter().map(|(name, value)| format!("{name:<12} {value}\n")).collect();
-    if described.partitions.is_empty() {
-        return head + "the group has no committed offsets, and no member has a partition";
-    }
     let row = |partition: &GroupPartitionEntry| {
         vec![
             partition.topic.clone(),
@@ -291,8 +282,16 @@ fn description(described: &GroupReport) -> String {
             dash(partition.host.as_deref().unwrap_or("")),
         ]
     };
-    let rows: Vec<Vec<String>> = described.partitions.iter().map(row).collect();
-    head + &table(&["TOPIC", "PARTITION", "COMMITTED", "LOG END", "LAG", "SECONDS", "MEMBER", "CLIENT", "HOST"], &rows)
+    let mut rows: Vec<Vec<String>> = described.partitions.iter().map(row).collect();
+    if format == OutputFormat::Tsv {
+        // Rows of several groups follow each other without a heading.
+        rows.iter_mut().for_each(|row| row.push(described.group.clone()));
+    }
+    let table =
+        Table::new(&["TOPIC", "PARTITION", "COMMITTED", "LOG END", "LAG", "SECONDS", "MEMBER", "CLIENT", "HOST"], rows)
+            .optional(&["MEMBER", "HOST", "LOG END"])
+            .if_empty("the group has no committed offsets, and no member has a partition");
+    Page::default().fields(head).table(table)
 }
 
 // ---------------------------------------------------------------- members
@@ -343,10 +342,7 @@ async fn members(context: &Context, group: String) -> Result<(), CliError> {
     output::print(context.global.output, &members, text_of_members)
 }
 
-fn text_of_members(members: &MembersReport) -> String {
-    if members.members.is_empty() {
-        return format!("group {} has no members (state {})", members.group, members.state);
-    }
+fn text_of_members(members: &MembersReport) -> Table {
     let row = |member: &MemberEntry| {
         let assigned = member.assigned.iter().map(|topic| format!("{}:{}", topic.topic, ids(&topic.partitions)));
         vec![
@@ -359,7 +355,8 @@ fn text_of_members(members: &MembersReport) -> String {
         ]
     };
     let rows: Vec<Vec<String>> = members.members.iter().map(row).collect();
-    table(&["MEMBER", "INSTANCE", "CLIENT", "HOST", "PARTITIONS", "ASSIGNED"], &rows)
+    Table::new(&["MEMBER", "INSTANCE", "CLIENT", "HOST", "PARTITIONS", "ASSIGNED"], &rows)
+        .if_empty(format!("group {} has no members (state {})", members.group, members.state))
 }
 
 // ---------------------------------------------------------------- delete
@@ -376,16 +373,19 @@ struct GroupDeletionEntry {
     error: Option<String>,
 }
 
-async fn delete(context: &Context, groups: Vec<String>) -> Result<(), CliError> {
-    let request = DeleteGroupsRequest { groups, ..Default::default() };
+/// With a `preview`, deletes nothing and ends the output with that line.
+async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>) -> Result<(), CliError> {
+    let validate_only = preview.is_some();
+    let request = DeleteGroupsRequest { groups, validate_only, ..Default::default() };
+    let cluster = context.target()?.label();
     let mut admin = context.admin()?;
     let outcomes = admin.call("groups", request).await?.groups;
     // An earlier attempt, whose response was lost, may have deleted the group.
-    let is_done = |outcome: &GroupOutcome| outcome.error.is_empty() || admin.in_doubt && outcome.error == NOT_FOUND;
+    let is_done = |outcome: &GroupOutcome| outcome.error.is_empty() || admin.in_doubt() && outcome.error == NOT_FOUND;
     let failed: Vec<&GroupOutcome> = outcomes.iter().filter(|outcome| !is_done(outcome)).collect();
     let deleted = outcomes.iter().map(|outcome| GroupDeletionEntry {
         group: outcome.group.clone(),
-        deleted: is_done(outcome),
+        deleted: is_done(outcome) && !validate_only,
         error: (!is_done(outcome)).then(|| outcome.error.clone()),
     });
     let deleted = GroupDeletionReport { groups: deleted.collect() };
@@ -393,9 +393,17 @@ async fn delete(context: &Context, groups: Vec<String>) -> Result<(), CliError> 
     if failed.len() < outcomes.len() || outcomes.len() > 1 || context.global.output == OutputFormat::Json {
         output::print(context.global.output, &deleted, |deleted| {
             let row = |group: &GroupDeletionEntry| {
-                vec![group.group.clone(), group.error.clone().unwrap_or_else(|| "deleted".to_owned())]
+                vec![
+                    group.group.clone(),
+                    group
+                        .error
+                        .clone()
+                        .unwrap_or_else(|| if validate_only { "can be deleted" } else { "deleted" }.to_owned()),
+                ]
             };
-            table(&["GROUP", "RESULT"], &deleted.groups.iter().map(row).collect::<Vec<_>>())
+            let total = format!("{} on {cluster}", counted(deleted.groups.len(), "group"));
+            Page::from(Table::new(&["GROUP", "RESULT"], deleted.groups.iter().map(row)))
+                .lines(preview.into_iter().flat_map(|hint| [total.clone(), hint]))
         })?;
     }
     let Some(first) = failed.first() else { return Ok(()) };

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::Context;
 use crate::error::{CliError, Exit};
 use crate::kafka::{AttemptFailure, Cluster, log_dirs};
-use crate::output::{self, table};
+use crate::output::{self, OutputFormat, Table};
 
 #[derive(Serialize)]
 struct DirectoriesReport {
@@ -91,29 +91,30 @@ pub async fn execute(context: &Context, ids: &[i32], topics: &[String]) -> Resul
     }
     let listing = DirectoriesReport { directories };
     output::print(context.global.output, &listing, |listing| match topics {
-        [] => text_of_directories(listing),
-        _ => text_of_replicas(listing),
+        [] => text_of_directories(listing, context.global.output),
+        _ => text_of_replicas(listing, context.global.output),
     })
 }
 
-fn text_of_directories(listing: &DirectoriesReport) -> String {
-    let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), output::bytes);
+fn text_of_directories(listing: &DirectoriesReport, format: OutputFormat) -> Table {
+    let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), |bytes| format.bytes(bytes));
     let row = |one: &DirectoryEntry| {
         vec![
             one.broker_id.to_string(),
             one.directory.clone(),
             one.error.unwrap_or("online").to_owned(),
             one.replicas.len().to_string(),
-            output::bytes(one.bytes),
+            format.bytes(one.bytes),
             size(one.usable_bytes),
             size(one.total_bytes),
         ]
     };
     let rows: Vec<Vec<String>> = listing.directories.iter().map(row).collect();
-    table(&["BROKER", "DIRECTORY", "STATE", "REPLICAS", "SIZE", "FREE", "OF"], &rows)
+    Table::new(&["BROKER", "DIRECTORY", "STATE", "REPLICAS", "SIZE", "FREE", "OF"], &rows)
+        .alarms(listing.directories.iter().map(|one| one.error.is_some()))
 }
 
-fn text_of_replicas(listing: &DirectoriesReport) -> String {
+fn text_of_replicas(listing: &DirectoriesReport, format: OutputFormat) -> Table {
     let mut rows = Vec::new();
     for one in &listing.directories {
         rows.extend(one.replicas.iter().map(|replica| {
@@ -121,7 +122,7 @@ fn text_of_replicas(listing: &DirectoriesReport) -> String {
                 replica.topic.clone(),
                 replica.partition.to_string(),
                 one.broker_id.to_string(),
-                output::bytes(replica.bytes),
+                format.bytes(replica.bytes),
                 replica.offset_lag.to_string(),
                 one.directory.clone(),
             ]
@@ -131,5 +132,5 @@ fn text_of_replicas(listing: &DirectoriesReport) -> String {
         let number = |column: usize| row.get(column).and_then(|cell| cell.parse::<i32>().ok());
         (row.first().cloned(), number(1), number(2))
     });
-    table(&["TOPIC", "PARTITION", "BROKER", "SIZE", "LAG", "DIRECTORY"], &rows)
+    Table::new(&["TOPIC", "PARTITION", "BROKER", "SIZE", "LAG", "DIRECTORY"], &rows)
 }

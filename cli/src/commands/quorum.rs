@@ -1,5 +1,7 @@
 //! `odradek quorum`.
 
+use std::time::Duration;
+
 use odradek_proto::admin::{
     DescribeFeaturesRequest, QuorumStatusRequest, QuorumStatusResponse, UpdateFeatureRequest, UpgradeType,
 };
@@ -8,12 +10,19 @@ use serde::Serialize;
 use super::Context;
 use crate::args::QuorumCommand;
 use crate::error::CliError;
-use crate::output::{self, id, table};
+use crate::insight::quorum::QuorumHealth;
+use crate::insight::span;
+use crate::output::{self, OutputFormat, Page, Table, dash, number};
+
+/// An election takes about a second, and is no outage.
+const ELECTION_MAX: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Serialize)]
 struct QuorumReport {
     cluster_id: String,
     leader_id: Option<i32>,
+    has_majority: bool,
     leader_epoch: i64,
     high_watermark: i64,
     controllers: Vec<ControllerEntry>,
@@ -25,6 +34,7 @@ struct ControllerEntry {
     controller_id: i32,
     endpoint: String,
     voter: bool,
+    reachable: bool,
     log_end_offset: Option<i64>,
     lag: Option<i64>,
     last_fetch_timestamp_ms: Option<i64>,
@@ -83,7 +93,7 @@ async fn features(context: &Context) -> Result<(), CliError> {
             ]
         };
         let rows: Vec<Vec<String>> = features.features.iter().map(row).collect();
-        table(&["FEATURE", "LEVEL", "SUPPORTED"], &rows)
+        Table::new(&["FEATURE", "LEVEL", "SUPPORTED"], &rows)
     })
 }
 
@@ -124,49 +134,91 @@ fn known(number: i64) -> Option<i64> {
     (number >= 0).then_some(number)
 }
 
+/// Reads the state of the quorum, and waits briefly for the end of an election.
+pub async fn read(context: &Context) -> Result<QuorumStatusResponse, CliError> {
+    let (mut admin, deadline) = (context.admin()?, context.world.instant() + ELECTION_MAX.min(context.global.timeout));
+    loop {
+        let status = admin.call("quorum", QuorumStatusRequest::default()).await?;
+        let health = QuorumHealth::of(&status);
+        if health.active.is_some() || !health.has_majority() || context.world.instant() >= deadline {
+            return Ok(status);
+        }
+        context.world.sleep(POLL_INTERVAL).await;
+    }
+}
+
 async fn status(context: &Context) -> Result<(), CliError> {
-    let ask = QuorumStatusRequest::default();
-    let status = QuorumReport::from(context.admin()?.call("quorum", ask).await?);
-    output::print(context.global.output, &status, |status| {
-        let number = |n: Option<i64>| n.map_or_else(|| "-".to_owned(), |n| n.to_string());
-        let row = |controller: &ControllerEntry| {
-            let role = match (Some(controller.controller_id) == status.leader_id, controller.voter) {
-                (true, _) => "active",
-                (false, true) => "follower",
-                (false, false) => "observer",
-            };
-            vec![
-                controller.controller_id.to_string(),
-                role.to_owned(),
-                controller.endpoint.clone(),
-                number(controller.log_end_offset),
-                number(controller.lag),
-            ]
-        };
-        let mut rows: Vec<Vec<String>> = status.controllers.iter().map(row).collect();
-        rows.extend(status.observers.iter().map(|broker| {
-            let (role, endpoint) = ("broker".to_owned(), "-".to_owned());
-            vec![broker.broker_id.to_string(), role, endpoint, number(broker.metadata_offset), number(broker.lag)]
-        }));
-        format!(
-            "cluster {}  active controller {}  epoch {}  high watermark {}\n{}",
-            status.cluster_id,
-            id(status.leader_id.unwrap_or(-1)),
-            status.leader_epoch,
-            status.high_watermark,
-            table(&["NODE", "ROLE", "ENDPOINT", "LOG END", "LAG"], &rows)
-        )
+    let status = read(context).await?;
+    let outage = QuorumHealth::of(&status).outage();
+    output::print_verdict(context.global.output, &QuorumReport::from(status), |status| page(context, status))?;
+    outage.map_or(Ok(()), |outage| {
+        Err(CliError::failed(format!("{outage}; topics and leaders cannot change until enough controllers run")))
     })
+}
+
+fn page(context: &Context, status: &QuorumReport) -> Page {
+    let heard = |time: Option<i64>| {
+        number(time.map(|time| match context.global.output {
+            OutputFormat::Text => format!("{} ago", span(context.clock().now_ms - time)),
+            format => format.time(time),
+        }))
+    };
+    let controllers = status.controllers.iter().map(|one| {
+        let role = match status.leader_id {
+            _ if !one.reachable => "unreachable",
+            _ if !one.voter => "observer",
+            Some(leader) if leader == one.controller_id => "active",
+            Some(_) => "follower",
+            None => "waiting",
+        };
+        [
+            one.controller_id.to_string(),
+            role.to_owned(),
+            dash(&one.endpoint),
+            number(one.log_end_offset),
+            number(one.lag),
+            heard(one.last_fetch_timestamp_ms),
+        ]
+    });
+    let brokers = status.observers.iter().map(|one| {
+        [
+            one.broker_id.to_string(),
+            "broker".to_owned(),
+            dash(""),
+            number(one.metadata_offset),
+            number(one.lag),
+            heard(one.last_fetch_timestamp_ms),
+        ]
+    });
+    let table = Table::new(&["NODE", "ROLE", "ENDPOINT", "LOG END", "LAG", "LAST HEARD"], controllers.chain(brokers))
+        .optional(&["LOG END", "ENDPOINT"])
+        .alarms(status.controllers.iter().map(|one| !one.reachable))
+        .if_empty("no controller responds");
+    let state = match status.leader_id {
+        Some(leader) => format!("active controller {leader}"),
+        None if status.has_majority => "electing".to_owned(),
+        None => "no majority".to_owned(),
+    };
+    let (epoch, committed) = (number(known(status.leader_epoch)), number(known(status.high_watermark)));
+    Page::of(format!("cluster {}  {state}  epoch {epoch}  high watermark {committed}", status.cluster_id)).table(table)
 }
 
 impl From<QuorumStatusResponse> for QuorumReport {
     fn from(answer: QuorumStatusResponse) -> Self {
+        let health = QuorumHealth::of(&answer);
+        let is_reachable = |id| !health.silent.contains(&id);
         let controllers = answer.controllers.into_iter().map(|controller| ControllerEntry {
             controller_id: controller.controller_id,
-            endpoint: format!("{}:{}", controller.host, controller.port),
+            endpoint: if controller.port == 0 {
+                String::new()
+            } else {
+                format!("{}:{}", controller.host, controller.port)
+            },
+            reachable: is_reachable(controller.controller_id),
             voter: controller.voter,
             log_end_offset: (controller.log_end_offset >= 0).then_some(controller.log_end_offset),
-            lag: (controller.lag >= 0 && controller.log_end_offset >= 0).then_some(controller.lag),
+            lag: known(controller.lag)
+                .filter(|_| controller.log_end_offset >= 0 && is_reachable(controller.controller_id)),
             last_fetch_timestamp_ms: known(controller.last_fetch_timestamp_ms),
             last_caught_up_timestamp_ms: known(controller.last_caught_up_timestamp_ms),
         });
@@ -181,7 +233,8 @@ impl From<QuorumStatusResponse> for QuorumReport {
         });
         Self {
             cluster_id: answer.cluster_id,
-            leader_id: (answer.leader_id >= 0).then_some(answer.leader_id),
+            leader_id: health.active,
+            has_majority: health.has_majority(),
             leader_epoch: answer.leader_epoch,
             high_watermark: answer.high_watermark,
             controllers,

@@ -3,23 +3,22 @@
 use std::path::Path;
 use std::time::Duration;
 
-use odradek_common::config::HostPort;
 use odradek_proto::admin::{
-    AlterReassignmentsRequest, ListBrokersRequest, ListReassignmentsRequest, OngoingReassignment, PartitionName,
-    PartitionOutcome, PlanReassignmentRequest, PlannedMove, Reassignment,
+    AlterReassignmentsRequest, ListReassignmentsRequest, OngoingReassignment, PartitionName, PartitionOutcome,
+    PlanReassignmentRequest, PlannedMove, Reassignment,
 };
 use serde::{Deserialize, Serialize};
 
 use super::Context;
 use super::elect::partitions;
 use super::pace::{self, MovePace};
-use crate::admin::{Admin, PAGE};
+use crate::admin::PAGE;
 use crate::args::{ReassignCancelArgs, ReassignCommand, ReassignPlanArgs, ReassignRunArgs};
+use crate::cluster::ClusterAdmin;
 use crate::error::CliError;
 use crate::input::read_text_or_stdin;
-use crate::kafka::Cluster;
 use crate::kafka::log_dirs::ReplicaSizes;
-use crate::output::{self, OutputFormat, ids, table};
+use crate::output::{self, OutputFormat, Page, Table, ids};
 
 /// The interval of `watch`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,7 +63,7 @@ impl PlanEntry {
 
 async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), CliError> {
     let request = PlanReassignmentRequest {
-        topics: command.topic,
+        topics: super::selection::topic_names(&mut context.admin()?, command.topic).await?,
         brokers: command.brokers,
         replication_factor: command.replication_factor.unwrap_or(0),
         ..Default::default()
@@ -76,33 +75,12 @@ async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), CliErr
         false => sizes(context).await,
     };
     let plan = plan_with_sizes(moves, sizes.as_ref());
-    output::print(context.global.output, &plan, text_of_plan)
+    output::print(context.global.output, &plan, |plan| text_of_plan(plan, context.global.output))
 }
 
 /// The sizes of replicas, which are for information only. `None` if no broker responds.
 pub async fn sizes(context: &Context) -> Option<ReplicaSizes> {
-    // The controllers list the brokers, because a bootstrap address from the environment may belong to another cluster.
-    let brokers = match context.global.bootstrap {
-        Some(_) => context.bootstrap().ok()?,
-        None => match listed_brokers(context).await {
-            Ok(listed) if !listed.is_empty() => listed,
-            _ => context.bootstrap().ok()?,
-        },
-    };
-    let mut cluster = Cluster::open_brokers(&context.world, brokers, context.global.timeout).await.ok()?;
-    Some(ReplicaSizes::fetch(&mut cluster).await)
-}
-
-/// One address of each serving broker.
-async fn listed_brokers(context: &Context) -> Result<Vec<HostPort>, CliError> {
-    let ask = ListBrokersRequest::default();
-    let brokers = context.admin()?.call("brokers", ask).await?.brokers;
-    let address = |endpoint: &String| endpoint.split_once("://").and_then(|(_, address)| address.parse().ok());
-    Ok(brokers
-        .iter()
-        .filter(|broker| !broker.fenced)
-        .filter_map(|broker| broker.endpoints.iter().find_map(address))
-        .collect())
+    Some(ReplicaSizes::fetch(&mut context.each_broker().await.ok()?).await)
 }
 
 fn plan_with_sizes(moves: Vec<PlannedMove>, sizes: Option<&ReplicaSizes>) -> ReassignmentPlan {
@@ -123,23 +101,19 @@ fn plan_with_sizes(moves: Vec<PlannedMove>, sizes: Option<&ReplicaSizes>) -> Rea
     ReassignmentPlan { version: 1, partitions, bytes }
 }
 
-fn text_of_plan(plan: &ReassignmentPlan) -> String {
-    if plan.partitions.is_empty() {
-        return "nothing has to move".to_owned();
-    }
-    let size = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), output::bytes);
+fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
+    let size = |bytes: Option<u64>| output::number(bytes.map(|bytes| format.bytes(bytes)));
     let row = |one: &PlanEntry| {
         let partition = one.partition.to_string();
         vec![one.topic.clone(), partition, ids(&one.current), ids(&one.replicas), ids(&one.adding()), size(one.bytes)]
     };
     let rows: Vec<Vec<String>> = plan.partitions.iter().map(row).collect();
     let moved: usize = plan.partitions.iter().map(|one| one.adding().len()).sum();
-    format!(
-        "{}{} partitions change; {moved} replicas move, {}\n",
-        table(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES"], &rows),
-        plan.partitions.len(),
-        plan.bytes.map_or_else(|| "of unknown size".to_owned(), output::bytes),
+    let total = plan.bytes.map_or_else(|| "of unknown size".to_owned(), output::bytes);
+    Page::from(
+        Table::new(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES"], &rows).if_empty("nothing has to move"),
     )
+    .lines((!rows.is_empty()).then(|| format!("{} partitions change; {moved} replicas move, {total}", rows.len())))
 }
 
 fn read_plan(context: &Context, path: &Path) -> Result<ReassignmentPlan, CliError> {
@@ -210,7 +184,7 @@ async fn cancel(context: &Context, command: ReassignCancelArgs) -> Result<(), Cl
     report(context, outcomes, "cancelled", false)
 }
 
-async fn alter(
+pub async fn alter(
     context: &Context,
     reassignments: Vec<Reassignment>,
     keep_replication_factor: bool,
@@ -219,10 +193,9 @@ async fn alter(
     for piece in reassignments.chunks(PAGE) {
         let request =
             AlterReassignmentsRequest { reassignments: piece.to_vec(), keep_replication_factor, ..Default::default() };
-        admin.renew();
         let answer = admin.call("reassignments", request).await;
         let mut outcomes = answer.map_err(|error| with_progress(error, done.len(), reassignments.len()))?.partitions;
-        if admin.in_doubt && piece.iter().all(|one| one.cancel) {
+        if admin.in_doubt() && piece.iter().all(|one| one.cancel) {
             // An earlier attempt, whose response was lost, may have cancelled the move.
             let undone = outcomes.iter_mut().filter(|one| one.error == "NO_REASSIGNMENT_IN_PROGRESS");
             undone.for_each(|one| one.error.clear());
@@ -275,13 +248,8 @@ fn report(context: &Context, outcomes: Vec<PartitionOutcome>, done: &str, is_beg
                 };
                 vec![one.topic.clone(), one.partition.to_string(), result]
             };
-            match outcomes.partitions.is_empty() {
-                true => "no partition matches".to_owned(),
-                false => {
-                    let rows: Vec<Vec<String>> = outcomes.partitions.iter().map(row).collect();
-                    table(&["TOPIC", "PARTITION", "RESULT"], &rows)
-                }
-            }
+            Table::new(&["TOPIC", "PARTITION", "RESULT"], outcomes.partitions.iter().map(row))
+                .if_empty("no partition matches")
         })?;
     }
     match refused {
@@ -290,7 +258,7 @@ fn report(context: &Context, outcomes: Vec<PartitionOutcome>, done: &str, is_beg
     }
 }
 
-async fn ongoing(admin: &mut Admin, topics: &[String]) -> Result<Vec<OngoingReassignment>, CliError> {
+pub async fn ongoing(admin: &mut ClusterAdmin, topics: &[String]) -> Result<Vec<OngoingReassignment>, CliError> {
     let (mut found, mut more) = (Vec::<OngoingReassignment>::new(), true);
     while more {
         let after =
@@ -336,9 +304,6 @@ async fn list(context: &Context, topics: Vec<String>) -> Result<(), CliError> {
     });
     let listing = ReassignmentsReport { reassignments: ongoing.collect() };
     output::print(context.global.output, &listing, |listing| {
-        if listing.reassignments.is_empty() {
-            return "no partition is being reassigned".to_owned();
-        }
         let row = |one: &ReassignmentEntry| {
             vec![
                 one.topic.clone(),
@@ -350,7 +315,8 @@ async fn list(context: &Context, topics: Vec<String>) -> Result<(), CliError> {
             ]
         };
         let rows: Vec<Vec<String>> = listing.reassignments.iter().map(row).collect();
-        table(&["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "ISR"], &rows)
+        Table::new(&["TOPIC", "PARTITION", "REPLICAS", "ADDING", "REMOVING", "ISR"], &rows)
+            .if_empty("no partition is being reassigned")
     })
 }
 
@@ -375,7 +341,6 @@ async fn watch(context: &Context, topics: Vec<String>) -> Result<(), CliError> {
     let mut last = None;
     let mut pace = None;
     loop {
-        admin.renew();
         let ongoing = ongoing(&mut admin, &topics).await?;
         let sizes = match ongoing.is_empty() {
             true => None,

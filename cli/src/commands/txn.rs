@@ -10,7 +10,7 @@ use crate::args::{TxnAbortArgs, TxnCommand, TxnFindHangingArgs, TxnListArgs};
 use crate::error::{CliError, Exit};
 use crate::kafka::Cluster;
 use crate::kafka::transactions::{TransactionFilter, TransactionWriter, by_topic};
-use crate::output::{self, ids, table};
+use crate::output::{self, Page, Table, ids};
 
 pub async fn execute(context: &Context, command: TxnCommand) -> Result<(), CliError> {
     match command {
@@ -19,10 +19,6 @@ pub async fn execute(context: &Context, command: TxnCommand) -> Result<(), CliEr
         TxnCommand::FindHanging(command) => find_hanging(context, command).await,
         TxnCommand::Abort(command) => abort(context, command).await,
     }
-}
-
-async fn brokers(context: &Context) -> Result<Cluster, CliError> {
-    Cluster::open_brokers(&context.world, context.bootstrap()?, context.global.timeout).await
 }
 
 fn millis(duration: Duration) -> i64 {
@@ -51,7 +47,7 @@ async fn list(context: &Context, command: TxnListArgs) -> Result<(), CliError> {
         longer_than: command.longer_than.map(millis),
         pattern: command.pattern,
     };
-    let found = brokers(context).await?.transactions(&wanted).await?;
+    let found = context.each_broker().await?.transactions(&wanted).await?;
     let transactions = found.into_iter().map(|(coordinator, state)| TransactionEntry {
         transactional_id: state.transactional_id.to_string(),
         coordinator,
@@ -60,9 +56,6 @@ async fn list(context: &Context, command: TxnListArgs) -> Result<(), CliError> {
     });
     let listing = TransactionsReport { transactions: transactions.collect() };
     output::print(context.global.output, &listing, |listing| {
-        if listing.transactions.is_empty() {
-            return "no transactions".to_owned();
-        }
         let row = |one: &TransactionEntry| {
             vec![
                 one.transactional_id.clone(),
@@ -72,7 +65,7 @@ async fn list(context: &Context, command: TxnListArgs) -> Result<(), CliError> {
             ]
         };
         let rows: Vec<Vec<String>> = listing.transactions.iter().map(row).collect();
-        table(&["TRANSACTIONAL ID", "COORDINATOR", "PRODUCER", "STATE"], &rows)
+        Table::new(&["TRANSACTIONAL ID", "COORDINATOR", "PRODUCER", "STATE"], &rows).if_empty("no transactions")
     })
 }
 
@@ -115,22 +108,20 @@ impl TransactionReport {
         }
     }
 
-    fn text(&self) -> String {
-        let started = self.started_ms.map_or_else(|| "-".to_owned(), crate::time::format);
-        let mut text = format!(
-            "{}: {}, producer {} in epoch {}, coordinated by broker {}, timeout {} ms, began {started}\n",
+    fn text(&self) -> Page {
+        let started = self.started_ms.map_or_else(|| "-".to_owned(), crate::time::both);
+        let text = format!(
+            "{}: {}, producer {} in epoch {}, coordinated by broker {}, timeout {} ms, began {started}",
             self.transactional_id, self.state, self.producer_id, self.producer_epoch, self.coordinator, self.timeout_ms
         );
-        for topic in &self.partitions {
-            text.push_str(&format!("  {}: {}\n", topic.topic, ids(&topic.partitions)));
-        }
-        text
+        Page::of(text)
+            .lines(self.partitions.iter().map(|topic| format!("  {}: {}", topic.topic, ids(&topic.partitions))))
     }
 }
 
 /// Prints each transaction, as one line in JSON. Unknown ids are reported at the end.
 async fn describe(context: &Context, wanted: &[String]) -> Result<(), CliError> {
-    let mut cluster = brokers(context).await?;
+    let mut cluster = context.each_broker().await?;
     let mut missing = Vec::new();
     for id in wanted {
         match cluster.transaction(id).await? {
@@ -171,7 +162,7 @@ struct OpenTransaction {
 }
 
 async fn find_hanging(context: &Context, command: TxnFindHangingArgs) -> Result<(), CliError> {
-    let mut cluster = brokers(context).await?;
+    let mut cluster = context.each_broker().await?;
     let topics = match &command.topic {
         Some(topic) => vec![topic.clone()],
         None => cluster.topics().await?,
@@ -202,9 +193,6 @@ async fn find_hanging(context: &Context, command: TxnFindHangingArgs) -> Result<
         }
     }
     output::print(context.global.output, &HangingReport { hanging }, |found| {
-        if found.hanging.is_empty() {
-            return "no transaction hangs".to_owned();
-        }
         let row = |one: &OpenTransaction| {
             vec![
                 one.topic.clone(),
@@ -213,11 +201,12 @@ async fn find_hanging(context: &Context, command: TxnFindHangingArgs) -> Result<
                 one.producer_epoch.to_string(),
                 one.coordinator_epoch.to_string(),
                 one.start_offset.to_string(),
-                crate::time::format(one.last_write_ms),
+                context.global.output.time(one.last_write_ms),
             ]
         };
         let rows: Vec<Vec<String>> = found.hanging.iter().map(row).collect();
-        table(&["TOPIC", "PARTITION", "PRODUCER", "EPOCH", "COORDINATOR EPOCH", "FROM", "LAST WRITE"], &rows)
+        Table::new(&["TOPIC", "PARTITION", "PRODUCER", "EPOCH", "COORDINATOR EPOCH", "FROM", "LAST WRITE"], &rows)
+            .if_empty("no transaction hangs")
     })
 }
 

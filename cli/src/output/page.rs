@@ -47,6 +47,11 @@ impl Page {
         self
     }
 
+    #[cfg(test)]
+    pub fn plain(&self) -> String {
+        self.text(Screen::default()).trim_end().to_owned()
+    }
+
     pub(super) fn text(&self, screen: Screen) -> String {
         let block = |block: &PageBlock| match block {
             PageBlock::Line(line) => sentence(line, screen),

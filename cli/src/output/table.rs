@@ -62,6 +62,11 @@ impl Table {
         Self { if_empty: Some(sentence.into()), ..self }
     }
 
+    /// The table for a file: no colour, and any width.
+    pub fn plain(&self) -> String {
+        self.text(Screen::default())
+    }
+
     pub(super) fn tsv(&self) -> String {
         let cell = |cell: &String| escape(&cell.replace('\\', r"\\")).into_owned();
         self.rows.iter().map(|row| row.iter().map(cell).collect::<Vec<_>>().join("\t") + "\n").collect()

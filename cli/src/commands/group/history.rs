@@ -4,7 +4,7 @@ use odradek_proto::admin::{DescribeGroupResponse, GroupHistory, PartitionMove, R
 use serde::Serialize;
 
 use super::dash;
-use crate::output::{ids, table};
+use crate::output::{OutputFormat, Page, Table, ids};
 use crate::time;
 
 #[derive(Serialize)]
@@ -106,7 +106,7 @@ pub fn of(answer: &DescribeGroupResponse, history: GroupHistory) -> HistoryRepor
     }
 }
 
-pub fn text(history: &HistoryReport) -> String {
+pub fn text(history: &HistoryReport, format: OutputFormat) -> Page {
     let dropped = match history.dropped {
         0 => String::new(),
         count => format!(", without the {count} oldest"),
@@ -115,18 +115,15 @@ pub fn text(history: &HistoryReport) -> String {
         ("group", history.group.clone()),
         ("state", history.state.clone()),
         ("coordinator", format!("{} ({})", history.coordinator, history.coordinator_address)),
-        ("known since", format!("{}{dropped}", history.since)),
+        ("known since", format!("{}{dropped}", time::both(history.since_ms))),
     ];
-    let head: String = head.iter().map(|(name, value)| format!("{name:<12} {value}\n")).collect();
-    if history.rebalances.is_empty() {
-        return head + "it has not rebalanced since";
-    }
-    let rows: Vec<Vec<String>> = history.rebalances.iter().flat_map(rows).collect();
-    head + &table(&["TIME", "EPOCH", "OUTCOME", "SECONDS", "WHAT", "MEMBER", "MORE"], &rows)
+    let rows = history.rebalances.iter().flat_map(|one| rows(one, format));
+    let table = Table::new(&["TIME", "EPOCH", "OUTCOME", "SECONDS", "WHAT", "MEMBER", "MORE"], rows);
+    Page::default().fields(head).table(table.if_empty("it has not rebalanced since"))
 }
 
 /// One row for each cause and each move. Only the first row has the rebalance's own columns.
-fn rows(one: &RebalanceEntry) -> Vec<Vec<String>> {
+fn rows(one: &RebalanceEntry, format: OutputFormat) -> Vec<Vec<String>> {
     let name = |member: &Option<String>| member.clone().unwrap_or_else(|| "-".to_owned());
     let mut events: Vec<[String; 3]> = Vec::new();
     for cause in &one.causes {
@@ -158,8 +155,8 @@ fn rows(one: &RebalanceEntry) -> Vec<Vec<String>> {
         events.push(["-".to_owned(), "-".to_owned(), "-".to_owned()]);
     }
     let seconds = format!("{}.{:03}", one.took_ms / 1_000, one.took_ms % 1_000);
-    let mut of_entry =
-        vec![one.at.clone(), format!("{} -> {}", one.from_epoch, one.to_epoch), one.outcome.clone(), seconds];
+    let at = if format == OutputFormat::Text { time::local(one.at_ms) } else { one.at.clone() };
+    let mut of_entry = vec![at, format!("{} -> {}", one.from_epoch, one.to_epoch), one.outcome.clone(), seconds];
     let rows = events.into_iter().map(|event| {
         let mut row = std::mem::replace(&mut of_entry, vec![String::new(); 4]);
         row.extend(event);

@@ -10,11 +10,12 @@ use serde::Serialize;
 
 use super::super::Context;
 use super::{csv, number};
-use crate::admin::{Admin, exit_for};
-use crate::args::{PartitionSelection, ResetOffsetsArgs, ResetTarget};
+use crate::admin::exit_for;
+use crate::args::{GroupSelection, PartitionSelection, ResetOffsetsArgs, ResetTarget};
+use crate::cluster::ClusterAdmin;
 use crate::error::CliError;
 use crate::input::read_text_or_stdin;
-use crate::output::{self, OutputFormat, id, table};
+use crate::output::{self, OutputFormat, Page, Table, id};
 
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
@@ -60,11 +61,13 @@ pub async fn reset(context: &Context, mut command: ResetOffsetsArgs) -> Result<(
         return Err(CliError::usage("--export prints CSV; leave out --output json"));
     }
     let groups = std::mem::take(&mut command.groups);
+    let names = crate::commands::selection::group_names(&mut context.admin()?, &groups.groups).await?;
     // Files for several groups have the group on each line.
-    let is_single = groups.groups.len() == 1;
+    let is_single = names.len() == 1 && names == groups.groups;
     let task = ResetTask { is_all: groups.all_groups, is_single, plan: plan(context, &command)?, command };
-    let one = async |admin: &mut Admin, group: &str, follows| reset_one(context, admin, &task, group, follows).await;
-    super::for_each_group(&mut context.admin()?, groups, one).await
+    let one =
+        async |admin: &mut ClusterAdmin, group: &str, follows| reset_one(context, admin, &task, group, follows).await;
+    super::for_each_group(&mut context.admin()?, GroupSelection { groups: names, ..groups }, one).await
 }
 
 /// The reset that is applied to each group.
@@ -84,7 +87,7 @@ enum ResetPlan {
 
 async fn reset_one(
     context: &Context,
-    admin: &mut Admin,
+    admin: &mut ClusterAdmin,
     ResetTask { is_all, is_single, plan, command }: &ResetTask,
     group: &str,
     follows: bool,
@@ -110,10 +113,10 @@ async fn reset_one(
     };
     for offset in &offsets {
         if let (Some(asked), true) = (offset.asked_offset, offset.error.is_empty()) {
-            eprintln!(
-                "odradek: warning: group {group}: {}-{}: offset {asked} is out of the log's range; {} is the nearest in it",
+            output::note(&format!(
+                "warning: group {group}: {}-{}: offset {asked} is out of the log's range; {} is the nearest in it",
                 offset.topic, offset.partition, offset.new_offset
-            );
+            ));
         }
     }
     let failed: Vec<&ResetOffset> = offsets.iter().filter(|offset| !offset.error.is_empty()).collect();
@@ -124,10 +127,10 @@ async fn reset_one(
         group: group.to_owned(),
     };
     if !command.export {
-        output::print(context.global.output, &reset, |reset| match (*is_single, follows) {
-            (true, _) => text(reset),
-            (false, false) => format!("group {group}\n{}", text(reset)),
-            (false, true) => format!("\ngroup {group}\n{}", text(reset)),
+        output::print(context.global.output, &reset, |reset| {
+            let time = command.to.to_datetime.map(|time| format!("to {}", crate::time::both(time)));
+            text(Page::default().lines((!is_single).then(|| format!("group {group}"))).lines(time), reset)
+                .apart(follows)
         })?;
     } else if failed.is_empty() {
         let rows = offsets.iter().map(|offset| (offset.topic.as_str(), offset.partition, offset.new_offset));
@@ -147,7 +150,7 @@ async fn reset_one(
 }
 
 async fn ask(
-    admin: &mut Admin,
+    admin: &mut ClusterAdmin,
     group: &str,
     resets: Vec<OffsetReset>,
     validate_only: bool,
@@ -169,7 +172,11 @@ impl From<csv::OffsetRow> for OffsetReset {
 
 /// Plans the shift, then commits the resulting offsets. A call is repeated when its response is lost, and a repeated shift would go
 /// twice as far.
-async fn shift(admin: &mut Admin, group: &str, resets: Vec<OffsetReset>) -> Result<ResetOffsetsResponse, CliError> {
+async fn shift(
+    admin: &mut ClusterAdmin,
+    group: &str,
+    resets: Vec<OffsetReset>,
+) -> Result<ResetOffsetsResponse, CliError> {
     let mut planned = ask(admin, group, resets, true).await?;
     if planned.offsets.is_empty() || planned.offsets.iter().any(|offset| !offset.error.is_empty()) {
         return Ok(planned);
@@ -224,9 +231,10 @@ fn kind_and_value(to: &ResetTarget, now_ms: i64) -> (ResetKind, i64) {
     }
 }
 
-fn text(reset: &ResetReport) -> String {
+fn text(page: Page, reset: &ResetReport) -> Page {
     if reset.offsets.is_empty() {
-        return format!("group {} has committed nothing: name topics by --topic", reset.group);
+        let nothing = format!("group {} has committed nothing: name topics by --topic", reset.group);
+        return page.table(Table::default().if_empty(nothing));
     }
     let row = |offset: &ResetEntry| {
         let change = offset.new_offset.zip(offset.old_offset).map(|(new, old)| new.saturating_sub(old));
@@ -239,7 +247,7 @@ fn text(reset: &ResetReport) -> String {
         ]
     };
     let rows: Vec<Vec<String>> = reset.offsets.iter().map(row).collect();
-    let rows = table(&["TOPIC", "PARTITION", "OLD OFFSET", "NEW OFFSET", "CHANGE"], &rows);
+    let rows = Table::new(&["TOPIC", "PARTITION", "OLD OFFSET", "NEW OFFSET", "CHANGE"], &rows);
     let end = match reset.executed {
         true => format!("group {} goes on from there", reset.group),
         false if reset.is_new => {
@@ -248,7 +256,7 @@ fn text(reset: &ResetReport) -> String {
         false => "nothing is changed: this is what --execute does".to_owned(),
     };
     // Failures are reported as the command's error.
-    if reset.offsets.iter().any(|offset| offset.error.is_some()) { rows } else { format!("{rows}{end}") }
+    page.table(rows).lines(reset.offsets.iter().all(|offset| offset.error.is_none()).then_some(end))
 }
 
 // ---------------------------------------------------------------- delete
@@ -283,7 +291,7 @@ pub async fn delete(context: &Context, group: String, topics: Vec<PartitionSelec
             let result = one.error.clone().unwrap_or_else(|| "deleted".to_owned());
             vec![one.topic.clone(), id(one.partition), result]
         };
-        table(&["TOPIC", "PARTITION", "RESULT"], &deleted.partitions.iter().map(row).collect::<Vec<_>>())
+        Table::new(&["TOPIC", "PARTITION", "RESULT"], deleted.partitions.iter().map(row))
     })?;
     let mut failed = outcomes.iter().filter(|outcome| !outcome.error.is_empty());
     let Some(first) = failed.next() else { return Ok(()) };
@@ -311,6 +319,10 @@ mod tests {
         by_duration: None,
         from_file: None,
     };
+
+    fn text(reset: &ResetReport) -> String {
+        super::text(Page::default(), reset).plain()
+    }
 
     #[test]
     fn each_target_has_its_kind() {

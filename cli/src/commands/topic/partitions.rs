@@ -8,7 +8,7 @@ use crate::commands::Context;
 use crate::error::CliError;
 use crate::kafka::Cluster;
 use crate::kafka::leaders::{EARLIEST, LATEST};
-use crate::output::{self, table};
+use crate::output::{self, Page, Table};
 
 #[derive(Serialize)]
 struct OffsetsReport {
@@ -80,7 +80,10 @@ pub async fn offsets(
             None => &["PARTITION", "EARLIEST", "LATEST", "OFFSETS"],
             Some(_) => &["PARTITION", "OFFSET"],
         };
-        table(head, &rows)
+        let time = special
+            .filter(|time| *time >= 0 && output::terminal_width().is_some())
+            .map(|time| format!("at {}", crate::time::both(time)));
+        Page::default().table(Table::new(head, &rows)).lines(time)
     })
 }
 
@@ -126,9 +129,6 @@ pub async fn producers(context: &Context, topic: &str, partitions: &[i32]) -> Re
         .collect();
     let producers = ProducersReport { topic: topic.to_owned(), producers };
     output::print(context.global.output, &producers, |producers| {
-        if producers.producers.is_empty() {
-            return format!("no idempotent or transactional producer has written to {} lately", producers.topic);
-        }
         let number = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |number| number.to_string());
         let row = |one: &ProducerEntry| {
             vec![
@@ -136,11 +136,12 @@ pub async fn producers(context: &Context, topic: &str, partitions: &[i32]) -> Re
                 one.producer_id.to_string(),
                 one.producer_epoch.to_string(),
                 number(one.last_sequence.map(i64::from)),
-                one.last_timestamp_ms.map_or_else(|| "-".to_owned(), crate::time::format),
+                one.last_timestamp_ms.map_or_else(|| "-".to_owned(), |time| context.global.output.time(time)),
                 number(one.transaction_start_offset),
             ]
         };
         let rows: Vec<Vec<String>> = producers.producers.iter().map(row).collect();
-        table(&["PARTITION", "PRODUCER", "EPOCH", "SEQUENCE", "LAST WRITE", "TRANSACTION FROM"], &rows)
+        Table::new(&["PARTITION", "PRODUCER", "EPOCH", "SEQUENCE", "LAST WRITE", "TRANSACTION FROM"], &rows)
+            .if_empty(format!("no idempotent or transactional producer has written to {} lately", producers.topic))
     })
 }

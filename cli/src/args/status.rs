@@ -1,0 +1,41 @@
+//! Arguments of `odradek status` and `changes`.
+
+use std::time::Duration;
+
+use clap::Args as ClapArgs;
+
+#[derive(Debug, ClapArgs)]
+#[command(after_help = "\
+Checks the controllers' majority, the brokers, leaders and replicas, the disks, and the lag of groups. Each problem is printed with
+the command to type next.
+
+A disk is a problem when it is offline, nearly full, or full within a week at the rate of the last day. A group without members
+counts only for about an hour after they left; `odradek group lag` shows every group.
+
+Exit codes: 0 healthy; 1 something needs you; 3 no node responds.")]
+pub struct StatusArgs {
+    /// The lag from which a group is a problem.
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = crate::format::units::duration)]
+    pub late: Duration,
+}
+
+#[derive(Debug, ClapArgs)]
+#[command(after_help = "\
+Examples:
+  odradek changes --since yesterday
+  odradek changes topic/orders --since 7d
+  odradek changes 'broker/*' --since 'yesterday 22:00' --until 06:00")]
+pub struct ChangesArgs {
+    /// Only changes of topic/NAME, broker/ID or group/NAME. A name alone and patterns work too.
+    #[arg(value_name = "WHAT")]
+    pub of: Option<String>,
+    /// The start, such as 2h, yesterday, 14:00 or '2026-01-31 12:00', in local time.
+    #[arg(long, alias = "from", value_name = "TIME", default_value = "24h", allow_hyphen_values = true, value_parser = crate::time::since)]
+    pub since: i64,
+    /// The end. Default: now.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = crate::time::since)]
+    pub until: Option<i64>,
+    /// Include the changes of leaders and ISRs that the cluster made by itself.
+    #[arg(long, short)]
+    pub all: bool,
+}

@@ -1,0 +1,198 @@
+//! Sends requests that any broker can answer, and retries until `--timeout`.
+//!
+//! The first address is preferred. A broker responds to a change once it has applied it, so the next command sees that change.
+
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures::future::select_ok;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_controller_core::ApiError;
+use odradek_metadata::Image;
+use odradek_node::World;
+use odradek_relay::Relay;
+use odradek_wire::metadata_request::MetadataRequestTopic;
+use odradek_wire::{ApiKey, ApiVersionsRequest, MetadataRequest, MetadataResponse, Request, Str};
+
+use super::identity::FoundControllers;
+use crate::admin::error_of;
+use crate::endpoints::joined;
+use crate::error::CliError;
+use crate::kafka::BrokerConnection;
+
+const PAUSE: Duration = Duration::from_millis(50);
+/// The head start of each address over the next one.
+const HEAD_START: Duration = Duration::from_millis(150);
+/// The age at which the metadata of a relay is read again, so that its retries find new leaders.
+const IMAGE_AGE_MAX: Duration = Duration::from_secs(1);
+
+pub struct BrokerClient {
+    pub world: World,
+    pub timeout: Duration,
+    /// Never empty.
+    addresses: Vec<HostPort>,
+    connection: Option<BrokerConnection>,
+    image: Option<(Instant, Image)>,
+    /// The result of the search for controllers, once it was made.
+    pub(super) controllers: Option<Option<FoundControllers>>,
+    pub(super) in_doubt: bool,
+}
+
+impl BrokerClient {
+    pub fn new(world: &World, addresses: Vec<HostPort>, timeout: Duration) -> Self {
+        Self {
+            world: world.clone(),
+            timeout,
+            addresses,
+            connection: None,
+            image: None,
+            controllers: None,
+            in_doubt: false,
+        }
+    }
+
+    /// The time limit to send in a request. The broker's error then arrives before this client gives up.
+    pub(super) fn timeout_ms(&self) -> i32 {
+        (self.timeout.as_millis() * 9 / 10).max(1) as i32
+    }
+
+    pub async fn call<R: Request>(&mut self, versions: (i16, i16), request: &R) -> Result<R::Response, CliError> {
+        self.in_doubt = false;
+        let (world, timeout, mut reason) = (self.world.clone(), self.timeout, String::from("no response"));
+        let attempts = async {
+            loop {
+                match self.attempt(versions, request).await {
+                    Ok(response) => return Ok(response),
+                    Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+                        return Err(CliError::failed(format!("{error}; this command needs a newer broker")));
+                    }
+                    Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error.into()),
+                    Err(error) => reason = error.to_string(),
+                }
+                world.sleep(PAUSE).await;
+            }
+        };
+        let outcome = world.timeout(timeout, attempts).await;
+        outcome.unwrap_or_else(|_| {
+            Err(CliError::unreachable(format!(
+                "no broker at {} could answer within {} s ({reason}); is the cluster up, and are these its brokers (--bootstrap)?",
+                joined(&self.addresses),
+                timeout.as_secs_f64()
+            )))
+        })
+    }
+
+    async fn attempt<R: Request>(&mut self, (min, max): (i16, i16), request: &R) -> io::Result<R::Response> {
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        let response = connection.call(&self.world, self.timeout, min, max, request).await;
+        self.in_doubt |= response.is_err();
+        self.connection = response.is_ok().then_some(connection);
+        response
+    }
+
+    async fn connect(&self) -> io::Result<BrokerConnection> {
+        let attempts = (0..).zip(&self.addresses).map(|(position, address)| {
+            Box::pin(async move {
+                self.world.sleep(HEAD_START * position).await;
+                let connection = BrokerConnection::open(&self.world, address).await?;
+                match connection.serves(ApiKey::Metadata) {
+                    true => Ok(connection),
+                    false => Err(io::Error::other(format!("{address} is a controller's port"))),
+                }
+            })
+        });
+        Ok(select_ok(attempts).await?.0)
+    }
+
+    pub(super) async fn serves(&mut self, key: ApiKey, version: i16) -> Result<bool, CliError> {
+        if self.connection.is_none() {
+            self.call((0, 0), &ApiVersionsRequest::default()).await?;
+        }
+        Ok(self.connection.as_ref().is_some_and(|connection| connection.version(key, version, version).is_ok()))
+    }
+
+    /// The brokers with these topics, or with all for `None`. Creates no topic.
+    pub async fn metadata(&mut self, topics: Option<&[&str]>) -> Result<MetadataResponse, CliError> {
+        let named = |name: &&str| MetadataRequestTopic { name: Some(Str::from(*name)), ..Default::default() };
+        let topics = topics.map(|topics| topics.iter().map(named).collect());
+        self.call((4, 12), &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).await
+    }
+
+    /// Runs work that needs coordinators or leaders.
+    pub async fn relayed<T>(&mut self, work: impl AsyncFnOnce(&Relay) -> T) -> Result<T, CliError> {
+        let image = Arc::new(Mutex::new(self.recent_image().await?));
+        let shared = image.clone();
+        let relay = Relay::new(
+            &self.world,
+            move || shared.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            self.timeout,
+        );
+        let refresh = async {
+            loop {
+                self.world.sleep(IMAGE_AGE_MAX).await;
+                if let Ok(newer) = self.recent_image().await {
+                    *image.lock().unwrap_or_else(PoisonError::into_inner) = newer;
+                }
+            }
+        };
+        let result = tokio::select! {
+            biased;
+            result = work(&relay) => result,
+            never = refresh => never,
+        };
+        // The relay settles its own lost responses.
+        self.in_doubt = false;
+        Ok(result)
+    }
+
+    pub async fn recent_image(&mut self) -> Result<Image, CliError> {
+        if let Some((read_at, image)) = &self.image
+            && self.world.instant() < *read_at + IMAGE_AGE_MAX
+        {
+            return Ok(image.clone());
+        }
+        let image = super::image::read(self, &[]).await?;
+        self.remember(image.clone());
+        Ok(image)
+    }
+
+    /// Stores an image that was just read.
+    pub fn remember(&mut self, image: Image) {
+        self.image = Some((self.world.instant(), image));
+    }
+}
+
+/// The fields `error` and `message` of one item's outcome.
+pub(super) fn outcome(code: i16, message: Option<Str>) -> (String, String) {
+    match ErrorCode::from_code(code) {
+        ErrorCode::None => Default::default(),
+        code => (code.name().to_owned(), message.map(String::from).unwrap_or_default()),
+    }
+}
+
+/// Turns a broker's error into the one that a controller returns for it.
+pub(super) fn check(subject: &str, code: i16, message: Option<Str>) -> Result<(), CliError> {
+    match ErrorCode::from_code(code) {
+        ErrorCode::None => Ok(()),
+        ErrorCode::RequestTimedOut | ErrorCode::NotController => Err(CliError::unreachable(format!(
+            "{subject}: no controller answered the broker in time, and a change may still take effect; `odradek quorum \
+             status` shows the controllers"
+        ))),
+        code => Err(refusal(subject, &ApiError::new(code, message.map(String::from).unwrap_or_default()))),
+    }
+}
+
+pub(super) fn refusal(subject: &str, error: &ApiError) -> CliError {
+    error_of(subject, &odradek_relay::status::status(error))
+}
+
+/// The result for the only item of a request.
+pub(super) fn only<T>(results: Vec<T>) -> Result<T, CliError> {
+    results.into_iter().next().ok_or_else(|| CliError::failed("the broker's response is empty"))
+}

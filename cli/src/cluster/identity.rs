@@ -1,0 +1,130 @@
+//! Identifies the nodes behind addresses: their role and their cluster. Also finds the controllers of a broker.
+
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use odradek_common::config::{HostPort, Voter};
+use odradek_node::{World, grpc};
+use odradek_proto::admin::{ConfigResourceType, QuorumStatusRequest};
+use odradek_proto::call::{AdminVersion, send};
+use odradek_wire::MetadataRequest;
+
+use super::BrokerClient;
+use crate::admin::Admin;
+use crate::error::{CliError, Exit};
+use crate::kafka::BrokerConnection;
+
+/// The wait for further nodes after the first has responded.
+const GRACE: Duration = Duration::from_millis(200);
+/// A command that has not ended after this time may have been given a wrong port.
+const SUSPICION_DELAY: Duration = Duration::from_millis(400);
+const PROBE_MAX: Duration = Duration::from_secs(5);
+/// Every broker of Odradek has a value for this config, and no broker of Apache Kafka has.
+const OWN_CONFIG: &str = "odradek.disk.free.hard.bytes";
+const CONTROLLER_CONFIGS: [&str; 2] = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NodeRole {
+    Broker,
+    Controller,
+}
+
+#[derive(Clone, Debug)]
+pub struct NodeIdentity {
+    pub address: HostPort,
+    pub cluster_id: String,
+}
+
+/// Controllers that a broker named, and the broker's cluster.
+#[derive(Clone)]
+pub struct FoundControllers {
+    pub addresses: Vec<HostPort>,
+    cluster_id: String,
+}
+
+/// Asks each address once, in the protocol of `role`. Addresses that do not respond are left out.
+pub async fn identify(world: &World, role: NodeRole, addresses: &[HostPort], limit: Duration) -> Vec<NodeIdentity> {
+    let ask = async |address: &HostPort| {
+        let cluster_id = match role {
+            NodeRole::Broker => cluster_of_broker(world, address, limit).await?,
+            NodeRole::Controller => cluster_of_controller(world, address).await?,
+        };
+        Some(NodeIdentity { address: address.clone(), cluster_id })
+    };
+    let pending: FuturesUnordered<_> = addresses.iter().map(|address| Box::pin(ask(address))).collect();
+    let (mut answers, mut found) = (pending.filter_map(std::future::ready), Vec::new());
+    while let Ok(Some(node)) = world.timeout(if found.is_empty() { limit } else { GRACE }, answers.next()).await {
+        found.push(node);
+    }
+    found
+}
+
+async fn cluster_of_broker(world: &World, address: &HostPort, limit: Duration) -> Option<String> {
+    let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
+    let mut connection = BrokerConnection::open(world, address).await.ok()?;
+    connection.call(world, limit, 4, 12, &request).await.ok()?.cluster_id.map(String::from)
+}
+
+async fn cluster_of_controller(world: &World, address: &HostPort) -> Option<String> {
+    let channel = grpc::channel(world, &address.host, address.port);
+    let ask = |version| send(channel.clone(), version, tonic::Request::new(QuorumStatusRequest { local: true }));
+    let status = match ask(AdminVersion::V2).await {
+        Err(status) if status.code() == tonic::Code::Unimplemented => ask(AdminVersion::V1).await,
+        answer => answer,
+    };
+    Some(status.ok()?.cluster_id)
+}
+
+/// Completes only if the addresses belong to nodes of the other role. A command races against this, and so need not wait for its
+/// timeout.
+pub async fn wrong_port(world: &World, role: NodeRole, addresses: &[HostPort]) -> CliError {
+    let (other, problem, flag) = match role {
+        NodeRole::Broker => (NodeRole::Controller, "a controller's port, not a broker's", "--admin"),
+        NodeRole::Controller => (NodeRole::Broker, "a broker's port, not a controller's", "--bootstrap"),
+    };
+    world.sleep(SUSPICION_DELAY).await;
+    if identify(world, role, addresses, PROBE_MAX).await.is_empty()
+        && let Some(NodeIdentity { address, .. }) = identify(world, other, addresses, PROBE_MAX).await.first()
+    {
+        return CliError::unreachable(format!("{address} is {problem}; use `{flag} {address}` instead"));
+    }
+    std::future::pending().await
+}
+
+impl BrokerClient {
+    /// The controllers in the broker's configuration, which it can report even without a majority. `None` for Apache Kafka.
+    pub async fn configured_controllers(&mut self) -> Result<Option<FoundControllers>, CliError> {
+        let metadata = self.metadata(Some(&[])).await?;
+        let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));
+        // The connected broker's id is unknown. It describes itself and refuses the other ids.
+        let names = [&CONTROLLER_CONFIGS[..], &[OWN_CONFIG]].concat();
+        let configs = super::configs::effective(self, ids.collect(), &names).await?;
+        let Some(own) = configs.into_values().find(|configs| configs.contains_key(OWN_CONFIG)) else { return Ok(None) };
+        let items = CONTROLLER_CONFIGS.iter().filter_map(|name| own.get(*name)).flat_map(|list| list.split(','));
+        let address = |item: &str| item.trim().parse().map(|voter: Voter| voter.address).or_else(|_| item.parse()).ok();
+        let cluster_id = metadata.cluster_id.map(String::from).unwrap_or_default();
+        Ok(Some(FoundControllers { addresses: items.filter_map(address).collect(), cluster_id }))
+    }
+
+    /// A client for the controllers that respond within `limit` and prove to be of the broker's cluster. From this machine, an
+    /// address such as localhost:9192 may lead to another cluster.
+    pub async fn reachable_controllers(&mut self, limit: Duration) -> Result<Option<Admin>, CliError> {
+        if self.controllers.is_none() {
+            let mut found = match self.configured_controllers().await {
+                Err(error) if error.exit == Exit::Unreachable => return Err(error),
+                found => found.ok().flatten(),
+            };
+            if let Some(FoundControllers { addresses, cluster_id }) = &mut found {
+                let nodes = identify(&self.world, NodeRole::Controller, addresses, limit).await.into_iter();
+                *addresses = nodes.filter(|node| node.cluster_id == *cluster_id).map(|node| node.address).collect();
+            }
+            self.controllers = Some(found.filter(|found| !found.addresses.is_empty()));
+        }
+        Ok(self.controllers.clone().flatten().map(|found| {
+            let mut admin = Admin::new(&self.world, found.addresses, self.timeout);
+            admin.cluster_id = Some(found.cluster_id);
+            admin
+        }))
+    }
+}

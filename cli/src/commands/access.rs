@@ -1,0 +1,126 @@
+//! The steps around every command on a cluster: check the addresses, name the cluster before a loss, explain a failure.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use super::{Context, selection};
+use crate::args::{
+    BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand, ReassignCommand, TopicCommand,
+    TxnCommand,
+};
+use crate::cluster::identity::{NodeRole, wrong_port};
+use crate::error::{CliError, MissingName};
+use crate::names::suggestion;
+use crate::output;
+
+/// The longest delay of an error for the sake of a suggestion.
+const SUGGESTION_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum CommandEffect {
+    /// Reads, or appends records.
+    Harmless,
+    Changes,
+    /// Can lose records, offsets or a broker.
+    Destroys,
+}
+
+/// A command's use of the cluster.
+pub struct ClusterAccess {
+    needs_only_brokers: bool,
+    effect: CommandEffect,
+}
+
+impl ClusterAccess {
+    /// `None` for a command that needs no cluster, or that must work with any part of one.
+    pub fn of(command: &Command) -> Option<Self> {
+        use Command::*;
+        let needs_only_brokers = match command {
+            Profile(_) | Storage(_) | Adopt(_) | Log(_) | Completions { .. } | Complete { .. } | Report(_) => {
+                return None;
+            }
+            Produce(_) | Consume(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,
+            Topic(TopicCommand::Offsets { .. } | TopicCommand::Producers { .. } | TopicCommand::Copy(_)) => true,
+            Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
+            Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
+            Status(_) | Changes(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
+            | Quorum(_) => false,
+        };
+        Some(Self { needs_only_brokers, effect: effect(command) })
+    }
+
+    pub async fn run(
+        self,
+        context: &Context,
+        command: impl Future<Output = Result<(), CliError>>,
+    ) -> Result<(), CliError> {
+        let addresses = context.target()?.addresses;
+        let (role, first_contact) =
+            match addresses.controllers.is_empty() || self.needs_only_brokers && !addresses.brokers.is_empty() {
+                true => (NodeRole::Broker, &addresses.brokers),
+                false => (NodeRole::Controller, &addresses.controllers),
+            };
+        let prepared = async {
+            self.prepare(context).await?;
+            command.await
+        };
+        let result = tokio::select! {
+            biased;
+            result = prepared => result,
+            error = wrong_port(&context.world, role, first_contact) => Err(error),
+        };
+        match result {
+            Ok(()) => Ok(()),
+            Err(error) => Err(with_suggestion(&context.within(SUGGESTION_MAX), &error).await.unwrap_or(error)),
+        }
+    }
+
+    async fn prepare(&self, context: &Context) -> Result<(), CliError> {
+        let is_change = self.effect >= CommandEffect::Changes;
+        if is_change || !self.needs_only_brokers {
+            context.check_one_cluster(is_change).await?;
+        }
+        if self.needs_only_brokers {
+            context.brokers().await?;
+        }
+        // A script that gives addresses knows its cluster, and may treat any line on standard error as a failure.
+        let target = context.target()?;
+        if self.effect == CommandEffect::Destroys && (target.profile.is_some() || std::io::stderr().is_terminal()) {
+            output::note(&format!("on cluster {}", target.label()));
+        }
+        Ok(())
+    }
+}
+
+fn effect(command: &Command) -> CommandEffect {
+    use Command::*;
+    match command {
+        Topic(TopicCommand::Delete(_) | TopicCommand::Alter(_))
+        | Group(GroupCommand::Delete { .. } | GroupCommand::DeleteOffsets { .. } | GroupCommand::ResetOffsets(_))
+        | Broker(BrokerCommand::Unregister { .. } | BrokerCommand::Fence { .. } | BrokerCommand::Decommission(_))
+        | Config(ConfigCommand::Set { .. } | ConfigCommand::Unset { .. })
+        | Quorum(QuorumCommand::Features { set: Some(_), .. })
+        | Reassign(ReassignCommand::Run(_))
+        | Elect(ElectCommand::Unclean(_))
+        | Txn(TxnCommand::Abort(_))
+        | Records(_) => CommandEffect::Destroys,
+        Topic(TopicCommand::Create(_))
+        | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
+        | Reassign(ReassignCommand::Cancel(_))
+        | Elect(_) => CommandEffect::Changes,
+        _ => CommandEffect::Harmless,
+    }
+}
+
+/// The error for a missing topic or group, with the names that are near it.
+async fn with_suggestion(context: &Context, error: &CliError) -> Option<CliError> {
+    let mut admin = context.admin().ok()?;
+    let (noun, name, names) = match error.missing.as_ref()? {
+        MissingName::Topic(name) => {
+            let topics = selection::all_topics(&mut admin, name.starts_with('_')).await.ok()?;
+            ("topic", name, topics.into_iter().map(|topic| topic.name).collect())
+        }
+        MissingName::Group(name) => ("group", name, selection::all_groups(&mut admin).await.ok()?),
+    };
+    Some(CliError::new(error.exit, format!("there is no {noun} {name}; {}", suggestion(name, names)?)))
+}

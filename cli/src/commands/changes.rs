@@ -1,0 +1,124 @@
+//! `odradek changes`: the history of the metadata, from the controllers.
+
+use odradek_proto::admin::{Change, ChangeKind, ListChangesRequest};
+use serde::Serialize;
+
+use super::Context;
+use crate::args::ChangesArgs;
+use crate::error::CliError;
+use crate::names::NamePattern;
+use crate::output::{self, OutputFormat, Page, Table, counted, number};
+use crate::time;
+
+#[derive(Serialize)]
+struct ChangesReport {
+    since_ms: i64,
+    /// Changes before this time may be missing. Absent if the list is complete.
+    complete_since_ms: Option<i64>,
+    /// Changes of leaders and ISRs that only `--all` lists.
+    left_out: usize,
+    /// The oldest first.
+    changes: Vec<ChangeEntry>,
+}
+
+#[derive(Serialize)]
+struct ChangeEntry {
+    at_ms: i64,
+    at: String,
+    offset: i64,
+    kind: String,
+    resource: Option<String>,
+    summary: String,
+    topics: Vec<String>,
+    config: Option<String>,
+    old_value: Option<String>,
+    new_value: Option<String>,
+    /// Absent if the cluster itself made the change.
+    author: Option<AuthorEntry>,
+}
+
+#[derive(Serialize)]
+struct AuthorEntry {
+    user: String,
+    client_id: String,
+    address: String,
+    tool: String,
+}
+
+impl From<Change> for ChangeEntry {
+    fn from(change: Change) -> Self {
+        let some = |text: String| (!text.is_empty()).then_some(text);
+        Self {
+            at_ms: change.timestamp_ms,
+            at: time::format(change.timestamp_ms),
+            offset: change.offset,
+            kind: change.kind().as_str_name().to_lowercase(),
+            resource: some(change.resource),
+            summary: change.summary,
+            topics: change.topics,
+            config: some(change.config),
+            old_value: change.old_value,
+            new_value: change.new_value,
+            author: change.author.map(|by| AuthorEntry {
+                user: by.user,
+                client_id: by.client_id,
+                address: by.address,
+                tool: by.tool,
+            }),
+        }
+    }
+}
+
+pub async fn execute(context: &Context, ChangesArgs { of, since, until, all }: ChangesArgs) -> Result<(), CliError> {
+    let until = until.unwrap_or(i64::MAX);
+    if until < since {
+        return Err(CliError::usage(format!(
+            "--until is before --since, {}; give an earlier --since",
+            time::both(since)
+        )));
+    }
+    let of = of.unwrap_or_else(|| "*".to_owned());
+    let pattern = NamePattern::parse(&of)?;
+    let is_named = |name: &str| name == of || pattern.as_ref().is_some_and(|pattern| pattern.matches(name));
+    let mut admin = context.controllers("changes").await?;
+    let mut report = ChangesReport { since_ms: since, complete_since_ms: None, left_out: 0, changes: Vec::new() };
+    let mut next = Some(0);
+    while let Some(after_offset) = next {
+        admin.renew();
+        let page =
+            admin.call("changes", ListChangesRequest { since_ms: since, after_offset, ..Default::default() }).await?;
+        next = page.changes.last().filter(|last| page.more && last.timestamp_ms <= until).map(|last| last.offset);
+        report.complete_since_ms = Some(page.complete_since_ms).filter(|complete| *complete > since);
+        for change in page.changes.into_iter().filter(|one| one.timestamp_ms <= until && concerns(one, is_named)) {
+            match !all && change.author.is_none() && change.kind() == ChangeKind::PartitionsChanged {
+                true => report.left_out += 1,
+                false => report.changes.push(change.into()),
+            }
+        }
+    }
+    output::print(context.global.output, &report, |report| page(report, context.global.output))
+}
+
+/// Whether a change concerns a named resource. The kind of the resource, as in `topic/orders`, may be left out.
+fn concerns(change: &Change, is_named: impl Fn(&str) -> bool) -> bool {
+    let mut resources = change.topics.iter().map(|topic| format!("topic/{topic}")).chain([change.resource.clone()]);
+    resources.any(|resource| is_named(&resource) || resource.split_once('/').is_some_and(|(_, name)| is_named(name)))
+}
+
+fn page(report: &ChangesReport, format: OutputFormat) -> Page {
+    let row = |one: &ChangeEntry| {
+        let by = one.author.as_ref().map(|by| {
+            let user = by.user.strip_prefix("User:").filter(|user| *user != "ANONYMOUS");
+            format!("{}@{}", user.unwrap_or(&by.client_id), by.address)
+        });
+        let at = if format == OutputFormat::Tsv { one.at.clone() } else { time::local(one.at_ms) };
+        let tool = one.author.as_ref().map(|by| &by.tool).filter(|tool| !tool.is_empty());
+        [at, number(by), number(tool), one.summary.clone()]
+    };
+    let table = Table::new(&["TIME", "BY", "TOOL", "CHANGE"], report.changes.iter().map(row));
+    let left_out = (report.left_out > 0).then(|| counted(report.left_out, "automatic change"));
+    Page::of(format!("since {}", time::both(report.since_ms)))
+        .lines(report.complete_since_ms.map(|time| format!("changes before {} are no longer kept", time::both(time))))
+        .table(table.optional(&["TOOL"]).if_empty("no changes"))
+        .lines(left_out.map(|changes| format!("and {changes} of leaders and ISRs (--all)")))
+}

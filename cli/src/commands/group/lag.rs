@@ -1,0 +1,109 @@
+//! `odradek group lag` and `group why`.
+
+use std::io::IsTerminal;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use crate::args::GroupLagArgs;
+use crate::cluster::lag::LagSurvey;
+use crate::commands::{Context, selection};
+use crate::error::CliError;
+use crate::format::units;
+use crate::insight::lag::GroupLag;
+use crate::insight::span;
+use crate::output::{self, OutputFormat, Page, Table, counted, number};
+
+/// A group is marked from this lag on.
+const ALARM_MS: i64 = 300_000;
+const HEAD: [&str; 5] = ["GROUP", "BEHIND", "RECORDS", "MEMBERS", "WHY"];
+
+#[derive(Serialize)]
+struct LagReport {
+    groups: Vec<LagEntry>,
+}
+
+#[derive(Serialize)]
+struct LagEntry {
+    #[serde(flatten)]
+    lag: GroupLag,
+    lag_seconds: Option<f64>,
+    why: String,
+    next_command: String,
+}
+
+impl LagEntry {
+    fn row(&self, is_exact: bool) -> [String; 5] {
+        let GroupLag { group, members, lag, lag_ms, .. } = &self.lag;
+        let (behind, records) = match is_exact {
+            true => (number(self.lag_seconds), number(*lag)),
+            false => (number(lag_ms.map(span)), number(lag.map(|lag| units::count(lag as u64)))),
+        };
+        [group.clone(), behind, records, members.to_string(), self.why.clone()]
+    }
+}
+
+async fn survey(context: &Context, names: &[String], sample: Duration) -> Result<(LagReport, Vec<CliError>), CliError> {
+    let mut brokers = context.brokers().await?;
+    let mut survey = LagSurvey::read(&mut brokers, names, None).await?;
+    if !sample.is_zero() && survey.groups.iter().any(GroupLag::needs_rates) {
+        if std::io::stderr().is_terminal() {
+            output::note(&format!("measuring rates for {}", units::span(sample)));
+        }
+        context.world.sleep(sample).await;
+        survey = LagSurvey::read(&mut brokers, names, Some(&survey)).await?;
+    }
+    let groups = survey.groups.into_iter().map(|lag| LagEntry {
+        lag_seconds: lag.lag_ms.map(|age| age as f64 / 1_000.0),
+        why: lag.why(context.clock()),
+        next_command: lag.next_command(),
+        lag,
+    });
+    Ok((LagReport { groups: groups.collect() }, survey.gaps))
+}
+
+pub async fn lag(context: &Context, command: GroupLagArgs) -> Result<(), CliError> {
+    let names = selection::group_names(&mut context.admin()?, &command.groups).await?;
+    let (report, gaps) = survey(context, &names, command.sample.unwrap_or_default()).await?;
+    if !report.groups.is_empty() || gaps.is_empty() {
+        let is_exact = context.global.output == OutputFormat::Tsv;
+        output::print(context.global.output, &report, |report| {
+            page(report, command.all || !names.is_empty(), is_exact)
+        })?;
+    }
+    CliError::of_all(gaps)
+}
+
+fn page(report: &LagReport, shows_all: bool, is_exact: bool) -> Page {
+    let shown: Vec<&LagEntry> =
+        report.groups.iter().filter(|one| shows_all || is_exact || !one.lag.is_current()).collect();
+    let table = Table::new(&HEAD, shown.iter().map(|one| one.row(is_exact)))
+        .alarms(shown.iter().map(|one| one.lag.lag_ms >= Some(ALARM_MS)))
+        .if_empty(super::NO_GROUPS);
+    let hidden = report.groups.len() - shown.len();
+    let rest = |noun| {
+        format!(
+            "{} {} less than a second behind (--all)",
+            counted(hidden, noun),
+            if hidden == 1 { "is" } else { "are" }
+        )
+    };
+    match hidden {
+        0 => table.into(),
+        _ if shown.is_empty() => Page::of(rest("group")),
+        _ => Page::from(table).line(rest("more group")),
+    }
+}
+
+pub async fn why(context: &Context, group: String, sample: Duration) -> Result<(), CliError> {
+    let (report, gaps) = survey(context, &[group], sample).await?;
+    for entry in &report.groups {
+        output::print(context.global.output, entry, |entry| {
+            let values = entry.row(context.global.output == OutputFormat::Tsv);
+            Page::default()
+                .fields(["group", "behind", "records", "members", "why"].into_iter().zip(values))
+                .fields([("topic", number(entry.lag.topic.as_ref())), ("next", entry.next_command.clone())])
+        })?;
+    }
+    CliError::of_all(gaps)
+}

@@ -1,0 +1,174 @@
+//! `odradek status`. This module collects the facts, and `insight::health` judges them.
+//!
+//! A check that fails becomes a finding, so the command still answers while parts of the cluster are down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use odradek_metadata::{Image, PartitionRegistration};
+use odradek_proto::admin::{ConfigResourceType, ListBrokersRequest};
+use serde::Serialize;
+
+use super::Context;
+use crate::args::StatusArgs;
+use crate::cluster::lag::LagSurvey;
+use crate::cluster::usage::{DiskUsage, byte_rates};
+use crate::cluster::{BrokerClient, configs};
+use crate::error::CliError;
+use crate::insight::disks::DirectoryFacts;
+use crate::insight::health::{ClusterFacts, DataSafety, HealthFinding, TopicFacts};
+use crate::insight::quorum::QuorumHealth;
+use crate::output::{self, Page, Table, bytes, counted};
+
+/// The longest wait in one check. A node that needs longer is a finding.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+const MIN_ISR: &str = "min.insync.replicas";
+
+#[derive(Serialize)]
+struct StatusReport {
+    cluster: String,
+    cluster_id: Option<String>,
+    healthy: bool,
+    data: DataSafety,
+    /// The nodes that serve.
+    brokers: usize,
+    controllers: Option<usize>,
+    /// Without internal topics.
+    topics: Option<usize>,
+    bytes_in_per_second: Option<u64>,
+    bytes_out_per_second: Option<u64>,
+    findings: Vec<HealthFinding>,
+}
+
+pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), CliError> {
+    let context = &context.within(CHECK_MAX);
+    let rates = async { byte_rates(&mut context.each_broker().await.ok()?).await };
+    let (quorum, facts, rates) = tokio::join!(super::quorum::read(context), from_brokers(context), rates);
+    let mut facts = match facts {
+        Ok(facts) => facts,
+        Err(error) if quorum.is_err() => return Err(error),
+        Err(error) => without_brokers(context, error).await?,
+    };
+    match &quorum {
+        Ok(status) => facts.quorum = Some(QuorumHealth::of(status)),
+        Err(error) => facts.gaps.push(error.to_string()),
+    }
+    facts.gaps.sort();
+    facts.gaps.dedup();
+    let findings = facts.findings(i64::try_from(command.late.as_millis()).unwrap_or(i64::MAX), context.clock());
+    let target = context.target()?;
+    let report = StatusReport {
+        cluster: target.profile.clone().unwrap_or_else(|| target.label()),
+        cluster_id: quorum.ok().map(|status| status.cluster_id),
+        healthy: findings.is_empty(),
+        data: facts.safety(),
+        brokers: facts.serving_brokers,
+        controllers: facts.quorum.map(|quorum| quorum.voters - quorum.silent.len()),
+        topics: facts.topics.map(|topics| topics.iter().filter(|topic| !topic.is_internal).count()),
+        bytes_in_per_second: rates.map(|[produced, _]| produced),
+        bytes_out_per_second: rates.map(|[_, fetched]| fetched),
+        findings,
+    };
+    output::print_verdict(context.global.output, &report, page)?;
+    if report.healthy { Ok(()) } else { Err(CliError::reported()) }
+}
+
+async fn from_brokers(context: &Context) -> Result<ClusterFacts, CliError> {
+    let (mut for_topics, mut for_disks, mut for_groups) =
+        (context.brokers().await?, context.brokers().await?, context.brokers().await?);
+    let image = for_topics.recent_image().await?;
+    for_disks.remember(image.clone());
+    for_groups.remember(image.clone());
+    let (topics, disks, groups) = tokio::join!(
+        topics(context, &mut for_topics, &image),
+        disks(&mut for_disks),
+        LagSurvey::read(&mut for_groups, &[], None)
+    );
+    let holders = image.partitions().flat_map(|(_, _, partition)| partition.replicas.iter().copied());
+    let known: BTreeSet<_> = image.brokers().map(|broker| broker.id).chain(holders).collect();
+    let mut facts = ClusterFacts {
+        serving_brokers: image.alive_brokers().count(),
+        absent_brokers: known.into_iter().filter(|id| !image.is_alive(*id)).map(|id| id.0).collect(),
+        topics: Some(topics?),
+        ..Default::default()
+    };
+    match disks {
+        Ok(usage) => (facts.directories, facts.gaps) = (usage.directories, usage.gaps),
+        Err(error) => facts.gaps.push(error.message),
+    }
+    let (groups, gaps) = groups.map_or_else(|error| (Vec::new(), vec![error]), |survey| (survey.groups, survey.gaps));
+    facts.groups = groups;
+    // One silent coordinator fails all of its groups in the same way.
+    facts.gaps.extend(gaps.into_iter().next().map(|error| error.message));
+    Ok(facts)
+}
+
+async fn without_brokers(context: &Context, error: CliError) -> Result<ClusterFacts, CliError> {
+    let registered = context.admin()?.call("brokers", ListBrokersRequest::default()).await?.brokers;
+    let absent_brokers: Vec<i32> = registered.iter().filter(|one| one.fenced).map(|one| one.broker_id).collect();
+    let serving_brokers = registered.len() - absent_brokers.len();
+    Ok(ClusterFacts {
+        serving_brokers,
+        absent_brokers,
+        gaps: Vec::from_iter((serving_brokers > 0).then_some(error.message)),
+        ..Default::default()
+    })
+}
+
+async fn disks(brokers: &mut BrokerClient) -> Result<DiskUsage, CliError> {
+    let mut usage = DiskUsage::read(brokers).await?;
+    if usage.directories.iter().any(DirectoryFacts::may_fill) {
+        usage.add_growth(brokers).await?;
+    }
+    Ok(usage)
+}
+
+async fn topics(context: &Context, brokers: &mut BrokerClient, image: &Image) -> Result<Vec<TopicFacts>, CliError> {
+    let is_short = |partition: &PartitionRegistration| partition.isr.len() < partition.replicas.len();
+    let short = image.topics_by_name().filter(|topic| topic.partitions().any(|(_, partition)| is_short(partition)));
+    let short: Vec<_> = short.map(|topic| (ConfigResourceType::Topic, topic.name.to_string())).collect();
+    // A replica that a reassignment adds is out of sync by design.
+    let moves = match short.is_empty() {
+        true => Vec::new(),
+        false => super::reassign::ongoing(&mut context.admin()?, &[]).await.unwrap_or_default(),
+    };
+    let adding: BTreeMap<_, _> =
+        moves.iter().map(|one| ((one.topic.as_str(), one.partition), one.adding.len())).collect();
+    let configs = configs::effective(brokers, short, &[MIN_ISR]).await?;
+    let topics = image.topics_by_name().map(|topic| {
+        let min_isr = configs.get(&*topic.name).and_then(|configs| configs.get(MIN_ISR)?.parse().ok()).unwrap_or(1);
+        let mut facts =
+            TopicFacts { name: topic.name.to_string(), is_internal: topic.is_internal(), ..Default::default() };
+        for (index, partition) in topic.partitions() {
+            let copies = partition.replicas.len().saturating_sub(*adding.get(&(&*topic.name, index.0)).unwrap_or(&0));
+            match partition.isr.len() {
+                _ if !partition.has_leader() => facts.offline += 1,
+                in_sync if in_sync < copies.min(min_isr) => facts.below_min_isr += 1,
+                in_sync if in_sync < copies => facts.under_replicated += 1,
+                _ => {}
+            }
+        }
+        facts
+    });
+    Ok(topics.collect())
+}
+
+fn page(report: &StatusReport) -> Page {
+    let summary = match report.findings.len() {
+        0 => {
+            let counts =
+                [(Some(report.brokers), "broker"), (report.controllers, "controller"), (report.topics, "topic")];
+            let counts: Vec<String> =
+                counts.into_iter().filter_map(|(count, noun)| Some(counted(count?, noun))).collect();
+            let rates = report.bytes_in_per_second.zip(report.bytes_out_per_second);
+            let rates =
+                rates.map(|(produced, fetched)| format!("; {}/s in, {}/s out", bytes(produced), bytes(fetched)));
+            counts.join(", ") + &rates.unwrap_or_default()
+        }
+        1 => "1 thing needs you".to_owned(),
+        count => format!("{count} things need you"),
+    };
+    let rows = report.findings.iter().map(|one| [one.kind.to_owned(), one.problem.clone(), one.next_command.clone()]);
+    Page::of(format!("{}: {}; {summary}", report.cluster, report.data.text()))
+        .table(Table::list(rows).alarms(vec![true; report.findings.len()]))
+}

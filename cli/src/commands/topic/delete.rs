@@ -1,0 +1,173 @@
+//! `odradek topic delete`. Named topics are deleted at once; a pattern is only previewed until `--execute`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use odradek_proto::admin::{BatchDeleteTopicsRequest, DeleteTopicRequest, TopicListing};
+use serde::Serialize;
+
+use crate::admin::exit_for;
+use crate::args::TopicDeleteArgs;
+use crate::cluster::usage::{DiskUsage, recently_read};
+use crate::commands::Context;
+use crate::commands::selection::TopicSelection;
+use crate::error::{CliError, Exit};
+use crate::names::is_pattern;
+use crate::output::{self, OutputFormat, Page, Table, counted, number, some_of};
+
+const TOPICS_AT_ONCE: usize = 500;
+/// The longest wait for sizes and readers, which only inform.
+const USAGE_MAX: Duration = Duration::from_secs(5);
+
+pub async fn delete(context: &Context, command: TopicDeleteArgs) -> Result<(), CliError> {
+    if !command.force {
+        command.topics.iter().try_for_each(|topic| check_not_internal(topic, "its deletion"))?;
+    }
+    let is_preview = command.dry_run || !command.execute && command.topics.iter().any(|text| is_pattern(text));
+    match command.topics.as_slice() {
+        [topic] if !is_preview && !is_pattern(topic) => delete_one(context, topic, &command).await,
+        _ => delete_many(context, &command, is_preview).await,
+    }
+}
+
+/// Kafka's protocol has no guard for the topics in which the cluster keeps its own state.
+pub fn check_not_internal(topic: &str, action: &str) -> Result<(), CliError> {
+    let contents = match topic {
+        "__consumer_offsets" => "all groups with their offsets",
+        "__transaction_state" => "the state of all transactions",
+        "__share_group_state" => "the state of all share groups",
+        _ => return Ok(()),
+    };
+    Err(CliError::failed(format!(
+        "{topic} is an internal topic, and {action} can lose {contents}; add --force if you mean that"
+    )))
+}
+
+#[derive(Serialize)]
+struct TopicDeletionReport<'a> {
+    topic: &'a str,
+    deleted: bool,
+    cluster: String,
+}
+
+async fn delete_one(context: &Context, topic: &str, command: &TopicDeleteArgs) -> Result<(), CliError> {
+    let mut admin = context.admin()?;
+    let deleted = match admin
+        .call(topic, DeleteTopicRequest { name: topic.to_owned(), force: command.force, ..Default::default() })
+        .await
+    {
+        Ok(_) => true,
+        // An earlier attempt, whose response was lost, may have deleted the topic.
+        Err(error) if error.exit == Exit::NotFound && (command.if_exists || admin.in_doubt()) => admin.in_doubt(),
+        Err(error) => return Err(error),
+    };
+    let report = TopicDeletionReport { topic, deleted, cluster: context.target()?.label() };
+    output::print(context.global.output, &report, |report| match deleted {
+        true => Page::of(format!("topic {topic} is deleted on {}", report.cluster)),
+        false => Page::of(format!("there is no topic {topic}")),
+    })
+}
+
+#[derive(Serialize)]
+struct BulkDeletionReport {
+    cluster: String,
+    executed: bool,
+    /// The size of all replicas. Absent if unknown.
+    bytes: Option<u64>,
+    topics: Vec<BulkDeletionEntry>,
+}
+
+#[derive(Serialize)]
+struct BulkDeletionEntry {
+    topic: String,
+    topic_id: String,
+    bytes: Option<u64>,
+    /// Absent if unknown.
+    read_within_hour: Option<bool>,
+    deleted: bool,
+}
+
+async fn delete_many(context: &Context, command: &TopicDeleteArgs, is_preview: bool) -> Result<(), CliError> {
+    let selection = TopicSelection::read(&mut context.admin()?, &command.topics, false).await?;
+    let chosen = if command.if_exists { selection.topics } else { selection.complete()? };
+    let mut topics = with_usage(&context.within(USAGE_MAX), chosen).await;
+    let outcome = if is_preview { Ok(()) } else { delete_by_id(context, &mut topics, command.force).await };
+    let bytes = topics.iter().map(|topic| topic.bytes).sum();
+    let report = BulkDeletionReport { cluster: context.target()?.label(), executed: !is_preview, bytes, topics };
+    output::print_verdict(context.global.output, &report, |report| match context.global.output {
+        OutputFormat::Tsv => {
+            let row = |one: &BulkDeletionEntry| [one.topic.clone(), number(one.bytes), one.deleted.to_string()];
+            Table::new(&["TOPIC", "SIZE", "DELETED"], report.topics.iter().map(row)).into()
+        }
+        _ => summary(report, command.dry_run),
+    })?;
+    outcome
+}
+
+async fn with_usage(context: &Context, topics: Vec<TopicListing>) -> Vec<BulkDeletionEntry> {
+    let sizes = async {
+        let usage = DiskUsage::read(&mut context.brokers().await.ok()?).await.ok()?;
+        usage.gaps.is_empty().then(|| usage.by_topic(|replica| replica.bytes))
+    };
+    let (sizes, read) = tokio::join!(sizes, async { recently_read(&mut context.each_broker().await.ok()?).await });
+    let entry = |topic: TopicListing| BulkDeletionEntry {
+        // No serving broker may hold a partition without a leader.
+        bytes: sizes.as_ref().filter(|_| topic.offline == 0).map(|sizes| sizes.get(&topic.name).copied().unwrap_or(0)),
+        read_within_hour: read.as_ref().map(|read| read.contains(&topic.name)),
+        topic: topic.name,
+        topic_id: topic.topic_id,
+        deleted: false,
+    };
+    topics.into_iter().map(entry).collect()
+}
+
+/// Ids protect a topic that is created again under a listed name.
+async fn delete_by_id(context: &Context, topics: &mut [BulkDeletionEntry], force: bool) -> Result<(), CliError> {
+    let (mut admin, mut first_refusal) = (context.admin()?, None);
+    for chunk in topics.chunks_mut(TOPICS_AT_ONCE) {
+        let topics = chunk.iter().map(|one| DeleteTopicRequest {
+            name: one.topic.clone(),
+            topic_id: one.topic_id.clone(),
+            force,
+            ..Default::default()
+        });
+        let mut gone = BTreeSet::new();
+        for one in admin
+            .call("topics", BatchDeleteTopicsRequest { topics: topics.collect(), ..Default::default() })
+            .await?
+            .topics
+        {
+            if one.error.is_empty() || exit_for(&one.error) == Exit::NotFound {
+                gone.insert(one.name);
+            } else {
+                first_refusal.get_or_insert(one);
+            }
+        }
+        chunk.iter_mut().for_each(|entry| entry.deleted = gone.contains(&entry.topic));
+    }
+    first_refusal.map_or(Ok(()), |one| Err(CliError::failed(format!("{}: {} ({})", one.name, one.message, one.error))))
+}
+
+fn summary(report: &BulkDeletionReport, is_dry_run: bool) -> Page {
+    let names = |is_chosen: fn(&&BulkDeletionEntry) -> bool| {
+        Vec::from_iter(report.topics.iter().filter(is_chosen).map(|one| &one.topic))
+    };
+    let (all, read, left) =
+        (names(|_| true), names(|one| one.read_within_hour == Some(true)), names(|one| !one.deleted));
+    if all.is_empty() {
+        return Page::of("no topic matches");
+    }
+    let size = report.bytes.map_or_else(|| "of unknown size".to_owned(), output::bytes);
+    let verb = if read.len() == 1 { "was" } else { "were" };
+    Page::of(format!("{}, {size}, on {}", counted(all.len(), "topic"), report.cluster))
+        .line(format!("  {}", some_of(&all)))
+        .lines(
+            (!read.is_empty())
+                .then(|| format!("  {} of them {verb} read within the last hour: {}", read.len(), some_of(&read))),
+        )
+        .line(match report.executed {
+            true if left.is_empty() => format!("Deleted {}.", counted(all.len(), "topic")),
+            true => format!("Deleted {}, but not {}.", counted(all.len() - left.len(), "topic"), some_of(&left)),
+            false => output::preview_hint(is_dry_run),
+        })
+}

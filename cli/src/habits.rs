@@ -1,0 +1,170 @@
+//! Accepts the word orders of other tools, and reports mistakes in one line.
+//!
+//! Only command lines that would be refused are rewritten. Other names of single commands and flags are aliases in `args`.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ErrorKind};
+use clap::{Command, CommandFactory, Parser};
+
+use crate::args::Args;
+
+/// Leading words, and the words that they stand for.
+const PHRASES: &[(&str, &str)] = &[
+    ("version", "--version"),
+    ("ls", "topic list"),
+    ("list", "topic list"),
+    ("lag", "group lag"),
+    ("cluster health", "status"),
+    ("cluster status", "status"),
+    ("cluster info", "broker list"),
+    ("topic consume", "consume"),
+    ("topic produce", "produce"),
+    ("controllers", "quorum status"),
+];
+
+/// Parses a command line. The error comes with the command that it concerns, as `odradek topic create`.
+pub fn parse(mut line: Vec<OsString>) -> Result<Args, (clap::Error, Box<Command>)> {
+    if let Ok(args) = Args::try_parse_from(&line) {
+        return Ok(args);
+    }
+    let mut root = Args::command();
+    root.build();
+    let words = leading_words(&root, &line);
+    if let Some((count, meant)) = rephrase(&root, &words.iter().map(|(_, word)| word.as_str()).collect::<Vec<_>>()) {
+        for (position, _) in words.iter().take(count).rev() {
+            line.remove(*position);
+        }
+        line.splice(1..1, meant.split(' ').map(OsString::from));
+    }
+    Args::try_parse_from(&line).map_err(|error| {
+        let mut command = &root;
+        for (_, word) in leading_words(&root, &line) {
+            let Some(inner) = command.find_subcommand(word) else { break };
+            command = inner;
+        }
+        (error, Box::new(command.clone()))
+    })
+}
+
+/// The first two words with their positions. Global flags may stand between them.
+fn leading_words(root: &Command, line: &[OsString]) -> Vec<(usize, String)> {
+    let mut flags = Vec::new();
+    for arg in root.get_arguments().filter(|arg| arg.is_global_set()) {
+        let names = arg.get_long().into_iter().chain(arg.get_all_aliases().unwrap_or_default());
+        flags.extend(names.map(|name| format!("--{name}")).chain(arg.get_short().map(|letter| format!("-{letter}"))));
+    }
+    let (mut words, mut rest) = (Vec::new(), line.iter().map(|word| word.to_string_lossy()).enumerate().skip(1));
+    while let Some((position, word)) = rest.next().filter(|_| words.len() < 2) {
+        match flags.iter().filter_map(|flag| word.strip_prefix(flag)).min_by_key(|value| value.len()) {
+            Some("") => drop(rest.next()),
+            Some(_) => {}
+            None if word.starts_with('-') => break,
+            None => words.push((position, word.into_owned())),
+        }
+    }
+    words
+}
+
+/// The number of words to replace, and their replacement.
+fn rephrase(root: &Command, words: &[&str]) -> Option<(usize, String)> {
+    let has =
+        |noun: &str, verb: &str| root.find_subcommand(noun).is_some_and(|noun| noun.find_subcommand(verb).is_some());
+    match *words {
+        ["help", ..] => None,
+        [verb, noun] if root.find_subcommand(verb).is_none() && has(noun, verb) => Some((2, format!("{noun} {verb}"))),
+        ["get", noun] if has(noun, "list") => Some((2, format!("{noun} list"))),
+        [plural] if plural.ends_with('s') && has(plural, "list") => Some((1, format!("{plural} list"))),
+        _ => PHRASES.iter().find_map(|(typed, meant)| {
+            let typed: Vec<&str> = typed.split(' ').collect();
+            words.starts_with(&typed).then(|| (typed.len(), (*meant).to_owned()))
+        }),
+    }
+}
+
+/// Shortens clap's message to its first paragraph and its tips, and names the command that prints the rest.
+pub fn one_line(error: &clap::Error, command: &Command) -> String {
+    let rendered = error.render().to_string();
+    let problem = rendered.split("\n\n").next().unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ");
+    let tips = rendered.lines().filter_map(|line| line.trim().strip_prefix("tip: "));
+    // An unknown long flag is hardly ever meant as a name.
+    let tips = tips
+        .filter(|tip| !tip.starts_with("to pass '--"))
+        .map(|tip| format!("; {}", tip.replace("'__complete', ", "").replace(", '__complete'", "")));
+    let tips = own_tip(error, command).map_or_else(|| tips.collect(), |tip| format!("; {tip}"));
+    let name = command.get_bin_name().unwrap_or("odradek");
+    format!("{}{tips}; `{name} --help` shows what it takes", problem.trim_start_matches("error: "))
+}
+
+/// The counterpart of another tool's flag.
+fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
+    let flag = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument)?.to_string();
+    let (word, name) = (flag.trim_start_matches('-'), command.get_bin_name().unwrap_or("odradek"));
+    let takes = |id: &str| command.get_arguments().any(|arg| arg.get_id() == id);
+    let is_positional = command.get_positionals().any(|arg| arg.get_id().as_str().trim_end_matches('s') == word);
+    Some(match word {
+        _ if !flag.starts_with('-') => return None,
+        "brokers" | "zookeeper" | "server" => "give the cluster as -b HOST:PORT".to_owned(),
+        "json" => "use --output json".to_owned(),
+        "yes" | "y" if takes("execute") => "use --execute".to_owned(),
+        "config" if command.get_name() == "alter" => "use `odradek config set topic/NAME NAME=VALUE`".to_owned(),
+        _ if command.find_subcommand(word).is_some() => format!("use `{name} {word}`"),
+        _ if is_positional => format!("the {word} needs no flag: `{name} {}`", word.to_uppercase()),
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn outcome(line: &str) -> Result<String, String> {
+        let parsed = parse(format!("odradek {line}").split(' ').map(OsString::from).collect());
+        parsed.map(|args| format!("{args:?}")).map_err(|(error, command)| one_line(&error, &command))
+    }
+
+    #[test]
+    fn habits_mean_the_plain_command() {
+        for (typed, plain) in [
+            ("topics", "topic list"),
+            ("--bootstrap-server a:1 topics -ojson --internal", "topic list --internal -b a:1 -o json"),
+            ("ls test-*", "topic list test-*"),
+            ("ls groups", "group list"),
+            ("get brokers", "broker list"),
+            ("describe -b a:1 topic ls", "topic describe ls -b a:1"),
+            ("topics rm version", "topic delete version"),
+            ("topic consume orders", "consume orders"),
+            ("cluster health", "status"),
+            (
+                "topic create t --replicas 3 --dry-run -c retention.ms=1d",
+                "topic create t -r 3 --validate-only -c retention.ms=86400000",
+            ),
+            (
+                "topic offsets t --partition 0,1 --timeout 2m",
+                "topic offsets t --partition 0 --partition 1 --timeout 120",
+            ),
+        ] {
+            assert_eq!(outcome(typed), Ok(outcome(plain).expect(plain)), "{typed}");
+        }
+    }
+
+    #[test]
+    fn mistakes_are_reported_in_one_line() {
+        for (line, words) in [
+            (
+                "topic create t --partitons 3",
+                "exists: '--partitions'; `odradek topic create --help` shows what it takes",
+            ),
+            ("topic create", "not provided: <TOPIC>; `odradek topic create --help`"),
+            ("topik list", "'topic'"),
+            ("produce t --acks 2", "[possible values: all, 1, 0]; `odradek produce --help`"),
+            ("topic describe t --wide", "'--wide' found; `odradek topic describe --help`"),
+            ("topic create --topic t", "the topic needs no flag: `odradek topic create TOPIC`"),
+            ("topic --list", "use `odradek topic list`"),
+            ("topic list --brokers a:1", "-b HOST:PORT"),
+        ] {
+            let said = outcome(line).expect_err(line);
+            assert!(said.contains(words) && !said.contains('\n'), "{line}: {said}");
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! Judges the controllers: which ones are silent, and whether the others can decide.
+
+use odradek_proto::admin::{ControllerStatus, QuorumStatusResponse};
+
+/// A follower is heard at least twice a second.
+const SILENCE_MS: i64 = 5_000;
+
+#[derive(Clone, Debug, PartialEq)]
+pub struct QuorumHealth {
+    pub voters: usize,
+    /// The ids of the voters that do not respond.
+    pub silent: Vec<i32>,
+    /// `None` without a majority, whichever controller the survivors remember as active.
+    pub active: Option<i32>,
+}
+
+impl QuorumHealth {
+    pub fn of(status: &QuorumStatusResponse) -> Self {
+        // The times are compared with each other, because the reader's clock may differ.
+        let latest = status.controllers.iter().map(|one| one.last_fetch_timestamp_ms).max().unwrap_or(-1);
+        let is_silent = |one: &&ControllerStatus| match one.reachable {
+            Some(reachable) => !reachable,
+            None => one.controller_id != status.leader_id && latest - one.last_fetch_timestamp_ms > SILENCE_MS,
+        };
+        let voters = || status.controllers.iter().filter(|one| one.voter);
+        let silent: Vec<i32> = voters().filter(is_silent).map(|one| one.controller_id).collect();
+        let mut health = Self { voters: voters().count(), silent, active: None };
+        health.active =
+            Some(status.leader_id).filter(|id| *id >= 0 && health.has_majority() && !health.silent.contains(id));
+        health
+    }
+
+    pub fn has_majority(&self) -> bool {
+        self.silent.len() * 2 < self.voters
+    }
+
+    /// The reason why the metadata cannot change. `None` with an active controller.
+    pub fn outage(&self) -> Option<String> {
+        let (alive, voters) = (self.voters - self.silent.len(), self.voters);
+        self.active.is_none().then(|| match self.has_majority() {
+            true => "no controller is active; an election is under way".to_owned(),
+            false if voters == 0 => "no majority: the brokers reach no active controller".to_owned(),
+            false => {
+                format!("no majority: {alive} of {voters} controllers can be reached, and {} must", voters / 2 + 1)
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remembered_leader_is_not_active_without_a_majority() {
+        let (up, down) = (Some(true), Some(false));
+        for (controllers, silent, active) in [
+            ([(up, -1), (up, -1), (down, -1)], vec![2], Some(0)),
+            ([(down, -1), (up, -1), (down, -1)], vec![0, 2], None),
+            ([(down, -1), (up, -1), (up, -1)], vec![0], None),
+            ([(None, 90_000), (None, 89_500), (None, 60_000)], vec![2], Some(0)),
+            ([(None, 90_000), (None, -1), (None, 60_000)], vec![1, 2], None),
+        ] {
+            let controllers =
+                (0..).zip(controllers).map(|(controller_id, (reachable, last_fetch_timestamp_ms))| ControllerStatus {
+                    controller_id,
+                    voter: true,
+                    reachable,
+                    last_fetch_timestamp_ms,
+                    ..Default::default()
+                });
+            let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
+            assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active });
+        }
+    }
+}
