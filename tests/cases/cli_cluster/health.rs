@@ -1,0 +1,71 @@
+//! `status`, `quorum status` and `changes` while nodes fail.
+
+use anyhow::Context;
+
+use super::{Operator, controllers, spec};
+
+#[test]
+fn dead_controllers_are_not_shown_as_alive() {
+    spec(3, 1).run(|cluster| {
+        let (operator, admin) = (Operator::new(cluster.bootstrap())?, controllers(cluster));
+        let active = cluster.active_controller()?;
+        let follower = cluster.controllers().find(|node| node.id != active.id).context("a follower")?;
+        follower.kill()?;
+        operator.sees(&[
+            (&format!("--admin {admin} quorum status | grep '^ *{} *unreachable'", follower.id), 0, "s ago"),
+            ("status", 1, &format!("controller {} does not respond  odradek quorum status", follower.id)),
+        ])?;
+        active.kill()?;
+        operator.types(&[(&format!("--admin {admin} quorum status"), 1, "no majority: 1 of 3 controllers")])?;
+        operator.sees(&[
+            ("quorum status -o json", 1, r#""leader_id":null,"has_majority":false"#),
+            ("status", 1, "no majority: 1 of 3 controllers"),
+        ])?;
+        cluster.controllers().find(|node| node.is_running()).context("a survivor")?.kill()?;
+        operator.sees(&[("quorum status --timeout 1", 1, "no majority"), ("status --timeout 1", 1, "no majority")])?;
+        cluster.controllers().try_for_each(|node| node.start())?;
+        operator.sees(&[("status", 0, "1 broker, 3 controllers")])
+    });
+}
+
+#[test]
+fn status_and_changes_follow_an_outage() {
+    spec(1, 2).set("min.insync.replicas", 1).run(|cluster| {
+        let operator = Operator::new(&cluster.broker(1).address)?;
+        operator.ok("odradek topic create lone --assignment 2
+            odradek topic create pair --assignment 1:2
+            odradek topic create strict --assignment 1:2 -c min.insync.replicas=2
+            odradek topic create moving --assignment 1
+            odradek config set topic/pair retention.ms=1h
+            echo a | odradek produce pair; odradek consume pair -e")?;
+        operator.sees(&[
+            ("status", 0, "2 brokers, 1 controller, 4 topics; 0 B/s in, 0 B/s out\n"),
+            ("topic delete '*'", 0, "1 of them was read within the last hour: pair\n"),
+        ])?;
+        cluster.broker(2).kill()?;
+        operator.ok("odradek reassign run moving:0=1,2")?;
+        operator.sees(&[
+            ("status", 1, "some data cannot be read; 4 things need you"),
+            ("status | xargs", 1, "no leader for 1 partition of lone odradek topic describe lone"),
+            ("status | xargs", 1, "acks=all in 1 partition of strict odradek"),
+            ("status | xargs", 1, "out of sync in 1 partition of pair odradek"),
+            ("status | true", 1, ""),
+            ("reassign list -o tsv", 0, "moving\t0\t1,2\t2\t-\t1\n"),
+            ("topic delete 'l*'", 0, "1 topic, of unknown size"),
+            ("changes pair --since yesterday | grep retention.ms", 0, "odradek-cli@127.0.0.1"),
+            ("changes topic/pair -o json", 0, r#""config":"retention.ms","old_value":null,"new_value":"3600000""#),
+            ("changes 'broker/*' --since 1h", 0, "broker 2"),
+            ("changes lone", 0, "of leaders and ISRs (--all)"),
+            ("changes lone --all -o json", 0, "partitions_changed"),
+            ("changes --until -1h", 0, "no changes"),
+            ("changes --until -2d", 2, "--since"),
+        ])?;
+        cluster.broker(1).kill()?;
+        let both = format!("-b {} --admin {}", cluster.bootstrap(), controllers(cluster));
+        operator.sees(&[
+            ("status --timeout 0.5", 3, "no broker at"),
+            (&format!("{both} status --timeout 1"), 1, "the state of the data is unknown"),
+            (&format!("{both} topic delete lone"), 0, "is deleted"),
+        ])
+    });
+}
