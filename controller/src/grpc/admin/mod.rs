@@ -29,7 +29,7 @@ use odradek_node::World;
 use odradek_proto::admin as proto;
 use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
 use odradek_proto::call::{AdminCall, AdminVersion};
-use tonic::codec::CompressionEncoding;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::codegen::BoxStream;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -77,23 +77,21 @@ impl AdminApi {
 
     /// Both versions of the API, health checks, and both versions of reflection.
     pub fn routes(&self) -> anyhow::Result<Routes> {
-        macro_rules! with_gzip {
-            ($service:expr) => {
-                $service.accept_compressed(CompressionEncoding::Gzip).send_compressed(CompressionEncoding::Gzip)
-            };
-        }
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(odradek_proto::DESCRIPTORS)
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
                 .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         };
-        let admin = with_gzip!(AdminServiceServer::new(self.clone())).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        Ok(Routes::new(admin.clone())
+        let admin =
+            AdminServiceServer::new(self.clone()).accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        // The health checks of gRPC's C core (Python, C++) offer gzip, and cannot read a compressed response.
+        let health = HealthServer::new(HealthService::from_health_reporter(self.health.clone()));
+        Ok(Routes::new(admin.clone().send_compressed(Gzip))
             .add_service(v1::FirstVersion(admin))
-            .add_service(with_gzip!(HealthServer::new(HealthService::from_health_reporter(self.health.clone()))))
-            .add_service(with_gzip!(reflection().build_v1()?))
-            .add_service(with_gzip!(reflection().build_v1alpha()?)))
+            .add_service(health.accept_compressed(Gzip))
+            .add_service(reflection().build_v1()?.accept_compressed(Gzip))
+            .add_service(reflection().build_v1alpha()?.accept_compressed(Gzip)))
     }
 
     /// The work beside the calls. Never ends.
