@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, repository};
+use odradek_tests::install::install;
 use odradek_tests::process::{run, spawn};
 
 /// The slowest command is one that starts a cluster or moves replicas.
@@ -46,6 +47,7 @@ macro_rules! pages {
 pages! {
     quick_start: "quick-start.md",
     topics: "topics.md",
+    grpc: "grpc.md",
     producing: "producing.md",
     consuming: "consuming.md",
     groups: "groups.md",
@@ -353,9 +355,17 @@ fn follow(page: &str) -> anyhow::Result<()> {
         steps.iter().any(|step| step.shown.as_ref().is_some_and(|shown| !shown.is_empty())),
         "{page} shows nothing"
     );
+    let needs_grpc = text.contains("$ grpcurl");
+    if needs_grpc && install("grpc").is_none() {
+        return Ok(());
+    }
     let _permit = Permit::take();
     let place = GuideDirectory::new()?;
     let mut shell = ReaderShell::start(place.dir.path())?;
+    if needs_grpc {
+        std::os::unix::fs::symlink(repository().join("proto"), place.dir.path().join("proto"))?;
+        shell.send(&format!(". '{}'", repository().join("target/interop/grpc/env").display()))?;
+    }
     for step in &steps {
         take(&place, &mut shell, step).with_context(|| format!("{page}:{}: {}", step.line, step.command))?;
     }

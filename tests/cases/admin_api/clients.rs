@@ -1,0 +1,43 @@
+//! Python's gRPC against a cluster with a broker 0. The guide's page on gRPC drives grpcurl and Go.
+
+use std::process::Command;
+
+use odradek_tests::cluster::{format_storage, free_port, program, repository};
+use odradek_tests::install::install;
+use odradek_tests::process::{Process, run_ok};
+
+use super::*;
+
+#[test]
+fn python_programs_of_the_present_and_the_released_files_work() {
+    let Some(programs) = install("grpc") else { return };
+    spec(3, 1).run(|cluster| {
+        let dir = cluster.scratch("broker-0")?;
+        let (file, voters, port) = (dir.join("server.properties"), cluster.voters(), free_port());
+        let config = format!(
+            "process.roles=broker\nnode.id=0\ncontroller.quorum.voters={voters}\ncontroller.listener.names=CONTROLLER\n\
+             listeners=PLAINTEXT://127.0.0.1:{port}\noffsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n\
+             log.dirs={}/data\n",
+            dir.display()
+        );
+        std::fs::write(&file, config)?;
+        format_storage(&cluster.cluster_id, &file)?;
+        let mut command = program("odradek-broker");
+        command.arg("--config").arg(&file);
+        let _broker = Process::start(command, &dir.join("log"))?;
+        wait_for("broker 0", LIMIT, || {
+            Ok(ask_any(cluster, ListBrokersRequest::default())?
+                .brokers
+                .into_iter()
+                .find(|one| one.broker_id == 0 && !one.fenced))
+        })?;
+        let installed = repository().join("target/interop/grpc");
+        for files in ["present", "released"] {
+            let mut python = Command::new(installed.join("bin/python"));
+            python.arg(programs.join(format!("{files}.py"))).env("PYTHONPATH", installed.join(files));
+            python.args(cluster.controllers().map(|node| &node.address));
+            run_ok(python, LIMIT * 2)?;
+        }
+        Ok(())
+    });
+}
