@@ -36,11 +36,23 @@ fn crates_use_only_what_the_architecture_allows() {
     let allowed: BTreeMap<&str, &[&str]> = [
         ("odradek-proto", &[][..]),
         ("odradek-common", &[]),
+        ("odradek-commit", &[]),
         ("odradek-records", &["odradek-common"]),
         ("odradek-wire", &["odradek-common"]),
         ("odradek-metadata", &["odradek-common", "odradek-proto"]),
         ("odradek-node", &["odradek-common", "odradek-proto", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-controller-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
+        (
+            "odradek-relay",
+            &[
+                "odradek-proto",
+                "odradek-common",
+                "odradek-wire",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-controller-core",
+            ],
+        ),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
         (
@@ -53,6 +65,8 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-metadata",
                 "odradek-node",
                 "odradek-controller-core",
+                "odradek-relay",
+                "odradek-commit",
             ],
         ),
         (
@@ -64,6 +78,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-wire",
                 "odradek-metadata",
                 "odradek-node",
+                "odradek-commit",
                 "odradek-broker-core",
                 "odradek-broker-storage",
             ],
@@ -77,6 +92,10 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-wire",
                 "odradek-metadata",
                 "odradek-node",
+                "odradek-commit",
+                // For clusters whose controllers it cannot call.
+                "odradek-relay",
+                "odradek-controller-core",
                 // For the files of a log that no broker has open.
                 "odradek-broker-storage",
             ],
@@ -205,9 +224,12 @@ fn shells_reach_the_world_only_through_its_seam() {
         "rand::thread_rng",
     ];
     let mut problems = Vec::new();
-    for (under, exempt) in
-        [("controller/src", &[][..]), ("broker/src", &[]), ("common/node/src", &["common/node/src/world"])]
-    {
+    for (under, exempt) in [
+        ("controller/src", &[][..]),
+        ("broker/src", &[]),
+        ("common/relay/src", &[]),
+        ("common/node/src", &["common/node/src/world"]),
+    ] {
         problems.extend(occurrences(under, &banned, exempt));
     }
     assert!(problems.is_empty(), "these belong behind common/node::world:\n{}", problems.join("\n"));
@@ -278,12 +300,15 @@ const ARROWS: &[(&str, Arrows)] = &[
     (
         "controller/src",
         &[
-            ("raft", &[]),
+            ("history", &[]),
+            ("raft", &["history"]),
+            ("health", &["raft"]),
+            ("kafka_port", &["raft"]),
             ("metrics", &["raft"]),
             ("quorum", &["raft"]),
-            ("decider", &["raft"]),
-            ("grpc", &["decider", "quorum", "raft"]),
-            ("server", &["decider", "grpc", "metrics", "raft"]),
+            ("decider", &["health", "raft"]),
+            ("grpc", &["decider", "history", "quorum", "raft"]),
+            ("server", &["decider", "grpc", "health", "kafka_port", "metrics", "raft"]),
         ],
     ),
 ];
