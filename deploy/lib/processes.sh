@@ -33,6 +33,8 @@ is_process_of() { # NODE PID
         [[ $word == /* && -d $process/root ]] && file=$process/root$word
         [[ $file -ef $at/server.properties ]] && return
     done
+    # Another node of this script needs no search of its thousands of descriptors.
+    [[ -f $process/fd/8/server.properties ]] && return 1
     for file in "$process"/fd/*; do
         [[ $file -ef $at/data/.lock ]] && return
     done
