@@ -12,7 +12,7 @@ use odradek_wire::{ListGroupsRequest, MetadataRequest};
 
 use super::archive::ReportPart;
 use super::nodes::{FoundCluster, FoundNode, NodeClient, check};
-use crate::output::{id, ids, table};
+use crate::output::{Table, id, ids};
 
 /// Each file with the command that prints it.
 const COMMANDS: &[(&str, &str)] = &[
@@ -89,7 +89,7 @@ async fn coordinated_groups(client: &NodeClient, broker: &FoundNode) -> io::Resu
     let response = client.call(&broker.at.address, 4, &ListGroupsRequest::default()).await?;
     check(response.error_code, None)?;
     let rows = response.groups.iter().map(|group| vec![group.group_id.to_string(), group.group_state.to_string()]);
-    Ok(table(&["GROUP", "STATE"], &rows.collect::<Vec<_>>()))
+    Ok(Table::new(&["GROUP", "STATE"], rows).plain())
 }
 
 /// A broker answers from its own copy of the metadata, also without a quorum.
@@ -114,5 +114,5 @@ async fn partitions(client: &NodeClient, cluster: &FoundCluster) -> io::Result<S
         }));
     }
     let head = ["TOPIC", "PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE"];
-    Ok(format!("From the metadata of {source}:\n{}", table(&head, &rows)))
+    Ok(format!("From the metadata of {source}:\n{}", Table::new(&head, rows).plain()))
 }

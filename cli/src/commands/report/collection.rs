@@ -16,7 +16,7 @@ use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use super::{ReportArgs, cluster_state};
 use crate::commands::Context;
 use crate::error::CliError;
-use crate::output::{self, table};
+use crate::output::{self, Table};
 
 const LOG_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// The nodes share this equally. It bounds this command's memory and its time for compression.
@@ -146,7 +146,7 @@ fn readme(cluster: &FoundCluster, time: Timestamp, missing: &[MissingPart]) -> S
         let version = node.version.clone().ok().flatten().unwrap_or_else(|| "unknown".to_owned());
         vec![node.at.name(), node.at.address.to_string(), version]
     };
-    let nodes = table(&["NODE", "ADDRESS", "VERSION"], &cluster.nodes.iter().map(row).collect::<Vec<_>>());
+    let nodes = Table::new(&["NODE", "ADDRESS", "VERSION"], cluster.nodes.iter().map(row)).plain();
     let (id, version) = (cluster.id.as_deref().unwrap_or("unknown"), version::text());
     format!("cluster {id}\nwritten at {time:.0} by odradek {version}\n\n{nodes}\n{}", missing_text(missing))
 }
