@@ -54,6 +54,7 @@ stories! {
     following::added_partitions_are_read_and_written,
     following::a_group_continues_where_it_stopped,
     following::a_member_shares_partitions_with_other_clients,
+    following::a_member_joins_a_group_of_the_newer_protocol,
     following::a_follower_ends_at_its_bound_or_with_its_topic,
     copying::a_copy_has_keys_headers_and_times,
     completion::names_come_from_the_cluster,

@@ -28,6 +28,11 @@ const SESSION_TIMEOUT_MS: i32 = 45_000;
 /// A rebalance waits for the slowest member: five minutes with the defaults of Kafka's clients.
 const REBALANCE_MAX: Duration = Duration::from_secs(300);
 
+/// Under the newer protocol, a member starts without partitions. Their owners release them at their next heartbeat, which is due
+/// within five seconds by default.
+const RELEASE_WAIT: Duration = Duration::from_secs(12);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
 pub struct GroupMember {
     pub client: GroupClient,
     /// Empty until the coordinator has assigned one.
@@ -47,6 +52,7 @@ impl GroupMember {
         loop {
             if let Some(joined) = self.join_group().await?
                 && let Some(partitions) = self.sync_group(joined).await?
+                && (!partitions.is_empty() || self.stays_current().await?)
             {
                 return Ok(partitions);
             }
@@ -99,6 +105,19 @@ impl GroupMember {
         let request =
             LeaveGroupRequest { group_id: self.client.group.clone(), member_id: self.member_id, ..Default::default() };
         let _ = self.client.call((0, 2), Duration::ZERO, &request, |answer| answer.error_code).await;
+    }
+
+    /// Waits for partitions that other members are about to release. False as soon as the member should join again.
+    async fn stays_current(&mut self) -> Result<bool, CliError> {
+        let world = self.client.cluster.world.clone();
+        let deadline = world.instant() + RELEASE_WAIT;
+        while world.instant() < deadline {
+            world.sleep(RELEASE_POLL_INTERVAL).await;
+            if !self.is_current().await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 
     async fn join_group(&mut self) -> Result<Option<JoinGroupResponse>, CliError> {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use odradek_tests::{real, wait_for};
+use rdkafka::TopicPartitionList;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -68,19 +69,37 @@ pub fn a_member_shares_partitions_with_other_clients(operator: &Operator) -> any
     let mut config = real::config(&operator.bootstrap);
     let other: BaseConsumer = config.set("group.id", "mixed").set("heartbeat.interval.ms", "200").create()?;
     other.subscribe(&["shared", "other"])?;
-    let holds = |count| {
-        wait_for("the other client's assignment", LIMIT, || {
-            other.poll(Duration::from_millis(20));
-            Ok(Some(other.assignment()?).filter(|assignment| assignment.count() == count))
-        })
-    };
-    let theirs = holds(3)?;
+    let theirs = assigned(&other, 3)?;
     operator.ok("for p in 0 1 2 3; do echo in-$p | odradek produce shared -p $p; done")?;
     for partition in (0..4).filter(|partition| theirs.find_partition("shared", *partition).is_none()) {
         member.shows(&format!("in-{partition}"))?;
     }
     ensure!(member.interrupt()?.lines().count() == 3, "{}", member.output());
-    holds(5).map(drop)
+    assigned(&other, 5).map(drop)
+}
+
+pub fn a_member_joins_a_group_of_the_newer_protocol(operator: &Operator) -> anyhow::Result<()> {
+    operator.create("modern", 2)?;
+    operator.ok("for p in 0 1; do echo $p | odradek produce modern -p $p; done")?;
+    let mut config = real::config(&operator.bootstrap);
+    config.set("group.id", "modern").set("group.protocol", "consumer").set("enable.auto.commit", "false");
+    let other: BaseConsumer = config.create()?;
+    other.subscribe(&["modern"])?;
+    assigned(&other, 2)?;
+    let mut member = operator.start("odradek consume modern --group modern -e")?;
+    let kept = assigned(&other, 1)?.elements()[0].partition();
+    // librdkafka completes the release only while it is polled.
+    assigned(&other, 2)?;
+    ensure!(member.ends_with(0)? == format!("{}\n", 1 - kept), "{:?}", member.output());
+    Ok(())
+}
+
+/// Polls until the consumer holds this many partitions.
+fn assigned(consumer: &BaseConsumer, count: usize) -> anyhow::Result<TopicPartitionList> {
+    wait_for("the other client's assignment", LIMIT, || {
+        consumer.poll(Duration::from_millis(20));
+        Ok(Some(consumer.assignment()?).filter(|assignment| assignment.count() == count))
+    })
 }
 
 pub fn a_follower_ends_at_its_bound_or_with_its_topic(operator: &Operator) -> anyhow::Result<()> {
