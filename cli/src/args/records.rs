@@ -15,6 +15,7 @@ use crate::format::template;
 use crate::time;
 
 #[derive(Debug, ClapArgs)]
+#[command(override_usage = "odradek produce [OPTIONS] <TOPIC>")]
 #[command(after_help = "\
 Examples:
   echo hello | odradek produce greetings
@@ -30,6 +31,7 @@ for bytes that are not text. An object or number as value is stored as it was ty
 
 A key determines its partition as in Kafka's clients. With --acks all, records are written once and in order, even if brokers fail.")]
 pub struct ProduceArgs {
+    /// The topic to write.
     #[arg(required_unless_present = "topic_flag")]
     topic: Option<String>,
     #[arg(long = "topic", short = 't', value_name = "TOPIC", hide = true, conflicts_with = "topic")]
@@ -65,6 +67,8 @@ pub struct ProduceArgs {
     #[arg(long = "property", alias = "reader-property", value_name = "PROPERTY", hide = true,
           value_parser = replaced_by("--key-separator, --null-value or --header"))]
     _property: Option<String>,
+    #[arg(value_name = "VALUE", hide = true, value_parser = replaced_by("standard input, as in `echo hello | odradek produce TOPIC`,"))]
+    _value: Option<String>,
 }
 
 impl ProduceArgs {
@@ -167,7 +171,7 @@ fn separator(text: &str) -> Result<Bytes, Infallible> {
     Ok(template::unescape(text).into())
 }
 
-/// Refuses a flag of Kafka's console tools with the names of ours.
+/// Refuses an argument of other tools, and names its replacement.
 fn replaced_by(flags: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
     move |_| Err(format!("use {flags} instead"))
 }

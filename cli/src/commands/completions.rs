@@ -27,10 +27,19 @@ struct Candidate {
     help: String,
 }
 
-/// Prints the script, or with `words` the candidates for the last of them.
+/// Prints the shell's script.
+pub fn execute(shell: Shell) -> Result<(), CliError> {
+    output::verbatim(match shell {
+        Shell::Bash => include_str!("completions/odradek.bash"),
+        Shell::Zsh => include_str!("completions/odradek.zsh"),
+        Shell::Fish => include_str!("completions/odradek.fish"),
+    })
+}
+
+/// Prints the candidates for the last of `words`. bash passes the whole line instead, and the text that it will replace.
 pub async fn complete(shell: Shell, words: Vec<String>) -> Result<(), CliError> {
     let lines: Vec<String> = match (shell, words.as_slice()) {
-        (_, []) => return output::verbatim(script(shell)),
+        (_, []) => Vec::new(),
         (Shell::Bash, [line, rest @ ..]) => {
             let line = BashLine::parse(line);
             let replaced = rest.first().map_or("", String::as_str);
@@ -45,14 +54,6 @@ pub async fn complete(shell: Shell, words: Vec<String>) -> Result<(), CliError> 
     let _ = output::verbatim(&lines.into_iter().map(|line| line + "\n").collect::<String>());
     // The runtime would wait for a name lookup that has not returned.
     std::process::exit(0)
-}
-
-fn script(shell: Shell) -> &'static str {
-    match shell {
-        Shell::Bash => include_str!("completions/odradek.bash"),
-        Shell::Zsh => include_str!("completions/odradek.zsh"),
-        Shell::Fish => include_str!("completions/odradek.fish"),
-    }
 }
 
 impl Candidate {
@@ -101,8 +102,4 @@ fn with_names(command: Command, parent: &str, request: &NameRequest) -> Command 
         }))
     };
     command.mut_args(report).mut_subcommands(|subcommand| with_names(subcommand, &path, request))
-}
-
-pub fn execute(shell: Shell) -> Result<(), CliError> {
-    output::verbatim(script(shell))
 }

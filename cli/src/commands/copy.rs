@@ -28,13 +28,6 @@ const PACE_AHEAD: Duration = Duration::from_millis(20);
 /// The most lost time that is made up for. A longer pause does not end in a longer burst.
 const PACE_BEHIND: Duration = Duration::from_millis(250);
 
-#[derive(Debug, clap::Subcommand)]
-pub enum CopyCommand {
-    /// Copy records to another topic, with their keys, headers and times.
-    #[command(alias = "cp")]
-    Copy(TopicCopyArgs),
-}
-
 #[derive(Default, Serialize)]
 struct CopySummary {
     source: String,
@@ -45,10 +38,6 @@ struct CopySummary {
     records: u64,
     /// Of keys, values and headers.
     bytes: u64,
-}
-
-pub async fn execute(context: &Context, CopyCommand::Copy(command): CopyCommand) -> Result<(), CliError> {
-    run(context, command).await
 }
 
 pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), CliError> {

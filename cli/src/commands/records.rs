@@ -13,7 +13,7 @@ use crate::args::{RecordsCommand, RecordsDeleteArgs, StartPosition};
 use crate::error::CliError;
 use crate::kafka::leaders::LATEST;
 use crate::kafka::{AttemptFailure, Cluster};
-use crate::output::{self, table};
+use crate::output::{self, Page, Table};
 
 /// The pause before the next attempt when a broker is not the leader.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -42,7 +42,7 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
     let timeout = context.global.timeout;
     let mut cluster = Cluster::open(&context.world, context.bootstrap()?, &command.topic, timeout, false).await?;
     let partitions = cluster.select_partitions(&command.partition)?;
-    let wanted = first_kept(&mut cluster, &partitions, command.before.into()).await?;
+    let wanted = first_kept(&mut cluster, &partitions, command.before).await?;
     let deadline = cluster.deadline();
     let mut done = BTreeMap::new();
     loop {
@@ -137,7 +137,7 @@ async fn delete_once(
     Ok(())
 }
 
-fn text(deleted: &RecordDeletionReport) -> String {
+fn text(deleted: &RecordDeletionReport) -> Page {
     let row = |partition: &RecordDeletionEntry| {
         let (start, result) = match (partition.log_start, partition.error) {
             (Some(start), _) => (start.to_string(), "deleted before".to_owned()),
@@ -145,6 +145,6 @@ fn text(deleted: &RecordDeletionReport) -> String {
         };
         vec![partition.partition.to_string(), start, result]
     };
-    let rows: Vec<Vec<String>> = deleted.partitions.iter().map(row).collect();
-    format!("topic {}\n{}", deleted.topic, table(&["PARTITION", "LOG START", "RESULT"], &rows))
+    let table = Table::new(&["PARTITION", "LOG START", "RESULT"], deleted.partitions.iter().map(row));
+    Page::of(format!("topic {}", deleted.topic)).table(table)
 }

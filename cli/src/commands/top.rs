@@ -25,25 +25,6 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const ESTIMATE_INTERVAL: Duration = Duration::from_secs(5);
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-#[derive(Debug, clap::Subcommand)]
-pub enum TopCommand {
-    /// Show live rates by topic, producer, consumer and broker.
-    Top(TopArgs),
-    #[command(name = "__complete", hide = true)]
-    Complete {
-        shell: crate::args::Shell,
-        #[arg(last = true)]
-        words: Vec<String>,
-    },
-}
-
-pub async fn execute(context: &Context, command: TopCommand) -> Result<(), CliError> {
-    match command {
-        TopCommand::Top(command) => watch(context, command).await,
-        TopCommand::Complete { shell, words } => super::completions::complete(shell, words).await,
-    }
-}
-
 pub async fn watch(context: &Context, command: TopArgs) -> Result<(), CliError> {
     let (world, format) = (&context.world, context.global.output);
     if format == OutputFormat::Tsv && command.view.is_none() {

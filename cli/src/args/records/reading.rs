@@ -1,6 +1,7 @@
 //! Arguments of `odradek consume` and `topic copy`, which select records in the same way.
 
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as ClapArgs, ValueEnum};
 
 use super::{CodecName, StartPosition, end, literal, replaced_by, separator, start};
@@ -13,6 +14,7 @@ use crate::format::{json, units};
 const TAIL_MAX: i64 = 1_000_000;
 
 #[derive(Debug, ClapArgs)]
+#[command(override_usage = "odradek consume [OPTIONS] <TOPIC>")]
 #[command(after_help = "\
 Examples:
   odradek consume orders                        new records, until Ctrl-C
@@ -29,6 +31,7 @@ Examples:
 A search reads the current records from the earliest on and then ends, unless --follow is given. Filters, --tail, --until, --count
 and --peek make a search.")]
 pub struct ConsumeArgs {
+    /// The topic to read.
     #[arg(required_unless_present = "topic_flag")]
     topic: Option<String>,
     #[arg(long = "topic", short = 't', value_name = "TOPIC", hide = true)]
@@ -46,7 +49,7 @@ pub struct ConsumeArgs {
     pub exit_at_end: bool,
     /// Join this consumer group: share partitions with its members, start at its offsets, and commit the records that were read.
     /// --from applies to partitions without an offset.
-    #[arg(long, short, short_alias = 'G', value_name = "GROUP", conflicts_with = "tail")]
+    #[arg(long, short, short_alias = 'G', value_name = "GROUP", value_parser = NonEmptyStringValueParser::new(), conflicts_with = "tail")]
     pub group: Option<String>,
     /// Read the records that --group will read next, without joining or committing.
     #[arg(long, alias = "no-commit", requires = "group")]
@@ -71,6 +74,9 @@ pub struct ConsumeArgs {
     #[arg(long = "property", alias = "formatter-property", value_name = "PROPERTY", hide = true,
           value_parser = replaced_by("--print key,value or --format"))]
     _property: Option<String>,
+    #[arg(long = "timeout-ms", value_name = "MS", hide = true,
+          value_parser = replaced_by("--exit-at-end, or --follow --until +5s,"))]
+    _timeout_ms: Option<String>,
     #[command(flatten)]
     pub selection: Box<SelectionArgs>,
 }
@@ -93,6 +99,9 @@ impl ConsumeArgs {
             [topic] => Ok(topic.clone()),
             [_, number] if self.count && number.parse::<u64>().is_ok() => {
                 Err(CliError::usage(format!("--count takes no number; -n {number} stops after so many records")))
+            }
+            [_, word] if word.contains(':') || word == "ago" => {
+                Err(CliError::usage("a time with a space needs quotes, as in --from 'yesterday 14:00'"))
             }
             _ => Err(CliError::usage("consume reads one topic; `odradek consume --help` shows examples")),
         }
@@ -193,7 +202,7 @@ pub struct FilterArgs {
     #[arg(long, conflicts_with = "partition")]
     pub all_partitions: bool,
     /// The key, the value or a header's value contains this regular expression. Can be repeated.
-    #[arg(long, value_name = "PATTERN")]
+    #[arg(long, value_name = "PATTERN", allow_hyphen_values = true)]
     pub grep: Vec<String>,
     /// Ignore case in --grep.
     #[arg(long, short, requires = "grep")]
