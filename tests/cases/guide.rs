@@ -7,7 +7,7 @@
 //!   does not matter.
 //! - A command with the comment `# until` is repeated until it prints what is shown.
 //! - The page speaks of a cluster in `/home/you/odradek` with brokers at 9092, 9093, ... and controllers at 9192, 9193, ...;
-//!   the paths and ports of the test are translated into these.
+//!   the paths and ports of the test are translated into these. Commands may name 127.0.0.1:9092, and no other address.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -17,9 +17,9 @@ use std::sync::mpsc::{self, Receiver};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use odradek_tests::cluster::{Permit, bin_dir, free_port_range, repository};
+use odradek_tests::cluster::{Permit, bin_dir, free_port_range, program, repository};
 use odradek_tests::install::install;
-use odradek_tests::process::{run, spawn};
+use odradek_tests::process::{run, run_ok, spawn};
 
 /// The slowest command is one that starts a cluster or moves replicas.
 const COMMAND_LIMIT: Duration = Duration::from_secs(60);
@@ -46,6 +46,7 @@ macro_rules! pages {
 
 pages! {
     quick_start: "quick-start.md",
+    command_line: "command-line.md",
     topics: "topics.md",
     grpc: "grpc.md",
     producing: "producing.md",
@@ -260,6 +261,11 @@ impl GuideDirectory {
         Ok(place)
     }
 
+    /// The command with the test's address of the first broker.
+    fn addressed(&self, command: &str) -> String {
+        command.replace(&format!("127.0.0.1:{SHOWN_PORT}"), &format!("127.0.0.1:{}", self.port))
+    }
+
     /// The output with the page's paths and ports.
     fn translated(&self, printed: &str) -> String {
         let mut text = printed.replace(&self.dir.path().display().to_string(), SHOWN_DIR);
@@ -375,7 +381,7 @@ fn follow(page: &str) -> anyhow::Result<()> {
 fn take(place: &GuideDirectory, shell: &mut ReaderShell, step: &GuideStep) -> anyhow::Result<()> {
     let deadline = Instant::now() + UNTIL_LIMIT;
     loop {
-        let (printed, is_well) = shell.run(&step.command, step.is_repeated())?;
+        let (printed, is_well) = shell.run(&place.addressed(&step.command), step.is_repeated())?;
         let printed = place.translated(&printed);
         let is_as_shown = step.shown.as_ref().is_none_or(|shown| is_as_shown(shown, &printed));
         if is_well && is_as_shown {
@@ -477,5 +483,25 @@ fn every_page_is_listed_and_tested() -> anyhow::Result<()> {
     }
     let readme = links(&fs::read_to_string(repository().join("README.md"))?);
     ensure!(readme.iter().any(|link| link == "docs/guide/README.md"), "README.md does not link the guide");
+    Ok(())
+}
+
+#[test]
+fn forty_jobs_take_one_command_whose_help_names_its_flags() -> anyhow::Result<()> {
+    let text = fs::read_to_string(repository().join("docs/guide/command-line.md"))?;
+    let jobs: Vec<&str> = text.split("\n### ").skip(1).collect();
+    ensure!(jobs.len() == 40, "{} jobs", jobs.len());
+    for job in jobs {
+        let steps = steps(job)?;
+        let calls: Vec<&str> = steps.iter().flat_map(|step| step.command.split("odradek ").skip(1)).collect();
+        let [call] = calls[..] else { bail!("not one command: {job}") };
+        let words = call.split(['|', '#', ')']).next().unwrap_or_default().split_whitespace();
+        let mut command = program("odradek");
+        command.args(words.clone().take_while(|word| word.starts_with(char::is_alphabetic))).arg("--help");
+        let help = run_ok(command, COMMAND_LIMIT)?;
+        for flag in words.filter(|word| word.starts_with("--")) {
+            ensure!(help.contains(flag), "the help for `odradek {call}` lacks {flag}");
+        }
+    }
     Ok(())
 }
