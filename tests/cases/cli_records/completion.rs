@@ -33,6 +33,7 @@ pub fn names_come_from_the_cluster(operator: &Operator) -> anyhow::Result<()> {
         ("consume zebras -g nig", GROUP),
         ("broker describe 1", "1"),
         ("config get topic/zeb", "topic/zebras"),
+        ("changes topic/zeb", "topic/zebras"),
         ("config unset topic/zebras retention.", "retention.bytes retention.ms"),
         ("config set broker/1 log.retention.m", "log.retention.ms="),
         ("topic create t --config cleanup.policy=", "cleanup.policy=compact cleanup.policy=delete"),

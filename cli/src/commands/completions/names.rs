@@ -41,7 +41,7 @@ impl NameKind {
             "ID" | "ID,..." if is_broker => Self::Broker,
             "PROFILE" => Self::Profile,
             "WHERE" | "WHEN" => Self::Position,
-            "WHAT" if is_under("config") => Self::ConfigOwner,
+            "WHAT" => Self::ConfigOwner,
             "NAME" if is_under("config") => Self::ConfigName,
             "NAME=VALUE" if is_under("config") || is_under("topic") => Self::ConfigAssignment,
             _ => return None,
