@@ -166,6 +166,12 @@ fn a_full_disk_refuses_records_until_there_is_room() {
             Ok((client.connection(&address)?.produce("led", 0, &batch, -1)?.error == 0).then_some(()))
         })?;
 
+        // A segment that is removed after the disk was filled would make room again.
+        wait_for("the deleted segments are gone", LIMIT, || {
+            let space = rustix::fs::statvfs(disk.path())?;
+            Ok(((space.f_blocks - space.f_bfree) * space.f_frsize < 2 << 20).then_some(()))
+        })?;
+
         // A disk without a free byte: a leader refuses records, a follower leaves the ISR.
         disk.fill()?;
         wait_for("records are refused", LIMIT, || {
