@@ -166,6 +166,26 @@ fn a_short_isr_is_logged_with_the_writes_and_coordinators_that_it_stops() {
 }
 
 #[test]
+fn too_few_brokers_for_a_coordinators_topic_are_named_with_the_config() {
+    Spec::new(1, 1).run(|cluster| {
+        let broker = cluster.broker(1);
+        let find_coordinator = |key_type, config: &str| {
+            let mut connection = Connection::open(&broker.address)?;
+            let mut request = connection.request(10, 1);
+            request.string("any").i8(key_type);
+            let response = String::from_utf8_lossy(&connection.call(request)?).into_owned();
+            ensure!(response.contains(&format!("{config} is 3, and the cluster has 1 broker")), "{response:?}");
+            Ok(())
+        };
+        find_coordinator(1, "transaction.state.log.replication.factor")?;
+        wait_for("the log names the config", LIMIT, || {
+            find_coordinator(0, "offsets.topic.replication.factor")?;
+            Ok(broker.log_text().contains("offsets.topic.replication.factor is 3").then_some(()))
+        })
+    });
+}
+
+#[test]
 fn a_lost_directory_is_logged_with_its_replicas() {
     Spec::new(1, 1).run(|cluster| {
         let (broker, second) = (cluster.broker(1), cluster.scratch("second")?);
@@ -249,7 +269,13 @@ fn an_empty_directory_suggests_a_mount_and_warns_of_formatting() {
 #[test]
 fn a_call_that_times_out_names_its_last_real_failure() {
     Spec::new(1, 1).run(|cluster| {
-        cluster.kill_all()?;
+        let controller = cluster.node("controller-1");
+        cluster.broker(1).kill()?;
+        controller.pause()?;
+        // The first attempt takes 2 s, and the pause after it reaches the deadline.
+        let text = failure(cluster.broker(1), "initial.broker.registration.timeout.ms=2010", "")?;
+        ensure!(text.contains(&format!("{}: no answer;", controller.address)), "{text}");
+        controller.kill()?;
         let text = failure(cluster.broker(1), "initial.broker.registration.timeout.ms=2000", "")?;
         ensure!(text.contains("Connection refused") && !text.contains("no answer"), "{text}");
         Ok(())
@@ -268,12 +294,19 @@ fn a_controller_names_the_directory_that_is_full() {
         fs::write(controller.config(), format!("{}log.dirs={data}\n", fs::read_to_string(controller.config())?))?;
         controller.start()?;
         cluster.client().create_topic(&NewTopic::new("fits", 1, 1))?;
-        disk.fill()?;
-        let mut connection = Connection::open(&cluster.broker(1).address)?;
-        connection.set_answer_timeout(Duration::from_secs(1))?;
-        // The controller stops instead of responding.
-        let _ = connection.create_topic(&NewTopic::new("large", 5_000, 1));
-        controller.wait_exit(LIMIT)?;
+        // The store first reuses free space inside its file.
+        let mut topics = 0;
+        let replicas = (0..4_000).map(|index| format!("{index}:1")).collect::<Vec<_>>().join(",");
+        wait_for("the controller stops", LIMIT, || {
+            disk.fill()?;
+            topics += 1;
+            let mut connection = Connection::open(&cluster.broker(1).address)?;
+            connection.set_answer_timeout(Duration::from_secs(1))?;
+            let large =
+                NewTopic::new(&format!("t{topics}"), 1, 1).config("leader.replication.throttled.replicas", &replicas);
+            let _ = connection.create_topic(&large);
+            Ok((!controller.is_running()).then_some(()))
+        })?;
         let text = controller.log_text();
         let first = text.lines().find(|line| line.contains("No space left")).context("a line about the disk")?;
         ensure!(first.contains(&data), "{first}");

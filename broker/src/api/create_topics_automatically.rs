@@ -48,16 +48,34 @@ impl Api {
         let (api, context, name) = (self.clone(), context.clone(), name.detached());
         self.world.spawn("create topic", async move {
             if let Err(error) = api.create_topic(&context, &name).await {
+                let error = api.too_few_brokers(&name).unwrap_or(error);
                 tracing::warn!(
                     event = "topic.not_created", recurring = "", grace_ms = 2_000, topic = %name, peer = %context.peer,
                     client_id = %context.client_id, error,
-                    remedy = "start enough brokers for its replication factor, or create it with `odradek topic \
-                     create`",
+                    remedy = "start enough brokers for its replication factor, or lower that factor",
                     "a topic cannot be created automatically"
                 );
             }
             api.topics_in_creation.end(&name);
         });
+    }
+
+    /// Explains that a topic of coordinators needs more brokers than are registered, if it does.
+    pub(super) fn too_few_brokers(&self, topic: &str) -> Option<String> {
+        let (config, factor) = match topic {
+            OFFSETS_TOPIC => ("offsets.topic.replication.factor", self.config.offsets.topic_replication_factor),
+            TRANSACTIONS_TOPIC => {
+                ("transaction.state.log.replication.factor", self.config.transactions.topic_replication_factor)
+            }
+            _ => return None,
+        };
+        let brokers = self.cache.image().brokers().filter(|broker| !broker.decommissioning).count();
+        (brokers < usize::try_from(factor).ok()?).then(|| {
+            format!(
+                "{topic} cannot be created: {config} is {factor}, and the cluster has {brokers} broker(s); start more \
+                 brokers, or lower this config in the brokers' files"
+            )
+        })
     }
 
     async fn create_topic(&self, context: &RequestContext, name: &Str) -> Result<(), String> {

@@ -30,7 +30,7 @@ struct CoordinatorAddress {
 }
 
 /// The error with its message for people.
-type LookupError = (ErrorCode, &'static str);
+type LookupError = (ErrorCode, Str);
 
 impl Api {
     pub(super) fn find_coordinator(
@@ -43,7 +43,7 @@ impl Api {
         if version >= MANY_KEYS {
             let coordinators = request.coordinator_keys.into_iter().map(|key| {
                 let found = self.coordinator(&context, &image, request.key_type, &key);
-                let (error, message) = found.as_ref().err().copied().unwrap_or((ErrorCode::None, ""));
+                let (error, message) = found.as_ref().err().cloned().unwrap_or((ErrorCode::None, Str::from_static("")));
                 let (node_id, host, port) = address(found);
                 Coordinator {
                     key,
@@ -51,7 +51,7 @@ impl Api {
                     host,
                     port,
                     error_code: error.code(),
-                    error_message: Some(Str::from_static(message)),
+                    error_message: Some(message),
                     ..Coordinator::default()
                 }
             });
@@ -59,10 +59,10 @@ impl Api {
         } else {
             let found = self.coordinator(&context, &image, request.key_type, &request.key);
             // Kafka sets the message NONE on success.
-            let (error, message) = found.as_ref().err().copied().unwrap_or((ErrorCode::None, "NONE"));
+            let (error, message) = found.as_ref().err().cloned().unwrap_or((ErrorCode::None, Str::from_static("NONE")));
             (answer.node_id, answer.host, answer.port) = address(found);
             answer.error_code = error.code();
-            answer.error_message = Some(Str::from_static(message));
+            answer.error_message = Some(message);
         }
         HandlerOutcome::Done(answer)
     }
@@ -76,26 +76,43 @@ impl Api {
     ) -> Result<CoordinatorAddress, LookupError> {
         let (topic_name, partition) = match key_type {
             GROUP if !self.allows(context, Operation::Describe, Resource::Group(key)) => {
-                return Err((ErrorCode::GroupAuthorizationFailed, "describing this group is not allowed"));
+                return Err((
+                    ErrorCode::GroupAuthorizationFailed,
+                    Str::from_static("describing this group is not allowed"),
+                ));
             }
             GROUP => (OFFSETS_TOPIC, self.groups.partition_for(key)),
             TRANSACTION if !self.allows(context, Operation::Describe, Resource::TransactionalId(key)) => {
                 let message = "describing this transactional id is not allowed";
-                return Err((ErrorCode::TransactionalIdAuthorizationFailed, message));
+                return Err((ErrorCode::TransactionalIdAuthorizationFailed, Str::from_static(message)));
             }
             TRANSACTION => (TRANSACTIONS_TOPIC, self.transactions.partition_for(key)),
             // The error must not be retriable: clients would repeat the lookup for ever.
-            SHARE => return Err((ErrorCode::InvalidRequest, "share groups are not served by this broker")),
-            _ => return Err((ErrorCode::InvalidRequest, "the key type is 0 (group), 1 (transaction) or 2 (share)")),
+            SHARE => {
+                return Err((
+                    ErrorCode::InvalidRequest,
+                    Str::from_static("share groups are not served by this broker"),
+                ));
+            }
+            _ => {
+                return Err((
+                    ErrorCode::InvalidRequest,
+                    Str::from_static("the key type is 0 (group), 1 (transaction) or 2 (share)"),
+                ));
+            }
         };
         let Some(topic) = image.topic_by_name(topic_name) else {
             self.create_automatically(context, &Str::from_static(topic_name));
-            return Err((ErrorCode::CoordinatorNotAvailable, "the coordinators' topic is being made"));
+            let message = self.too_few_brokers(topic_name).unwrap_or_else(|| format!("{topic_name} is being created"));
+            return Err((ErrorCode::CoordinatorNotAvailable, message.into()));
         };
         let (leader, endpoint) = image
             .leader_endpoint(topic.id, partition, &context.listener)
             .filter(|(leader, _)| image.is_alive(*leader))
-            .ok_or((ErrorCode::CoordinatorNotAvailable, "the coordinator's partition has no leader at the moment"))?;
+            .ok_or((
+                ErrorCode::CoordinatorNotAvailable,
+                Str::from_static("the coordinator's partition has no leader at the moment"),
+            ))?;
         Ok(CoordinatorAddress { node_id: leader.0, host: endpoint.host.as_str().into(), port: endpoint.port.into() })
     }
 }
