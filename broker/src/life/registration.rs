@@ -30,10 +30,10 @@ pub enum RegistrationError {
     #[error("the controller refuses broker {id}: {code}: {message}")]
     Refused { id: BrokerId, code: ErrorCode, message: String },
     #[error(
-        "broker {id} could not register within initial.broker.registration.timeout.ms: {source}; look at \
+        "broker {id} could not register within initial.broker.registration.timeout.ms: {cause}; look at \
          controller.quorum.voters and whether a majority of the controllers runs"
     )]
-    Controller { id: BrokerId, source: ControllerError },
+    Controller { id: BrokerId, cause: ControllerError },
 }
 
 /// Registers and returns the broker's epoch.
@@ -48,7 +48,7 @@ pub async fn register(
     let duplicate_until = world.instant() + patience;
     loop {
         let registered = controller.register(request.clone(), config.life.registration_timeout).await;
-        let response = registered.map_err(|source| RegistrationError::Controller { id, source })?;
+        let response = registered.map_err(|cause| RegistrationError::Controller { id, cause })?;
         let code = i16::try_from(response.error_code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code);
         let message = response.error_message;
         match code {

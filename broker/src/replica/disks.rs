@@ -199,6 +199,9 @@ impl DiskWatcher {
             is_close = space.available < marks.soft.saturating_mul(CLOSE_FACTOR) || dir.room() != Room::Enough;
             set_room(dir, marks, space, self.dirs.log_count(dir));
             self.checkpoints.pay(dir);
+        } else if dir.failure().is_some() {
+            let path = dir.path.display();
+            telemetry::ended("disk.full", &path, format_args!("the log directory {path} is offline now"));
         }
         let full: Vec<Uuid> = self.dirs.online().filter(|dir| dir.room() != Room::Enough).map(|dir| dir.id).collect();
         self.full.send_if_modified(|known| {

@@ -248,7 +248,7 @@ impl LogDir {
             // A lack of descriptors says nothing about free space.
             if !full.lacks_descriptor && self.lower_or_raise(Room::None) != Room::None {
                 tracing::warn!(
-                    event = "disk.write_failed", recurring = %self.path.display(),
+                    event = "disk.write_failed",
                     remedy = "free space or inodes, or raise the quota",
                     "{full}"
                 );

@@ -99,7 +99,7 @@ pub fn accept_failed(listener: &str, error: &io::Error) {
         );
     } else {
         tracing::warn!(
-            event = "listener.accept_failed", recurring = listener, listener, %error,
+            event = "listener.accept_failed", recurring = listener, grace_ms = 1_000, listener, %error,
             "connections cannot be accepted"
         );
     }

@@ -132,7 +132,7 @@ impl OpenCondition {
     fn last_line(mut self) -> Option<LogLine> {
         self.written.as_ref()?;
         let end = self.end.take()?;
-        let message = end.message.unwrap_or_else(|| format!("this has ended: {}", self.latest.message));
+        let message = end.message.unwrap_or_else(|| format!("not seen again: {}", self.latest.message));
         let line = LogLine { logger: self.latest.logger, ..LogLine::new(Level::INFO, &self.latest.event, &message) };
         Some(self.with_state(line, "ended", end.at))
     }
