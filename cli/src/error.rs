@@ -64,6 +64,12 @@ impl CliError {
 
     /// The topic does not exist.
     pub fn no_topic(topic: &str) -> Self {
+        if crate::names::is_pattern(topic) {
+            return Self::new(
+                Exit::NotFound,
+                format!("there is no topic {topic}; this command takes names, not patterns"),
+            );
+        }
         let word = output::quote(topic);
         let message = format!(
             "there is no topic {topic}; `odradek topic list` shows all, `odradek topic create {word}` makes it"

@@ -56,7 +56,10 @@ fn refuse(error: &clap::Error, command: &clap::Command) -> ExitCode {
     use clap::error::ErrorKind::{DisplayHelpOnMissingArgumentOrSubcommand, MissingSubcommand};
     // Help and version are not errors; clap knows which stream each belongs to.
     if !error.use_stderr() {
-        let _ = error.print();
+        let _ = match output::narrowed_help(&error.render().to_string()) {
+            Some(help) => output::verbatim(&help),
+            None => error.print().map_err(CliError::from),
+        };
         return ExitCode::SUCCESS;
     }
     match error.kind() {

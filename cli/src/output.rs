@@ -112,15 +112,24 @@ pub fn verbatim(text: &str) -> Result<(), CliError> {
     Ok(out.flush()?)
 }
 
+/// Breaks the lines of a help text that exceed the terminal. `None` if all fit. Examples stay whole, so that they can be copied.
+pub fn narrowed_help(help: &str) -> Option<String> {
+    let width = terminal_width().filter(|width| help.lines().any(|line| line.len() > *width))?;
+    let lines = help.lines().map(|line| {
+        // A description continues in its own column, if that leaves it half of the width.
+        let column = line.match_indices("  ").map(|(at, _)| line.len() - line[at..].trim_start().len());
+        let (start, text) = line.split_at(column.take_while(|column| *column <= width / 2).last().unwrap_or(0));
+        let room =
+            if text.starts_with("odradek ") || text.contains("| odradek ") { usize::MAX } else { width - start.len() };
+        format!("{start}{}\n", text::flow(text.split(' '), " ", room).join(&format!("\n{}", " ".repeat(start.len()))))
+    });
+    Some(lines.collect())
+}
+
 /// Prints one line on standard error.
 pub fn note(text: &str) {
     // A closed standard error must not end the command.
     let _ = writeln!(io::stderr(), "odradek: {}", escape(text));
-}
-
-/// A table as text without colour.
-pub fn table(head: &[&str], rows: &[Vec<String>]) -> String {
-    Table::new(head, rows).text(Screen { has_colour: false, ..Screen::of_stdout() })
 }
 
 /// `1,2,3`, or `-` for an empty list.
@@ -174,6 +183,10 @@ pub fn finish(code: ExitCode) -> ExitCode {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn table(head: &[&str], rows: &[Vec<String>]) -> String {
+        Table::new(head, rows).plain()
+    }
 
     #[test]
     fn columns_are_aligned_and_numbers_to_the_right() {

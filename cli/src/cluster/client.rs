@@ -29,6 +29,18 @@ const HEAD_START: Duration = Duration::from_millis(150);
 /// The age at which the metadata of a relay is read again, so that its retries find new leaders.
 const IMAGE_AGE_MAX: Duration = Duration::from_secs(1);
 
+/// The changes that a broker forwards to the active controller.
+const CHANGES: [ApiKey; 8] = [
+    ApiKey::CreateTopics,
+    ApiKey::DeleteTopics,
+    ApiKey::CreatePartitions,
+    ApiKey::IncrementalAlterConfigs,
+    ApiKey::ElectLeaders,
+    ApiKey::AlterPartitionReassignments,
+    ApiKey::UpdateFeatures,
+    ApiKey::UnregisterBroker,
+];
+
 pub struct BrokerClient {
     pub world: World,
     pub timeout: Duration,
@@ -77,6 +89,7 @@ impl BrokerClient {
         };
         let outcome = world.timeout(timeout, attempts).await;
         outcome.unwrap_or_else(|_| {
+if self.in_doubt && CHANGES.contains(&R::API_KEY) { return Err(no_decision(&joined(&self.addresses))); }
             Err(CliError::unreachable(format!(
                 "no broker at {} could answer within {} s ({reason}); is the cluster up, and are these its brokers (--bootstrap)?",
                 joined(&self.addresses),
@@ -90,8 +103,16 @@ impl BrokerClient {
             Some(connection) => connection,
             None => self.connect().await?,
         };
+        if CHANGES.contains(&R::API_KEY) && connection.version(ApiKey::ApiVersions, 3, 3).is_ok() {
+            // The history of changes names the tool.
+            connection.call(&self.world, self.timeout, 3, 3, &introduction()).await?;
+        }
+        // Set first, because the timeout may cancel this attempt.
+        let was_in_doubt = std::mem::replace(&mut self.in_doubt, true);
         let response = connection.call(&self.world, self.timeout, min, max, request).await;
-        self.in_doubt |= response.is_err();
+        if response.is_ok() {
+            self.in_doubt = was_in_doubt;
+        }
         self.connection = response.is_ok().then_some(connection);
         response
     }
@@ -180,11 +201,24 @@ pub(super) fn outcome(code: i16, message: Option<Str>) -> (String, String) {
 pub(super) fn check(subject: &str, code: i16, message: Option<Str>) -> Result<(), CliError> {
     match ErrorCode::from_code(code) {
         ErrorCode::None => Ok(()),
-        ErrorCode::RequestTimedOut | ErrorCode::NotController => Err(CliError::unreachable(format!(
-            "{subject}: no controller answered the broker in time, and a change may still take effect; `odradek quorum \
-             status` shows the controllers"
-        ))),
+        ErrorCode::RequestTimedOut | ErrorCode::NotController => Err(no_decision(subject)),
         code => Err(refusal(subject, &ApiError::new(code, message.map(String::from).unwrap_or_default()))),
+    }
+}
+
+fn no_decision(subject: &str) -> CliError {
+    CliError::unreachable(format!(
+        "{subject}: the broker returned no answer of a controller in time, and a change may still take effect; `odradek quorum \
+         status` shows the controllers"
+    ))
+}
+
+/// An ApiVersions request with the name and version of this program.
+pub(super) fn introduction() -> ApiVersionsRequest {
+    ApiVersionsRequest {
+        client_software_name: "odradek".into(),
+        client_software_version: env!("CARGO_PKG_VERSION").into(),
+        ..Default::default()
     }
 }
 

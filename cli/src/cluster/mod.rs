@@ -10,7 +10,7 @@ pub mod identity;
 mod image;
 pub mod lag;
 mod nodes;
-mod partitions;
+pub mod partitions;
 mod topics;
 pub mod usage;
 

@@ -6,9 +6,9 @@ use odradek_proto::admin as proto;
 use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
 use odradek_wire::describe_quorum_response::{self, Node, ReplicaState};
 use odradek_wire::update_features_request::FeatureUpdateKey;
-use odradek_wire::{ApiVersionsRequest, DescribeQuorumRequest, UnregisterBrokerRequest, UpdateFeaturesRequest};
+use odradek_wire::{ApiKey, DescribeQuorumRequest, UnregisterBrokerRequest, UpdateFeaturesRequest};
 
-use super::client::{check, only};
+use super::client::{check, introduction, only};
 use super::{BrokerClient, ClusterCall};
 use crate::error::{CliError, Exit};
 
@@ -17,7 +17,7 @@ impl ClusterCall for proto::ListBrokersRequest {
 
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, CliError> {
         let image = super::image::read(brokers, &[]).await?;
-        let lists_fenced = brokers.serves(odradek_wire::ApiKey::DescribeCluster, super::image::WITH_FENCED).await?;
+        let lists_fenced = brokers.serves(ApiKey::DescribeCluster, super::image::WITH_FENCED).await?;
         let described = image.brokers().map(|broker| proto::BrokerDescription {
             broker_id: broker.id.0,
             broker_epoch: -1,
@@ -128,12 +128,7 @@ fn quorum_status(log: &describe_quorum_response::PartitionData, nodes: &[Node]) 
 
 impl ClusterCall for proto::DescribeFeaturesRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, CliError> {
-        let request = ApiVersionsRequest {
-            client_software_name: "odradek".into(),
-            client_software_version: env!("CARGO_PKG_VERSION").into(),
-            ..Default::default()
-        };
-        let response = brokers.call((3, 4), &request).await?;
+        let response = brokers.call((3, 4), &introduction()).await?;
         check("features", response.error_code, None)?;
         let features = response.supported_features.iter().map(|feature| {
             let finalized = response.finalized_features.iter().find(|finalized| finalized.name == feature.name);

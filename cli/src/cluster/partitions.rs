@@ -98,8 +98,14 @@ impl ClusterCall for proto::PlanReassignmentRequest {
     }
 }
 
+/// Like [`ongoing`], for a command that must answer without an active controller too.
+pub async fn ongoing_if_known(brokers: &mut BrokerClient) -> Vec<proto::OngoingReassignment> {
+    const WAIT_MAX: std::time::Duration = std::time::Duration::from_secs(2);
+    brokers.world.clone().timeout(WAIT_MAX, ongoing(brokers)).await.ok().and_then(Result::ok).unwrap_or_default()
+}
+
 /// All running reassignments, without leaders and ISRs.
-pub(super) async fn ongoing(brokers: &mut BrokerClient) -> Result<Vec<proto::OngoingReassignment>, CliError> {
+async fn ongoing(brokers: &mut BrokerClient) -> Result<Vec<proto::OngoingReassignment>, CliError> {
     let request =
         ListPartitionReassignmentsRequest { timeout_ms: brokers.timeout_ms(), topics: None, ..Default::default() };
     let response = brokers.call((0, 0), &request).await?;

@@ -142,7 +142,7 @@ impl ClusterCall for proto::DescribeTopicRequest {
         });
         let mut partitions: BTreeMap<_, _> = partitions.map(|one| (one.partition, one)).collect();
         add_eligible_leaders(brokers, &self.name, &mut partitions).await?;
-        let moves = if may_move { super::partitions::ongoing(brokers).await.unwrap_or_default() } else { Vec::new() };
+        let moves = if may_move { super::partitions::ongoing_if_known(brokers).await } else { Vec::new() };
         for one in moves.into_iter().filter(|one| one.topic == self.name) {
             if let Some(partition) = partitions.get_mut(&one.partition) {
                 (partition.adding_replicas, partition.removing_replicas) = (one.adding, one.removing);

@@ -26,7 +26,7 @@ use super::Context;
 use super::storage::read_properties;
 use crate::args::AdoptArgs;
 use crate::error::CliError;
-use crate::output::{self, table};
+use crate::output::{self, Table};
 
 /// A controller of the new cluster, and its metadata directory.
 struct ControllerLocation {
@@ -312,7 +312,7 @@ fn text(report: &AdoptionReport) -> String {
         ]
     };
     let rows: Vec<Vec<String>> = report.topics.iter().map(row).collect();
-    text.push_str(&table(&["TOPIC", "ID", "PARTITIONS", "REPLICAS", "CONFIGS"], &rows));
+    text.push_str(&Table::new(&["TOPIC", "ID", "PARTITIONS", "REPLICAS", "CONFIGS"], &rows).plain());
     text.push('\n');
     for broker in &report.brokers {
         text.push_str(&format!(

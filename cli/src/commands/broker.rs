@@ -23,7 +23,10 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
     };
     match command {
         BrokerCommand::Decommission(command) => super::decommission::decommission(context, command).await,
-        BrokerCommand::LogDirs { ids, topic } => super::log_dirs::execute(context, &ids, &topic).await,
+        BrokerCommand::LogDirs { ids, topic } => {
+            let topics = super::selection::topic_names(&mut admin()?, topic).await?;
+            super::log_dirs::execute(context, &ids, &topics).await
+        }
         BrokerCommand::Recommission { id } => super::decommission::recommission(context, id).await,
         BrokerCommand::List => output::print(context.global.output, &listing(brokers(&mut admin()?).await?), text),
         BrokerCommand::Describe { id } => {

@@ -413,5 +413,6 @@ async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>)
         1 => String::new(),
         count => format!(" (and {} more groups failed)", count - 1),
     };
-    Err(CliError::new(exit, format!("{} ({}){others}", first.message, first.error)))
+    let error = CliError::new(exit, format!("{} ({}){others}", first.message, first.error));
+    Err(if failed.len() == 1 { error.about_group(&first.group) } else { error })
 }

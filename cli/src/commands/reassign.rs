@@ -258,7 +258,7 @@ fn report(context: &Context, outcomes: Vec<PartitionOutcome>, done: &str, is_beg
     }
 }
 
-pub async fn ongoing(admin: &mut ClusterAdmin, topics: &[String]) -> Result<Vec<OngoingReassignment>, CliError> {
+async fn ongoing(admin: &mut ClusterAdmin, topics: &[String]) -> Result<Vec<OngoingReassignment>, CliError> {
     let (mut found, mut more) = (Vec::<OngoingReassignment>::new(), true);
     while more {
         let after =
@@ -293,6 +293,7 @@ struct ReassignmentEntry {
 }
 
 async fn list(context: &Context, topics: Vec<String>) -> Result<(), CliError> {
+    let topics = super::selection::topic_names(&mut context.admin()?, topics).await?;
     let ongoing = ongoing(&mut context.admin()?, &topics).await?.into_iter().map(|one| ReassignmentEntry {
         topic: one.topic,
         partition: one.partition,
@@ -337,6 +338,7 @@ impl ReassignmentProgress {
 }
 
 async fn watch(context: &Context, topics: Vec<String>) -> Result<(), CliError> {
+    let topics = super::selection::topic_names(&mut context.admin()?, topics).await?;
     let mut admin = context.admin()?;
     let mut last = None;
     let mut pace = None;

@@ -13,7 +13,7 @@ use super::Context;
 use crate::args::StatusArgs;
 use crate::cluster::lag::LagSurvey;
 use crate::cluster::usage::{DiskUsage, byte_rates};
-use crate::cluster::{BrokerClient, configs};
+use crate::cluster::{BrokerClient, configs, partitions};
 use crate::error::CliError;
 use crate::insight::disks::DirectoryFacts;
 use crate::insight::health::{ClusterFacts, DataSafety, HealthFinding, TopicFacts};
@@ -80,7 +80,7 @@ async fn from_brokers(context: &Context) -> Result<ClusterFacts, CliError> {
     for_disks.remember(image.clone());
     for_groups.remember(image.clone());
     let (topics, disks, groups) = tokio::join!(
-        topics(context, &mut for_topics, &image),
+        topics(&mut for_topics, &image),
         disks(&mut for_disks),
         LagSurvey::read(&mut for_groups, &[], None)
     );
@@ -123,14 +123,14 @@ async fn disks(brokers: &mut BrokerClient) -> Result<DiskUsage, CliError> {
     Ok(usage)
 }
 
-async fn topics(context: &Context, brokers: &mut BrokerClient, image: &Image) -> Result<Vec<TopicFacts>, CliError> {
+async fn topics(brokers: &mut BrokerClient, image: &Image) -> Result<Vec<TopicFacts>, CliError> {
     let is_short = |partition: &PartitionRegistration| partition.isr.len() < partition.replicas.len();
     let short = image.topics_by_name().filter(|topic| topic.partitions().any(|(_, partition)| is_short(partition)));
     let short: Vec<_> = short.map(|topic| (ConfigResourceType::Topic, topic.name.to_string())).collect();
     // A replica that a reassignment adds is out of sync by design.
     let moves = match short.is_empty() {
         true => Vec::new(),
-        false => super::reassign::ongoing(&mut context.admin()?, &[]).await.unwrap_or_default(),
+        false => partitions::ongoing_if_known(brokers).await,
     };
     let adding: BTreeMap<_, _> =
         moves.iter().map(|one| ((one.topic.as_str(), one.partition), one.adding.len())).collect();

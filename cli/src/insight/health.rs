@@ -78,10 +78,10 @@ impl ClusterFacts {
             DataSafety::Unavailable
         } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) {
             DataSafety::AtRisk
-        } else if self.quorum.as_ref().is_some_and(|quorum| quorum.active.is_some()) {
+        } else if self.gaps.is_empty() && self.quorum.as_ref().is_some_and(|quorum| quorum.active.is_some()) {
             DataSafety::Safe
         } else {
-            // Without a controller, a failed replica stays in the ISR.
+            // A silent broker stays in the ISR until a controller removes it.
             DataSafety::Unknown
         }
     }
@@ -146,7 +146,9 @@ impl ClusterFacts {
 fn needs_person(group: &GroupLag, late_ms: i64, clock: ReaderClock) -> bool {
     let is_meant_to_run = match group.reason {
         LagReason::NoMembers { since_ms } => {
-            since_ms.is_some_and(|since| clock.now_ms - since < late_ms.saturating_add(RECENTLY_EMPTY_MS))
+            // Without a history, the oldest unread record dates the group's stop.
+            let empty_ms = since_ms.map(|since| clock.now_ms - since).or(group.lag_ms);
+            empty_ms < Some(late_ms.saturating_add(RECENTLY_EMPTY_MS))
         }
         LagReason::Unassigned | LagReason::CaughtUp => false,
         _ => true,
@@ -234,7 +236,12 @@ mod tests {
             topic: Some("orders".to_owned()),
             reason: LagReason::NoMembers { since_ms },
         };
-        let groups = vec![group("old", Some(0)), group("batch", None), group("-a b", Some(CLOCK.now_ms - 900_000))];
+        assert!(needs_person(&group("undated", None), 300_000, CLOCK));
+        let groups = vec![
+            group("old", Some(0)),
+            GroupLag { lag_ms: Some(9_000_000), ..group("batch", None) },
+            group("-a b", Some(CLOCK.now_ms - 900_000)),
+        ];
         assert_eq!(
             lines(&ClusterFacts { groups, ..healthy() }),
             ["-a b is 14 min behind on orders: no members since -900s | odradek group why -- '-a b'"]

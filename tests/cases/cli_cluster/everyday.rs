@@ -45,7 +45,7 @@ pub fn replicas(operator: &Operator) -> anyhow::Result<()> {
     operator.types(&[
         ("topic alter orders -r 2 --dry-run", 0, "could change to replication factor 2 in 3 partitions"),
         ("topic alter orders --replication-factor 2", 0, "is changing to replication factor 2 in 3 partitions"),
-        ("reassign watch orders", 0, "done"),
+        ("reassign watch 'ord*'", 0, "done"),
     ])?;
     operator
         .sees(&[("topics -o tsv", 0, "orders\t3\t2\t0\t0\t"), ("topic alter orders -r 2 --dry-run", 0, "already")])?;
@@ -116,6 +116,8 @@ pub fn groups(operator: &Operator) -> anyhow::Result<()> {
         ("records delete __consumer_offsets --before latest", 1, ""),
         ("group describe app-1", 0, "lag          3\n"),
         ("group describe apps-1", 4, "did you mean app-1"),
+        ("group delete apps-1", 4, "did you mean app-1"),
+        ("group reset-offsets app-1 --topic order --to-latest", 4, "did you mean orders?"),
         ("group delete-offsets app-2 --topic orders:1", 0, "deleted"),
         ("group delete 'app-*'", 0, "Nothing is deleted yet"),
         ("group ls 'app-*' -o tsv | cut -f1 | xargs", 0, "app-1 app-2"),

@@ -20,6 +20,7 @@ fn dead_controllers_are_not_shown_as_alive() {
         operator.sees(&[
             ("quorum status -o json", 1, r#""leader_id":null,"has_majority":false"#),
             ("status", 1, "no majority: 1 of 3 controllers"),
+            ("topic create late --timeout 1", 3, "a change may still take effect"),
         ])?;
         cluster.controllers().find(|node| node.is_running()).context("a survivor")?.kill()?;
         operator.sees(&[("quorum status --timeout 1", 1, "no majority"), ("status --timeout 1", 1, "no majority")])?;
@@ -52,7 +53,7 @@ fn status_and_changes_follow_an_outage() {
             ("status | true", 1, ""),
             ("reassign list -o tsv", 0, "moving\t0\t1,2\t2\t-\t1\n"),
             ("topic delete 'l*'", 0, "1 topic, of unknown size"),
-            ("changes pair --since yesterday | grep retention.ms", 0, "odradek-cli@127.0.0.1"),
+            ("changes pair --since yesterday | grep retention.ms", 0, "odradek-cli@127.0.0.1  odradek"),
             ("changes topic/pair -o json", 0, r#""config":"retention.ms","old_value":null,"new_value":"3600000""#),
             ("changes 'broker/*' --since 1h", 0, "broker 2"),
             ("changes lone", 0, "of leaders and ISRs (--all)"),

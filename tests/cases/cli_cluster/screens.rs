@@ -44,6 +44,7 @@ fn output_fits_terminals_and_names_stay_text() {
             ("brokers", cluster.bootstrap()),
             ("quorum status", "LAST HEARD"),
             ("status", "safe"),
+            ("group --help", "reset-offsets"),
             (&format!("topic offsets {TOPIC} --at 2024-12-18T15:00"), "15:00:00 CET (14:00:00 UTC)"),
         ] {
             for columns in [60, 200] {

@@ -13,7 +13,7 @@ use super::{csv, number};
 use crate::admin::exit_for;
 use crate::args::{GroupSelection, PartitionSelection, ResetOffsetsArgs, ResetTarget};
 use crate::cluster::ClusterAdmin;
-use crate::error::CliError;
+use crate::error::{CliError, MissingName};
 use crate::input::read_text_or_stdin;
 use crate::output::{self, OutputFormat, Page, Table, id};
 
@@ -143,10 +143,10 @@ async fn reset_one(
         1 => String::new(),
         count => format!("; so {} partitions", count),
     };
-    Err(CliError::new(
-        exit_for(&first.error),
-        format!("group {group}: {what}: {} ({}){others}", first.message, first.error),
-    ))
+    let message = format!("group {group}: {what}: {} ({}){others}", first.message, first.error);
+    let mut error = CliError::new(exit_for(&first.error), message);
+    error.missing = (first.partition < 0).then(|| MissingName::Topic(first.topic.clone()));
+    Err(error)
 }
 
 async fn ask(
