@@ -73,7 +73,7 @@ impl RowPrinter {
                     (self.head, self.head_is_due) = (R::HEAD, true);
                     self.widths = R::HEAD.iter().map(|title| title.len()).collect();
                 }
-                self.wait(WaitingLine::Cells(row.cells()))
+                self.wait(WaitingLine::Cells(cells(row)))
             }
         }
     }
@@ -83,7 +83,7 @@ impl RowPrinter {
         match self.format {
             OutputFormat::Json => self.json(row),
             OutputFormat::Tsv => self.tsv(row),
-            OutputFormat::Text => self.wait(WaitingLine::Plain(row.cells().join("  "))),
+            OutputFormat::Text => self.wait(WaitingLine::Plain(cells(row).join("  "))),
         }
     }
 
@@ -94,8 +94,7 @@ impl RowPrinter {
 
     /// A file has rows of several kinds, so the kind is the first column.
     fn tsv<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {
-        let cells: Vec<String> = row.cells().iter().map(|cell| crate::output::escape(cell).into_owned()).collect();
-        Ok(writeln!(self.out, "{}\t{}", R::KIND, cells.join("\t"))?)
+        Ok(writeln!(self.out, "{}\t{}", R::KIND, cells(row).join("\t"))?)
     }
 
     fn json<R: FileRow>(&mut self, row: &R) -> Result<(), CliError> {
@@ -131,4 +130,9 @@ impl RowPrinter {
         self.out.write_all(lines.as_bytes())?;
         Ok(self.out.flush()?)
     }
+}
+
+/// Cells contain the text of clients, such as keys and group ids.
+fn cells(row: &impl FileRow) -> Vec<String> {
+    row.cells().iter().map(|cell| crate::output::escape(cell).into_owned()).collect()
 }
