@@ -46,8 +46,9 @@ async fn create(context: &Context, command: TopicCreateArgs) -> Result<(), CliEr
         (0..).zip(assignment.0).map(|(partition, brokers)| ReplicaAssignment { partition: Some(partition), brokers });
     let request = CreateTopicRequest {
         name: command.topic.clone(),
-        partitions: command.partitions,
-        replication_factor: command.replication_factor,
+        // Controllers of API version 1 read an absent number as 0, not as the default.
+        partitions: command.partitions.or(Some(-1)),
+        replication_factor: command.replication_factor.or(Some(-1)),
         assignments: assignments.collect(),
         configs: command.config.into_iter().collect(),
         validate_only: command.validate_only,
