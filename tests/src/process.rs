@@ -123,7 +123,7 @@ fn append(path: &Path) -> anyhow::Result<File> {
 #[derive(Debug)]
 pub struct ProcessOutput {
     pub status: ExitStatus,
-    /// Standard output, then standard error.
+    /// Standard output and standard error, in the order in which they were written.
     pub output: String,
 }
 
@@ -131,7 +131,7 @@ pub struct ProcessOutput {
 pub fn run(mut command: Command, limit: Duration) -> anyhow::Result<ProcessOutput> {
     let program = command.get_program().to_string_lossy().into_owned();
     let output = tempfile::NamedTempFile::new()?;
-    command.stdin(Stdio::null()).stdout(output.reopen()?).stderr(append(output.path())?);
+    command.stdin(Stdio::null()).stdout(append(output.path())?).stderr(append(output.path())?);
     let mut process = Process { child: spawn(command)?, log: output.path().to_owned() };
     let status = process.wait(limit);
     let output = String::from_utf8_lossy(&std::fs::read(output.path())?).into_owned();
