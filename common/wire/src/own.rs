@@ -14,7 +14,7 @@ pub const OLDEST_UNREAD: u32 = 10_001;
 /// answered with [`NOT_KNOWN`].
 pub const OLDEST_UNREAD_OFFSETS_MAX: usize = 1_000;
 /// In DescribeGroups. The response has, in each group, a field with the same tag and the group's history, as
-/// `odradek.admin.v1.GroupHistory`, also for groups that do not use the classic protocol.
+/// `odradek.admin.v2.GroupHistory`, also for groups that do not use the classic protocol.
 pub const HISTORY: u32 = 10_002;
 /// In a marker of WriteTxnMarkers: the offset of the decision in the transaction coordinator's log, one number. Only together
 /// with [`MARKER_LEADER_EPOCHS`].
