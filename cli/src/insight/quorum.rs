@@ -18,8 +18,14 @@ impl QuorumHealth {
     pub fn of(status: &QuorumStatusResponse) -> Self {
         // The times are compared with each other, because the reader's clock may differ.
         let latest = status.controllers.iter().map(|one| one.last_fetch_timestamp_ms).max().unwrap_or(-1);
+        // A follower of version 0.1.0 reports no time for any other controller, not even for its leader.
+        let lacks_times = status
+            .controllers
+            .iter()
+            .any(|one| one.controller_id == status.leader_id && one.last_fetch_timestamp_ms < 0);
         let is_silent = |one: &&ControllerStatus| match one.reachable {
             Some(reachable) => !reachable,
+            None if lacks_times => false,
             None => one.controller_id != status.leader_id && latest - one.last_fetch_timestamp_ms > SILENCE_MS,
         };
         let voters = || status.controllers.iter().filter(|one| one.voter);
@@ -72,5 +78,25 @@ mod tests {
             let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
             assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active });
         }
+    }
+
+    #[test]
+    fn an_older_follower_accuses_no_other_controller() {
+        let silent = |times: [i64; 3]| {
+            let controllers = (1..).zip(times).map(|(controller_id, last_fetch_timestamp_ms)| ControllerStatus {
+                controller_id,
+                voter: true,
+                last_fetch_timestamp_ms,
+                ..Default::default()
+            });
+            QuorumHealth::of(&QuorumStatusResponse {
+                leader_id: 2,
+                controllers: controllers.collect(),
+                ..Default::default()
+            })
+            .silent
+        };
+        assert_eq!(silent([900_000, -1, -1]), [0; 0]);
+        assert_eq!(silent([900_000, 900_000, -1]), [3], "the leader knows");
     }
 }
