@@ -216,7 +216,9 @@ fn a_cluster_of_apache_kafka_goes_on_as_one_of_ours() {
         refused(cluster, &[], "was not shut down in order")?;
         std::fs::rename(data[1].join("marker"), &marker)?;
         let said = run_ok(adopt(cluster, &["--output", "json"]), LIMIT)?;
-        let plan: Value = serde_json::from_str(&said)?;
+        // Warnings on standard error come first.
+        let report: String = said.lines().skip_while(|line| !line.starts_with('{')).collect();
+        let plan: Value = serde_json::from_str(&report).context(said)?;
         ensure!(plan["adopted"] == true && plan["brokers"][0]["partitions"].as_i64() > Some(3), "{plan:#}");
         ensure!((contents(&data[0])?, contents(&data[1])?) == files, "the brokers' directories are as they were");
         Ok(())

@@ -195,15 +195,10 @@ fn deletes(session: &Session<'_>) -> anyhow::Result<()> {
 fn refuses(session: &Session<'_>) -> anyhow::Result<()> {
     let said = session.ok(ACLS, "--list").unwrap_or_else(|error| format!("{error:#}"));
     ensure!(said.contains("does not support DESCRIBE_ACLS"), "{said}");
-    // Controllers do not speak Kafka's protocol, and brokers do not answer for them. The client's patience is a minute
-    // unless it is told.
-    let patience = session.file("patience.properties", "default.api.timeout.ms=4000\nrequest.timeout.ms=2000\n")?;
+    // A controller answers for itself, and a broker does not answer for it.
     let controller = session.cluster.controllers().next().context("a controller")?;
+    let said = session.shell.ok(CLUSTER, &["cluster-id", "--bootstrap-controller", &controller.address])?;
+    ensure!(said.contains(&session.cluster.cluster_id), "{said}");
     let broker = &session.cluster.broker(1).address;
-    let patience = patience.to_str().context("a path of UTF-8")?;
-    let cluster_id = |address: &str, words: &str| {
-        session.shell.fails(CLUSTER, &["cluster-id", "--bootstrap-controller", address, "-c", patience], words)
-    };
-    cluster_id(&controller.address, "TimeoutException")?;
-    cluster_id(broker, "MismatchedEndpointTypeException")
+    session.shell.fails(CLUSTER, &["cluster-id", "--bootstrap-controller", broker], "MismatchedEndpointTypeException")
 }
