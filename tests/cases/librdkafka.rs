@@ -64,7 +64,7 @@ fn codec_round_trips(cluster: &Cluster, codec: &str) -> anyhow::Result<()> {
     let mut config = real::config(cluster.bootstrap());
     config.set("compression.codec", codec).set("linger.ms", "5").set("acks", "all");
     let producer: ThreadedProducer<_> = config.create()?;
-    let start = 1_700_000_000_000i64;
+    let start = odradek_tests::wire::now_ms() - 86_400_000;
     for index in 0..1_000i64 {
         let (key, value) = (format!("key-{index}"), format!("value-{index}-").repeat(20));
         let record = BaseRecord::to(&topic).partition(0).key(&key).payload(&value).timestamp(start + index * 10);

@@ -164,7 +164,7 @@ fn produce(
 ) -> anyhow::Result<i16> {
     let mut builder = RecordBatchBuilder::new();
     builder = builder.producer(ProducerId(producer), ProducerEpoch(epoch), sequence).transactional(true);
-    builder.append(Timestamp(1_700_000_000_000), None, Some(value.as_bytes()));
+    builder.append(Timestamp(odradek_tests::wire::now_ms()), None, Some(value.as_bytes()));
     let data = PartitionProduceData { records: Some(Records::Bytes(builder.build()?)), ..Default::default() };
     let request = ProduceRequest {
         transactional_id: Some(id.into()),

@@ -14,7 +14,7 @@ import (
 
 const count = 500
 
-var start = time.UnixMilli(1_700_000_000_000)
+var start = time.UnixMilli(time.Now().UnixMilli() - 86_400_000)
 
 func timeOf(index int) time.Time {
 	return start.Add(time.Duration(index) * 10 * time.Millisecond)

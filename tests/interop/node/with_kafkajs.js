@@ -35,7 +35,7 @@ const LIMIT = 60_000
 // Milliseconds that a disconnection may take. KafkaJS can wait for ever for the answers of a broker that died; what it
 // keeps open then ends with the program.
 const DISCONNECT_LIMIT = 10_000
-const START = 1_700_000_000_000
+const START = Date.now() - 86_400_000
 const COUNT = 500
 const PARTITIONS = 4
 const EACH = 25

@@ -5,7 +5,7 @@ import time
 LIMIT = 60
 """Seconds after which something that is waited for has failed."""
 
-START = 1_700_000_000_000
+START = int(time.time() * 1000) - 86_400_000
 """The timestamp of the first record of a round trip; each further one is 10 ms later."""
 COUNT = 500
 """Records of a round trip, before the tombstone that closes it."""

@@ -52,7 +52,7 @@ public final class Old {
     private static final String TOPIC = "old";
     private static final int PARTITIONS = 4;
     private static final int EACH = 25;
-    private static final long START = 1_700_000_000_000L;
+    private static final long START = System.currentTimeMillis() - 86_400_000L;
 
     private final String bootstrap;
     private final AdminClient admin;

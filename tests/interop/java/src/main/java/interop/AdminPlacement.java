@@ -43,7 +43,7 @@ import org.apache.kafka.common.errors.UnknownTopicOrPartitionException;
 
 /** Records, directories, leaders, replicas, and brokers that end: what an administrator sees of them and does with them. */
 final class AdminPlacement {
-    private static final long START = 1_700_000_000_000L;
+    private static final long START = System.currentTimeMillis() - 86_400_000L;
     private static final TopicPartition PLACED = new TopicPartition("placed", 0);
     private static final TopicPartition TORN = new TopicPartition("torn", 0);
 

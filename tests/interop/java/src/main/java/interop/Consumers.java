@@ -54,7 +54,7 @@ final class Consumers {
     private static final int PARTITIONS = 4;
     private static final int EACH = 25;
     /** Of the first record of each partition; each next one is a second later. */
-    private static final long START = 1_700_000_000_000L;
+    private static final long START = System.currentTimeMillis() - 86_400_000L;
 
     static void run(String bootstrap) throws Exception {
         try (Admin admin = Admin.create(Map.of("bootstrap.servers", bootstrap))) {

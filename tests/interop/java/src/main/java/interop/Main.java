@@ -165,7 +165,7 @@ public final class Main {
         String topic = prefix + "-" + codec;
         TopicPartition partition = new TopicPartition(topic, 0);
         admin.createTopics(List.of(new NewTopic(topic, 1, (short) 1))).all().get();
-        long start = 1_700_000_000_000L;
+        long start = System.currentTimeMillis() - 86_400_000L;
         int count = 1_000;
         try (KafkaProducer<String, String> producer = producer(bootstrap, Map.of("compression.type", codec, "linger.ms", 5))) {
             for (int i = 0; i < count; i++) {
