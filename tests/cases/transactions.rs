@@ -164,7 +164,8 @@ fn produce(
 ) -> anyhow::Result<i16> {
     let mut builder = RecordBatchBuilder::new();
     builder = builder.producer(ProducerId(producer), ProducerEpoch(epoch), sequence).transactional(true);
-    builder.append(Timestamp(odradek_tests::wire::now_ms()), None, Some(value.as_bytes()));
+    // An hour old: late for an open transaction, and far within the retention time.
+    builder.append(Timestamp(odradek_tests::wire::now_ms() - 3_600_000), None, Some(value.as_bytes()));
     let data = PartitionProduceData { records: Some(Records::Bytes(builder.build()?)), ..Default::default() };
     let request = ProduceRequest {
         transactional_id: Some(id.into()),
