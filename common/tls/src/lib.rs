@@ -1,0 +1,1 @@
+//! Key stores, certificates and the settings of TLS. The crate opens no socket and reads no clock.
