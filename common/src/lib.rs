@@ -9,6 +9,7 @@ pub mod error_code;
 pub mod fs;
 pub mod meta_properties;
 pub mod rng;
+pub mod security;
 pub mod seeded_bugs;
 pub mod text;
 pub mod time;

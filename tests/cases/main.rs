@@ -49,6 +49,7 @@ mod refusals;
 mod remade_topics;
 mod report;
 mod restart;
+mod security;
 mod tidy;
 mod transactions;
 mod undo;

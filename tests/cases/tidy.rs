@@ -40,6 +40,8 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-records", &["odradek-common"]),
         ("odradek-wire", &["odradek-common"]),
         ("odradek-metadata", &["odradek-common", "odradek-proto"]),
+        ("odradek-sasl", &["odradek-common"]),
+        ("odradek-tls", &["odradek-common"]),
         ("odradek-filter", &[]),
         ("odradek-search", &["odradek-common", "odradek-records", "odradek-filter"]),
         (
@@ -55,8 +57,22 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-search",
             ],
         ),
-        ("odradek-node", &["odradek-common", "odradek-proto", "odradek-records", "odradek-wire", "odradek-metadata"]),
-        ("odradek-controller-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
+        (
+            "odradek-node",
+            &[
+                "odradek-sasl",
+                "odradek-tls",
+                "odradek-common",
+                "odradek-proto",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-metadata",
+            ],
+        ),
+        (
+            "odradek-controller-core",
+            &["odradek-sasl", "odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"],
+        ),
         (
             "odradek-relay",
             &[
@@ -73,6 +89,8 @@ fn crates_use_only_what_the_architecture_allows() {
         (
             "odradek-controller",
             &[
+                "odradek-sasl",
+                "odradek-tls",
                 "odradek-proto",
                 "odradek-common",
                 "odradek-records",
@@ -87,6 +105,8 @@ fn crates_use_only_what_the_architecture_allows() {
         (
             "odradek-broker",
             &[
+                "odradek-sasl",
+                "odradek-tls",
                 "odradek-proto",
                 "odradek-common",
                 "odradek-records",
@@ -101,6 +121,8 @@ fn crates_use_only_what_the_architecture_allows() {
         (
             "odradek-cli",
             &[
+                "odradek-sasl",
+                "odradek-tls",
                 "odradek-filter",
                 "odradek-proto",
                 "odradek-common",
@@ -116,11 +138,22 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-broker-storage",
             ],
         ),
-        ("odradek-tests", &["odradek-proto", "odradek-common", "odradek-records", "odradek-wire", "odradek-node"]),
+        (
+            "odradek-tests",
+            &[
+                "odradek-sasl",
+                "odradek-tls",
+                "odradek-proto",
+                "odradek-common",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-node",
+            ],
+        ),
         // Only tests use it.
         ("odradek-test-disks", &["odradek-common"]),
-        // For batches that are packed.
-        ("sat", &["odradek-common", "odradek-records"]),
+        // For batches that are packed, and for secured listeners.
+        ("sat", &["odradek-common", "odradek-records", "odradek-sasl", "odradek-tls"]),
         // Its models use the pure cores, and nothing else.
         ("odradek-models", &[]),
         // Stands in for a dependency of openraft.

@@ -1,44 +1,8 @@
 //! Permissions of clients. Handlers ask the authorizer, which allows everything as long as ACLs are not served.
 
+pub use odradek_common::security::{Operation, Resource};
+
 use super::RequestContext;
-
-/// Kafka's `AclOperation`, with its numbers.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Operation {
-    Read = 3,
-    Write = 4,
-    Create = 5,
-    Delete = 6,
-    Alter = 7,
-    Describe = 8,
-    ClusterAction = 9,
-    DescribeConfigs = 10,
-    AlterConfigs = 11,
-    IdempotentWrite = 12,
-    TwoPhaseCommit = 15,
-}
-
-/// The object of an operation.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Resource<'a> {
-    Cluster,
-    Topic(&'a str),
-    Group(&'a str),
-    TransactionalId(&'a str),
-}
-
-impl Resource<'_> {
-    /// The operations that exist for this kind of resource (Kafka's `AclEntry.supportedOperations`).
-    fn operations(&self) -> &'static [Operation] {
-        use Operation::*;
-        match self {
-            Self::Cluster => &[Create, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs, IdempotentWrite],
-            Self::Topic(_) => &[Read, Write, Create, Delete, Alter, Describe, DescribeConfigs, AlterConfigs],
-            Self::Group(_) => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
-            Self::TransactionalId(_) => &[Write, Describe, TwoPhaseCommit],
-        }
-    }
-}
 
 /// Decides which operations a client may do.
 pub trait Authorizer: Send + Sync {
@@ -67,6 +31,7 @@ impl Authorizer for AllowAll {
 /// The allowed operations, one bit each, as responses carry them (KIP-430).
 pub fn authorized_operations(authorizer: &dyn Authorizer, context: &RequestContext, resource: Resource<'_>) -> i32 {
     resource
+        .kind()
         .operations()
         .iter()
         .filter(|operation| authorizer.allows(context, **operation, resource))

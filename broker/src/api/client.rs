@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use odradek_common::security::Identity;
 use odradek_wire::Str;
 
 /// The client of a request. Forwarded requests carry it along.
@@ -13,8 +14,7 @@ use odradek_wire::Str;
 pub struct RequestContext {
     /// Unique within the process.
     pub connection: u64,
-    /// As `User:alice`.
-    pub principal: Arc<str>,
+    pub identity: Identity,
     /// The name of the listener that received the request.
     pub listener: Arc<str>,
     pub peer: SocketAddr,
@@ -24,9 +24,6 @@ pub struct RequestContext {
     pub software_name: Option<Str>,
     pub software_version: Option<Str>,
 }
-
-/// The principal of a connection without authentication.
-const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// The client of one connection, as far as its requests describe it.
 pub struct Client {
@@ -38,7 +35,7 @@ impl Client {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
-            principal: ANONYMOUS.into(),
+            identity: Identity::anonymous(),
             listener,
             peer,
             client_id: Str::default(),

@@ -97,7 +97,7 @@ impl Api {
     ) -> Result<ForwardResponse, ControllerError> {
         let request = ForwardRequest {
             context: Some(ForwardedContext {
-                principal: context.principal.to_string(),
+                principal: context.identity.principal.to_string(),
                 client_id: context.client_id.to_string(),
                 client_address: context.peer.ip().to_string(),
                 listener: context.listener.to_string(),

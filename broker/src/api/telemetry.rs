@@ -196,7 +196,7 @@ impl ClientTelemetry {
         };
         let details = ["client_software_name", "client_software_version", "client_source_address"].into_iter();
         let details = details.filter_map(|name| Some((name, property(name, instance_id, context)?)));
-        let details = details.chain([("principal", context.principal.to_string())]).collect();
+        let details = details.chain([("principal", context.identity.principal.to_string())]).collect();
         let client =
             PushingClient { instance_id, client_id: context.client_id.as_str().to_owned(), details, expires_at };
         Ok(AcceptedPush { codec, subscriptions, client })

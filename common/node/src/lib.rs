@@ -14,6 +14,7 @@ pub mod loggers;
 pub mod memory;
 pub mod metrics;
 pub mod program;
+pub mod security;
 pub mod shutdown;
 pub mod standstill;
 pub mod telemetry;

@@ -1,0 +1,1 @@
+//! Decides by the ACLs of the metadata, and logs denials.

@@ -1,0 +1,1 @@
+//! SASL over Kafka's protocol, for servers and clients.

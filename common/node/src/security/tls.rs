@@ -1,0 +1,1 @@
+//! TLS on the world's sockets, with certificates that are replaced while the process runs.

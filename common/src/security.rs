@@ -1,0 +1,11 @@
+//! The vocabulary of security: callers, their permissions, credentials and quotas.
+
+mod acl;
+mod credentials;
+mod identity;
+mod quota;
+
+pub use acl::{AclBinding, AclPermission, Operation, PatternKind, Resource, ResourceKind};
+pub use credentials::{DelegationToken, ScramCredential, ScramMechanism, Secret};
+pub use identity::{ANONYMOUS, Identity, NodeKind, NodeName};
+pub use quota::{QuotaEntity, QuotaKey, QuotaName};

@@ -1,0 +1,117 @@
+//! The caller on a connection, as authentication has established it.
+
+use std::fmt;
+use std::str::FromStr;
+use std::sync::Arc;
+
+/// The principal of a connection without authentication.
+pub const ANONYMOUS: &str = "User:ANONYMOUS";
+
+/// The result of authentication.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Identity {
+    /// As `User:alice`.
+    pub principal: Arc<str>,
+    /// The node that the caller's certificate names. Set only with `odradek.node.certificates=true`.
+    pub node: Option<NodeName>,
+    /// The caller logged in with a delegation token of this principal.
+    pub is_by_token: bool,
+}
+
+impl Identity {
+    pub fn anonymous() -> Self {
+        Self::of_principal(ANONYMOUS)
+    }
+
+    /// The identity of the principal `User:NAME`.
+    pub fn of_user(name: &str) -> Self {
+        Self::of_principal(&format!("User:{name}"))
+    }
+
+    pub fn of_principal(principal: &str) -> Self {
+        Self { principal: principal.into(), node: None, is_by_token: false }
+    }
+
+    /// The principal without its type. Quotas are assigned by this name.
+    pub fn name(&self) -> &str {
+        self.principal.split_once(':').map_or(&self.principal, |(_, name)| name)
+    }
+
+    pub fn is_anonymous(&self) -> bool {
+        *self.principal == *ANONYMOUS && self.node.is_none()
+    }
+}
+
+/// The role of a node.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum NodeKind {
+    Broker,
+    Controller,
+}
+
+impl NodeKind {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Broker => "broker",
+            Self::Controller => "controller",
+        }
+    }
+}
+
+/// A node by its role and its `node.id`, written as `broker:1`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct NodeName {
+    pub kind: NodeKind,
+    pub id: i32,
+}
+
+impl NodeName {
+    const URI_PREFIX: &str = "urn:odradek:";
+
+    /// The alternative name by which a certificate names this node, as `urn:odradek:broker:1`.
+    pub fn uri(self) -> String {
+        format!("{}{self}", Self::URI_PREFIX)
+    }
+
+    pub fn from_uri(uri: &str) -> Option<Self> {
+        uri.strip_prefix(Self::URI_PREFIX)?.parse().ok()
+    }
+}
+
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}:{}", self.kind.name(), self.id)
+    }
+}
+
+impl FromStr for NodeName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("`{text}` is not broker:ID or controller:ID");
+        let (kind, id) = text.split_once(':').ok_or_else(wrong)?;
+        let kind = [NodeKind::Broker, NodeKind::Controller].into_iter().find(|known| known.name() == kind);
+        let id = id.parse().ok().filter(|_| id.bytes().all(|byte| byte.is_ascii_digit()));
+        kind.zip(id).map(|(kind, id)| Self { kind, id }).ok_or_else(wrong)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_uri_names_one_node() {
+        let node = NodeName { kind: NodeKind::Controller, id: 101 };
+        assert_eq!(node.uri(), "urn:odradek:controller:101");
+        assert_eq!(NodeName::from_uri(&node.uri()), Some(node));
+        for uri in ["urn:odradek:broker:-1", "urn:odradek:broker:+1", "urn:odradek:client:1", "broker:1", ""] {
+            assert_eq!(NodeName::from_uri(uri), None, "{uri}");
+        }
+    }
+
+    #[test]
+    fn a_name_may_contain_colons() {
+        assert_eq!(Identity::of_user("CN=a:b").name(), "CN=a:b");
+    }
+}

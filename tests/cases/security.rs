@@ -1,0 +1,12 @@
+//! Clusters with TLS, SASL, ACLs and quotas.
+
+mod acls;
+mod administration;
+mod clients;
+mod commands;
+mod configs;
+mod console;
+mod nodes;
+mod quotas;
+mod sasl;
+mod tls;

@@ -1,0 +1,1 @@
+//! Permissions of each API, beside Apache Kafka.

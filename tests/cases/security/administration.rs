@@ -1,0 +1,1 @@
+//! The APIs of ACLs, users, quotas and tokens, beside Apache Kafka.

@@ -1,0 +1,1 @@
+//! Real clients, tools and frameworks on a secured cluster.

@@ -1,0 +1,1 @@
+//! The commands for users, ACLs, quotas, tokens and certificates, and `deploy/cluster up --secure`.

@@ -1,0 +1,1 @@
+//! Configs of security: files of Apache Kafka, providers, refusals and secrets.

@@ -1,0 +1,1 @@
+//! Certificates of nodes, and the permissions of gRPC calls.

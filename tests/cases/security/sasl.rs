@@ -1,0 +1,1 @@
+//! Mechanisms of SASL, their failures and re-authentication.

@@ -1,0 +1,1 @@
+//! Listeners with TLS: key stores, renewal and failed handshakes.
