@@ -1,1 +1,64 @@
-//! The mechanisms of SASL, for servers and clients. The crate opens no socket and reads no clock.
+//! The mechanisms of SASL, for servers and clients: PLAIN (RFC 4616), SCRAM (RFC 5802, RFC 7677) and OAUTHBEARER (RFC 7628),
+//! with the checks and the messages of Kafka.
+//!
+//! The crate opens no socket and reads no clock. A server parses a message, looks up the credential, and passes it to the
+//! mechanism. A client uses [`ClientLogin`]. Salts and nonces come from the system's secure generator.
+
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
+
+pub mod bearer;
+mod client;
+mod gs2;
+pub mod plain;
+pub mod scram;
+pub mod token;
+
+use ring::digest::{SHA256, digest};
+use ring::rand::{SecureRandom, SystemRandom};
+use subtle::ConstantTimeEq;
+use thiserror::Error;
+
+pub use client::{ClientExchange, ClientLogin};
+
+/// A failed exchange. `Display` is the reason for the own log, and contains no secret.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[error("{reason}")]
+pub struct SaslError {
+    reason: String,
+    for_client: Option<String>,
+}
+
+impl SaslError {
+    /// A failure whose reason the client must not learn, as it may show that a user exists.
+    pub fn hidden(reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), for_client: None }
+    }
+
+    /// A failure with one of Kafka's messages for the client.
+    pub fn shown(reason: impl Into<String>, for_client: impl Into<String>) -> Self {
+        Self { reason: reason.into(), for_client: Some(for_client.into()) }
+    }
+
+    pub fn for_client(&self) -> Option<&str> {
+        self.for_client.as_deref()
+    }
+
+    fn other_authorization_id() -> Self {
+        Self::shown(
+            "the client requested another authorization id than its user name",
+            "Authentication failed: Client requested an authorization id that is different from username",
+        )
+    }
+}
+
+/// Returns bytes from the system's secure generator.
+pub fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = [0; N];
+    SystemRandom::new().fill(&mut bytes).expect("the system's random generator works");
+    bytes
+}
+
+/// Compares secrets. The time depends neither on their common prefix nor on the equality of their lengths.
+pub fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    digest(&SHA256, one).as_ref().ct_eq(digest(&SHA256, other).as_ref()).into()
+}

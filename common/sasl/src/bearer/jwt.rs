@@ -1,0 +1,186 @@
+//! JSON Web Tokens (RFC 7519), and the checks of Kafka's `BrokerJwtValidator`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use odradek_common::time::Timestamp;
+use serde_json::{Map, Value};
+use thiserror::Error;
+
+use super::keys::{Algorithm, KeySet};
+
+/// Longer tokens are refused before they are decoded.
+const TOKEN_BYTES_MAX: usize = 64 << 10;
+
+/// The holder of a valid token.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Bearer {
+    pub user: String,
+    /// The token's expiry. For a token that is valid only by the allowed clock skew, the end of that allowance.
+    pub expires_at: Timestamp,
+}
+
+/// A refused token. `Display` is the reason for the own log, and contains nothing that allows a login.
+#[derive(Clone, PartialEq, Eq, Debug, Error)]
+#[error("{reason}")]
+pub struct BearerRefusal {
+    pub(super) reason: String,
+    pub(super) required_scope: Option<String>,
+}
+
+impl BearerRefusal {
+    /// The server's response, in Kafka's spelling.
+    pub fn status(&self) -> String {
+        match &self.required_scope {
+            Some(scope) => format!(r#"{{"status":"insufficient_scope", "scope":{}}}"#, Value::from(scope.as_str())),
+            None => r#"{"status":"invalid_token"}"#.to_owned(),
+        }
+    }
+}
+
+pub(super) fn refusal(reason: impl Into<String>) -> BearerRefusal {
+    BearerRefusal { reason: reason.into(), required_scope: None }
+}
+
+/// The requirements for signed tokens.
+#[derive(Clone, Debug)]
+pub struct SignedRules {
+    /// `None` accepts every issuer.
+    pub issuer: Option<String>,
+    /// The token must name one of these. An empty list accepts every audience.
+    pub audiences: Vec<String>,
+    pub clock_skew: Duration,
+    pub subject_claim: String,
+    pub scope_claim: String,
+}
+
+/// A decoded token. Nothing in it is verified.
+pub struct Jwt<'a> {
+    header: Map<String, Value>,
+    claims: Map<String, Value>,
+    signed: &'a str,
+    pub(super) signature: Vec<u8>,
+}
+
+impl<'a> Jwt<'a> {
+    pub fn parse(token: &'a str) -> Result<Self, BearerRefusal> {
+        if token.len() > TOKEN_BYTES_MAX {
+            return Err(refusal(format!("the token is longer than {TOKEN_BYTES_MAX} bytes")));
+        }
+        Self::of_text(token).ok_or_else(|| refusal("the token is not a JWT"))
+    }
+
+    fn of_text(token: &'a str) -> Option<Self> {
+        let object = |part| serde_json::from_slice(&decode(part)?).ok();
+        let (signed, signature) = token.rsplit_once('.')?;
+        let (header, claims) = signed.split_once('.')?;
+        Some(Self { header: object(header)?, claims: object(claims)?, signed, signature: decode(signature)? })
+    }
+
+    pub fn key_id(&self) -> Option<&str> {
+        self.header.get("kid")?.as_str()
+    }
+
+    /// The claim `exp`, by which a client renews its token.
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        self.time("exp").ok().flatten()
+    }
+
+    pub fn verify(&self, keys: &KeySet, rules: &SignedRules, now: Timestamp) -> Result<Bearer, BearerRefusal> {
+        self.check_signature(keys)?;
+        let expires_at = self.check_expiry(rules.clock_skew, now)?;
+        if self.time("iat")?.is_none() {
+            return Err(refusal("the token has no claim `iat`"));
+        }
+        if self.time("nbf")?.is_some_and(|start| start > later(now, rules.clock_skew)) {
+            return Err(refusal("the token is not valid yet"));
+        }
+        if let Some(issuer) = rules.issuer.as_deref().filter(|issuer| self.text("iss") != Some(issuer)) {
+            return Err(refusal(format!("the token's issuer is `{}`, not `{issuer}`", self.text("iss").unwrap_or(""))));
+        }
+        if !rules.audiences.is_empty() {
+            let audiences = self.texts("aud")?;
+            if !rules.audiences.iter().any(|expected| audiences.contains(&expected.as_str())) {
+                return Err(refusal(format!(
+                    "the token's audience is {audiences:?}, not one of {:?}",
+                    rules.audiences
+                )));
+            }
+        }
+        let mut scopes = BTreeSet::new();
+        if self.texts(&rules.scope_claim)?.iter().any(|scope| scope.trim().is_empty() || !scopes.insert(scope.trim())) {
+            return Err(refusal(format!("the claim `{}` has an empty or repeated value", rules.scope_claim)));
+        }
+        Ok(Bearer { user: self.user(&rules.subject_claim)?.trim().to_owned(), expires_at })
+    }
+
+    fn check_signature(&self, keys: &KeySet) -> Result<(), BearerRefusal> {
+        if Algorithm::named(self.algorithm()).is_none() {
+            return Err(refusal(
+                "the token's algorithm is none of RS256 to RS512, PS256 to PS512, ES256, ES384, EdDSA",
+            ));
+        }
+        if self.header.contains_key("crit") {
+            return Err(refusal("the token has critical headers"));
+        }
+        if self.key_id().is_some_and(|id| !keys.has_key(id)) {
+            return Err(refusal("the JWKS has no key with the token's `kid`"));
+        }
+        if !keys.verifies(self.key_id(), self.algorithm(), self.signed.as_bytes(), &self.signature) {
+            return Err(refusal("the token's signature is wrong"));
+        }
+        Ok(())
+    }
+
+    /// Returns [`Bearer::expires_at`].
+    pub(super) fn check_expiry(&self, clock_skew: Duration, now: Timestamp) -> Result<Timestamp, BearerRefusal> {
+        let expiry = self.time("exp")?.ok_or_else(|| refusal("the token has no claim `exp`"))?;
+        [expiry, later(expiry, clock_skew)]
+            .into_iter()
+            .find(|end| *end > now)
+            .ok_or_else(|| refusal("the token has expired"))
+    }
+
+    pub(super) fn algorithm(&self) -> &str {
+        self.header.get("alg").and_then(Value::as_str).unwrap_or_default()
+    }
+
+    pub(super) fn user(&self, claim: &str) -> Result<&str, BearerRefusal> {
+        let user = self.text(claim).filter(|user| !user.trim().is_empty());
+        user.ok_or_else(|| refusal(format!("the token names no user in the claim `{claim}`")))
+    }
+
+    fn text(&self, claim: &str) -> Option<&str> {
+        self.claims.get(claim)?.as_str()
+    }
+
+    /// Reads a claim that is absent, a text or a list of texts.
+    pub(super) fn texts(&self, claim: &str) -> Result<Vec<&str>, BearerRefusal> {
+        let texts = match self.claims.get(claim) {
+            None | Some(Value::Null) => Some(Vec::new()),
+            Some(Value::Array(values)) => values.iter().map(Value::as_str).collect(),
+            Some(value) => value.as_str().map(|text| vec![text]),
+        };
+        texts.ok_or_else(|| refusal(format!("the claim `{claim}` is neither a text nor a list of texts")))
+    }
+
+    pub(super) fn time(&self, claim: &str) -> Result<Option<Timestamp>, BearerRefusal> {
+        let Some(value) = self.claims.get(claim).filter(|value| !value.is_null()) else { return Ok(None) };
+        match value.as_f64() {
+            // The conversion saturates.
+            Some(seconds) if seconds >= 0.0 => Ok(Some(Timestamp((seconds * 1000.0).round() as i64))),
+            _ => Err(refusal(format!("the claim `{claim}` is not a time in seconds"))),
+        }
+    }
+}
+
+pub(super) fn later(time: Timestamp, by: Duration) -> Timestamp {
+    Timestamp(time.0.saturating_add(i64::try_from(by.as_millis()).unwrap_or(i64::MAX)))
+}
+
+/// Decodes base64url. Padding and the standard alphabet are tolerated, as by Kafka.
+pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
+}
