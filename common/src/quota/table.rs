@@ -1,0 +1,164 @@
+//! The buckets of one kind of quota, and the rule by which clients share them.
+//!
+//! Clients share a bucket if they agree in the parts that the quota's entity names: a user's quota has one bucket for all client
+//! ids, and the default user's has one for each user. Clients choose their ids, so the table is bounded: when it is full, new
+//! names under a default quota share a bucket. They are then throttled sooner, never later.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::QuotaWindows;
+use crate::security::{QuotaEntity, QuotaName};
+use crate::time::Instant;
+
+/// From this size on, new client ids and addresses share buckets; from twice this size on, new users do too.
+const BUCKETS_MAX: usize = 16 * 1024;
+/// Names under a default quota share a bucket if they agree in this many bytes.
+const NAME_BYTES_MAX: usize = 256;
+/// An idle bucket is kept this long for its metrics, as in Kafka. A full table keeps it only while its usage counts.
+const IDLE_MAX: Duration = Duration::from_secs(3600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The usage of the clients that share a quota.
+pub trait QuotaBucket {
+    fn new(windows: QuotaWindows) -> Self;
+    /// Zero while the bucket must be kept.
+    fn idle_time(&self, now: Instant) -> Duration;
+}
+
+/// The clients of one bucket.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BucketKey {
+    user: BucketName,
+    /// The address, for a quota of addresses.
+    client: BucketName,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum BucketName {
+    All,
+    One(Box<str>),
+    /// The names for which the table had no room.
+    Others,
+}
+
+impl BucketName {
+    fn new(part: Option<&QuotaName>, name: &str, has_room: bool) -> Self {
+        match part {
+            None => Self::All,
+            Some(QuotaName::Named(_)) => Self::One(name.into()),
+            Some(QuotaName::Default) if has_room => Self::One(name[..name.floor_char_boundary(NAME_BYTES_MAX)].into()),
+            Some(QuotaName::Default) => Self::Others,
+        }
+    }
+
+    fn label(&self) -> &str {
+        match self {
+            Self::All => "",
+            Self::One(name) => name,
+            Self::Others => "(others)",
+        }
+    }
+}
+
+impl BucketKey {
+    /// The user, and the client id or address. A part that the quota does not distinguish is empty.
+    pub fn labels(&self) -> (&str, &str) {
+        (self.user.label(), self.client.label())
+    }
+}
+
+/// Buckets by their clients.
+#[derive(Clone, Debug)]
+pub struct BucketTable<B> {
+    windows: QuotaWindows,
+    buckets: BTreeMap<BucketKey, B>,
+    swept_at: Instant,
+}
+
+impl<B: QuotaBucket> BucketTable<B> {
+    pub fn new(windows: QuotaWindows) -> Self {
+        Self { windows, buckets: BTreeMap::new(), swept_at: Instant(0) }
+    }
+
+    /// The bucket of a client to which the quota of `entity` applies. For a quota of addresses, `client` is the address.
+    pub fn bucket(&mut self, entity: &QuotaEntity, user: &str, client: &str, now: Instant) -> &mut B {
+        self.expire(now);
+        let (user_part, client_part) = match entity {
+            QuotaEntity::User(user) => (Some(user), None),
+            QuotaEntity::ClientId(client) | QuotaEntity::Ip(client) => (None, Some(client)),
+            QuotaEntity::UserAndClientId(user, client) => (Some(user), Some(client)),
+        };
+        let key = |size: usize| BucketKey {
+            user: BucketName::new(user_part, user, size < 2 * BUCKETS_MAX),
+            client: BucketName::new(client_part, client, size < BUCKETS_MAX),
+        };
+        let own = key(0);
+        let key = if self.buckets.contains_key(&own) { own } else { key(self.buckets.len()) };
+        self.buckets.entry(key).or_insert_with(|| B::new(self.windows))
+    }
+
+    /// Removes idle buckets. Frequent calls are cheap.
+    pub fn expire(&mut self, now: Instant) {
+        if now.saturating_since(self.swept_at) < SWEEP_INTERVAL {
+            return;
+        }
+        self.swept_at = now;
+        let span = self.windows.span();
+        let idle_max = if self.buckets.len() >= BUCKETS_MAX { span } else { span.max(IDLE_MAX) };
+        self.buckets.retain(|_, bucket| bucket.idle_time(now) < idle_max);
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&BucketKey, &B)> {
+        self.buckets.iter()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::quota::SampledRate;
+    use QuotaName::Default;
+
+    fn at(seconds: u64) -> Instant {
+        Instant(0) + Duration::from_secs(seconds)
+    }
+
+    fn labels(table: &BucketTable<SampledRate>) -> Vec<(&str, &str)> {
+        table.iter().map(|(key, _)| key.labels()).collect()
+    }
+
+    #[test]
+    fn clients_share_a_bucket_if_they_agree_in_the_parts_of_the_entity() {
+        let all = [("alice", "a"), ("alice", "b"), ("bob", "a")];
+        for (entity, expected) in [
+            (QuotaEntity::User(Default), &[("alice", ""), ("bob", "")][..]),
+            (QuotaEntity::ClientId(Default), &[("", "a"), ("", "b")]),
+            (QuotaEntity::UserAndClientId(Default, Default), &all),
+        ] {
+            let mut table = BucketTable::new(QuotaWindows::default());
+            for (user, client) in all {
+                table.bucket(&entity, user, client, at(0));
+            }
+            assert_eq!(labels(&table), expected);
+        }
+    }
+
+    #[test]
+    fn a_full_table_shares_buckets_among_new_names_until_old_ones_expire() {
+        let mut table = BucketTable::<SampledRate>::new(QuotaWindows::default());
+        let entity = QuotaEntity::UserAndClientId(Default, Default);
+        for client in 0..BUCKETS_MAX + 100 {
+            table.bucket(&entity, "alice", &client.to_string(), at(0)).record(10.0, at(0));
+        }
+        assert_eq!(table.buckets.len(), BUCKETS_MAX + 1);
+        assert_eq!(table.bucket(&entity, "alice", "7", at(0)).rate(at(0)), 1.0);
+        assert_eq!(table.bucket(&entity, "alice", "new", at(0)).rate(at(0)), 100.0);
+        assert_eq!(table.bucket(&entity, "bob", "new", at(0)).rate(at(0)), 0.0, "another user does not pay for it");
+        table.bucket(&entity, "alice", "new", at(20)).record(1.0, at(20));
+        table.expire(at(3600));
+        assert_eq!(labels(&table), [("alice", "new")]);
+        table.expire(at(3620));
+        assert_eq!(labels(&table), []);
+    }
+}
