@@ -3,6 +3,8 @@
 //! In the generated code `v` is the version, `e` the `Encoder`, `d` the `Decoder`, `p` the crate's support module. Encoder
 //! and decoder know whether the version is flexible, so one line per field serves both encodings.
 
+mod throttle;
+
 use std::fmt::Write;
 
 use crate::names::snake;
@@ -19,8 +21,10 @@ pub fn messages(all: &[Message]) -> String {
             structure(&mut out, message, item);
         }
         traits(&mut out, message, all);
+        throttle::skip_function(&mut out, message);
         out.push_str("}\n");
     }
+    throttle::dispatch_function(&mut out, all);
     out
 }
 
@@ -238,18 +242,19 @@ impl FieldCode<'_> {
     }
 }
 
+fn field_codes<'a>(message: &'a Message, item: &'a Struct) -> Vec<FieldCode<'a>> {
+    let code = |field: &'a Field| FieldCode {
+        field,
+        message,
+        name: snake(&field.name),
+        optional: field.ty == FieldType::Records
+            || !field.nullable.intersect(field.versions).intersect(message.valid).is_empty(),
+    };
+    item.fields.iter().map(code).collect()
+}
+
 fn structure(out: &mut String, message: &Message, item: &Struct) {
-    let codes: Vec<FieldCode<'_>> = item
-        .fields
-        .iter()
-        .map(|field| FieldCode {
-            field,
-            message,
-            name: snake(&field.name),
-            optional: field.ty == FieldType::Records
-                || !field.nullable.intersect(field.versions).intersect(message.valid).is_empty(),
-        })
-        .collect();
+    let codes = field_codes(message, item);
     let flexible = !message.flexible.is_empty();
     let name = &item.name;
     let natural = codes.iter().all(FieldCode::default_is_natural);

@@ -148,6 +148,17 @@ fn finish(out: Encoder) -> Result<Vec<MessagePart>, EncodeError> {
     Ok(out.into_parts())
 }
 
+/// The position of `throttle_time_ms`, a big-endian `i32`, in a response frame (without the length field). `None`: this version
+/// has no such field. The frame may be cut off behind the field.
+///
+/// A node knows the time only when the handler has ended, and sets it in the encoded frame.
+pub fn throttle_time_position(frame: Bytes, api_key: ApiKey, version: i16) -> Option<usize> {
+    let mut body = ResponseFrame::parse(frame, api_key, version).ok()?.body;
+    body.begin_message(api_key.name(), version, api_key.is_flexible(version));
+    let has_field = crate::generated::skip_to_throttle_time(api_key, &mut body, version).ok()?;
+    (has_field && body.remaining() >= size_of::<i32>()).then(|| body.position())
+}
+
 /// A response with its header decoded.
 #[derive(Clone, Debug)]
 pub struct ResponseFrame {

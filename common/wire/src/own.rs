@@ -3,6 +3,8 @@
 //!
 //! These tags are a contract between nodes of different versions: never change the number or meaning of one.
 
+use std::net::IpAddr;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::RawTaggedField;
@@ -27,6 +29,9 @@ pub const MARKER_LEADER_EPOCHS: u32 = 10_004;
 pub const DIAGNOSTICS: u32 = 10_005;
 /// In DescribeCluster, to a broker. The response has the broker's counters of bytes and records by topic and client.
 pub const TRAFFIC: u32 = 10_006;
+/// In ApiVersions, from a super user to a broker: the operator for whom the connection acts from now on, as the UTF-8 text
+/// `ADDRESS PRINCIPAL`. A broker that agrees returns the same field.
+pub const ON_BEHALF_OF: u32 = 10_007;
 /// In a record of `__transaction_state`: the previous producer epoch, one number, if the same producer was assigned the
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
@@ -56,6 +61,17 @@ pub fn numbers(field: &Bytes) -> impl Iterator<Item = i64> {
     field.as_chunks::<8>().0.iter().map(|chunk| i64::from_be_bytes(*chunk))
 }
 
+/// Creates the field [`ON_BEHALF_OF`].
+pub fn on_behalf_field(address: IpAddr, principal: &str) -> RawTaggedField {
+    RawTaggedField { tag: ON_BEHALF_OF, data: format!("{address} {principal}").into() }
+}
+
+/// Decodes the field [`ON_BEHALF_OF`]. `None`: it has no address, or no principal of the form `TYPE:NAME`.
+pub fn on_behalf(field: &[u8]) -> Option<(IpAddr, &str)> {
+    let (address, principal) = str::from_utf8(field).ok()?.split_once(' ')?;
+    Some((address.parse().ok()?, principal)).filter(|_| principal.contains(':'))
+}
+
 /// Converts a number in a response to [`OLDEST_UNREAD`] to the record's age in milliseconds, which is at least 0 even if
 /// clocks differ. `None` if it is unknown.
 pub fn age_ms(answer: i64, now_ms: i64) -> Option<i64> {
@@ -77,6 +93,17 @@ mod tests {
         assert_eq!(numbers(&field.data.slice(..15)).collect::<Vec<_>>(), [0]);
         assert_eq!(super::field(std::slice::from_ref(&field), HISTORY), None);
         assert_eq!(super::field(std::slice::from_ref(&field), OLDEST_UNREAD), Some(&field.data));
+    }
+
+    #[test]
+    fn an_operator_is_an_address_and_a_principal() {
+        let address = IpAddr::from([10, 0, 0, 7]);
+        let field = on_behalf_field(address, "User:CN=a b");
+        assert_eq!(field.data, "10.0.0.7 User:CN=a b");
+        assert_eq!(on_behalf(&field.data), Some((address, "User:CN=a b")));
+        for wrong in [&b""[..], b"User:alice", b"host User:alice", b"::1 alice", b"::1 User:\xff"] {
+            assert_eq!(on_behalf(wrong), None, "{wrong:?}");
+        }
     }
 
     #[test]

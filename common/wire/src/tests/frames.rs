@@ -3,7 +3,11 @@
 use bytes::Bytes;
 use odradek_common::ErrorCode;
 
-use crate::frame::{FrameError, RequestFrame, ResponseFrame, check_length, encode_request, encode_response};
+use crate::filler::Filler;
+use crate::frame::{
+    FrameError, RequestFrame, ResponseFrame, check_length, encode_request, encode_response, throttle_time_position,
+};
+use crate::message::Element;
 use crate::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse, MessagePart, MetadataRequest, ProduceResponse,
     api_versions_entries, unsupported_api_versions_version,
@@ -15,6 +19,31 @@ fn body(parts: Vec<MessagePart>) -> Bytes {
     let length = check_length(*bytes.first_chunk().expect("a length"), 1 << 20).expect("within bounds");
     assert_eq!(length, bytes.len() - 4);
     bytes.slice(4..)
+}
+
+#[test]
+fn the_throttle_time_is_found_wherever_a_response_has_it() {
+    macro_rules! check {
+        ($($key:ident $response:ident since $since:literal;)*) => {$(
+            for (version, seed) in ApiKey::$key.versions().flat_map(|version| (0..10).map(move |seed| (version, seed))) {
+                let response = <crate::$response as Element>::fill(&mut Filler::new(seed), version);
+                let parts = encode_response(ApiKey::$key, version, 1, &response).expect("encodes");
+                let frame = body(parts);
+                let position = throttle_time_position(frame.clone(), ApiKey::$key, version);
+                let found = position.map(|at| i32::from_be_bytes(*frame[at..].first_chunk().expect("four bytes")));
+                assert_eq!(found, (version >= $since).then_some(response.throttle_time_ms), "{} v{version}", ApiKey::$key);
+            }
+        )*};
+    }
+    check! {
+        Produce ProduceResponse since 1;
+        Metadata MetadataResponse since 3;
+        ApiVersions ApiVersionsResponse since 1;
+        OffsetDelete OffsetDeleteResponse since 0;
+        DescribeDelegationToken DescribeDelegationTokenResponse since 0;
+    }
+    assert_eq!(throttle_time_position(Bytes::from_static(&[0; 20]), ApiKey::SaslHandshake, 1), None);
+    assert_eq!(throttle_time_position(Bytes::from_static(&[0; 7]), ApiKey::Metadata, 3), None);
 }
 
 #[test]
