@@ -15,6 +15,8 @@ pub struct RequestContext {
     /// Unique within the process.
     pub connection: u64,
     pub identity: Identity,
+    /// The client has logged in, or has shown a certificate.
+    pub is_authenticated: bool,
     /// The name of the listener that received the request.
     pub listener: Arc<str>,
     pub peer: SocketAddr,
@@ -36,6 +38,7 @@ impl Client {
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
             identity: Identity::anonymous(),
+            is_authenticated: false,
             listener,
             peer,
             client_id: Str::default(),
