@@ -105,6 +105,7 @@ impl Api {
                     (Some(name), Some(version)) => format!("{name}/{version}"),
                     _ => String::new(),
                 },
+                ..ForwardedContext::default()
             }),
             broker_id: self.broker_id.0,
             api_key: api_key.code().into(),

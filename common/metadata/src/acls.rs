@@ -1,0 +1,182 @@
+//! The index of the ACLs, and the decisions of Kafka's `StandardAuthorizer` on it.
+//!
+//! [`AclIndex`] finds the ACLs of one caller and resource without a scan: by the kind of resource, the principal, the
+//! operation, the name and the address, in that order. [`AclPolicy`] adds the settings, and returns a [`Verdict`].
+//!
+//! A decision allocates nothing. Its time depends on the length of the name, and hardly on the number of ACLs.
+
+mod hosts;
+mod policy;
+mod prefix_tree;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use odradek_common::security::{AclBinding, AclPermission, Operation, PatternKind, ResourceKind};
+
+use self::hosts::HostKey;
+pub use self::hosts::{check_range, host_text};
+pub use self::policy::{AclPolicy, Caller, Denial, MatchedAcl, Verdict};
+use self::prefix_tree::PrefixTree;
+/// The client of a request that a broker forwards.
+pub use odradek_proto::broker::RequestContext as ForwardedSender;
+
+/// The literal name that matches every resource.
+const ANY_NAME: &str = "*";
+
+/// The principal that matches every caller, also of another type.
+const ANY_PRINCIPAL: &str = "User:*";
+
+/// The ACLs of a cluster, arranged for decisions. A clone shares everything with its original.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct AclIndex {
+    kinds: OrdMap<ResourceKind, Arc<KindAcls>>,
+}
+
+/// The ACLs of one kind of resource. Never empty.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+struct KindAcls {
+    /// Each list is sorted by permission and operation.
+    principals: OrdMap<Arc<str>, Arc<Vec<OperationAcls>>>,
+    /// The number of ACLs on each pattern, for `allow.everyone.if.no.acl.found`.
+    counts: Patterns<usize>,
+}
+
+/// The ACLs of one principal that allow, or deny, one operation.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct OperationAcls {
+    permission: AclPermission,
+    operation: Operation,
+    patterns: Patterns<PatternAcls>,
+}
+
+/// ACLs that differ only in their host.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct PatternAcls {
+    name: Arc<str>,
+    /// The number of ACLs for each range: `10.0.0.0/8` and `10.0.0.1/8` are two ACLs with one range.
+    hosts: PrefixTree<usize>,
+}
+
+/// A value for each pattern of names.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Patterns<V> {
+    literal: PrefixTree<V>,
+    prefixed: PrefixTree<V>,
+}
+
+impl AclIndex {
+    pub fn is_empty(&self) -> bool {
+        self.kinds.is_empty()
+    }
+
+    /// Adds an ACL that the index does not contain.
+    pub fn insert(&mut self, acl: &AclBinding) {
+        let name = acl.resource_name.as_bytes();
+        let kind = Arc::make_mut(self.kinds.entry(acl.resource_kind).or_default());
+        *kind.counts.of_mut(acl.pattern).entry(name).get_or_insert(0) += 1;
+        // An ACL with any other host matches no caller. It still closes its resource.
+        let Some(host) = HostKey::of_acl(&acl.host) else { return };
+        let operations = Arc::make_mut(kind.principals.entry(acl.principal.clone()).or_default());
+        let at = position(operations, acl).unwrap_or_else(|at| {
+            let (permission, operation) = (acl.permission, acl.operation);
+            operations.reserve_exact(1);
+            operations.insert(at, OperationAcls { permission, operation, patterns: Patterns::default() });
+            at
+        });
+        let new = || PatternAcls { name: acl.resource_name.clone(), hosts: PrefixTree::default() };
+        let pattern = operations[at].patterns.of_mut(acl.pattern).entry(name).get_or_insert_with(new);
+        *pattern.hosts.entry(host.as_bytes()).get_or_insert(0) += 1;
+    }
+
+    /// Removes an ACL that the index contains.
+    pub fn remove(&mut self, acl: &AclBinding) {
+        let Some(kind) = self.kinds.get_mut(&acl.resource_kind).map(Arc::make_mut) else { return };
+        kind.counts.of_mut(acl.pattern).retain_at(acl.resource_name.as_bytes(), decrement);
+        kind.remove_of_principal(acl);
+        if kind.counts.is_empty() {
+            self.kinds.remove(&acl.resource_kind);
+        }
+    }
+
+    fn of_kind(&self, kind: ResourceKind) -> Option<&KindAcls> {
+        self.kinds.get(&kind).map(|acls| &**acls)
+    }
+}
+
+impl KindAcls {
+    fn remove_of_principal(&mut self, acl: &AclBinding) {
+        let Some(host) = HostKey::of_acl(&acl.host) else { return };
+        let Some(operations) = self.principals.get_mut(&acl.principal).map(Arc::make_mut) else { return };
+        let Ok(at) = position(operations, acl) else { return };
+        operations[at].patterns.of_mut(acl.pattern).retain_at(acl.resource_name.as_bytes(), |pattern| {
+            pattern.hosts.retain_at(host.as_bytes(), decrement);
+            !pattern.hosts.is_empty()
+        });
+        if operations[at].patterns.is_empty() {
+            operations.remove(at);
+        }
+        if operations.is_empty() {
+            self.principals.remove(&acl.principal);
+        }
+    }
+
+    /// The ACLs of this principal and those of everybody, each with its principal.
+    fn of_principal<'a>(
+        &'a self,
+        principal: &str,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a OperationAcls)> + Clone + use<'a> {
+        let found = [principal, ANY_PRINCIPAL].map(|principal| self.principals.get_key_value(principal));
+        found.into_iter().flatten().flat_map(|(principal, all)| all.iter().map(move |acls| (principal, acls)))
+    }
+}
+
+fn position(operations: &[OperationAcls], acl: &AclBinding) -> Result<usize, usize> {
+    operations.binary_search_by_key(&(acl.permission, acl.operation), |acls| (acls.permission, acls.operation))
+}
+
+/// Returns whether the count stays above zero.
+fn decrement(count: &mut usize) -> bool {
+    *count -= 1;
+    *count > 0
+}
+
+impl PatternAcls {
+    /// The length of the shortest key of a range that contains this address.
+    fn range_of(&self, address: &HostKey) -> Option<usize> {
+        self.hosts.prefixes_of(address.as_bytes()).next().map(|(length, _)| length)
+    }
+}
+
+impl<V> Default for Patterns<V> {
+    fn default() -> Self {
+        Self { literal: PrefixTree::default(), prefixed: PrefixTree::default() }
+    }
+}
+
+impl<V> Patterns<V> {
+    fn is_empty(&self) -> bool {
+        self.literal.is_empty() && self.prefixed.is_empty()
+    }
+
+    fn of_mut(&mut self, pattern: PatternKind) -> &mut PrefixTree<V> {
+        match pattern {
+            PatternKind::Literal => &mut self.literal,
+            PatternKind::Prefixed => &mut self.prefixed,
+        }
+    }
+
+    /// The values of the patterns that match this name.
+    fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = (PatternKind, &'a V)> {
+        let literal = [name, ANY_NAME].into_iter().filter_map(|name| self.literal.get(name.as_bytes()));
+        let prefixed = self.prefixed.prefixes_of(name.as_bytes());
+        literal
+            .map(|value| (PatternKind::Literal, value))
+            .chain(prefixed.map(|(_, value)| (PatternKind::Prefixed, value)))
+    }
+
+    fn all(&self) -> impl Iterator<Item = (PatternKind, &V)> {
+        let literal = self.literal.values().map(|value| (PatternKind::Literal, value));
+        literal.chain(self.prefixed.values().map(|value| (PatternKind::Prefixed, value)))
+    }
+}

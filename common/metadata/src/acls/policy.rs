@@ -1,0 +1,236 @@
+//! The decision on one operation, by the rules of Kafka's `StandardAuthorizer`:
+//!
+//! 1. A super user may do everything.
+//! 2. A matching DENY refuses. It concerns only its own operation, or all with ALL.
+//! 3. A matching ALLOW permits. READ, WRITE, DELETE and ALTER imply DESCRIBE, and ALTER_CONFIGS implies DESCRIBE_CONFIGS.
+//! 4. A resource that no ACL of any principal matches is open with `allow.everyone.if.no.acl.found`. All others are closed.
+//!
+//! The certificates of nodes have their rights before the second rule, so that no ACL can stop replication.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use odradek_common::security::{
+    AclBinding, AclPermission, Identity, NodeKind, Operation, PatternKind, Resource, ResourceKind,
+};
+
+use super::hosts::{HostKey, range_text};
+use super::{ANY_NAME, AclIndex, KindAcls, OperationAcls, PatternAcls};
+
+/// The subject of a decision.
+#[derive(Clone, Copy, Debug)]
+pub struct Caller<'a> {
+    pub identity: &'a Identity,
+    pub address: IpAddr,
+}
+
+/// The settings of an authorizer.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct AclPolicy {
+    /// `super.users`, as `User:alice`.
+    pub super_users: BTreeSet<String>,
+    /// `allow.everyone.if.no.acl.found`.
+    pub is_open_without_acls: bool,
+}
+
+/// The rule that decided.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict<'a> {
+    SuperUser,
+    /// The caller's certificate names a broker, and brokers need this operation.
+    Broker,
+    Acl(MatchedAcl<'a>),
+    /// No ACL matches the resource, and such resources are open.
+    Open,
+    /// No ACL allows the operation.
+    Closed,
+}
+
+/// An ACL that matches a caller, an operation and a resource.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MatchedAcl<'a> {
+    kind: ResourceKind,
+    name: &'a Arc<str>,
+    pattern: PatternKind,
+    principal: &'a Arc<str>,
+    address: IpAddr,
+    host_key_length: usize,
+    operation: Operation,
+    permission: AclPermission,
+}
+
+/// A refused operation, for the audit log.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Denial {
+    pub operation: Operation,
+    pub resource_kind: ResourceKind,
+    pub resource_name: String,
+    /// The deciding DENY. `None`: no ACL allows the operation.
+    pub acl: Option<AclBinding>,
+}
+
+impl AclPolicy {
+    /// A controller's certificate counts as a super user.
+    pub fn is_super_user(&self, identity: &Identity) -> bool {
+        identity.node.is_some_and(|node| node.kind == NodeKind::Controller)
+            || self.super_users.contains(&*identity.principal)
+    }
+
+    pub fn decide<'a>(
+        &self,
+        acls: &'a AclIndex,
+        caller: Caller<'_>,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Verdict<'a> {
+        if self.is_super_user(caller.identity) {
+            return Verdict::SuperUser;
+        }
+        if caller.identity.node.is_some_and(|node| node.kind == NodeKind::Broker) && brokers_need(operation, resource) {
+            return Verdict::Broker;
+        }
+        let acls = acls.of_kind(resource.kind());
+        if let Some(acl) = acls.and_then(|acls| deciding_acl(acls, caller, operation, resource)) {
+            return Verdict::Acl(acl);
+        }
+        let has_no_acl = || acls.is_none_or(|acls| acls.counts.matching(resource.name()).next().is_none());
+        if self.is_open_without_acls && has_no_acl() { Verdict::Open } else { Verdict::Closed }
+    }
+
+    /// The allowed operations, one bit each, as responses carry them (KIP-430).
+    pub fn authorized_operations(&self, acls: &AclIndex, caller: Caller<'_>, resource: Resource<'_>) -> i32 {
+        let operations = resource.kind().operations().iter();
+        let allowed = operations.filter(|operation| self.decide(acls, caller, **operation, resource).is_allowed());
+        allowed.fold(0, |bits, operation| bits | 1 << operation.code())
+    }
+
+    /// Whether the caller may write to any topic, which an idempotent producer needs (Kafka's `authorizeByResourceType`).
+    pub fn may_write_some_topic(&self, acls: &AclIndex, caller: Caller<'_>) -> bool {
+        // Kafka recognises super users and open resources by a decision on this name.
+        if self.decide(acls, caller, Operation::Write, Resource::Topic("hardcode")).is_allowed() {
+            return true;
+        }
+        let Some(acls) = acls.of_kind(ResourceKind::Topic) else { return false };
+        let address = HostKey::of_address(caller.address);
+        let of_caller = acls.of_principal(&caller.identity.principal).map(|(_, acls)| acls);
+        let with = |permission| {
+            of_caller.clone().filter(move |acls| acls.permission == permission && acls.covers(Operation::Write))
+        };
+        let is_for_host = |(_, acls): &(PatternKind, &PatternAcls)| acls.range_of(&address).is_some();
+        let allowed = with(AclPermission::Allow).flat_map(|acls| acls.patterns.all()).filter(is_for_host);
+        let mut patterns = allowed.map(|(pattern, acls)| (pattern, &*acls.name));
+        patterns.any(|allowed| {
+            let denied = with(AclPermission::Deny).flat_map(|acls| acls.patterns.matching(allowed.1));
+            !denied.filter(is_for_host).any(|(pattern, acls)| cancels((pattern, &acls.name), allowed))
+        })
+    }
+}
+
+/// Brokers replicate, write markers, verify transactions, and read the ends of partitions for the lag of groups.
+fn brokers_need(operation: Operation, resource: Resource<'_>) -> bool {
+    matches!(
+        (operation, resource),
+        (Operation::ClusterAction | Operation::Describe, Resource::Cluster) | (Operation::Describe, Resource::Topic(_))
+    )
+}
+
+fn deciding_acl<'a>(
+    acls: &'a KindAcls,
+    caller: Caller<'_>,
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Option<MatchedAcl<'a>> {
+    let address = HostKey::of_address(caller.address);
+    let of_caller = acls.of_principal(&caller.identity.principal);
+    let first = |permission| {
+        let mut relevant =
+            of_caller.clone().filter(|(_, acls)| acls.permission == permission && acls.covers(operation));
+        relevant.find_map(|(principal, acls)| {
+            acls.patterns.matching(resource.name()).find_map(|(pattern, found)| {
+                Some(MatchedAcl {
+                    host_key_length: found.range_of(&address)?,
+                    kind: resource.kind(),
+                    name: &found.name,
+                    pattern,
+                    principal,
+                    address: caller.address,
+                    operation: acls.operation,
+                    permission,
+                })
+            })
+        })
+    };
+    first(AclPermission::Deny).or_else(|| first(AclPermission::Allow))
+}
+
+/// Whether a denied pattern, which matches the name of an allowed pattern, also matches all other names of that pattern.
+fn cancels(denied: (PatternKind, &str), allowed: (PatternKind, &str)) -> bool {
+    match (denied, allowed) {
+        ((PatternKind::Literal, ANY_NAME), _) => true,
+        (_, (PatternKind::Literal, ANY_NAME)) => false,
+        ((denied, _), (allowed, _)) => denied == PatternKind::Prefixed || allowed == PatternKind::Literal,
+    }
+}
+
+impl OperationAcls {
+    fn covers(&self, wanted: Operation) -> bool {
+        use Operation::*;
+        let is_implied = matches!(
+            (self.operation, wanted),
+            (Read | Write | Delete | Alter, Describe) | (AlterConfigs, DescribeConfigs)
+        );
+        self.operation == wanted || self.operation == All || (is_implied && self.permission == AclPermission::Allow)
+    }
+}
+
+impl Verdict<'_> {
+    pub fn is_allowed(&self) -> bool {
+        match self {
+            Self::SuperUser | Self::Broker | Self::Open => true,
+            Self::Acl(acl) => acl.permission == AclPermission::Allow,
+            Self::Closed => false,
+        }
+    }
+
+    /// The facts of a refusal. `None` if the operation is allowed.
+    pub fn denial(&self, operation: Operation, resource: Resource<'_>) -> Option<Denial> {
+        (!self.is_allowed()).then(|| Denial {
+            operation,
+            resource_kind: resource.kind(),
+            resource_name: resource.name().to_owned(),
+            acl: if let Self::Acl(acl) = self { Some(acl.binding()) } else { None },
+        })
+    }
+}
+
+impl MatchedAcl<'_> {
+    /// The ACL, with its range in the shortest notation.
+    pub fn binding(&self) -> AclBinding {
+        AclBinding {
+            resource_kind: self.kind,
+            resource_name: self.name.clone(),
+            pattern: self.pattern,
+            principal: self.principal.clone(),
+            host: range_text(self.address, self.host_key_length).into(),
+            operation: self.operation,
+            permission: self.permission,
+        }
+    }
+}
+
+impl Denial {
+    /// The reason, as `DENY READ to User:* from 10.0.0.0/8 on TOPIC:PREFIXED:pay`.
+    pub fn rule(&self) -> impl fmt::Display {
+        fmt::from_fn(|f| match &self.acl {
+            Some(AclBinding { permission, operation, principal, host, resource_kind, pattern, resource_name }) => {
+                write!(
+                    f,
+                    "{permission} {operation} to {principal} from {host} on {resource_kind}:{pattern}:{resource_name}"
+                )
+            }
+            None => f.write_str("no ACL allows it"),
+        })
+    }
+}
