@@ -108,6 +108,7 @@ fn description(image: &Image, topic: &Topic) -> proto::DescribeTopicResponse {
             .flat_map(|configs| configs.iter())
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect(),
+        configs_hidden: false,
         metadata_offset: image.offset(),
     }
 }
