@@ -37,6 +37,10 @@ pub struct Delta {
     pub features: bool,
     pub controllers: bool,
     pub producer_ids: bool,
+    pub acls: bool,
+    pub quotas: bool,
+    /// SCRAM credentials or delegation tokens.
+    pub credentials: bool,
 }
 
 impl Delta {
@@ -48,6 +52,9 @@ impl Delta {
             && !self.features
             && !self.controllers
             && !self.producer_ids
+            && !self.acls
+            && !self.quotas
+            && !self.credentials
     }
 
     /// Compares two images. Parts that they share are skipped.
@@ -56,6 +63,9 @@ impl Delta {
             features: before.features != after.features,
             controllers: before.controllers != after.controllers,
             producer_ids: before.next_producer_id != after.next_producer_id,
+            acls: !before.has_same_acls(after),
+            quotas: !before.has_same_quotas(after),
+            credentials: !before.security.has_same_credentials(&after.security),
             ..Delta::default()
         };
         for topic in after.topics.values() {
@@ -95,6 +105,7 @@ pub struct DeltaTracker {
     features: bool,
     controllers: bool,
     producer_ids: bool,
+    credentials: bool,
 }
 
 impl DeltaTracker {
@@ -142,6 +153,9 @@ impl DeltaTracker {
             features: std::mem::take(&mut self.features),
             controllers: std::mem::take(&mut self.controllers),
             producer_ids: std::mem::take(&mut self.producer_ids),
+            acls: !before.has_same_acls(&after),
+            quotas: !before.has_same_quotas(&after),
+            credentials: std::mem::take(&mut self.credentials),
             before,
             after,
         }
@@ -190,7 +204,13 @@ impl DeltaTracker {
             Kind::FeatureLevel(_) => self.features = true,
             Kind::ProducerIds(_) => self.producer_ids = true,
             Kind::RegisterController(_) => self.controllers = true,
-            Kind::Cluster(_) => {}
+            Kind::ScramCredential(_)
+            | Kind::RemoveScramCredential(_)
+            | Kind::DelegationToken(_)
+            | Kind::RemoveDelegationToken(_) => self.credentials = true,
+            // The images have versions of their ACLs and quotas.
+            Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
+            Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
         }
     }
 

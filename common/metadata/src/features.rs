@@ -12,6 +12,14 @@ pub const ELIGIBLE_LEADER_REPLICAS: &str = "eligible.leader.replicas.version";
 pub const GROUP_VERSION: &str = "group.version";
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
+/// The range under which a broker registers the levels of metadata records that it reads. No level of it is ever finalized, so
+/// controllers of every version accept and store it, and clients never see it.
+pub const RECORDS: &str = "odradek.metadata.records";
+/// The level that adds ACLs, SCRAM credentials, delegation tokens and quotas.
+pub const SECURITY_RECORD_LEVEL: i16 = 1;
+/// The highest level of records that this version reads.
+pub const RECORD_LEVEL: i16 = SECURITY_RECORD_LEVEL;
+
 /// A feature as this version knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SupportedFeature {
@@ -31,6 +39,12 @@ pub const SUPPORTED: &[SupportedFeature] = &[
     SupportedFeature { name: TRANSACTION_VERSION, min_level: 0, max_level: 2 },
 ];
 
+/// The levels of `metadata.version` from which Kafka accepts SCRAM credentials (3.5-IV2), delegation tokens (3.6-IV2) and ranges of
+/// addresses in ACLs (4.4-IV1).
+pub const SCRAM_LEVEL: i16 = 11;
+pub const DELEGATION_TOKEN_LEVEL: i16 = 14;
+pub const ACL_RANGE_LEVEL: i16 = 32;
+
 /// The levels of `metadata.version` that changed Kafka's metadata records. Kafka refuses a downgrade across one of them.
 const METADATA_CHANGES: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
 
@@ -46,7 +60,12 @@ pub fn supported_ranges() -> Vec<FeatureRange> {
         min_level: feature.min_level,
         max_level: feature.max_level,
     });
-    ranges.collect()
+    ranges.chain([FeatureRange { name: RECORDS.to_owned(), min_level: 0, max_level: RECORD_LEVEL }]).collect()
+}
+
+/// The highest level of records that a broker with these ranges reads.
+pub fn record_level(ranges: &[FeatureRange]) -> i16 {
+    ranges.iter().find(|range| range.name == RECORDS).map_or(0, |range| range.max_level)
 }
 
 /// The level of `metadata.version` that a feature's level depends on in Kafka; `None` where it depends on none.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
+use crate::security::SecurityTables;
 use crate::types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, PartitionRegistration, Topic,
 };
@@ -26,6 +27,7 @@ pub struct Image {
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) controllers: Arc<BTreeMap<ControllerId, ControllerRegistration>>,
     pub(crate) next_producer_id: i64,
+    pub(crate) security: Arc<SecurityTables>,
 }
 
 impl Default for Image {
@@ -40,6 +42,7 @@ impl Default for Image {
             features: Arc::default(),
             controllers: Arc::default(),
             next_producer_id: 0,
+            security: Arc::default(),
         }
     }
 }

@@ -6,10 +6,12 @@
 //! rebuilds it, and [`batch`] encodes one entry of the Raft log.
 //!
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
+//! An image also holds ACLs, credentials and quotas; [`acls`] decides on permissions.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
 
+pub mod acls;
 pub mod batch;
 pub mod bootstrap;
 pub mod delta;
@@ -17,6 +19,7 @@ pub mod features;
 mod image;
 mod records;
 mod replay;
+mod security;
 pub mod snapshot;
 mod types;
 
@@ -26,6 +29,7 @@ pub use odradek_common::config::SecurityProtocol;
 pub use odradek_proto::metadata as proto;
 pub use records::{partition_record, register_broker_record};
 pub use replay::ReplayError;
+pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};
 pub use types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,
     LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,

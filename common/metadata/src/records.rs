@@ -53,6 +53,7 @@ impl Image {
             .chain(topics)
             .chain(configs)
             .chain(producer_ids)
+            .chain(self.security.to_records())
             .map(|kind| Record { kind: Some(kind) })
     }
 }

@@ -44,6 +44,20 @@ pub enum ReplayError {
     OutOfRange { field: &'static str, value: i64 },
     #[error("`{0}` is no security protocol")]
     UnknownSecurityProtocol(String),
+    #[error("ACL {0} exists already, or another one with the same content")]
+    AclExists(Uuid),
+    #[error("ACL {0} is not known")]
+    UnknownAcl(Uuid),
+    #[error("user {0:?} has no such SCRAM credential")]
+    UnknownCredential(String),
+    #[error("delegation token {0:?} is not known")]
+    UnknownToken(String),
+    #[error("{0:?} is no quota")]
+    UnknownQuota(String),
+    #[error("a quota is neither for a user, a client id or both, nor for an address")]
+    QuotaEntity,
+    #[error("a quota is not a finite number")]
+    QuotaValue,
 }
 
 impl Image {
@@ -65,6 +79,14 @@ impl Image {
             Kind::ProducerIds(record) => self.next_producer_id = record.next_producer_id,
             Kind::Cluster(record) => self.cluster_id = record.cluster_id.as_str().into(),
             Kind::RegisterController(record) => self.replay_register_controller(record)?,
+            Kind::Acl(record) => self.change_security(|tables| tables.replay_acl(record))?,
+            Kind::RemoveAcl(record) => self.change_security(|tables| tables.replay_remove_acl(record))?,
+            Kind::ScramCredential(record) => self.change_security(|tables| tables.replay_scram(record))?,
+            Kind::RemoveScramCredential(record) => self.change_security(|tables| tables.replay_remove_scram(record))?,
+            Kind::DelegationToken(record) => self.change_security(|tables| tables.replay_token(record))?,
+            Kind::RemoveDelegationToken(record) => self.change_security(|tables| tables.replay_remove_token(record))?,
+            Kind::ClientQuota(record) => self.change_security(|tables| tables.replay_quota(record))?,
+            Kind::SecurityInUse(_) => self.change_security(|_| Ok(()))?,
         }
         self.offset = offset;
         Ok(())

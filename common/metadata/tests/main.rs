@@ -6,5 +6,7 @@ mod generator;
 mod properties;
 #[path = "main/replay.rs"]
 mod replay;
+#[path = "main/security.rs"]
+mod security;
 #[path = "main/snapshots.rs"]
 mod snapshots;

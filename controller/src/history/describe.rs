@@ -111,9 +111,7 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
             let (old_value, new_value) = (Some(old.to_string()), Some(new.to_string()));
             Change { old_value, new_value, ..change(ChangeKind::FeatureChanged, format!("feature/{name}"), summary) }
         }
-        Kind::PartitionChange(_) | Kind::ProducerIds(_) | Kind::Cluster(_) | Kind::RegisterController(_) => {
-            return None;
-        }
+        _ => return None,
     })
 }
 

@@ -62,7 +62,8 @@ pub fn config(kind: i32, resource: &str, name: &str, value: Option<&str>) -> Rec
 pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
     let small = |modulo: u32| (number >> 8) % modulo;
     let existing = image.topics().nth((number >> 16) as usize % image.topic_count().max(1)).cloned();
-    match (number % 12, existing) {
+    match (number % 16, existing) {
+        (12.., _) => record(crate::security::next(image, number)),
         (0, _) | (_, None) => {
             *next_topic += 1;
             topic(*next_topic)

@@ -63,6 +63,10 @@ proptest! {
             prop_assert!(!compared.features || delta.features);
             prop_assert!(!compared.controllers || delta.controllers);
             prop_assert!(!compared.producer_ids || delta.producer_ids);
+            prop_assert!(!compared.credentials || delta.credentials);
+            let [before, after] = [&delta.before, &delta.after];
+            prop_assert_eq!(delta.acls, !before.acls().map(|acl| acl.1).eq(after.acls().map(|acl| acl.1)));
+            prop_assert_eq!(delta.quotas, !before.all_quotas().eq(after.all_quotas()));
             known = delta.after;
         }
         prop_assert_eq!(known, image);

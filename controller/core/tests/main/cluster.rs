@@ -289,6 +289,14 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::ProducerIds(_) => "producer ids",
         Kind::Cluster(_) => "cluster",
         Kind::RegisterController(_) => "register controller",
+        Kind::Acl(_) => "acl",
+        Kind::RemoveAcl(_) => "remove acl",
+        Kind::ScramCredential(_) => "credential",
+        Kind::RemoveScramCredential(_) => "remove credential",
+        Kind::DelegationToken(_) => "token",
+        Kind::RemoveDelegationToken(_) => "remove token",
+        Kind::ClientQuota(_) => "quota",
+        Kind::SecurityInUse(_) => "security in use",
     }
 }
 

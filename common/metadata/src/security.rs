@@ -1,0 +1,199 @@
+//! The ACLs, SCRAM credentials, delegation tokens and quotas of an image, with their queries. No query allocates.
+//!
+//! `replay` has the effects of their records, and `records` builds the records.
+
+mod acl_filter;
+pub mod quota_entity;
+mod records;
+mod replay;
+
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use odradek_common::Uuid;
+use odradek_common::security::{
+    AclBinding, DelegationToken, QuotaEntity, QuotaKey, QuotaName, ScramCredential, ScramMechanism,
+};
+
+use crate::Image;
+use crate::acls::AclIndex;
+
+pub use acl_filter::AclFilter;
+pub use records::{acl_record, quota_record, scram_record, token_record};
+
+/// The identity of an ACL in the log.
+pub type AclId = Uuid;
+
+/// The quotas of one entity.
+#[derive(Clone, Copy, PartialEq, Debug, Default)]
+pub struct QuotaValues([Option<f64>; QuotaKey::ALL.len()]);
+
+impl QuotaValues {
+    pub fn get(&self, key: QuotaKey) -> Option<f64> {
+        self.0[key as usize]
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (QuotaKey, f64)> {
+        QuotaKey::ALL.into_iter().filter_map(|key| Some((key, self.get(key)?)))
+    }
+
+    fn replace(&mut self, key: QuotaKey, value: Option<f64>) -> Option<f64> {
+        std::mem::replace(&mut self.0[key as usize], value)
+    }
+}
+
+/// The credentials of one user.
+#[derive(Clone, PartialEq, Debug, Default)]
+struct UserCredentials {
+    sha_256: Option<Arc<ScramCredential>>,
+    sha_512: Option<Arc<ScramCredential>>,
+}
+
+impl UserCredentials {
+    fn get(&self, mechanism: ScramMechanism) -> Option<&Arc<ScramCredential>> {
+        match mechanism {
+            ScramMechanism::Sha256 => self.sha_256.as_ref(),
+            ScramMechanism::Sha512 => self.sha_512.as_ref(),
+        }
+    }
+
+    fn slot(&mut self, mechanism: ScramMechanism) -> &mut Option<Arc<ScramCredential>> {
+        match mechanism {
+            ScramMechanism::Sha256 => &mut self.sha_256,
+            ScramMechanism::Sha512 => &mut self.sha_512,
+        }
+    }
+}
+
+/// The part of an image that records of level 1 change.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct SecurityTables {
+    /// Never reset: a broker may replay the log from its start, and then meets the records of removed entries.
+    is_in_use: bool,
+    /// Invariant: `acls`, `acl_ids` and `acl_index` hold the same ACLs.
+    acls: OrdMap<AclId, Arc<AclBinding>>,
+    acl_ids: OrdMap<Arc<AclBinding>, AclId>,
+    acl_index: AclIndex,
+    /// The sum of the hashes of all ACLs. It does not depend on their order, so a snapshot restores it.
+    acls_version: u64,
+    /// Invariant: each user has a credential.
+    users: OrdMap<Arc<str>, UserCredentials>,
+    tokens: OrdMap<Arc<str>, Arc<DelegationToken>>,
+    /// Invariant: each entity has a quota.
+    quotas: OrdMap<QuotaEntity, QuotaValues>,
+    /// As `acls_version`.
+    quotas_version: u64,
+}
+
+impl SecurityTables {
+    pub(crate) fn has_same_credentials(&self, other: &Self) -> bool {
+        self.users == other.users && self.tokens == other.tokens
+    }
+}
+
+impl Image {
+    /// Whether the log has ever contained an ACL, a credential, a token or a quota. Nodes of record level 0 cannot read such a log.
+    pub fn has_security_records(&self) -> bool {
+        self.security.is_in_use
+    }
+
+    pub fn acl_index(&self) -> &AclIndex {
+        &self.security.acl_index
+    }
+
+    /// Ordered by resource type, resource name and the other fields.
+    pub fn acls(&self) -> impl Iterator<Item = (AclId, &AclBinding)> {
+        self.security.acl_ids.iter().map(|(binding, id)| (*id, &**binding))
+    }
+
+    pub fn acl_count(&self) -> usize {
+        self.security.acls.len()
+    }
+
+    pub fn acl(&self, id: AclId) -> Option<&AclBinding> {
+        self.security.acls.get(&id).map(|binding| &**binding)
+    }
+
+    pub fn acl_id(&self, binding: &AclBinding) -> Option<AclId> {
+        self.security.acl_ids.get(binding).copied()
+    }
+
+    /// A hash of all ACLs; 0 without any. A cached permission is valid while it stays the same.
+    pub fn acls_version(&self) -> u64 {
+        self.security.acls_version
+    }
+
+    pub fn has_same_acls(&self, other: &Self) -> bool {
+        self.acls_version() == other.acls_version()
+    }
+
+    /// `user` is the name without `User:`.
+    pub fn scram_credential(&self, user: &str, mechanism: ScramMechanism) -> Option<&Arc<ScramCredential>> {
+        self.security.users.get(user)?.get(mechanism)
+    }
+
+    /// The users with a SCRAM credential, ascending.
+    pub fn scram_users(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.security.users.keys()
+    }
+
+    /// An expired token stays until the active controller removes it.
+    pub fn delegation_token(&self, id: &str) -> Option<&Arc<DelegationToken>> {
+        self.security.tokens.get(id)
+    }
+
+    /// Ordered by id, expired ones included.
+    pub fn delegation_tokens(&self) -> impl Iterator<Item = &Arc<DelegationToken>> {
+        self.security.tokens.values()
+    }
+
+    pub fn has_quotas(&self) -> bool {
+        !self.security.quotas.is_empty()
+    }
+
+    /// The quotas that were set on the entity itself, without defaults.
+    pub fn quotas(&self, entity: &QuotaEntity) -> Option<&QuotaValues> {
+        self.security.quotas.get(entity)
+    }
+
+    pub fn quota(&self, entity: &QuotaEntity, key: QuotaKey) -> Option<f64> {
+        self.quotas(entity)?.get(key)
+    }
+
+    /// Ordered by entity.
+    pub fn all_quotas(&self) -> impl Iterator<Item = (&QuotaEntity, &QuotaValues)> {
+        self.security.quotas.iter()
+    }
+
+    /// The quota that applies to a client, and the entity that it is set on. A user's quota precedes the default user's, which
+    /// precedes a client id's (KIP-55).
+    pub fn client_quota(&self, user: &Arc<str>, client_id: &Arc<str>, key: QuotaKey) -> Option<(&QuotaEntity, f64)> {
+        use QuotaEntity::{ClientId, User, UserAndClientId};
+        use QuotaName::{Default, Named};
+        if !self.has_quotas() {
+            return None;
+        }
+        let (user, client_id) = (|| Named(user.clone()), || Named(client_id.clone()));
+        let find = |entity: QuotaEntity| {
+            let (entity, values) = self.security.quotas.get_key_value(&entity)?;
+            Some((entity, values.get(key)?))
+        };
+        find(UserAndClientId(user(), client_id()))
+            .or_else(|| find(UserAndClientId(user(), Default)))
+            .or_else(|| find(User(user())))
+            .or_else(|| find(UserAndClientId(Default, client_id())))
+            .or_else(|| find(UserAndClientId(Default, Default)))
+            .or_else(|| find(User(Default)))
+            .or_else(|| find(ClientId(client_id())))
+            .or_else(|| find(ClientId(Default)))
+    }
+
+    /// A hash of all quotas; 0 without any. A cached quota is valid while it stays the same.
+    pub fn quotas_version(&self) -> u64 {
+        self.security.quotas_version
+    }
+
+    pub fn has_same_quotas(&self, other: &Self) -> bool {
+        self.quotas_version() == other.quotas_version()
+    }
+}
