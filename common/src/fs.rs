@@ -61,6 +61,14 @@ pub enum Advice {
 /// A file system.
 pub trait Fs: Send + Sync + Debug {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+    /// Creates a file that only its owner may read and write. The file must not exist.
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        self.open(path, OpenMode::CreateNew)
+    }
+    /// Removes all permissions on a file or directory from users other than its owner and its group.
+    fn exclude_others(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
     /// The entries of a directory, sorted by name.
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
@@ -194,10 +202,25 @@ pub fn read_file(fs: &dyn Fs, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>
 /// Replaces a small file so that a crash leaves either the old or the new one: writes and syncs a `.tmp` file, renames it,
 /// and syncs the directory.
 pub fn write_file_atomically(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_file(fs, path, |temporary| write_temporary(fs, temporary, bytes, true))
+}
+
+/// As [`write_file_atomically`], for secrets: only the owner may read the file, from its creation on.
+pub fn write_private_file_atomically(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_file(fs, path, |temporary| {
+        if fs.exists(temporary)? {
+            fs.remove_file(temporary)?;
+        }
+        drop(fs.create_private(temporary)?);
+        write_temporary(fs, temporary, bytes, true)
+    })
+}
+
+fn replace_file(fs: &dyn Fs, path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
-    write_temporary(fs, temporary, bytes, true)?;
+    write(temporary)?;
     fs.rename(temporary, path)?;
     match path.parent() {
         Some(parent) => fs.sync_dir(parent),
@@ -234,6 +257,19 @@ pub fn is_out_of_descriptors(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_private_file_does_not_inherit_the_mode_of_a_former_attempt() {
+        use std::os::unix::fs::PermissionsExt;
+        let mode = |path: &Path| std::fs::metadata(path).expect("there").permissions().mode() & 0o777;
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).expect("set");
+        std::fs::write(dir.path().join("keys.tmp"), "left over").expect("written");
+        write_private_file_atomically(&RealFs, &dir.path().join("keys"), b"new").expect("written");
+        assert_eq!(read_file(&RealFs, &dir.path().join("keys"), 100).expect("read"), b"new");
+        RealFs.exclude_others(dir.path()).expect("changed");
+        assert_eq!([mode(&dir.path().join("keys")), mode(dir.path())], [0o600, 0o750]);
+    }
 
     #[test]
     fn an_atomic_write_replaces_the_file() {

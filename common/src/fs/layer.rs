@@ -45,6 +45,8 @@ layer! {
     FsLayer on Fs;
     forwarded {
         fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
+        fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>>;
+        fn exclude_others(&self, path: &Path) -> io::Result<()>;
         fn create_dir_all(&self, path: &Path) -> io::Result<()>;
         fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>>;
         fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;

@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -32,6 +32,13 @@ impl WholeFs for RealWhole {
     }
 }
 
+impl RealFs {
+    /// Makes all files and directories that this process creates from now on private to their owner, also those of libraries.
+    pub fn keep_new_files_private() {
+        rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
+    }
+}
+
 impl Fs for RealFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = std::fs::OpenOptions::new();
@@ -43,6 +50,18 @@ impl Fs for RealFs {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         Ok(Arc::new(RealFile(options.open(path)?)))
+    }
+
+    fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
+        let file = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+        Ok(Arc::new(RealFile(file)))
+    }
+
+    fn exclude_others(&self, path: &Path) -> io::Result<()> {
+        match std::fs::metadata(path)?.permissions().mode() & 0o7777 {
+            mode if mode & 0o007 == 0 => Ok(()),
+            mode => std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !0o007)),
+        }
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
