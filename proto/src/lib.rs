@@ -36,3 +36,11 @@ pub use odradek::raft::v1 as raft;
 
 /// The encoded `FileDescriptorSet` of all contracts, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// Omits the salt and the keys.
+impl std::fmt::Debug for metadata::ScramCredentialRecord {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut fields = f.debug_struct("ScramCredentialRecord");
+        fields.field("name", &self.name).field("mechanism", &self.mechanism).finish_non_exhaustive()
+    }
+}

@@ -1,12 +1,12 @@
-//! The metadata of a taken-over cluster, as a file in each controller's directory: a snapshot (see [`crate::snapshot`]) that the first
-//! leader of the quorum writes into its log.
+//! The metadata of a taken-over cluster, or the first users of a new one, as a file in each controller's directory: a snapshot (see
+//! [`crate::snapshot`]) that the first leader of the quorum writes into its log.
 //!
 //! A tool writes the same file for each controller, once, before their first start. A quorum with a log ignores it.
 
 use std::io::{self, Cursor};
 use std::path::Path;
 
-use odradek_common::fs::{Fs, read_file, write_file_atomically};
+use odradek_common::fs::{Fs, read_file, write_private_file_atomically};
 
 use crate::Image;
 use crate::snapshot::{self, Position};
@@ -49,10 +49,10 @@ pub fn encode(image: &Image, timestamp_ms: i64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Writes a directory's file durably.
+/// Writes a directory's file durably. Only its owner may read it, because it may hold credentials.
 ///
 /// # Errors
 /// What the disk returns.
 pub fn write(fs: &dyn Fs, dir: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_file_atomically(fs, &dir.join(FILE_NAME), bytes)
+    write_private_file_atomically(fs, &dir.join(FILE_NAME), bytes)
 }

@@ -260,6 +260,16 @@ impl RaftService for RaftApi {
         self.check_cluster(&request.cluster_id)?;
         self.formation.describe(&self.raft, request.node_id).await.map(Response::new).map_err(stopped)
     }
+
+    async fn describe_record_level(
+        &self,
+        request: Request<proto::DescribeRecordLevelRequest>,
+    ) -> Result<Response<proto::DescribeRecordLevelResponse>, Status> {
+        self.check_cluster(&request.into_inner().cluster_id)?;
+        let node_id = self.raft.server_metrics().borrow_watched().id;
+        let record_level = odradek_metadata::features::RECORD_LEVEL.unsigned_abs().into();
+        Ok(Response::new(proto::DescribeRecordLevelResponse { node_id, record_level }))
+    }
 }
 
 /// openraft assumes that the entries of a request are consecutive.
