@@ -1,0 +1,53 @@
+//! `controller_mutation_rate`: the partitions that a client may create and delete in a second (KIP-599).
+//!
+//! A token bucket admits a topic while it is not in debt, however many partitions that topic has. So a large topic is possible,
+//! and the following ones wait. The buckets belong to the active controller: its successor starts with full ones.
+
+use odradek_common::ErrorCode;
+use odradek_common::quota::{BucketTable, QuotaWindows, TokenBucket};
+use odradek_common::security::QuotaKey;
+use odradek_metadata::Image;
+
+use crate::decider::Context;
+use crate::error::ApiError;
+
+/// The buckets of all clients with a mutation quota.
+#[derive(Clone, Debug)]
+pub(crate) struct MutationQuotas {
+    buckets: BucketTable<TokenBucket>,
+}
+
+impl MutationQuotas {
+    pub(crate) fn new(windows: QuotaWindows) -> Self {
+        Self { buckets: BucketTable::new(windows) }
+    }
+
+    /// Charges the caller for one topic, and notes its throttle time.
+    ///
+    /// # Errors
+    /// THROTTLING_QUOTA_EXCEEDED while the bucket is in debt, unless the request is too old for this code.
+    pub(crate) fn charge(
+        &mut self,
+        image: &Image,
+        context: &mut Context<'_>,
+        partitions: usize,
+    ) -> Result<(), ApiError> {
+        let (access, now) = (&mut context.access, context.now.instant);
+        let Some((user, client_id)) = access.quota_holder().filter(|_| image.has_quotas()) else { return Ok(()) };
+        let Some((entity, rate)) = image.client_quota(&user.into(), client_id, QuotaKey::ControllerMutationRate) else {
+            return Ok(());
+        };
+        let bucket = self.buckets.bucket(entity, user, client_id, now);
+        let is_refused = !access.is_quota_permissive && bucket.tokens(rate, now) < 0.0;
+        if !is_refused {
+            bucket.take(partitions as f64, rate, now);
+        }
+        if is_refused || access.is_quota_permissive {
+            access.throttle_time = bucket.throttle_time(rate, now);
+        }
+        match is_refused {
+            true => Err(ApiError::new(ErrorCode::ThrottlingQuotaExceeded, "The throttling quota has been exceeded.")),
+            false => Ok(()),
+        }
+    }
+}
