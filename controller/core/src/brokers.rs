@@ -33,7 +33,7 @@ impl Decider {
     /// # Errors
     /// - INCONSISTENT_CLUSTER_ID, INVALID_REGISTRATION: the broker should stop.
     /// - DUPLICATE_BROKER_REGISTRATION: another incarnation is alive. The broker may retry.
-    /// - UNSUPPORTED_VERSION: the broker does not support a finalized feature.
+    /// - UNSUPPORTED_VERSION: the broker does not support a finalized feature, or cannot read the records of the log.
     pub fn register_broker(
         &mut self,
         context: &mut Context<'_>,
@@ -127,6 +127,7 @@ impl Decider {
             }
         }
         features::check_broker(id, &request.features, self.overlay.features())?;
+        self.check_record_level(id, &request.features)?;
         if let Some(existing) = self.overlay.broker(id)
             && existing.incarnation != request.incarnation
             && self.is_living(existing, request, context)

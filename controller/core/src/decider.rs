@@ -8,18 +8,21 @@
 //! Only the controller's decider task calls this. The operations are in the modules named after them, as further `impl Decider`
 //! blocks.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now};
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex};
+use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex};
 use odradek_metadata::Image;
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
 
+use crate::access::Access;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::error::ApiError;
 use crate::liveness::{FenceReason, Liveness};
 use crate::losses::LogEnds;
+use crate::mutations::MutationQuotas;
 use crate::request_outcomes::RequestOutcomes;
 use crate::room::FullDirectories;
 use crate::settings::Settings;
@@ -35,6 +38,8 @@ pub struct Context<'a> {
     /// proposals of one term are serial. It gives up its leadership if the entry gets another index.
     pub next_offset: i64,
     pub rng: &'a mut dyn Rng,
+    /// The caller and its rights. The default is the controller itself.
+    pub access: Access,
 }
 
 /// The result of one input.
@@ -179,6 +184,9 @@ pub struct Decider {
     /// The metadata offset at which every leader had room, or no other member of its ISR had.
     pub(crate) room_checked_at: Option<i64>,
     pub(crate) request_outcomes: RequestOutcomes,
+    pub(crate) mutations: MutationQuotas,
+    /// The record levels of the other controllers, as far as they answered last.
+    pub(crate) voter_levels: BTreeMap<ControllerId, i16>,
 }
 
 impl Decider {
@@ -189,6 +197,8 @@ impl Decider {
         let unclean_due = now + UNCLEAN_ELECTION_INTERVAL;
         let request_outcomes = RequestOutcomes::starting_after(image.offset());
         Self {
+            mutations: MutationQuotas::new(settings.mutation_windows),
+            voter_levels: BTreeMap::new(),
             settings,
             overlay: image,
             liveness,
@@ -229,6 +239,8 @@ impl Decider {
             log_ends: self.log_ends.clone(),
             full: self.full.clone(),
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
+            mutations: self.mutations.clone(),
+            voter_levels: self.voter_levels.clone(),
             ..*self
         };
         self.answer(decide(&mut copy).response)

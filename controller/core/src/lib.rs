@@ -9,6 +9,8 @@
 //!   [`decommission`], [`fencing`], [`plan`], [`guards`]: requests of administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
+//! - [`access`], `mutations`: the caller's rights and its mutation quota
+//! - `record_level`: the guard against records that an older node cannot read
 //! - [`formation`]: the formation of the quorum
 //! - [`features`], [`bootstrap`], [`update_features`]: the first records of a cluster, and feature levels
 //! - [`queries`], [`quorum`]: summaries of the metadata and of the quorum
@@ -18,6 +20,7 @@
 //! **Invariant:** nothing here reads a clock, draws a random number of its own, or touches a file, a socket or a
 //! runtime; `clippy.toml` refuses it. State changes only by replaying the records that were decided.
 
+pub mod access;
 pub mod alter_partition;
 pub mod bootstrap;
 pub mod brokers;
@@ -38,6 +41,7 @@ pub mod guards;
 pub mod heartbeat;
 mod liveness;
 pub mod losses;
+mod mutations;
 pub mod partition_change;
 pub mod placement;
 pub mod plan;
@@ -45,6 +49,7 @@ pub mod producer_ids;
 pub mod queries;
 pub mod quorum;
 pub mod reassignment;
+mod record_level;
 pub mod request_outcomes;
 mod room;
 mod settings;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use odradek_common::ControllerId;
 use odradek_common::config::{ControllerConfig, GroupLimits, TopicDefaults};
+use odradek_common::quota::QuotaWindows;
 
 /// Static settings. [`crate::effective::TopicSettings`] adds the overrides of a topic and of the cluster.
 #[derive(Clone, Debug)]
@@ -30,6 +31,8 @@ pub struct Settings {
     pub leader_rebalance_enable: bool,
     /// `leader.imbalance.check.interval.seconds`
     pub leader_imbalance_check_interval: Duration,
+    /// `controller.quota.window.num` and `controller.quota.window.size.seconds`
+    pub mutation_windows: QuotaWindows,
 }
 
 impl Default for Settings {
@@ -47,6 +50,7 @@ impl Default for Settings {
             disconnect_grace: Duration::from_millis(500),
             leader_rebalance_enable: true,
             leader_imbalance_check_interval: Duration::from_secs(300),
+            mutation_windows: QuotaWindows::default(),
         }
     }
 }
@@ -65,6 +69,7 @@ impl From<&ControllerConfig> for Settings {
             disconnect_grace: config.brokers.disconnect_grace,
             leader_rebalance_enable: config.brokers.leader_rebalance_enable,
             leader_imbalance_check_interval: config.brokers.leader_imbalance_check_interval,
+            mutation_windows: QuotaWindows::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! How the rest of the controller reaches the decider.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::BrokerId;
@@ -14,6 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
+use super::DeciderOptions;
+use super::forward::OtherVoters;
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, Peer};
 
@@ -119,10 +122,11 @@ pub(super) enum BrokerSignal {
 /// Sends requests to the decider of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct DeciderHandle {
-    world: World,
+    pub(super) world: World,
     requests: mpsc::Sender<DecisionRequest>,
     signals: mpsc::UnboundedSender<BrokerSignal>,
-    node: RaftNode,
+    pub(super) node: RaftNode,
+    pub(super) voters: Arc<OtherVoters>,
 }
 
 impl DeciderHandle {
@@ -131,8 +135,9 @@ impl DeciderHandle {
         requests: mpsc::Sender<DecisionRequest>,
         signals: mpsc::UnboundedSender<BrokerSignal>,
         node: RaftNode,
+        options: &DeciderOptions,
     ) -> Self {
-        Self { world, requests, signals, node }
+        Self { world, requests, signals, node, voters: Arc::new(OtherVoters::new(options)) }
     }
 
     /// Takes a decision, waits until it is applied here, and returns its response.

@@ -15,6 +15,7 @@
 //! has not heard from a majority for a while, and accepts the next one in the same term. After a refusal the overlay is
 //! therefore dropped, and decisions start again, in the same term too, once the outcome of every earlier proposal is known.
 
+mod forward;
 mod handle;
 mod leadership;
 mod task;
@@ -65,6 +66,6 @@ impl DeciderOptions {
 pub fn decider(world: World, node: RaftNode, options: DeciderOptions) -> (DeciderHandle, DeciderTask) {
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let (signals, received) = mpsc::unbounded_channel();
-    let handle = DeciderHandle::new(world.clone(), requests, signals, node.clone());
+    let handle = DeciderHandle::new(world.clone(), requests, signals, node.clone(), &options);
     (handle, DeciderTask::new(world, node, options, queue, received))
 }

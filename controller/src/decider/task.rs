@@ -7,6 +7,7 @@ use futures::StreamExt;
 use futures::stream::{FuturesOrdered, SelectAll};
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::Instant;
+use odradek_controller_core::access::Access;
 use odradek_controller_core::{Context, Decider, TICK_INTERVAL};
 use odradek_metadata::batch;
 use odradek_node::{Shutdown, World};
@@ -218,7 +219,8 @@ impl DeciderTask {
         leadership: &mut Leadership,
         decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> R,
     ) -> R {
-        let mut context = Context { now: self.world.now(), next_offset: leadership.next_offset, rng: &mut self.rng };
+        let (now, next_offset) = (self.world.now(), leadership.next_offset);
+        let mut context = Context { now, next_offset, rng: &mut self.rng, access: Access::default() };
         decide(&mut leadership.decider, &mut context)
     }
 

@@ -211,8 +211,8 @@ fn decide<R>(
 ) -> R {
     let mut decider = Decider::new(settings(scope), image.clone(), NOW);
     let mut rng = SplitMix64::new(1);
-    let mut context =
-        Context { now: Now { instant: NOW, wall: Timestamp(0) }, next_offset: image.offset() + 1, rng: &mut rng };
+    let now = Now { instant: NOW, wall: Timestamp(0) };
+    let mut context = Context { now, next_offset: image.offset() + 1, rng: &mut rng, access: Default::default() };
     let decision = decide(&mut decider, &mut context);
     if !decision.records.is_empty() {
         image.apply_records(&decision.records, image.offset() + 1).expect("records that fit");

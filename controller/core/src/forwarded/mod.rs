@@ -133,6 +133,7 @@ impl Decider {
         body: Bytes,
         decide: impl FnOnce(&mut Self, &mut Context<'_>, i16, Q) -> Decision<Q::Response>,
     ) -> Decision<Encoded> {
+        context.access.note_request(Q::API_KEY, version);
         match decode::<Q>(version, body) {
             Ok(request) => decide(self, context, version, request).map(|response| encode(version, &response)),
             Err(error) => self.answer(Err(error.into())),

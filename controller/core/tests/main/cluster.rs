@@ -73,6 +73,7 @@ impl Cluster {
             now: Now { instant: self.now, wall: Timestamp(0) },
             next_offset: self.next_offset,
             rng: &mut self.rng,
+            access: Default::default(),
         };
         let decision = decide(&mut self.decider, &mut context);
         if decision.records.is_empty() {
