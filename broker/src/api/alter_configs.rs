@@ -241,7 +241,7 @@ impl Api {
         validate_only: bool,
     ) -> Result<bool, ConfigRefusal> {
         check_shape(change)?;
-        self.authorize(context, change)?;
+        self.authorize_alter(context, change)?;
         match change.kind {
             BROKER_LOGGER if change.is_incremental => {
                 self.check_own_loggers(&change.name)?;
@@ -258,7 +258,7 @@ impl Api {
         }
     }
 
-    fn authorize(&self, context: &RequestContext, change: &ResourceChange) -> Result<(), ConfigRefusal> {
+    fn authorize_alter(&self, context: &RequestContext, change: &ResourceChange) -> Result<(), ConfigRefusal> {
         let (resource, refusal) = match change.kind {
             TOPIC => (Resource::Topic(&change.name), ErrorCode::TopicAuthorizationFailed),
             _ => (Resource::Cluster, ErrorCode::ClusterAuthorizationFailed),
