@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use anyhow::Context as _;
 use clap::Parser;
 use odradek_common::config::BrokerConfig;
+use odradek_common::fs::RealFs;
 use odradek_node::diagnostics::NodeRole;
 use odradek_node::program::{self, NodeProgram};
 use odradek_node::world::DiskThreads;
@@ -41,7 +42,7 @@ fn main() -> ExitCode {
 }
 
 fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, BrokerConfig)> {
-    let properties = program::read_properties(&arguments.config, &arguments.set)?;
+    let properties = program::load_properties(&RealFs, &arguments.config, &arguments.set)?;
     let (config, warnings) = BrokerConfig::from_properties(&properties)?;
     let program = NodeProgram {
         role: NodeRole::Broker,

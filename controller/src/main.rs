@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 use odradek_common::config::ControllerConfig;
+use odradek_common::fs::RealFs;
 use odradek_controller::{ControllerOptions, run};
 use odradek_node::diagnostics::NodeRole;
 use odradek_node::program::{self, NodeProgram};
@@ -37,7 +38,7 @@ fn main() -> ExitCode {
 }
 
 fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, ControllerConfig)> {
-    let properties = program::read_properties(&arguments.config, &arguments.sets)?;
+    let properties = program::load_properties(&RealFs, &arguments.config, &arguments.sets)?;
     let (config, warnings) = ControllerConfig::from_properties(&properties)?;
     let program = NodeProgram {
         role: NodeRole::Controller,
@@ -51,6 +52,8 @@ fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, ControllerConfig)
 }
 
 fn serve(config: ControllerConfig) -> anyhow::Result<()> {
+    // The Raft log and the snapshots hold credentials.
+    RealFs::keep_new_files_private();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(WORKERS)
         .max_blocking_threads(DiskThreads::default().max())

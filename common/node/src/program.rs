@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use anyhow::Context as _;
-use odradek_common::config::{ConfigWarning, LoggingConfig, Properties};
-use odradek_common::fs::{RealFs, read_file};
+use odradek_common::config::{ConfigSources, ConfigWarning, LoggingConfig, Properties};
+use odradek_common::fs::{Fs, RealFs, read_file};
 use odradek_common::text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
@@ -37,11 +37,25 @@ pub struct NodeProgram {
     pub data_dirs: Vec<PathBuf>,
 }
 
-/// Reads a config file, and adds the `NAME=VALUE`s of the command line.
+/// Reads a config file as it is written, and adds the `NAME=VALUE`s of the command line.
 pub fn read_properties(path: &Path, sets: &[String]) -> anyhow::Result<Properties> {
+    parse_properties(&RealFs, path, sets)
+}
+
+/// As [`read_properties`], with the values of config providers and the JAAS file that `KAFKA_OPTS` names.
+pub fn load_properties(fs: &dyn Fs, path: &Path, sets: &[String]) -> anyhow::Result<Properties> {
+    Ok(parse_properties(fs, path, sets)?.resolve(&config_sources(fs))?)
+}
+
+/// The files and the environment from which config providers read.
+pub fn config_sources(fs: &dyn Fs) -> ConfigSources<'_> {
+    ConfigSources { fs, variable: &|name| std::env::var(name).ok() }
+}
+
+fn parse_properties(fs: &dyn Fs, path: &Path, sets: &[String]) -> anyhow::Result<Properties> {
     let source = path.display().to_string();
     let unreadable = || format!("cannot read {source}");
-    let bytes = read_file(&RealFs, path, CONFIG_BYTES_MAX).with_context(unreadable)?;
+    let bytes = read_file(fs, path, CONFIG_BYTES_MAX).with_context(unreadable)?;
     Ok(Properties::load(&text::decode(&bytes).with_context(unreadable)?, &source, sets)?)
 }
 
@@ -56,7 +70,10 @@ pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) ->
     let _last_lines = telemetry::start();
     let result = started.and_then(|(program, config)| {
         for warning in &program.warnings {
-            tracing::warn!(event = "config.ignored", "{warning}");
+            match warning.is_unsafe {
+                true => tracing::warn!(event = "config.unsafe", "{warning}"),
+                false => tracing::warn!(event = "config.ignored", "{warning}"),
+            }
         }
         serve(config)
     });

@@ -11,13 +11,18 @@ use super::logging::LoggingConfig;
 use super::metrics::{MetricsConfig, OtlpConfig, otlp};
 use super::node::{check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters};
 use super::properties::Properties;
+use super::providers::{ConfigProviders, LoginFile};
 use super::reader::{ConfigError, ConfigErrors, ConfigReader, ConfigWarning};
 use super::sections::{
     CleanerConfig, GroupConfig, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,
     ReplicationConfig, TopicCreationConfig, TransactionConfig,
 };
+use super::security::{QuotaSettings, SecurityConfig};
 use super::topic::TopicDefaults;
 use super::update_mode::listener_config;
+use super::values::ConfigValues;
+use super::warnings::stray_lines;
+use crate::security::Secret;
 use crate::types::BrokerId;
 
 /// A broker's properties. Each group of fields is a struct of its own, for the module that uses it.
@@ -57,12 +62,18 @@ pub struct BrokerConfig {
     /// Values for configs that a topic does not set.
     pub topics: TopicDefaults,
     pub life: LifeConfig,
+    pub security: SecurityConfig,
+    pub quotas: QuotaSettings,
     /// Values from the file and the command line, by name, for DescribeConfigs.
-    pub written: BTreeMap<String, String>,
+    pub written: ConfigValues,
     /// `written`, overridden by the dynamic configs in force.
-    pub effective: BTreeMap<String, String>,
+    pub effective: ConfigValues,
     /// The dynamic configs that are part of `effective`.
     pub dynamic: DynamicConfigs,
+    pub(super) providers: ConfigProviders,
+    /// The dynamic values whose placeholders are filled, each with its filled form.
+    pub(super) provided: Vec<(Secret, Secret)>,
+    pub(super) login_file: Option<LoginFile>,
 }
 
 impl BrokerConfig {
@@ -79,10 +90,13 @@ impl BrokerConfig {
         let voters = voters(&mut reader);
         let listeners = broker_listeners(&mut reader);
         let advertised_listeners = advertised_listeners(&mut reader, &listeners);
+        let inter_broker_listener = inter_broker_listener(&mut reader, &advertised_listeners);
         let config = Self {
             node_id,
             rack: reader.value("broker.rack"),
-            inter_broker_listener: inter_broker_listener(&mut reader, &advertised_listeners),
+            security: SecurityConfig::of_broker(&mut reader, &listeners, &inter_broker_listener),
+            quotas: QuotaSettings::read(&mut reader),
+            inter_broker_listener,
             listeners,
             advertised_listeners,
             controllers: controllers(&mut reader, &voters),
@@ -106,6 +120,9 @@ impl BrokerConfig {
             written: written(properties),
             effective: written(properties),
             dynamic: DynamicConfigs::default(),
+            providers: ConfigProviders::read(&mut reader),
+            provided: Vec::new(),
+            login_file: properties.login_file.clone(),
         };
         if voters.iter().any(|voter| voter.id == config.node_id.0) {
             let problem = "a broker must not have the id of a controller, and controller.quorum.voters names it";
@@ -206,8 +223,7 @@ fn check_together(reader: &mut ConfigReader<'_>, config: &BrokerConfig) {
         reader.refuse("replica.fetch.wait.max.ms", problem);
     }
     let network = &config.network;
-    let authentication_delay: Duration = reader.value(AUTHENTICATION_DELAY);
-    if network.connection_idle_max.is_some_and(|idle| idle <= authentication_delay) {
+    if network.connection_idle_max.is_some_and(|idle| idle <= config.security.failed_authentication_delay) {
         let problem = format!("must be more than {AUTHENTICATION_DELAY}, or -1 to keep idle connections");
         reader.refuse("connections.max.idle.ms", problem);
     }
@@ -284,8 +300,13 @@ fn check_together(reader: &mut ConfigReader<'_>, config: &BrokerConfig) {
 }
 
 /// The last value of each name.
-fn written(properties: &Properties) -> BTreeMap<String, String> {
-    properties.entries().iter().map(|entry| (entry.name.clone(), entry.value.trim().to_owned())).collect()
+fn written(properties: &Properties) -> ConfigValues {
+    let values = properties.entries().iter().map(|entry| (entry.name.clone(), entry.value.trim().to_owned()));
+    let mut values: BTreeMap<String, String> = values.collect();
+    for stray in stray_lines(properties) {
+        values.remove(&stray.name);
+    }
+    ConfigValues(values)
 }
 
 fn controllers(reader: &mut ConfigReader<'_>, voters: &[Voter]) -> Vec<HostPort> {
@@ -353,7 +374,14 @@ fn inter_broker_listener(reader: &mut ConfigReader<'_>, advertised: &[Listener])
         return chosen.unwrap_or_default();
     }
     match chosen {
-        Some(name) if advertised.iter().any(|listener| listener.name == name) => name,
+        Some(name) if advertised.iter().any(|listener| listener.name == name) => {
+            let asked = reader.get("security.inter.broker.protocol").map(|entry| entry.value.trim());
+            if !advertised.iter().any(|listener| listener.name == name && Some(listener.protocol.name()) == asked) {
+                let problem = "has no effect: inter.broker.listener.name selects the listener and its protocol";
+                reader.warn("security.inter.broker.protocol", problem, false);
+            }
+            name
+        }
         Some(name) => {
             reader.refuse("inter.broker.listener.name", format!("{name} is not one of the advertised listeners"));
             name
@@ -419,11 +447,11 @@ mod tests {
     #[test]
     fn invalid_values_are_refused() {
         for (text, expected) in [
-            ("listeners=SSL://:9093", "only PLAINTEXT is served"),
+            ("listeners=SSL://:9093", "listener.name.ssl.ssl.keystore.location: is missing"),
             ("listeners=NEW://:9093", "no protocol is known for listener NEW"),
             ("listeners=CONTROLLER://:9093", "a broker does not listen there"),
             ("listeners=PLAINTEXT://0.0.0.0:9092", "clients cannot connect"),
-            ("advertised.listeners=SASL_SSL://h:1", "only PLAINTEXT is served"),
+            ("advertised.listeners=SASL_SSL://h:1", "SASL_SSL is not one of `listeners`"),
             ("inter.broker.listener.name=X", "X is not one of the advertised listeners"),
             ("controller.quorum.voters=1@localhost:9093", "must not have the id of a controller"),
             ("controller.quorum.voters=2@a:1,2@b:1", "shares its id"),

@@ -9,8 +9,10 @@ use super::logging::LoggingConfig;
 use super::metrics::{OtlpConfig, otlp};
 use super::node::{check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters};
 use super::properties::Properties;
+use super::providers::ConfigProviders;
 use super::reader::{ConfigErrors, ConfigReader, ConfigWarning, settings};
 use super::sections::TopicCreationConfig;
+use super::security::{QuotaSettings, SecurityConfig};
 use super::topic::TopicDefaults;
 use crate::types::ControllerId;
 
@@ -37,6 +39,8 @@ pub struct ControllerConfig {
     pub topics: TopicDefaults,
     /// Bounds for the configs of groups.
     pub groups: GroupLimits,
+    pub security: SecurityConfig,
+    pub quotas: QuotaSettings,
 }
 
 settings! {
@@ -118,27 +122,27 @@ impl ControllerConfig {
         let topic_creation = TopicCreationConfig::read(&mut reader);
         let topics = TopicDefaults::read(&mut reader);
         let groups = GroupLimits::read(&reader);
-        let errors = reader.into_errors();
-        match listener {
-            Some(listener) if errors.is_empty() => Ok((
-                Self {
-                    node_id,
-                    listener,
-                    voters,
-                    metadata_log_dir,
-                    metrics_listener,
-                    otlp,
-                    logging,
-                    quorum,
-                    brokers,
-                    topic_creation,
-                    topics,
-                    groups,
-                },
-                warnings,
-            )),
-            _ => Err(ConfigErrors(errors)),
-        }
+        let quotas = QuotaSettings::read(&mut reader);
+        // Only checked: `Properties::resolve` has used them.
+        ConfigProviders::read(&mut reader);
+        let config = listener.map(|listener| Self {
+            security: SecurityConfig::of_controller(&mut reader, &listener, voters.len() > 1),
+            node_id,
+            listener,
+            voters,
+            metadata_log_dir,
+            metrics_listener,
+            otlp,
+            logging,
+            quorum,
+            brokers,
+            topic_creation,
+            topics,
+            groups,
+            quotas,
+        });
+        let (config, warnings) = reader.finish(config, warnings)?;
+        Ok((config.ok_or(ConfigErrors(Vec::new()))?, warnings))
     }
 
     /// Names that are read into fields outside the groups.
@@ -217,7 +221,7 @@ mod tests {
             ("node.id=3", "does not name this controller, node.id 3"),
             ("controller.quorum.voters=2@b", "`b` is not HOST:PORT"),
             ("listeners=PLAINTEXT://:9092", "a controller listens nowhere else"),
-            ("listeners=CONTROLLER://:1\nlistener.security.protocol.map=CONTROLLER:SSL", "only PLAINTEXT"),
+            ("listeners=CONTROLLER://:1\nlistener.security.protocol.map=CONTROLLER:SSL", "TLS needs a key"),
             (
                 "controller.quorum.election.timeout.ms=200\nodradek.quorum.heartbeat.interval.ms=100",
                 "five times odradek.quorum.heartbeat",

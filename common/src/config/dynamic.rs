@@ -11,16 +11,20 @@
 use std::collections::BTreeMap;
 
 use super::broker::BrokerConfig;
-use super::definition::broker_definition;
+use super::definition::{ConfigType, broker_definition};
 use super::misfit::{KEEPING, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, Misfit};
 use super::properties::Properties;
+use super::providers::{ConfigSources, is_of_providers, placeholders};
 use super::reader::{ConfigReader, ConfigWarning};
+use super::security::jaas;
 use super::support::{Support, broker_support};
 use super::topic::broker_synonym;
 use super::update_mode::{
     DYNAMIC_ONLY, OF_LISTENERS, PER_LISTENER, UpdateMode, dynamic_definition, listener_config, unit_synonyms,
     update_mode,
 };
+use super::values::ConfigValues;
+use crate::security::Secret;
 use crate::seeded_bugs::{Bug, active};
 
 /// Sizes of thread pools. A change may at most double or halve them.
@@ -47,22 +51,27 @@ pub fn check_dynamic<'a>(
         let unfit: Vec<&str> = configs.keys().copied().filter(|name| unfit(name)).collect();
         if unfit.is_empty() { Ok(()) } else { Err(format!("{text}: [{}]", unfit.join(", "))) }
     };
+    refuse(
+        "Cannot update these configs dynamically, because only the broker's file may declare config providers",
+        &is_of_providers,
+    )?;
     refuse("Cannot update these configs dynamically", &|name| update_mode(name) == Some(UpdateMode::ReadOnly))?;
     refuse("These security configs can be dynamically updated only per-listener using the listener prefix", &|name| {
         PER_LISTENER.contains(&name)
     })?;
     refuse(
-        "Of the configs of a single listener this version serves max.connections and max.connection.creation.rate only; \
-         leave the prefix listener.name.* away where the config exists without it",
-        &|name| name.starts_with("listener.name.") && listener_config(name).is_none(),
+        "Of the configs of a single listener this version serves ssl.*, sasl.*, connections.max.reauth.ms, max.connections and \
+         max.connection.creation.rate only; leave the prefix listener.name.* away where the config exists without it",
+        &|name| name.starts_with("listener.name.") && dynamic_definition(name).is_none(),
     )?;
     for (name, value) in &configs {
         let Some(definition) = dynamic_definition(name) else { continue };
+        check_placeholders(name, value, definition.kind)?;
         definition.check(value).map_err(|problem| definition.invalid(value, &problem))?;
         if *name == "log.retention.ms" && value.trim().parse::<i64>().is_ok_and(|ms| ms == 0 || ms < -1) {
             return Err("log.retention.ms must be unlimited (-1) or, greater than or equal to 1".to_owned());
         }
-        if let Support::Refused(why) = broker_support(name)
+        if let Support::Refused(why) = broker_support(definition.name)
             && definition.default != Some(value.trim())
         {
             return Err(definition.invalid(value, why));
@@ -81,14 +90,46 @@ pub fn check_dynamic<'a>(
     Ok(())
 }
 
+/// Admits placeholders only where no response, log line or principal can show the provided text: in passwords, and in those
+/// options of a JAAS entry that are passwords.
+fn check_placeholders(name: &str, value: &str, kind: ConfigType) -> Result<(), String> {
+    let Some((_, first)) = placeholders(value).next() else { return Ok(()) };
+    if kind != ConfigType::Password {
+        return Err(format!("{name}: a dynamic value may have a placeholder only if it is a password"));
+    }
+    if !name.ends_with("sasl.jaas.config") || first.text == value.trim() {
+        return Ok(());
+    }
+    let entry = jaas::parse_entry(value).map_err(|problem| format!("{name}: {problem}"))?;
+    let is_password =
+        |option: &str| option.starts_with("user_") || option.ends_with("password") || option == "clientSecret";
+    let passwords = entry.options.iter().filter(|(option, _)| is_password(option));
+    // Each password is one whole placeholder, or has none.
+    let is_whole =
+        |text: &str| placeholders(text).next().is_some_and(|(_, it)| it.text == text && value.contains(text));
+    if passwords.filter(|(_, text)| is_whole(text.expose())).count() == placeholders(value).count() {
+        return Ok(());
+    }
+    Err(format!(
+        "{name}: a placeholder in a dynamic value must stand for the whole value, or for a whole password in quotes"
+    ))
+}
+
 /// Configs of one resource in the metadata, by name.
 pub type Overrides = BTreeMap<String, String>;
 
 /// Dynamic configs in force on a broker, without the misfits.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Default, PartialEq)]
 pub struct DynamicConfigs {
     pub cluster: Overrides,
     pub own: Overrides,
+}
+
+impl std::fmt::Debug for DynamicConfigs {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (cluster, own) = (ConfigValues(self.cluster.clone()), ConfigValues(self.own.clone()));
+        f.debug_struct("DynamicConfigs").field("cluster", &cluster).field("own", &own).finish()
+    }
 }
 
 impl DynamicConfigs {
@@ -129,6 +170,37 @@ fn keeping(name: &str) -> Option<&'static str> {
 }
 
 impl BrokerConfig {
+    /// The dynamic values that [`Self::provide`] has to fill.
+    fn templates<'a>(&self, own: &'a Overrides) -> impl Iterator<Item = (&'a String, &'a String)> {
+        own.iter().filter(|(name, value)| {
+            placeholders(value).any(|(_, placeholder)| self.providers.has(placeholder.provider))
+                && dynamic_definition(name).is_some()
+                && check_dynamic([(name.as_str(), value.as_str())], false).is_ok()
+        })
+    }
+
+    /// Whether this broker's own dynamic configs have placeholders. Only these can, because no password is set for all brokers.
+    pub fn has_placeholders(&self, own: &Overrides) -> bool {
+        self.templates(own).next().is_some()
+    }
+
+    /// Fills the placeholders of dynamic values, for `with_dynamic` and `check_change` on the returned config. A value that
+    /// cannot be filled keeps its earlier text, if it has one; the reasons are for the log only. Blocks.
+    pub fn provide(&self, own: &Overrides, sources: &ConfigSources<'_>) -> (Self, Vec<String>) {
+        let (mut provided, mut problems) = (Vec::new(), Vec::new());
+        for (name, template) in self.templates(own) {
+            let filled = self.providers.fill(template, sources).map(Secret::new);
+            let filled = filled.map_err(|problem| problems.push(format!("{name}: {problem}"))).ok();
+            let filled = filled.or_else(|| self.filled(template).map(Secret::new));
+            provided.extend(filled.map(|filled| (Secret::new(template.as_str()), filled)));
+        }
+        (Self { provided, ..self.clone() }, problems)
+    }
+
+    fn filled(&self, template: &str) -> Option<&str> {
+        self.provided.iter().find(|(known, _)| known.expose() == template).map(|(_, filled)| filled.expose())
+    }
+
     /// The config in force with these overrides on top of the file, and the overrides that are ignored. In place of an
     /// ignored value the next source counts. If the value determines which records are deleted and is invalid, none are
     /// deleted.
@@ -155,7 +227,8 @@ impl BrokerConfig {
             config
         });
         for misfit in misfits.iter_mut().filter(|misfit| misfit.in_force.is_none()) {
-            misfit.in_force = config.text(&misfit.name).map(str::to_owned);
+            let public = config.text(&misfit.name).filter(|text| !super::is_secret_value(&misfit.name, text));
+            misfit.in_force = public.map(str::to_owned);
         }
         (config, misfits)
     }
@@ -221,7 +294,7 @@ impl BrokerConfig {
 
     /// The config of the file, overridden by `dynamic`.
     fn overridden(&self, dynamic: &DynamicConfigs) -> Result<Self, String> {
-        let mut merged = self.written.clone();
+        let mut merged = self.written.0.clone();
         // This broker's configs override those of all brokers.
         for (name, value) in dynamic.cluster.iter().chain(&dynamic.own) {
             if DYNAMIC_ONLY.iter().any(|definition| definition.name == *name) {
@@ -232,11 +305,26 @@ impl BrokerConfig {
             }
             merged.insert(name.clone(), value.clone());
         }
-        let properties = Properties::from_pairs(&merged, "dynamic");
-        match Self::from_properties(&properties) {
-            Ok((config, _)) => {
-                Ok(Self { written: self.written.clone(), effective: merged, dynamic: dynamic.clone(), ..config })
+        let mut properties = Properties::from_pairs(&merged, "dynamic");
+        properties.login_file.clone_from(&self.login_file);
+        properties.fill(|name, value| match dynamic.own.get(name).or_else(|| dynamic.cluster.get(name)) {
+            // The file's values are filled and checked already.
+            None => value.contains("${").then(|| Ok(value.to_owned())),
+            // One message for all reasons, so that a client learns nothing about the broker's files.
+            Some(_) if placeholders(value).any(|(_, placeholder)| self.providers.has(placeholder.provider)) => {
+                let problem = "has a placeholder that cannot be filled; the broker's log has the reason";
+                Some(self.filled(value).map(str::to_owned).ok_or_else(|| problem.to_owned()))
             }
+            Some(_) => None,
+        });
+        match Self::from_properties(&properties) {
+            Ok((config, _)) => Ok(Self {
+                written: self.written.clone(),
+                effective: ConfigValues(merged),
+                dynamic: dynamic.clone(),
+                provided: self.provided.clone(),
+                ..config
+            }),
             Err(errors) => Err(errors.0.into_iter().next().map_or_else(String::new, |mut error| {
                 error.position = None;
                 error.to_string()

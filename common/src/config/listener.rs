@@ -55,6 +55,26 @@ pub enum SecurityProtocol {
 }
 
 impl SecurityProtocol {
+    /// In the order of their ids.
+    const ALL: [Self; 4] = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
+
+    pub fn has_tls(self) -> bool {
+        matches!(self, Self::Ssl | Self::SaslSsl)
+    }
+
+    pub fn has_sasl(self) -> bool {
+        matches!(self, Self::SaslPlaintext | Self::SaslSsl)
+    }
+
+    /// The number in Kafka's protocol and in the metadata.
+    pub fn id(self) -> i16 {
+        self as i16
+    }
+
+    pub fn from_id(id: i16) -> Option<Self> {
+        Self::ALL.into_iter().find(|protocol| protocol.id() == id)
+    }
+
     /// Kafka's name of the protocol, as `SASL_SSL`.
     pub fn name(self) -> &'static str {
         match self {
@@ -70,7 +90,7 @@ impl FromStr for SecurityProtocol {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl]
+        Self::ALL
             .into_iter()
             .find(|protocol| protocol.name().eq_ignore_ascii_case(text.trim()))
             .ok_or_else(|| format!("`{text}` is not one of PLAINTEXT, SSL, SASL_PLAINTEXT, SASL_SSL"))

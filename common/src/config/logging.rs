@@ -2,13 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::definition::{ConfigDefinition, ConfigType, broker_definition};
 use super::properties::Properties;
 use super::reader::settings;
-use super::update_mode::listener_config;
-
-/// Replaces a secret.
-const HIDDEN: &str = "[hidden]";
+use super::update_mode::dynamic_definition;
+use super::values::shown;
 
 settings! {
     /// The log output of a broker or controller.
@@ -28,19 +25,12 @@ impl Properties {
     ///
     /// Unknown names are omitted: a misspelt name may have a password as its value, and a stray line of a key is read as a name.
     pub fn public_changes(&self) -> BTreeMap<String, String> {
-        let last: BTreeMap<_, _> = self.entries().iter().map(|entry| (&entry.name, entry.value.trim())).collect();
-        let changes = last.into_iter().filter_map(|(name, value)| {
-            let definition = broker_definition(listener_config(name).map_or(name.as_str(), |(_, name)| name))?;
-            let shown = if is_secret(definition, value) { HIDDEN } else { value };
-            (definition.default != Some(value)).then(|| (name.clone(), shown.to_owned()))
+        let changes = self.counting().filter_map(|entry| {
+            let (name, value) = (&entry.name, entry.as_written());
+            (dynamic_definition(name)?.default != Some(value)).then(|| (name.clone(), shown(name, value).to_owned()))
         });
         changes.collect()
     }
-}
-
-/// A URL may carry credentials before its host or in its query.
-fn is_secret(definition: &ConfigDefinition, value: &str) -> bool {
-    definition.kind == ConfigType::Password || (value.contains("://") && value.contains(['@', '?']))
 }
 
 #[cfg(test)]
@@ -56,6 +46,7 @@ mod tests {
         let lines: Vec<_> = properties.public_changes().iter().map(|(name, value)| format!("{name}={value}")).collect();
         let expected = [
             "controller.quorum.voters=1@h:1",
+            "listener.name.a.ssl.keystore.password=[hidden]",
             "node.id=4",
             "sasl.oauthbearer.jwks.endpoint.url=[hidden]",
             "ssl.key.password=[hidden]",

@@ -1,6 +1,6 @@
 //! Configuration: `.properties` files with Kafka's names, types, bounds and defaults.
 //!
-//! This module turns text into typed structs, warnings and errors, and accesses no file. `common/schema/*.json` has Kafka's
+//! This module turns text into typed structs, warnings and errors; only `providers` reads files. `common/schema/*.json` has Kafka's
 //! definitions of all configs, `support` what Odradek does with each. An invalid value prevents the start, with an error that
 //! names the config, its position and the valid values. An unknown name causes a warning only, so that files for other
 //! versions of Kafka work.
@@ -22,11 +22,15 @@ mod misfit;
 mod node;
 mod own;
 mod properties;
+mod providers;
 mod reader;
 mod sections;
+mod security;
 mod support;
 mod topic;
 mod update_mode;
+mod values;
+mod warnings;
 
 #[cfg(test)]
 mod compatibility;
@@ -44,10 +48,18 @@ pub use logging::LoggingConfig;
 pub use metrics::{MetricsConfig, OtlpConfig};
 pub use misfit::Misfit;
 pub use properties::{Properties, Property, PropertyPosition};
+pub use providers::ConfigSources;
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};
 pub use sections::{
     CleanerConfig, GroupConfig, IpOverride, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,
     ReplicaSelector, ReplicationConfig, TopicCreationConfig, TransactionConfig,
+};
+pub use security::{
+    Assertion, AuthorizerSettings, ClientAuth, ClientConfig, ClientSecurity, JwtSettings, KeyStoreSettings,
+    ListenerSecurity, LoginRefresh, MechanismSettings, MetricsSecurity, OAuthGrant, OAuthHttp, OAuthLogin, OAuthUrl,
+    QuotaSettings, STANDARD_AUTHORIZER, SaslLogin, SaslMechanism, SaslServerSettings, SaslVerifier, SecurityConfig,
+    SignedAssertion, StoreFormat, TlsSettings, TlsVersion, TokenSettings, TokenSource, TrustStoreSettings,
+    UnsecuredJwtSettings, is_secret_config, is_secret_value,
 };
 pub use support::{ConfigOwner, Support, broker_support, documentation, topic_support};
 pub use topic::{
@@ -55,3 +67,4 @@ pub use topic::{
     broker_synonym, is_known_topic_config, validate_topic_config,
 };
 pub use update_mode::{UpdateMode, dynamic_definition, listener_config, unit_synonyms, update_mode};
+pub use values::ConfigValues;

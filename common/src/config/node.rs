@@ -76,23 +76,32 @@ pub(super) fn voters(reader: &mut ConfigReader<'_>) -> Vec<Voter> {
     }
 }
 
+const PROTOCOL_MAP: &str = "listener.security.protocol.map";
+
 /// Finds a listener's protocol in `listener.security.protocol.map`. Controller listeners that are not in the map are
 /// PLAINTEXT, as in Kafka.
 pub(super) fn protocols(reader: &mut ConfigReader<'_>) -> impl Fn(&str) -> Result<SecurityProtocol, String> + use<> {
-    let name = "listener.security.protocol.map";
-    let map = listener::protocol_map(reader.text(name).unwrap_or_default()).unwrap_or_else(|problem| {
-        reader.refuse(name, problem);
+    let map = listener::protocol_map(reader.text(PROTOCOL_MAP).unwrap_or_default()).unwrap_or_else(|problem| {
+        reader.refuse(PROTOCOL_MAP, problem);
         Vec::new()
     });
     let of_controllers = controller_listener_names(reader);
     move |listener: &str| match map.iter().find(|(name, _)| name == listener) {
-        Some((_, SecurityProtocol::Plaintext)) => Ok(SecurityProtocol::Plaintext),
-        Some((_, protocol)) => {
-            Err(format!("listener {listener} asks for {}, and only PLAINTEXT is served so far", protocol.name()))
+        Some((_, protocol)) => Ok(*protocol),
+        // A name such as SSL must not stand for plaintext.
+        None if of_controllers.iter().any(|name| name == listener) => {
+            Ok(listener.parse().unwrap_or(SecurityProtocol::Plaintext))
         }
-        None if of_controllers.iter().any(|name| name == listener) => Ok(SecurityProtocol::Plaintext),
-        None => Err(format!("no protocol is known for listener {listener}: add {listener}:PLAINTEXT to {name}")),
+        None => Err(format!(
+            "no protocol is known for listener {listener}: add {listener}:PLAINTEXT (or :SSL, :SASL_SSL) to {PROTOCOL_MAP}"
+        )),
     }
+}
+
+/// The protocol that the map states for a listener.
+pub(super) fn mapped_protocol(reader: &ConfigReader<'_>, listener: &str) -> Option<SecurityProtocol> {
+    let map = listener::protocol_map(reader.text(PROTOCOL_MAP)?).ok()?;
+    map.into_iter().find(|(name, _)| name == listener).map(|(_, protocol)| protocol)
 }
 
 pub(super) fn controller_listener_names(reader: &ConfigReader<'_>) -> Vec<String> {

@@ -14,6 +14,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "How long a broker that stops may take to hand its leaderships to others. It then stops in any case.",
     ),
     own(
+        "odradek.controller.plaintext.enable",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether a controller's secured listener still accepts plaintext, while the nodes of a running cluster change \
+         their protocol one by one.",
+    ),
+    own(
         "odradek.disk.free.hard.bytes",
         ConfigType::Long,
         "268435456",
@@ -213,11 +221,35 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          reported as a sum.",
     ),
     own(
+        "odradek.metrics.password",
+        ConfigType::Password,
+        "",
+        "",
+        "The password that /metrics requires by HTTP's Basic authentication. The probes /live and /ready need none.",
+    ),
+    own(
+        "odradek.metrics.ssl.enable",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether the metrics listener uses TLS. It has the node's ssl.* configs, unless they are set with the prefix \
+         odradek.metrics. as well. Only odradek.metrics.ssl.client.auth=required makes it require a certificate.",
+    ),
+    own(
         "odradek.metrics.topics.max",
         ConfigType::Int,
         "100",
         "[0,...]",
         "How many topics have metrics of their own, the busiest first. The others are reported as a sum.",
+    ),
+    own("odradek.metrics.user", ConfigType::String, "metrics", "", "The user of odradek.metrics.password."),
+    own(
+        "odradek.node.certificates",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether nodes prove their role and id by a name such as urn:odradek:broker:1 in their certificates. A node can \
+         then speak only for itself. Otherwise any principal with CLUSTER_ACTION may act as any node, as in Kafka.",
     ),
     own(
         "odradek.quorum.heartbeat.interval.ms",

@@ -8,7 +8,12 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::providers::LoginFile;
 use super::reader::ConfigError;
+use super::values::shown;
+
+/// The source of the properties of a command line.
+pub(super) const COMMAND_LINE: &str = "--set";
 
 /// Position of a property: `server.properties:12`, or `--set`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
@@ -28,17 +33,39 @@ impl fmt::Display for PropertyPosition {
 }
 
 /// One `name=value`.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Property {
     pub name: String,
     pub value: String,
     pub position: PropertyPosition,
+    /// The text with its placeholders, if config providers have filled them.
+    pub(super) template: Option<String>,
+    /// The reason why a config provider could not fill a placeholder.
+    pub(super) unfilled: Option<String>,
+}
+
+impl Property {
+    fn new(name: String, value: String, position: PropertyPosition) -> Self {
+        Self { name, value, position, template: None, unfilled: None }
+    }
+
+    /// The trimmed value as its file has it, without the text of config providers.
+    pub fn as_written(&self) -> &str {
+        self.template.as_ref().unwrap_or(&self.value).trim()
+    }
+}
+
+impl fmt::Debug for Property {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}={}", self.position, self.name, shown(&self.name, self.as_written()))
+    }
 }
 
 /// The entries of a file and of the command line, in order. Of several entries with one name, the last one counts.
 #[derive(Clone, Debug, Default)]
 pub struct Properties {
     entries: Vec<Property>,
+    pub(super) login_file: Option<LoginFile>,
 }
 
 impl Properties {
@@ -50,26 +77,31 @@ impl Properties {
             let position = PropertyPosition { source: source.clone(), line: Some(line) };
             let (name, value) = split(&logical);
             match (unescape(name), unescape(value)) {
-                (Ok(name), Ok(value)) => entries.push(Property { name, value, position }),
+                (Ok(name), Ok(value)) => entries.push(Property::new(name, value, position)),
+                (Ok(name), Err(_)) if name.contains('.') && super::is_secret_config(&name) => {
+                    let problem = "has an invalid \\u escape; write a backslash as \\\\".to_owned();
+                    return Err(ConfigError { name, position: Some(position), problem });
+                }
                 (Err(problem), _) | (_, Err(problem)) => {
                     return Err(ConfigError { name: name.to_owned(), position: Some(position), problem });
                 }
             }
         }
-        Ok(Self { entries })
+        Ok(Self { entries, login_file: None })
     }
 
     /// Adds the `NAME=VALUE` of a command line's `--set`, which overrides the file.
     pub fn set(&mut self, assignment: &str) -> Result<(), ConfigError> {
-        let position = PropertyPosition { source: "--set".into(), line: None };
+        let position = PropertyPosition { source: COMMAND_LINE.into(), line: None };
         match assignment.split_once('=') {
             Some((name, value)) if !name.trim().is_empty() => {
                 let (name, value) = (name.trim().to_owned(), value.trim().to_owned());
-                self.entries.push(Property { name, value, position });
+                self.entries.push(Property::new(name, value, position));
                 Ok(())
             }
             _ => Err(ConfigError {
-                name: assignment.to_owned(),
+                // A value after another separator may be a secret.
+                name: assignment.split([':', ' ', '=']).next().unwrap_or_default().to_owned(),
                 position: Some(position),
                 problem: "takes NAME=VALUE, as --set num.partitions=3".to_owned(),
             }),
@@ -86,12 +118,28 @@ impl Properties {
     /// Creates entries from known values. `source` names their origin in messages.
     pub(super) fn from_pairs(pairs: &std::collections::BTreeMap<String, String>, source: &str) -> Self {
         let position = PropertyPosition { source: source.into(), line: None };
-        let entry = |(name, value): (&String, &String)| Property {
-            name: name.clone(),
-            value: value.clone(),
-            position: position.clone(),
-        };
-        Self { entries: pairs.iter().map(entry).collect() }
+        let entry = |(name, value): (&String, &String)| Property::new(name.clone(), value.clone(), position.clone());
+        Self { entries: pairs.iter().map(entry).collect(), login_file: None }
+    }
+
+    /// Replaces each value for which `provide` returns a text, and records the reason for each that it cannot fill.
+    pub(super) fn fill(&mut self, provide: impl Fn(&str, &str) -> Option<Result<String, String>>) {
+        for entry in &mut self.entries {
+            match provide(&entry.name, &entry.value) {
+                Some(Ok(value)) => entry.template = Some(std::mem::replace(&mut entry.value, value)),
+                Some(Err(problem)) => entry.unfilled = Some(problem),
+                None => {}
+            }
+        }
+    }
+
+    /// The entries that count, in order.
+    pub(super) fn counting(&self) -> impl Iterator<Item = &Property> {
+        let last: std::collections::BTreeMap<&str, &Property> =
+            self.entries.iter().map(|entry| (entry.name.as_str(), entry)).collect();
+        self.entries
+            .iter()
+            .filter(move |entry| last.get(entry.name.as_str()).is_some_and(|it| std::ptr::eq(*it, *entry)))
     }
 
     /// The entry that counts for this name.

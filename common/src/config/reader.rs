@@ -2,13 +2,18 @@
 //!
 //! `settings!` declares a struct of configs, with Kafka's name of each in its field's documentation.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use super::definition::{ConfigDefinition, ConfigType, broker_definition, broker_definitions, items, list};
+use super::definition::{ConfigDefinition, ConfigType, broker_definition, items, list};
 use super::properties::{Properties, Property, PropertyPosition};
+use super::providers::{LoginFile, is_of_providers, placeholders};
+use super::security::names::security_definition;
 use super::support::{Support, broker_support};
 use super::update_mode::listener_config;
+use super::warnings;
+use crate::security::Secret;
 
 /// A problem that prevents the start.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -59,12 +64,20 @@ impl From<ConfigError> for ConfigErrors {
     }
 }
 
-/// A property without effect.
+/// A property that has no effect, or that weakens security.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigWarning {
     pub name: String,
     pub position: PropertyPosition,
     pub problem: String,
+    /// The property takes effect, and weakens security.
+    pub is_unsafe: bool,
+}
+
+impl ConfigWarning {
+    pub(super) fn of(entry: &Property, problem: impl Into<String>) -> Self {
+        Self { name: entry.name.clone(), position: entry.position.clone(), problem: problem.into(), is_unsafe: false }
+    }
 }
 
 impl fmt::Display for ConfigWarning {
@@ -77,11 +90,43 @@ impl fmt::Display for ConfigWarning {
 pub(super) struct ConfigReader<'a> {
     properties: &'a Properties,
     pub errors: Vec<ConfigError>,
+    warnings: Vec<ConfigWarning>,
+    /// The security configs that were read. The others have no effect.
+    used: BTreeSet<&'a str>,
+    /// Only the configs in `used` matter.
+    is_of_client: bool,
 }
 
 impl<'a> ConfigReader<'a> {
     pub fn new(properties: &'a Properties) -> Self {
-        Self { properties, errors: Vec::new() }
+        Self { properties, errors: Vec::new(), warnings: Vec::new(), used: BTreeSet::new(), is_of_client: false }
+    }
+
+    pub fn of_client(properties: &'a Properties) -> Self {
+        Self { is_of_client: true, ..Self::new(properties) }
+    }
+
+    pub fn login_file(&self) -> Option<&'a LoginFile> {
+        self.properties.login_file.as_ref()
+    }
+
+    pub fn mark_used(&mut self, entry: &'a Property) {
+        self.used.insert(&entry.name);
+    }
+
+    /// Runs `read`, and returns its errors instead of recording them.
+    pub fn attempt<T>(&mut self, read: impl FnOnce(&mut Self) -> T) -> (T, Vec<ConfigError>) {
+        let before = std::mem::take(&mut self.errors);
+        let value = read(self);
+        (value, std::mem::replace(&mut self.errors, before))
+    }
+
+    /// Records a warning about a config, if it is set.
+    pub fn warn(&mut self, name: &str, problem: impl Into<String>, is_unsafe: bool) {
+        let warning = self.get(name).map(|entry| ConfigWarning { is_unsafe, ..ConfigWarning::of(entry, problem) });
+        if let Some(warning) = warning.filter(|warning| !self.warnings.contains(warning)) {
+            self.warnings.push(warning);
+        }
     }
 
     pub fn get(&self, name: &str) -> Option<&'a Property> {
@@ -95,7 +140,10 @@ impl<'a> ConfigReader<'a> {
     /// Records a problem with a config's value, or with its absence.
     pub fn refuse(&mut self, name: &str, problem: impl Into<String>) {
         let position = self.get(name).map(|entry| entry.position.clone());
-        self.errors.push(ConfigError { name: name.to_owned(), position, problem: problem.into() });
+        let error = ConfigError { name: name.to_owned(), position, problem: problem.into() };
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
+        }
     }
 
     /// The trimmed text of a config, or its default. `check_all` has checked it.
@@ -130,20 +178,28 @@ impl<'a> ConfigReader<'a> {
     /// Checks all properties against their definitions. Returns warnings about those that are unknown or without effect.
     pub fn check_all(&mut self) -> Vec<ConfigWarning> {
         let mut warnings = Vec::new();
+        let mut strays = warnings::stray_lines(self.properties).peekable();
         for entry in self.properties.entries() {
+            if strays.next_if(|stray| std::ptr::eq(*stray, entry)).is_some() {
+                warnings.push(warnings::stray(entry));
+                continue;
+            }
+            warnings.extend(warnings::exposed(entry));
             let counts = self.get(&entry.name).is_some_and(|last| std::ptr::eq(last, entry));
             if !counts {
                 warnings.extend(self.overwritten(entry));
                 continue;
             }
-            let warn =
-                |problem: String| ConfigWarning { name: entry.name.clone(), position: entry.position.clone(), problem };
+            let warn = |problem: String| ConfigWarning::of(entry, problem);
             let name = listener_config(&entry.name).map_or(entry.name.as_str(), |(_, name)| name);
-            let Some(definition) = broker_definition(name) else {
-                warnings.push(warn(unknown(&entry.name)));
+            let Some(definition) = broker_definition(name).or_else(|| security_definition(name)) else {
+                warnings.extend((!is_of_providers(name)).then(|| warn(warnings::unknown(name))));
                 continue;
             };
-            if let Err(problem) = definition.check(&entry.value) {
+            // A security config is checked when a listener reads it.
+            let is_of_security = security_definition(name).is_some();
+            let name = definition.name;
+            if let Some(problem) = definition.check(&entry.value).err().filter(|_| !is_of_security) {
                 let allowed = definition.allowed();
                 let invalid = definition.invalid(entry.value.trim(), &problem);
                 self.refuse(&entry.name, format!("{invalid}. Allowed: {allowed}."));
@@ -168,35 +224,87 @@ impl<'a> ConfigReader<'a> {
     /// Warns about a name that occurs twice in one file, which is probably a mistake. The command line may override the file.
     fn overwritten(&self, entry: &Property) -> Option<ConfigWarning> {
         let last = self.get(&entry.name)?;
-        (last.position.source == entry.position.source).then(|| ConfigWarning {
-            name: entry.name.clone(),
-            position: entry.position.clone(),
-            problem: format!("is set again at {}, and the last value counts", last.position),
-        })
+        (last.position.source == entry.position.source)
+            .then(|| ConfigWarning::of(entry, format!("is set again at {}, and the last value counts", last.position)))
     }
 
-    pub fn finish<T>(self, config: T, warnings: Vec<ConfigWarning>) -> Result<(T, Vec<ConfigWarning>), ConfigErrors> {
-        match self.into_errors() {
-            errors if errors.is_empty() => Ok((config, warnings)),
-            errors => Err(ConfigErrors(errors)),
+    /// `warnings` are those of `check_all`.
+    pub fn finish<T>(
+        mut self,
+        config: T,
+        mut warnings: Vec<ConfigWarning>,
+    ) -> Result<(T, Vec<ConfigWarning>), ConfigErrors> {
+        warnings.append(&mut self.warnings);
+        for entry in self.properties.counting() {
+            match security_definition(&entry.name) {
+                _ if self.used.contains(entry.name.as_str()) => self.check_filled(entry),
+                _ if self.is_of_client => {}
+                Some(definition) => warnings.extend(unused(entry, definition)),
+                None if broker_support(&entry.name) == Support::Honoured => self.check_filled(entry),
+                None => {}
+            }
         }
+        if self.errors.is_empty() { Ok((config, warnings)) } else { Err(ConfigErrors(self.errors)) }
     }
 
-    /// Returns all problems. An unresolved placeholder replaces other problems of the same value, because it explains them.
-    pub fn into_errors(mut self) -> Vec<ConfigError> {
-        for entry in self.properties.entries() {
-            let counts = self.get(&entry.name).is_some_and(|last| std::ptr::eq(last, entry));
-            let is_read = counts && broker_support(&entry.name) == Support::Honoured;
-            let Some(placeholder) = placeholder(&entry.value).filter(|_| is_read) else { continue };
-            self.errors.retain(|error| error.name != entry.name);
-            let problem = format!(
-                "{placeholder} is a placeholder, and nothing has filled it in: write the value itself, or pass the file through \
-                 `envsubst` first"
-            );
-            self.refuse(&entry.name, problem);
+    /// Refuses a value that still has a placeholder. That error replaces others of the same value, because it explains them.
+    fn check_filled(&mut self, entry: &Property) {
+        let value = entry.value.trim();
+        if entry.template.is_some() {
+            let errors = self.errors.iter_mut().filter(|error| error.name == entry.name && !value.is_empty());
+            errors.for_each(|error| error.problem = without_word(&error.problem, value, entry.as_written()));
+            return;
         }
-        self.errors
+        let of_provider = placeholders(value).next().map(|(_, placeholder)| placeholder.text);
+        // Mapping rules refer to named groups in the same way.
+        let of_shell = placeholder(value).filter(|_| !entry.name.ends_with("ssl.principal.mapping.rules"));
+        let shown = |text| if super::is_secret_config(&entry.name) { "a part of the value" } else { text };
+        let problem = match (&entry.unfilled, of_provider, of_shell) {
+            (Some(problem), ..) => problem.clone(),
+            (None, Some(text), _) => {
+                format!("{} is a placeholder, and config.providers does not name its provider", shown(text))
+            }
+            (None, None, Some(text)) => format!(
+                "{} is a placeholder, and nothing has filled it in: write the value itself, take it from a config provider \
+                 (config.providers), or pass the file through `envsubst` first",
+                shown(text)
+            ),
+            (None, None, None) => return,
+        };
+        self.errors.retain(|error| error.name != entry.name);
+        self.refuse(&entry.name, problem);
     }
+}
+
+/// Replaces `word` in any case, except within a longer word.
+fn without_word(text: &str, word: &str, instead: &str) -> String {
+    let (mut replaced, mut from) = (String::new(), 0);
+    for (start, _) in text.to_ascii_lowercase().match_indices(&word.to_ascii_lowercase()) {
+        let (before, after) =
+            (text.get(..start).unwrap_or_default(), text.get(start + word.len()..).unwrap_or_default());
+        if !before.ends_with(char::is_alphanumeric) && !after.starts_with(char::is_alphanumeric) {
+            replaced.extend([text.get(from..start).unwrap_or_default(), instead]);
+            from = start + word.len();
+        }
+    }
+    replaced + text.get(from..).unwrap_or_default()
+}
+
+/// Warns about a security config that nothing has read.
+fn unused(entry: &Property, definition: &ConfigDefinition) -> Option<ConfigWarning> {
+    let problem = match definition.name {
+        name if broker_support(name) != Support::Honoured && broker_definition(name).is_some() => return None,
+        _ if definition.default == Some(entry.value.trim()) => return None,
+        "super.users" | "allow.everyone.if.no.acl.found" => "authorizer.class.name is not set",
+        "ssl.client.auth" if entry.name == definition.name => {
+            "it applies to SSL listeners only; for SASL_SSL, write listener.name.<listener>.ssl.client.auth"
+        }
+        name if name == "sasl.jaas.config" || name.ends_with("callback.handler.class") => {
+            "a node reads it with the prefix listener.name.<listener>.<mechanism>. of an enabled mechanism"
+        }
+        _ => "no listener or connection of this node uses it",
+    };
+    Some(ConfigWarning::of(entry, format!("has no effect: {problem}")))
 }
 
 /// The first `${NAME}` of a value.
@@ -204,47 +312,6 @@ fn placeholder(value: &str) -> Option<&str> {
     let start = value.find("${")?;
     let rest = value.get(start..)?;
     rest.get(..=rest.find('}')?)
-}
-
-fn unknown(name: &str) -> String {
-    if name.starts_with("zookeeper.") {
-        return "is unknown and ignored: there is no ZooKeeper; the controllers are named by controller.quorum.voters"
-            .to_owned();
-    }
-    if name.starts_with("listener.name.") {
-        return "has no effect: of the configs of a single listener only max.connections and max.connection.creation.rate are \
-                read yet"
-            .to_owned();
-    }
-    match nearest(name) {
-        Some(near) => format!("is unknown and ignored; did you mean {near}?"),
-        None => "is unknown and ignored".to_owned(),
-    }
-}
-
-/// The most similar known name, if it is similar enough to suggest a typing error.
-fn nearest(name: &str) -> Option<&'static str> {
-    let limit = (name.len() / 5).clamp(1, 4);
-    let candidates = broker_definitions().iter().map(|definition| (edits(name, definition.name), definition.name));
-    candidates.min().filter(|(edits, _)| *edits <= limit).map(|(_, near)| near)
-}
-
-/// Levenshtein distance, computed row by row.
-fn edits(a: &str, b: &str) -> usize {
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.bytes().enumerate() {
-        let mut left = i + 1;
-        let mut diagonal = i;
-        for (y, above) in b.bytes().zip(row.iter_mut().skip(1)) {
-            let cost = (diagonal + usize::from(x != y)).min(left + 1).min(*above + 1);
-            diagonal = std::mem::replace(above, cost);
-            left = cost;
-        }
-        if let Some(first) = row.first_mut() {
-            *first = i + 1;
-        }
-    }
-    row.last().copied().unwrap_or_default()
 }
 
 /// A type of a field that is read from a config's text.
@@ -296,6 +363,16 @@ impl ConfigValue for String {
 
     fn empty() -> Self {
         String::new()
+    }
+}
+
+impl ConfigValue for Secret {
+    fn read(_: &ConfigDefinition, text: Option<&str>) -> Result<Self, String> {
+        Ok(Secret::new(given(text)?.trim()))
+    }
+
+    fn empty() -> Self {
+        Secret::default()
     }
 }
 
@@ -362,7 +439,7 @@ macro_rules! settings {
             /// Names of the configs in these fields.
             pub const NAMES: &'static [&'static str] = &[$($name),*];
 
-            pub(super) fn read(reader: &mut $crate::config::reader::ConfigReader<'_>) -> Self {
+            pub(in $crate::config) fn read(reader: &mut $crate::config::reader::ConfigReader<'_>) -> Self {
                 Self { $($field: reader.value($name),)* }
             }
         }
@@ -414,12 +491,5 @@ mod tests {
             ConfigErrors(reader.errors).to_string(),
             "--set: Invalid value 0 for configuration num.partitions: Value must be at least 1. Allowed: INT, [1,...]."
         );
-    }
-
-    #[test]
-    fn edits_is_the_levenshtein_distance() {
-        for (a, b, expected) in [("", "", 0), ("abc", "abc", 0), ("abc", "", 3), ("kitten", "sitting", 3)] {
-            assert_eq!(edits(a, b), expected, "{a} {b}");
-        }
     }
 }

@@ -24,15 +24,11 @@ pub enum Support {
 use Support::{Honoured, Refused, WithoutEffect};
 
 const BUFFERS: &str = "the system sizes the buffers of sockets by need";
-const TLS: &str = "TLS is not served yet, and a listener that asks for it is refused";
-const SASL: &str = "SASL is not served yet, and a listener that asks for it is refused";
-const QUOTAS: &str = "quotas are not served yet";
 const TIERED: &str = "tiered storage is not served yet";
 const SHARE: &str = "share groups are not served yet";
 const STREAMS: &str = "streams groups are not served yet";
 const COORDINATOR: &str = "requests of groups are handled, and appended, where they are read";
 const ADD_PARTITIONS: &str = "the coordinator answers by itself when the transaction before is complete";
-const TOKENS: &str = "delegation tokens are not served yet";
 const JAVA: &str = "it names a Java class, and none is loaded";
 const JVM: &str = "it belongs to the JVM's metrics";
 const PURGATORY: &str = "completed waits leave the purgatory at once";
@@ -64,7 +60,6 @@ const BROKER: &[SupportRow] = &[
     ("inter.broker.listener.name", Honoured, ""),
     ("security.inter.broker.protocol", Honoured, ""),
     ("controller.listener.names", Honoured, ""),
-    ("early.start.listeners", WithoutEffect("all listeners open when the broker is ready"), ""),
     ("log.dir", Honoured, ""),
     ("log.dirs", Honoured, "The directories that hold the logs."),
     ("metadata.log.dir", Honoured, ""),
@@ -129,8 +124,6 @@ const BROKER: &[SupportRow] = &[
     ),
     ("queued.max.request.bytes", Honoured, ""),
     ("connections.max.idle.ms", Honoured, "The time without a request after which a connection is closed."),
-    ("connections.max.reauth.ms", WithoutEffect(SASL), ""),
-    ("connection.failed.authentication.delay.ms", WithoutEffect(SASL), ""),
     ("max.connections", Honoured, "The number of open connections above which further ones wait."),
     ("max.connections.per.ip", Honoured, "The number of open connections from one address."),
     ("max.connections.per.ip.overrides", Honoured, ""),
@@ -201,25 +194,39 @@ const BROKER: &[SupportRow] = &[
     ("transactional.id.expiration.ms", Honoured, ""),
     ("add.partitions.to.txn.retry.backoff.ms", WithoutEffect(ADD_PARTITIONS), ""),
     ("add.partitions.to.txn.retry.backoff.max.ms", Honoured, ""),
+    // Security.
+    ("ssl.protocol", WithoutEffect("ssl.enabled.protocols selects the versions"), ""),
+    ("ssl.secure.random.implementation", WithoutEffect("the generator of the operating system is used"), ""),
+    ("ssl.*", Honoured, ""),
+    ("sasl.kerberos.*", WithoutEffect("GSSAPI is not served, and a listener that enables it is refused"), ""),
+    ("sasl.*", Honoured, ""),
+    ("connections.max.reauth.ms", Honoured, "The time after which a client has to log in again; 0: no limit."),
+    ("connection.failed.authentication.delay.ms", Honoured, "The delay of the response to a failed login."),
+    ("authorizer.class.name", Honoured, "Kafka's StandardAuthorizer, or empty to allow every request."),
+    ("early.start.listeners", Honoured, "The listeners that serve super users before the ACLs are loaded."),
+    (
+        "config.providers",
+        Honoured,
+        "The names of the providers that fill placeholders: files, directories, the environment.",
+    ),
+    ("delegation.token.*", Honoured, ""),
+    ("quota.*", Honoured, ""),
+    ("controller.quota.*", Honoured, ""),
+    (
+        "principal.builder.class",
+        Refused("no Java class is loaded; use ssl.principal.mapping.rules, or sasl.oauthbearer.sub.claim.name"),
+        "",
+    ),
+    ("client.quota.callback.class", Refused("no Java class is loaded; set quotas by user and client id"), ""),
+    ("security.providers", Refused("no Java class is loaded; TLS and SASL are built in"), ""),
     // Without these, a cluster would be less protected than its configuration says.
-    ("authorizer.class.name", Refused("authorisation is not served yet, and ignoring this would let everybody in"), ""),
     ("create.topic.policy.class.name", Refused(JAVA), ""),
     ("alter.config.policy.class.name", Refused(JAVA), ""),
-    ("config.providers", Refused(JAVA), ""),
     ("remote.log.storage.system.enable", Refused(TIERED), ""),
-    ("principal.builder.class", Refused(JAVA), ""),
-    ("client.quota.callback.class", Refused(JAVA), ""),
-    ("ssl.engine.factory.class", Refused(JAVA), ""),
-    ("security.providers", Refused(JAVA), ""),
     // The rest.
     ("remote.*", WithoutEffect(TIERED), ""),
     ("follower.fetch.last.tiered.offset.enable", WithoutEffect(TIERED), ""),
-    ("delegation.token.*", WithoutEffect(TOKENS), ""),
-    ("ssl.*", WithoutEffect(TLS), ""),
-    ("sasl.*", WithoutEffect(SASL), ""),
-    ("quota.*", WithoutEffect(QUOTAS), ""),
-    ("controller.quota.*", WithoutEffect(QUOTAS), ""),
-    ("replication.quota.*", WithoutEffect(QUOTAS), ""),
+    ("replication.quota.*", WithoutEffect(MOVES_QUOTA), ""),
     ("kafka.metrics.*", WithoutEffect(JVM), ""),
     ("metric.reporters", WithoutEffect(JVM), ""),
     ("metrics.*", WithoutEffect(JVM), ""),

@@ -1,6 +1,8 @@
 //! Which configs of brokers can change at runtime, and how.
 
 use super::definition::{ConfigDefinition, ConfigType, broker_definition};
+use super::providers::is_of_providers;
+use super::security::names::{LISTENER_PREFIX, security_definition};
 
 /// How a broker's config can be changed (Kafka's update mode).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,7 +65,6 @@ const CLUSTER_WIDE: &[&str] = &[
     "compression.lz4.level",
     "compression.type",
     "compression.zstd.level",
-    "config.providers",
     "errors.deadletterqueue.auto.create.topics.enable",
     "errors.deadletterqueue.topic.name.prefix",
     "follower.fetch.last.tiered.offset.enable",
@@ -156,7 +157,7 @@ const UNITS: &[&[&str]] = &[
 /// cannot be changed to 0, because no client could connect to change them back.
 pub(super) const OF_LISTENERS: &[&str] = &["max.connection.creation.rate", "max.connections"];
 
-/// Splits `listener.name.<listener>.<config>`. Returns `None` unless Odradek reads this config per listener.
+/// Splits `listener.name.<listener>.<config>`. Returns `None` unless the config is a limit of connections.
 pub fn listener_config(name: &str) -> Option<(&str, &'static str)> {
     let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
     Some((listener, OF_LISTENERS.iter().find(|name| **name == rest)?))
@@ -171,13 +172,26 @@ pub fn update_mode(name: &str) -> Option<UpdateMode> {
     if PER_BROKER.contains(&name) || PER_LISTENER.contains(&name) {
         return Some(UpdateMode::PerBroker);
     }
-    broker_definition(name).map(|_| UpdateMode::ReadOnly)
+    match security_definition(name) {
+        Some(definition) if name.starts_with(LISTENER_PREFIX) && !is_fixed(definition.name) => {
+            Some(UpdateMode::PerBroker)
+        }
+        Some(_) => Some(UpdateMode::ReadOnly),
+        None => (is_of_providers(name) || broker_definition(name).is_some()).then_some(UpdateMode::ReadOnly),
+    }
 }
 
-/// As `broker_definition`, including the configs that can only be set in the metadata.
+/// Security configs that only the file can set, also for a single listener. With the first ones, a client could make the broker
+/// send its secrets or a file to any host. The last ones restrict dynamic changes.
+fn is_fixed(name: &str) -> bool {
+    name.ends_with(".url") || name.ends_with(".file") || name.starts_with("ssl.allow.")
+}
+
+/// As `broker_definition`, including the configs that can only be set in the metadata, and those with a prefix.
 pub fn dynamic_definition(name: &str) -> Option<&'static ConfigDefinition> {
     let name = listener_config(name).map_or(name, |(_, name)| name);
-    DYNAMIC_ONLY.iter().find(|definition| definition.name == name).or_else(|| broker_definition(name))
+    let dynamic_only = DYNAMIC_ONLY.iter().find(|definition| definition.name == name);
+    dynamic_only.or_else(|| broker_definition(name)).or_else(|| security_definition(name))
 }
 
 /// The names of all configs of the same setting in other units, in order of precedence, `name` included.

@@ -1,0 +1,263 @@
+//! Config providers (KIP-297, KIP-421), and the JAAS login file that `KAFKA_OPTS` names.
+//!
+//! ```text
+//! config.providers=file,env
+//! config.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider
+//! config.providers.file.param.allowed.paths=/etc/secrets
+//! ssl.key.password=${file:/etc/secrets/tls.properties:key}
+//! ```
+//!
+//! A placeholder that cannot be filled stays in its value, and prevents the start if that value is used. Provided text is not
+//! searched for further placeholders, and no message quotes it.
+
+use std::collections::BTreeMap;
+use std::path::{Component, Path, PathBuf};
+
+use super::definition::items;
+use super::properties::Properties;
+use super::reader::{ConfigErrors, ConfigReader};
+use super::security::jaas::{self, JaasSections};
+use super::security::oauth::file_path;
+use crate::fs::{Fs, read_file};
+use crate::security::Secret;
+use crate::text;
+
+const PROVIDERS: &str = "config.providers";
+const PACKAGE: &str = "org.apache.kafka.common.config.provider.";
+const LOGIN_FILE_PROPERTY: &str = "java.security.auth.login.config";
+
+/// The limit of a file that a provider reads, of a value with its placeholders filled, and of the login file.
+const BYTES_MAX: usize = 1024 * 1024;
+
+/// The world outside a config file. Reads block.
+#[derive(Clone, Copy)]
+pub struct ConfigSources<'a> {
+    pub fs: &'a dyn Fs,
+    /// Returns an environment variable.
+    pub variable: &'a dyn Fn(&str) -> Option<String>,
+}
+
+impl ConfigSources<'_> {
+    fn read(&self, path: &Path) -> Result<String, String> {
+        let unreadable = |error: &dyn std::fmt::Display| format!("cannot read {}: {error}", path.display());
+        let bytes = read_file(self.fs, path, BYTES_MAX as u64).map_err(|error| unreadable(&error))?;
+        text::decode(&bytes).map_err(|error| unreadable(&error))
+    }
+}
+
+/// The providers that a file declares, by name.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub(super) struct ConfigProviders(BTreeMap<String, ConfigProvider>);
+
+#[derive(Clone, PartialEq, Debug)]
+enum ConfigProvider {
+    /// A key of a `.properties` file. Without allowed paths, all are allowed.
+    File { allowed: Vec<PathBuf> },
+    /// The content of a file in a directory.
+    Directory { allowed: Vec<PathBuf> },
+    /// An environment variable whose whole name matches the pattern.
+    Environment { pattern: Option<String> },
+}
+
+/// `${provider:path:key}` or `${provider:key}`.
+pub(super) struct Placeholder<'a> {
+    pub text: &'a str,
+    pub provider: &'a str,
+    path: &'a str,
+    key: &'a str,
+}
+
+/// The placeholders of a value, each with its start.
+pub(super) fn placeholders(value: &str) -> impl Iterator<Item = (usize, Placeholder<'_>)> {
+    let mut from = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let start = from + value.get(from..)?.find("${")?;
+            from = start + value.get(start..)?.find('}')? + 1;
+            let text = value.get(start..from)?;
+            let Some((provider, rest)) = text.get(2..text.len() - 1)?.split_once(':') else { continue };
+            let (path, key) = rest.split_once(':').unwrap_or(("", rest));
+            return Some((start, Placeholder { text, provider, path, key }));
+        }
+    })
+}
+
+/// Whether a name declares or configures a provider.
+pub(super) fn is_of_providers(name: &str) -> bool {
+    name.strip_prefix(PROVIDERS).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+impl ConfigProviders {
+    pub fn read(reader: &mut ConfigReader<'_>) -> Self {
+        let names = items(reader.text(PROVIDERS).unwrap_or_default());
+        let providers = names.filter_map(|name| Some((name.to_owned(), ConfigProvider::read(reader, name)?)));
+        Self(providers.collect())
+    }
+
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Fills the placeholders of declared providers.
+    pub fn fill(&self, value: &str, sources: &ConfigSources<'_>) -> Result<String, String> {
+        let (mut filled, mut from) = (String::new(), 0);
+        for (start, placeholder) in placeholders(value) {
+            let Some(provider) = self.0.get(placeholder.provider) else { continue };
+            let provided = provider.get(&placeholder, sources);
+            filled += value.get(from..start).unwrap_or_default();
+            filled += &provided.map_err(|problem| format!("{} cannot be filled: {problem}", placeholder.text))?;
+            from = start + placeholder.text.len();
+            if filled.len() > BYTES_MAX {
+                return Err(format!("is longer than {BYTES_MAX} bytes with its placeholders filled"));
+            }
+        }
+        Ok(filled + value.get(from..).unwrap_or_default())
+    }
+}
+
+impl ConfigProvider {
+    fn read(reader: &mut ConfigReader<'_>, name: &str) -> Option<Self> {
+        let class_config = format!("{PROVIDERS}.{name}.class");
+        let class = reader.text(&class_config).unwrap_or_default();
+        let simple_name = class.strip_prefix(PACKAGE).unwrap_or_default();
+        let parameter = if simple_name == "EnvVarConfigProvider" { "allowlist.pattern" } else { "allowed.paths" };
+        let parameter = format!("{PROVIDERS}.{name}.param.{parameter}");
+        // A mistyped restriction must not leave the provider unrestricted.
+        let is_unknown = |other: &str| other.starts_with(&format!("{PROVIDERS}.{name}.")) && other != class_config;
+        let unknown = reader.entries().iter().find(|entry| is_unknown(&entry.name) && entry.name != parameter);
+        let restriction = reader.text(&parameter);
+        let allowed = items(restriction.unwrap_or_default()).map(PathBuf::from).collect::<Vec<_>>();
+        let classes = format!("{PACKAGE}FileConfigProvider, .DirectoryConfigProvider or .EnvVarConfigProvider");
+        let provider = match simple_name {
+            "FileConfigProvider" => Self::File { allowed },
+            "DirectoryConfigProvider" => Self::Directory { allowed },
+            "EnvVarConfigProvider" => Self::Environment { pattern: restriction.map(str::to_owned) },
+            _ => {
+                let problem = match class {
+                    "" => format!("is missing: set it to {classes}"),
+                    class => format!("{class} is not served, as no Java class is loaded; use {classes}"),
+                };
+                reader.refuse(&class_config, problem);
+                return None;
+            }
+        };
+        if let Some(entry) = unknown {
+            reader.refuse(&entry.name, format!("is unknown; this provider has only {parameter}"));
+        }
+        match &provider {
+            Self::File { allowed } | Self::Directory { allowed } if !allowed.iter().all(|path| path.is_absolute()) => {
+                reader.refuse(&parameter, "takes absolute paths");
+            }
+            Self::Environment { pattern: Some(_) } => {
+                reader.refuse(&parameter, "is not supported");
+            }
+            _ => {}
+        }
+        Some(provider)
+    }
+
+    fn get(&self, placeholder: &Placeholder<'_>, sources: &ConfigSources<'_>) -> Result<String, String> {
+        let Placeholder { provider, path, key, .. } = *placeholder;
+        match self {
+            Self::Environment { .. } if !path.is_empty() => Err(format!("write ${{{provider}:VARIABLE}}")),
+            Self::Environment { pattern } => {
+                if pattern.is_some() {
+                    return Err("the variable does not match allowlist.pattern".to_owned());
+                }
+                (sources.variable)(key).ok_or_else(|| "the variable is not set".to_owned())
+            }
+            _ if path.is_empty() => Err(format!("write ${{{provider}:PATH:KEY}}")),
+            Self::File { allowed } => {
+                let text = sources.read(&allowed_path(allowed, Path::new(path), sources.fs)?)?;
+                let properties = Properties::parse(&text, path).map_err(|_| "the file has an invalid \\u escape")?;
+                properties.get(key).map(|entry| entry.value.clone()).ok_or_else(|| "the file lacks the key".to_owned())
+            }
+            Self::Directory { .. } if key.contains('/') => Err("the key is not the name of a file".to_owned()),
+            Self::Directory { allowed } => {
+                let text = sources.read(&allowed_path(allowed, &Path::new(path).join(key), sources.fs)?)?;
+                // Editors and `echo` end a file with a line break.
+                Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+            }
+        }
+    }
+}
+
+/// Returns the path to read. It lies within an allowed path both as written and with its symbolic links resolved.
+fn allowed_path(allowed: &[PathBuf], path: &Path, fs: &dyn Fs) -> Result<PathBuf, String> {
+    if allowed.is_empty() {
+        return Ok(path.to_owned());
+    }
+    let outside = || "the path is outside allowed.paths".to_owned();
+    let path = normalised(path);
+    if !allowed.iter().any(|root| path.starts_with(normalised(root))) {
+        return Err(outside());
+    }
+    let real = fs.real_path(&path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let is_within = allowed.iter().any(|root| fs.real_path(root).is_ok_and(|root| real.starts_with(root)));
+    is_within.then_some(real).ok_or_else(outside)
+}
+
+fn normalised(path: &Path) -> PathBuf {
+    let mut normal = PathBuf::new();
+    for component in path.components() {
+        match component {
+            Component::ParentDir => drop(normal.pop()),
+            other => normal.push(other),
+        }
+    }
+    normal
+}
+
+/// The sections of the login file, or the reason why it is unusable. The reason matters only to a reader of the file.
+pub(super) type LoginFile = Result<JaasSections, String>;
+
+/// Reads the file of `-Djava.security.auth.login.config=FILE` in `KAFKA_OPTS`.
+fn login_file(sources: &ConfigSources<'_>) -> Option<LoginFile> {
+    let options = (sources.variable)("KAFKA_OPTS")?;
+    let definitions = options.split_whitespace().filter_map(|word| word.strip_prefix("-D")?.split_once('='));
+    let properties: BTreeMap<&str, &str> = definitions.collect();
+    // Java accepts a second equals sign, and a URL.
+    let name = properties.get(LOGIN_FILE_PROPERTY)?.trim_start_matches('=');
+    let path = name.strip_prefix("file:").map_or_else(|| name.into(), file_path);
+    let parsed = sources.read(&path).and_then(|text| {
+        let sections = jaas::parse_sections(&text).and_then(|sections| expand(sections, &properties));
+        sections.map_err(|problem| format!("{}: {problem}", path.display()))
+    });
+    Some(parsed.map_err(|problem| format!("the JAAS file that KAFKA_OPTS names is unusable: {problem}")))
+}
+
+/// Replaces `${NAME}` in options by the Java property `-DNAME=VALUE`.
+fn expand(mut sections: JaasSections, properties: &BTreeMap<&str, &str>) -> LoginFile {
+    let of_kafka = sections.iter_mut().filter(|(name, _)| name.contains("Kafka"));
+    for (section, entries) in of_kafka {
+        for value in entries.iter_mut().flat_map(|entry| entry.options.values_mut()) {
+            let (mut expanded, mut rest) = (String::new(), value.expose());
+            while let Some((before, after)) = rest.split_once("${")
+                && let Some((name, after)) = after.split_once('}')
+            {
+                let missing = || format!("an option of {section} has a ${{NAME}} without a -DNAME=VALUE in KAFKA_OPTS");
+                expanded.extend([before, properties.get(name).ok_or_else(missing)?]);
+                rest = after;
+            }
+            *value = Secret::new(expanded + rest);
+        }
+    }
+    Ok(sections)
+}
+
+impl Properties {
+    /// Fills the placeholders of the declared providers, and reads the JAAS login file.
+    pub fn resolve(mut self, sources: &ConfigSources<'_>) -> Result<Self, ConfigErrors> {
+        let mut reader = ConfigReader::new(&self);
+        let providers = ConfigProviders::read(&mut reader);
+        if !reader.errors.is_empty() {
+            return Err(ConfigErrors(reader.errors));
+        }
+        self.fill(|name, value| {
+            let is_provided = !is_of_providers(name) && placeholders(value).any(|(_, it)| providers.has(it.provider));
+            is_provided.then(|| providers.fill(value, sources))
+        });
+        self.login_file = login_file(sources);
+        Ok(self)
+    }
+}

@@ -1,0 +1,344 @@
+//! The security of a node: its listeners, its connections to other nodes, its authorizer, tokens and quotas.
+//!
+//! Names, defaults and precedence are Kafka's. Kafka's own Java classes are accepted by name. A setting that cannot be honoured
+//! prevents the start if a listener or a connection uses it, and causes a warning otherwise.
+
+mod client;
+pub(super) mod jaas;
+pub(super) mod names;
+pub(super) mod oauth;
+mod oauth_login;
+mod sasl;
+mod scope;
+mod tls;
+
+use std::time::Duration;
+
+pub use client::{ClientConfig, ClientSecurity};
+pub use names::{is_secret_config, is_secret_value};
+pub use oauth::{JwtSettings, OAuthHttp, OAuthUrl, UnsecuredJwtSettings};
+pub use oauth_login::{Assertion, LoginRefresh, OAuthGrant, OAuthLogin, SignedAssertion, TokenSource};
+pub use sasl::{MechanismSettings, SaslLogin, SaslMechanism, SaslServerSettings, SaslVerifier};
+use scope::ConfigScope;
+pub use tls::{ClientAuth, KeyStoreSettings, StoreFormat, TlsSettings, TlsVersion, TrustStoreSettings};
+
+use super::listener::{Listener, SecurityProtocol};
+use super::node::{controller_listener_names, mapped_protocol, protocols};
+use super::reader::{ConfigReader, settings};
+use crate::security::Secret;
+
+const KAFKA_SECURITY: &str = "org.apache.kafka.common.security.";
+const KAFKA_OAUTH: &str = "org.apache.kafka.common.security.oauthbearer.";
+
+/// The only value of `authorizer.class.name`.
+pub const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+const BROKER_MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
+const CONTROLLER_MECHANISM: &str = "sasl.mechanism.controller.protocol";
+const NODE_CERTIFICATES: &str = "odradek.node.certificates";
+
+/// The security settings of a broker or a controller. The default is an open node without listeners.
+#[derive(Clone, Default, PartialEq, Debug)]
+pub struct SecurityConfig {
+    /// In the order of `listeners`. A controller has one.
+    pub listeners: Vec<ListenerSecurity>,
+    /// The credentials for brokers. A controller completes its inter-broker settings with those of its own listener.
+    pub to_brokers: ClientSecurity,
+    /// The listener of brokers that `to_brokers` is meant for. `None` if a controller's file names none.
+    pub broker_listener: Option<String>,
+    pub to_controllers: ClientSecurity,
+    /// `connection.failed.authentication.delay.ms`.
+    pub failed_authentication_delay: Duration,
+    /// `odradek.node.certificates`.
+    pub has_node_certificates: bool,
+    /// `odradek.controller.plaintext.enable`.
+    pub accepts_controller_plaintext: bool,
+    pub authorizer: Option<AuthorizerSettings>,
+    pub tokens: TokenSettings,
+    pub metrics: MetricsSecurity,
+}
+
+/// The protection of one listener.
+///
+/// `protocol` states what a client must use. A controller's listener also offers TLS if it has a key store under its own prefix,
+/// and SASL if it has `sasl.enabled.mechanisms` there.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ListenerSecurity {
+    /// Upper case.
+    pub name: String,
+    pub protocol: SecurityProtocol,
+    pub tls: Option<TlsSettings>,
+    pub sasl: Option<SaslServerSettings>,
+}
+
+/// The settings of Kafka's `StandardAuthorizer`.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct AuthorizerSettings {
+    /// `super.users`: principals, as `User:admin`.
+    pub super_users: Vec<String>,
+    /// `allow.everyone.if.no.acl.found`.
+    pub allows_if_no_acl: bool,
+    /// `early.start.listeners`, or the controllers' listeners. Upper case.
+    pub early_start_listeners: Vec<String>,
+}
+
+/// The protection of the metrics listener. The default is open.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub struct MetricsSecurity {
+    pub tls: Option<TlsSettings>,
+    /// The user and the password of HTTP's Basic authentication.
+    pub login: Option<(String, Secret)>,
+}
+
+settings! {
+    /// Delegation tokens (KIP-48).
+    pub struct TokenSettings {
+        /// `None`: tokens are disabled.
+        secret_key: Option<Secret> = "delegation.token.secret.key",
+        lifetime_max: Duration = "delegation.token.max.lifetime.ms",
+        expiry: Duration = "delegation.token.expiry.time.ms",
+        expiry_check_interval: Duration = "delegation.token.expiry.check.interval.ms",
+    }
+}
+
+settings! {
+    /// The windows over which the rates of quotas are measured.
+    pub struct QuotaSettings {
+        windows: u32 = "quota.window.num",
+        window: Duration = "quota.window.size.seconds",
+        controller_windows: u32 = "controller.quota.window.num",
+        controller_window: Duration = "controller.quota.window.size.seconds",
+    }
+}
+
+impl SecurityConfig {
+    /// Names that are read outside the groups, without those that take a listener's prefix.
+    #[cfg(test)]
+    pub(super) const NAMES: &'static [&'static str] = &[
+        "authorizer.class.name",
+        "config.providers",
+        "connection.failed.authentication.delay.ms",
+        "early.start.listeners",
+        "odradek.controller.plaintext.enable",
+        "odradek.metrics.password",
+        "odradek.metrics.ssl.enable",
+        "odradek.metrics.user",
+        NODE_CERTIFICATES,
+    ];
+
+    pub fn listener(&self, name: &str) -> Option<&ListenerSecurity> {
+        self.listeners.iter().find(|listener| listener.name == name)
+    }
+
+    pub(super) fn of_broker(reader: &mut ConfigReader<'_>, listeners: &[Listener], inter_broker: &str) -> Self {
+        let secured = listeners.iter().map(|listener| ListenerSecurity::read(reader, listener, false)).collect();
+        let mut config = Self::of_node(reader, secured);
+        config.broker_listener = Some(inter_broker.to_owned());
+        if let Some(own) = config.listener(inter_broker).cloned() {
+            config.to_brokers = own.client_of_peers(reader, BROKER_MECHANISM);
+            config.check_node_certificates(reader, &own);
+        }
+        let Some(name) = controller_listener_names(reader).into_iter().next() else { return config };
+        match protocols(reader)(&name) {
+            Ok(protocol) => config.to_controllers = client_of(reader, &name, protocol, CONTROLLER_MECHANISM),
+            Err(problem) => reader.refuse("controller.listener.names", problem),
+        }
+        let is_secured = listeners.iter().any(|listener| listener.protocol != SecurityProtocol::Plaintext);
+        if is_secured && mapped_protocol(reader, &name).is_none() {
+            let problem =
+                format!("listener.security.protocol.map lacks {name}, so controllers are dialed in plaintext");
+            reader.warn("listeners", problem, true);
+        }
+        if config.has_node_certificates && config.to_controllers.tls.as_ref().is_none_or(|tls| tls.key_store.is_none())
+        {
+            reader
+                .refuse(NODE_CERTIFICATES, format!("needs TLS with a key store for the controllers' listener {name}"));
+        }
+        config
+    }
+
+    pub(super) fn of_controller(reader: &mut ConfigReader<'_>, listener: &Listener, has_peers: bool) -> Self {
+        let own = ListenerSecurity::read(reader, listener, true);
+        let mut config = Self::of_node(reader, vec![own.clone()]);
+        config.check_node_certificates(reader, &own);
+        // Kafka's only controller dials nobody, so its file may lack a login.
+        config.to_controllers = match has_peers {
+            true => own.client_of_peers(reader, CONTROLLER_MECHANISM),
+            false => reader.attempt(|reader| own.client_of_peers(reader, CONTROLLER_MECHANISM)).0,
+        };
+        (config.broker_listener, config.to_brokers) = match controller_to_brokers(reader, &own, &config.to_controllers)
+        {
+            Some((listener, security)) => (Some(listener), security),
+            None => (None, config.to_controllers.clone()),
+        };
+        if config.accepts_controller_plaintext && own.protocol != SecurityProtocol::Plaintext {
+            let problem =
+                "admits callers without TLS and without a login; remove it once all nodes use the new protocol";
+            reader.warn("odradek.controller.plaintext.enable", problem, true);
+        }
+        config
+    }
+
+    fn of_node(reader: &mut ConfigReader<'_>, listeners: Vec<ListenerSecurity>) -> Self {
+        tls::check_engine(&mut ConfigScope::unprefixed(reader));
+        Self {
+            failed_authentication_delay: reader.value("connection.failed.authentication.delay.ms"),
+            has_node_certificates: reader.value(NODE_CERTIFICATES),
+            accepts_controller_plaintext: reader.value("odradek.controller.plaintext.enable"),
+            authorizer: AuthorizerSettings::read(reader, &listeners),
+            tokens: TokenSettings::read(reader),
+            metrics: MetricsSecurity::read(reader),
+            listeners,
+            ..Self::default()
+        }
+    }
+
+    /// A listener can identify nodes only if it asks for certificates.
+    fn check_node_certificates(&self, reader: &mut ConfigReader<'_>, listener: &ListenerSecurity) {
+        let asks = listener.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::None);
+        if self.has_node_certificates && !(asks && listener.protocol.has_tls()) {
+            let name = ConfigScope::of_listener(reader, &listener.name).own_name("ssl.client.auth");
+            let problem = format!("needs TLS on the listener {}, and {name}=required or requested", listener.name);
+            reader.refuse(NODE_CERTIFICATES, problem);
+        }
+    }
+}
+
+impl ListenerSecurity {
+    fn read(reader: &mut ConfigReader<'_>, listener: &Listener, is_of_controller: bool) -> Self {
+        let (scope, protocol) = (&mut ConfigScope::of_listener(reader, &listener.name), listener.protocol);
+        let offers = |names: &[&str]| is_of_controller && names.iter().any(|name| scope.has_own(name));
+        let has_tls = protocol.has_tls() || offers(&["ssl.keystore.location", "ssl.keystore.key"]);
+        let has_sasl = protocol.has_sasl() || offers(&[sasl::ENABLED_MECHANISMS]);
+        Self {
+            name: listener.name.clone(),
+            protocol,
+            tls: has_tls.then(|| TlsSettings::of_server(scope, !protocol.has_sasl())),
+            sasl: has_sasl.then(|| SaslServerSettings::read(scope, &listener.name)),
+        }
+    }
+
+    /// The credentials for the listener of this name on other nodes. The config `mechanism` selects the login.
+    fn client_of_peers(&self, reader: &mut ConfigReader<'_>, mechanism: &str) -> ClientSecurity {
+        let client = client_of(reader, &self.name, self.protocol, mechanism);
+        if let (Some(login), Some(server)) = (&client.sasl, &self.sasl)
+            && !server.mechanisms.is_empty()
+            && !server.has(login.mechanism())
+        {
+            let problem = format!("{} is not in sasl.enabled.mechanisms of {}", login.mechanism().name(), self.name);
+            reader.refuse(mechanism, problem);
+        }
+        client
+    }
+}
+
+/// The credentials for a listener of other nodes.
+fn client_of(
+    reader: &mut ConfigReader<'_>,
+    listener: &str,
+    protocol: SecurityProtocol,
+    mechanism: &str,
+) -> ClientSecurity {
+    let tls = protocol.has_tls().then(|| TlsSettings::of_client(&mut ConfigScope::of_listener(reader, listener)));
+    let login = |reader: &mut ConfigReader<'_>| {
+        let node = &mut ConfigScope::unprefixed(reader);
+        let name = node.text(mechanism);
+        let mechanism = SaslMechanism::read(node, mechanism, name)?;
+        let mut of_listener = ConfigScope::of_listener(reader, listener);
+        SaslLogin::read(&mut of_listener.of_mechanism(mechanism), Some(listener), mechanism)
+    };
+    ClientSecurity { tls, sasl: protocol.has_sasl().then(|| login(reader)).flatten() }
+}
+
+/// Kafka's controllers dial no broker, so the inter-broker settings of their files may be incomplete. They never prevent the
+/// start. Returns `None` if they are missing or unusable.
+fn controller_to_brokers(
+    reader: &mut ConfigReader<'_>,
+    own: &ListenerSecurity,
+    to_controllers: &ClientSecurity,
+) -> Option<(String, ClientSecurity)> {
+    let config = ["inter.broker.listener.name", "security.inter.broker.protocol"];
+    let config =
+        config.into_iter().find(|name| reader.get(name).is_some_and(|entry| !entry.value.trim().is_empty()))?;
+    let name = reader.text(config)?.to_ascii_uppercase();
+    let protocol = mapped_protocol(reader, &name).or_else(|| name.parse().ok());
+    let Some(protocol) = protocol else {
+        // An open cluster needs no map.
+        return (own.protocol == SecurityProtocol::Plaintext).then(|| (name, ClientSecurity::default()));
+    };
+    let (mut client, errors) = reader.attempt(|reader| client_of(reader, &name, protocol, BROKER_MECHANISM));
+    if let (Some(tls), Some(own)) = (&mut client.tls, &own.tls) {
+        tls.key_store = tls.key_store.take().or_else(|| own.key_store.clone());
+        if tls.trust_store == TrustStoreSettings::System {
+            tls.trust_store = own.trust_store.clone();
+        }
+    }
+    if protocol.has_sasl() && client.sasl.is_none() {
+        client.sasl.clone_from(&to_controllers.sasl);
+    }
+    if client.protocol() == protocol {
+        return Some((name, client));
+    }
+    let reason = errors.first().map_or_else(String::new, |error| format!(" ({}: {})", error.name, error.problem));
+    let problem = format!("has no login{reason}, so admin calls reach brokers with the settings of {}", own.name);
+    reader.warn(config, problem, false);
+    None
+}
+
+impl AuthorizerSettings {
+    fn read(reader: &mut ConfigReader<'_>, listeners: &[ListenerSecurity]) -> Option<Self> {
+        let class = reader.text("authorizer.class.name").filter(|class| !class.is_empty())?;
+        if class != STANDARD_AUTHORIZER {
+            let problem = format!("{class} is not served, as no Java class is loaded; use {STANDARD_AUTHORIZER}");
+            reader.refuse("authorizer.class.name", problem);
+        }
+        let of_controllers = controller_listener_names(reader);
+        let early: Vec<String> = reader.value("early.start.listeners");
+        let early: Vec<String> = early.iter().map(|name| name.to_ascii_uppercase()).collect();
+        let is_known = |name: &String| of_controllers.contains(name) || listeners.iter().any(|own| own.name == *name);
+        if let Some(unknown) = early.iter().find(|name| !is_known(name) && !listeners.is_empty()) {
+            reader.refuse("early.start.listeners", format!("{unknown} is not one of the listeners"));
+        }
+        let early_start_listeners = if reader.get("early.start.listeners").is_some() { early } else { of_controllers };
+        let scope = &mut ConfigScope::unprefixed(reader);
+        let users = scope.text("super.users").unwrap_or_default().split(';').map(str::trim);
+        let super_users: Vec<String> = users.filter(|user| !user.is_empty()).map(str::to_owned).collect();
+        if let Some(user) = super_users.iter().find(|user| !user.contains(':')) {
+            scope.refuse("super.users", format!("{user} is not a principal; write User:{user}"));
+        }
+        if super_users.iter().any(|user| user.split(',').skip(1).any(|part| part.trim().starts_with("User:"))) {
+            scope.warn("super.users", "has a comma within a principal; semicolons separate the principals");
+        }
+        Some(Self {
+            super_users,
+            allows_if_no_acl: scope.value("allow.everyone.if.no.acl.found"),
+            early_start_listeners,
+        })
+    }
+}
+
+impl MetricsSecurity {
+    fn read(reader: &mut ConfigReader<'_>) -> Self {
+        const ENABLE: &str = "odradek.metrics.ssl.enable";
+        const PASSWORD: &str = "odradek.metrics.password";
+        const USER: &str = "odradek.metrics.user";
+        let has_tls: bool = reader.value(ENABLE);
+        let has_tls_settings = reader.entries().iter().any(|entry| entry.name.starts_with("odradek.metrics.ssl."));
+        if has_tls_settings && reader.get(ENABLE).is_none() {
+            reader.refuse(ENABLE, "is missing, although other odradek.metrics.ssl.* configs are set: set it to true");
+        }
+        let (user, password): (String, Option<Secret>) = (reader.value(USER), reader.value(PASSWORD));
+        if password.is_none() && (reader.get(PASSWORD).is_some() || reader.get(USER).is_some()) {
+            reader.refuse(PASSWORD, format!("is missing or empty; for open metrics, remove it and {USER}"));
+        }
+        if user.is_empty() || user.contains(':') {
+            reader.refuse(USER, "must not be empty, and must have no colon");
+        }
+        if password.is_some() && !has_tls {
+            reader.warn(PASSWORD, format!("crosses the network unencrypted; set {ENABLE}=true"), true);
+        }
+        let scope = &mut ConfigScope::prefixed(reader, names::METRICS_PREFIX);
+        let tls = has_tls.then(|| TlsSettings::of_server(scope, false));
+        Self { tls, login: password.map(|password| (user, password)) }
+    }
+}

@@ -1,0 +1,211 @@
+//! The settings with which a listener verifies the tokens of OAUTHBEARER (KIP-255, KIP-768).
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::KAFKA_OAUTH;
+use super::jaas::JaasEntry;
+use super::sasl::{ENABLED_MECHANISMS, JAAS_CONFIG, SaslMechanism, SaslVerifier, refuse_entry};
+use super::scope::ConfigScope;
+use super::tls::TlsSettings;
+use crate::config::properties::Properties;
+use crate::config::reader::ConfigReader;
+
+const HANDLER: &str = "sasl.server.callback.handler.class";
+const JWKS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
+
+/// The place of keys or tokens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum OAuthUrl {
+    File(PathBuf),
+    /// Begins with `http://` or `https://`, and has no user. Its query may be a secret.
+    Http(String),
+}
+
+/// The settings of requests to an identity provider.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct OAuthHttp {
+    /// From the `ssl.*` options of the JAAS entry. `None`: the authorities of the system.
+    pub tls: Option<TlsSettings>,
+    /// `sasl.login.connect.timeout.ms`.
+    pub connect_timeout: Option<Duration>,
+    /// `sasl.login.read.timeout.ms`.
+    pub read_timeout: Option<Duration>,
+    /// The first pause after a failure.
+    pub retry_backoff: Duration,
+    pub retry_backoff_max: Duration,
+}
+
+/// The check of signed tokens.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct JwtSettings {
+    pub jwks: OAuthUrl,
+    pub http: OAuthHttp,
+    /// `sasl.oauthbearer.jwks.endpoint.refresh.ms`.
+    pub refresh: Duration,
+    /// `None`: not checked.
+    pub issuer: Option<String>,
+    /// A token needs one of them. Empty: not checked.
+    pub audiences: Vec<String>,
+    pub clock_skew: Duration,
+    pub subject_claim: String,
+    pub scope_claim: String,
+}
+
+/// The check of tokens without a signature, from the JAAS options `unsecuredValidator*`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UnsecuredJwtSettings {
+    pub principal_claim: String,
+    pub scope_claim: String,
+    pub required_scope: Vec<String>,
+    pub clock_skew: Duration,
+}
+
+/// Kafka verifies signatures only if the handler is named. Here the URL of the keys is enough, because whoever sets it expects
+/// that check.
+pub(super) fn verifier(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> SaslVerifier {
+    const UNSECURED: &str = "OAuthBearerUnsecuredValidatorCallbackHandler";
+    let known = [
+        "OAuthBearerValidatorCallbackHandler",
+        "secured.OAuthBearerValidatorCallbackHandler",
+        "internals.unsecured.OAuthBearerUnsecuredValidatorCallbackHandler",
+    ];
+    let instead = format!("use {KAFKA_OAUTH}OAuthBearerValidatorCallbackHandler with {JWKS_URL}");
+    let is_named = scope.text(HANDLER).is_some();
+    let handler = scope.class(HANDLER, KAFKA_OAUTH, &known, &instead);
+    if handler == Some(UNSECURED) || (!is_named && scope.text(JWKS_URL).is_none()) {
+        return SaslVerifier::UnsecuredJwt(unsecured(scope, entry));
+    }
+    let validator = "sasl.oauthbearer.jwt.validator.class";
+    scope.class(validator, KAFKA_OAUTH, &["DefaultJwtValidator", "BrokerJwtValidator"], "remove this line");
+    let jwks = url(scope, JWKS_URL).unwrap_or_else(|| {
+        scope.refuse(JWKS_URL, "is missing: name the keys that sign tokens, as https://HOST/PATH or file:/PATH");
+        OAuthUrl::File(PathBuf::new())
+    });
+    if matches!(&jwks, OAuthUrl::Http(url) if url.starts_with("http://")) {
+        scope.warn_unsafe(JWKS_URL, "has no TLS, so whoever can alter this traffic can log in as any user");
+    }
+    let backoffs =
+        ["sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"];
+    let settings = JwtSettings {
+        jwks,
+        http: OAuthHttp::read(scope, entry, backoffs),
+        refresh: scope.value("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
+        issuer: scope.string("sasl.oauthbearer.expected.issuer"),
+        audiences: scope.value("sasl.oauthbearer.expected.audience"),
+        clock_skew: scope.value("sasl.oauthbearer.clock.skew.seconds"),
+        subject_claim: claim_name(scope, "sasl.oauthbearer.sub.claim.name"),
+        scope_claim: claim_name(scope, "sasl.oauthbearer.scope.claim.name"),
+    };
+    if settings.refresh.is_zero() {
+        scope.refuse("sasl.oauthbearer.jwks.endpoint.refresh.ms", "must be at least 1");
+    }
+    for (is_checked, expected, waiver) in [
+        (settings.issuer.is_some(), "sasl.oauthbearer.expected.issuer", "sasl.oauthbearer.allow.unverified.issuer"),
+        (
+            !settings.audiences.is_empty(),
+            "sasl.oauthbearer.expected.audience",
+            "sasl.oauthbearer.allow.unverified.audience",
+        ),
+    ] {
+        if !scope.value::<bool>(waiver) && !is_checked {
+            let problem =
+                format!("is missing, so tokens for other services would be accepted; set it, or {waiver}=true");
+            scope.refuse(expected, problem);
+        }
+    }
+    SaslVerifier::Jwt(Box::new(settings))
+}
+
+fn claim_name(scope: &mut ConfigScope<'_, '_>, base: &'static str) -> String {
+    let name: String = scope.value(base);
+    if name.is_empty() {
+        scope.refuse(base, "must not be empty");
+    }
+    name
+}
+
+fn unsecured(scope: &mut ConfigScope<'_, '_>, entry: Option<&JaasEntry>) -> UnsecuredJwtSettings {
+    match entry {
+        None => {
+            let problem = "is missing: name the keys that sign tokens, as https://HOST/PATH or file:/PATH";
+            scope.refuse(JWKS_URL, problem);
+            refuse_entry(scope, SaslMechanism::OAuthBearer, "");
+        }
+        Some(_) => {
+            let problem = format!(
+                "OAUTHBEARER accepts tokens without a signature, so anybody can log in as any user; set {}",
+                scope.own_name(JWKS_URL)
+            );
+            scope.warn_unsafe(ENABLED_MECHANISMS, problem);
+        }
+    }
+    let option = |name: &str| entry?.option(name).map(str::trim).filter(|value| !value.is_empty());
+    let skew = "unsecuredValidatorAllowableClockSkewMs";
+    let skew_ms = option(skew).map_or(Ok(0), str::parse).unwrap_or_else(|_| {
+        scope.refuse(JAAS_CONFIG, format!("the option {skew} is not a number of milliseconds"));
+        0
+    });
+    let required_scope = option("unsecuredValidatorRequiredScope").unwrap_or_default().split_whitespace();
+    UnsecuredJwtSettings {
+        principal_claim: option("unsecuredValidatorPrincipalClaimName").unwrap_or("sub").to_owned(),
+        scope_claim: option("unsecuredValidatorScopeClaimName").unwrap_or("scope").to_owned(),
+        required_scope: required_scope.map(str::to_owned).collect(),
+        clock_skew: Duration::from_millis(skew_ms),
+    }
+}
+
+/// Reads a URL. The error does not quote it, because it may carry credentials.
+pub(super) fn url(scope: &mut ConfigScope<'_, '_>, base: &str) -> Option<OAuthUrl> {
+    let (scheme, rest) = scope.text(base)?.split_once(':').unwrap_or_default();
+    let scheme = scheme.to_ascii_lowercase();
+    let authority = rest.strip_prefix("//").and_then(|rest| rest.split(['/', '?']).next());
+    let problem = match (scheme.as_str(), authority) {
+        ("file", _) => return Some(OAuthUrl::File(file_path(rest))),
+        ("http" | "https", Some(authority)) if authority.contains('@') => "must have no user before its host",
+        ("http" | "https", Some(authority)) if !authority.is_empty() => {
+            return Some(OAuthUrl::Http(format!("{scheme}:{rest}")));
+        }
+        _ => "is not a URL such as https://HOST/PATH or file:/PATH",
+    };
+    scope.refuse(base, problem);
+    None
+}
+
+/// The path of a URL after its `file:`. Kafka decodes no escapes there.
+pub(in crate::config) fn file_path(rest: &str) -> PathBuf {
+    let local = rest.strip_prefix("//localhost/").or_else(|| rest.strip_prefix("///"));
+    local.map_or_else(|| rest.into(), |path| format!("/{path}").into())
+}
+
+impl OAuthHttp {
+    pub(super) fn read(
+        scope: &mut ConfigScope<'_, '_>,
+        entry: Option<&JaasEntry>,
+        [backoff, backoff_max]: [&'static str; 2],
+    ) -> Self {
+        Self {
+            tls: entry.and_then(|entry| tls_of_options(scope, entry)),
+            connect_timeout: scope.value("sasl.login.connect.timeout.ms"),
+            read_timeout: scope.value("sasl.login.read.timeout.ms"),
+            retry_backoff: scope.value(backoff),
+            retry_backoff_max: scope.value(backoff_max),
+        }
+    }
+}
+
+fn tls_of_options(scope: &mut ConfigScope<'_, '_>, entry: &JaasEntry) -> Option<TlsSettings> {
+    let options = entry.prefixed("ssl.").map(|(name, value)| (format!("ssl.{name}"), value.expose().to_owned()));
+    let options: BTreeMap<String, String> = options.collect();
+    if options.is_empty() {
+        return None;
+    }
+    let properties = Properties::from_pairs(&options, "JAAS");
+    let mut reader = ConfigReader::new(&properties);
+    let settings = TlsSettings::of_client(&mut ConfigScope::unprefixed(&mut reader));
+    if let Some(error) = reader.errors.first() {
+        scope.refuse(JAAS_CONFIG, format!("the option {}: {}", error.name, error.problem));
+    }
+    Some(settings)
+}

@@ -1,0 +1,299 @@
+//! The SASL settings of a listener, and the login of a client.
+//!
+//! The JAAS entry of a listener's mechanism is `listener.name.<listener>.<mechanism>.sasl.jaas.config`, or else the section
+//! `<listener>.KafkaServer` or `KafkaServer` of the login file. A node logs in at other nodes with the same entry. A tool has
+//! `sasl.jaas.config`, or else the section `KafkaClient`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::KAFKA_SECURITY;
+use super::jaas::{self, JaasEntry};
+use super::oauth::{self, JwtSettings, UnsecuredJwtSettings};
+use super::oauth_login::OAuthLogin;
+use super::scope::ConfigScope;
+use crate::security::{ScramMechanism, Secret};
+
+pub(super) const JAAS_CONFIG: &str = "sasl.jaas.config";
+pub(super) const ENABLED_MECHANISMS: &str = "sasl.enabled.mechanisms";
+
+const ALTERNATIVES: &str = "PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER";
+
+/// The module of GSSAPI, which a login file may have beside the others.
+const KERBEROS_MODULE: &str = "Krb5LoginModule";
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum SaslMechanism {
+    Plain,
+    Scram(ScramMechanism),
+    OAuthBearer,
+}
+
+impl SaslMechanism {
+    pub const ALL: [Self; 4] =
+        [Self::Plain, Self::Scram(ScramMechanism::Sha256), Self::Scram(ScramMechanism::Sha512), Self::OAuthBearer];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Plain => "PLAIN",
+            Self::Scram(mechanism) => mechanism.name(),
+            Self::OAuthBearer => "OAUTHBEARER",
+        }
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| known.name() == name)
+    }
+
+    /// The class of Kafka's login module.
+    pub fn login_module(self) -> &'static str {
+        match self {
+            Self::Plain => "org.apache.kafka.common.security.plain.PlainLoginModule",
+            Self::Scram(_) => "org.apache.kafka.common.security.scram.ScramLoginModule",
+            Self::OAuthBearer => "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule",
+        }
+    }
+
+    /// Reads `text` as a mechanism of the config `base`. `None` stands for Kafka's default, which is GSSAPI.
+    pub(super) fn read(scope: &mut ConfigScope<'_, '_>, base: &str, text: Option<&str>) -> Option<Self> {
+        let problem = match text.map(str::to_ascii_uppercase) {
+            None => format!("is missing, and its default GSSAPI (Kerberos) is not served: set it to {ALTERNATIVES}"),
+            Some(name) => match Self::from_name(&name) {
+                Some(mechanism) => return Some(mechanism),
+                None if name == "GSSAPI" => format!("GSSAPI (Kerberos) is not served: use {ALTERNATIVES}"),
+                None => format!("{name} is not a known mechanism: use {ALTERNATIVES}"),
+            },
+        };
+        scope.refuse(base, problem);
+        None
+    }
+}
+
+/// The mechanisms that a listener accepts.
+#[derive(Clone, PartialEq, Debug)]
+pub struct SaslServerSettings {
+    /// In the order of `sasl.enabled.mechanisms`. Never empty.
+    pub mechanisms: Vec<MechanismSettings>,
+    /// `sasl.server.max.receive.size`.
+    pub receive_bytes_max: usize,
+}
+
+#[derive(Clone, PartialEq, Debug)]
+pub struct MechanismSettings {
+    pub verifier: SaslVerifier,
+    /// `connections.max.reauth.ms`. `None`: sessions have no limit.
+    pub reauth_max: Option<Duration>,
+}
+
+/// The check of one mechanism's credentials.
+#[derive(Clone, PartialEq, Debug)]
+pub enum SaslVerifier {
+    /// The passwords of the JAAS options `user_NAME`.
+    Plain {
+        users: BTreeMap<String, Secret>,
+    },
+    /// The metadata holds the credentials.
+    Scram(ScramMechanism),
+    Jwt(Box<JwtSettings>),
+    /// Tokens without a signature, for development.
+    UnsecuredJwt(UnsecuredJwtSettings),
+}
+
+impl SaslVerifier {
+    pub fn mechanism(&self) -> SaslMechanism {
+        match self {
+            Self::Plain { .. } => SaslMechanism::Plain,
+            Self::Scram(mechanism) => SaslMechanism::Scram(*mechanism),
+            Self::Jwt(_) | Self::UnsecuredJwt(_) => SaslMechanism::OAuthBearer,
+        }
+    }
+}
+
+/// The credentials of a client.
+#[derive(Clone, PartialEq, Debug)]
+pub enum SaslLogin {
+    Plain {
+        user: String,
+        password: Secret,
+    },
+    Scram {
+        mechanism: ScramMechanism,
+        user: String,
+        password: Secret,
+        /// `tokenauth=true`: the user is the id of a delegation token, and the password its HMAC.
+        is_token: bool,
+    },
+    OAuthBearer(Box<OAuthLogin>),
+}
+
+impl SaslServerSettings {
+    pub(super) fn read(scope: &mut ConfigScope<'_, '_>, listener: &str) -> Self {
+        let mut enabled: Vec<SaslMechanism> = Vec::new();
+        let names: Vec<&str> = crate::config::definition::items(scope.text(ENABLED_MECHANISMS).unwrap_or("")).collect();
+        if names.is_empty() {
+            SaslMechanism::read(scope, ENABLED_MECHANISMS, None);
+        }
+        for name in names {
+            let mechanism = SaslMechanism::read(scope, ENABLED_MECHANISMS, Some(name));
+            enabled.extend(mechanism.filter(|mechanism| !enabled.contains(mechanism)));
+        }
+        let mechanisms = enabled.into_iter().map(|mechanism| {
+            let scope = &mut scope.of_mechanism(mechanism);
+            let reauth_max: Option<Duration> = scope.value("connections.max.reauth.ms");
+            let verifier = verifier(scope, listener, mechanism);
+            MechanismSettings { verifier, reauth_max: reauth_max.filter(|limit| !limit.is_zero()) }
+        });
+        Self { mechanisms: mechanisms.collect(), receive_bytes_max: scope.value("sasl.server.max.receive.size") }
+    }
+
+    pub(super) fn has(&self, mechanism: SaslMechanism) -> bool {
+        self.mechanisms.iter().any(|enabled| enabled.verifier.mechanism() == mechanism)
+    }
+}
+
+fn verifier(scope: &mut ConfigScope<'_, '_>, listener: &str, mechanism: SaslMechanism) -> SaslVerifier {
+    const HANDLER: &str = "sasl.server.callback.handler.class";
+    let instead = "keep passwords in the cluster with SCRAM (`odradek user`), list them as user_NAME=\"PASSWORD\" for \
+                   PLAIN, or verify them elsewhere with OAUTHBEARER";
+    let mut entries = entries(scope, Some(listener));
+    entries.retain(|entry| entry.module == mechanism.login_module());
+    // Kafka reads a handler only with the mechanism's prefix.
+    let has_handler = scope.has_own(HANDLER);
+    match mechanism {
+        SaslMechanism::OAuthBearer => oauth::verifier(scope, entries.first()),
+        SaslMechanism::Scram(mechanism) => {
+            if has_handler {
+                scope.class(HANDLER, KAFKA_SECURITY, &["scram.internals.ScramServerCallbackHandler"], instead);
+            }
+            SaslVerifier::Scram(mechanism)
+        }
+        SaslMechanism::Plain => {
+            if has_handler {
+                scope.class(HANDLER, KAFKA_SECURITY, &["plain.internals.PlainServerCallbackHandler"], instead);
+            }
+            if entries.is_empty() {
+                refuse_entry(scope, mechanism, "user_NAME=\"PASSWORD\"");
+            }
+            // The first entry that has a user counts.
+            let users = entries.iter().rev().flat_map(|entry| entry.prefixed("user_"));
+            SaslVerifier::Plain { users: users.map(|(user, password)| (user.to_owned(), password.clone())).collect() }
+        }
+    }
+}
+
+/// Refuses a JAAS entry that is missing or lacks options.
+pub(super) fn refuse_entry(scope: &mut ConfigScope<'_, '_>, mechanism: SaslMechanism, options: &str) {
+    let (name, module) = (scope.own_name(JAAS_CONFIG), mechanism.login_module());
+    if !scope.reader.errors.iter().any(|error| error.name.eq_ignore_ascii_case(&name)) {
+        let problem = format!("{} needs the value {module} required {options};", mechanism.name());
+        scope.reader.refuse(&name, problem);
+    }
+}
+
+/// The JAAS entries of a listener's mechanism, or those of a tool.
+pub(super) fn entries(scope: &mut ConfigScope<'_, '_>, listener: Option<&str>) -> Vec<JaasEntry> {
+    let line = scope.has_own(JAAS_CONFIG).then(|| scope.text(JAAS_CONFIG)).flatten();
+    let found = match (line, scope.reader.login_file()) {
+        (Some(line), _) => jaas::parse_entry(line).map(|entry| vec![entry]),
+        (None, None) => Ok(Vec::new()),
+        (None, Some(Err(problem))) => Err(format!("is missing, and {problem}")),
+        (None, Some(Ok(sections))) => {
+            let of_listener = |listener: &str| {
+                let own = format!("{}.KafkaServer", listener.to_ascii_lowercase());
+                sections.get(&own).or_else(|| sections.get("KafkaServer"))
+            };
+            let section = listener.map_or_else(|| sections.get("KafkaClient"), of_listener);
+            let entries = section.into_iter().flatten();
+            Ok(entries.filter(|entry| !entry.module.ends_with(KERBEROS_MODULE)).cloned().collect())
+        }
+    };
+    let checked = found.and_then(|entries| entries.iter().try_for_each(check_module).map(|()| entries));
+    checked.unwrap_or_else(|problem| {
+        match line {
+            Some(_) => scope.refuse(JAAS_CONFIG, problem),
+            None => scope.reader.refuse(&scope.own_name(JAAS_CONFIG), problem),
+        }
+        Vec::new()
+    })
+}
+
+fn check_module(entry: &JaasEntry) -> Result<(), String> {
+    if SaslMechanism::ALL.iter().any(|mechanism| mechanism.login_module() == entry.module) {
+        return Ok(());
+    }
+    // Any other first word may be a secret.
+    let module = if entry.module.ends_with("LoginModule") { &entry.module } else { "its login module" };
+    let known = [SaslMechanism::Plain, SaslMechanism::Scram(ScramMechanism::Sha512), SaslMechanism::OAuthBearer];
+    Err(format!(
+        "{module} is not served, as no Java class is loaded; use one of {}",
+        known.map(SaslMechanism::login_module).join(", ")
+    ))
+}
+
+impl SaslLogin {
+    pub fn mechanism(&self) -> SaslMechanism {
+        match self {
+            Self::Plain { .. } => SaslMechanism::Plain,
+            Self::Scram { mechanism, .. } => SaslMechanism::Scram(*mechanism),
+            Self::OAuthBearer(_) => SaslMechanism::OAuthBearer,
+        }
+    }
+
+    /// `None` for OAUTHBEARER, whose token names the user.
+    pub fn user(&self) -> Option<&str> {
+        match self {
+            Self::Plain { user, .. } | Self::Scram { user, .. } => Some(user),
+            Self::OAuthBearer(_) => None,
+        }
+    }
+
+    /// Returns `None` for OAUTHBEARER, which has no password.
+    pub(super) fn by_password(mechanism: SaslMechanism, user: &str, password: Secret, is_token: bool) -> Option<Self> {
+        let user = user.to_owned();
+        match mechanism {
+            SaslMechanism::Plain => Some(Self::Plain { user, password }),
+            SaslMechanism::Scram(mechanism) => Some(Self::Scram { mechanism, user, password, is_token }),
+            SaslMechanism::OAuthBearer => None,
+        }
+    }
+
+    /// Reads the login at a listener of another node, or that of a tool. Returns `None` after a refusal.
+    pub(super) fn read(
+        scope: &mut ConfigScope<'_, '_>,
+        listener: Option<&str>,
+        mechanism: SaslMechanism,
+    ) -> Option<Self> {
+        check_login_classes(scope);
+        let mut entries = entries(scope, listener);
+        // Java takes a user and a password from any module, so another mechanism's entry is the second choice.
+        entries.sort_by_key(|entry| entry.module != mechanism.login_module());
+        if mechanism == SaslMechanism::OAuthBearer {
+            let entry = entries.first().filter(|entry| entry.module == mechanism.login_module());
+            return OAuthLogin::read(scope, entry).map(|login| Self::OAuthBearer(Box::new(login)));
+        }
+        if scope.has_own(super::oauth_login::HANDLER) {
+            let instead = "write username and password into the JAAS entry, or take them from a config provider";
+            let known = ["authenticator.AbstractLogin$DefaultLoginCallbackHandler"];
+            scope.class(super::oauth_login::HANDLER, KAFKA_SECURITY, &known, instead);
+        }
+        let login = entries.iter().find_map(|entry| {
+            let is_token = entry.option("tokenauth").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+            Self::by_password(mechanism, entry.option("username")?, entry.options.get("password")?.clone(), is_token)
+        });
+        if login.is_none() {
+            refuse_entry(scope, mechanism, "username=\"USER\" password=\"PASSWORD\"");
+        }
+        login
+    }
+}
+
+fn check_login_classes(scope: &mut ConfigScope<'_, '_>) {
+    let instead = "remove this line, and put the credentials into sasl.jaas.config";
+    let logins = ["authenticator.DefaultLogin", "oauthbearer.internals.OAuthBearerRefreshingLogin"];
+    if scope.has_own("sasl.login.class") {
+        scope.class("sasl.login.class", KAFKA_SECURITY, &logins, instead);
+    }
+    let handlers =
+        ["authenticator.SaslClientCallbackHandler", "oauthbearer.internals.OAuthBearerSaslClientCallbackHandler"];
+    scope.class("sasl.client.callback.handler.class", KAFKA_SECURITY, &handlers, instead);
+}

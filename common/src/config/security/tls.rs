@@ -1,0 +1,248 @@
+//! The `ssl.*` settings of a listener or a client. `odradek-tls` loads the stores, and checks the names of cipher suites and
+//! the mapping rules.
+
+use std::path::{Path, PathBuf};
+
+use super::scope::ConfigScope;
+use crate::security::Secret;
+
+/// The declared type of a store. Java opens a PKCS12 file as JKS and the reverse, so the bytes decide between these two.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StoreFormat {
+    Jks,
+    Pkcs12,
+    Pem,
+}
+
+/// The source of a private key and its certificates.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum KeyStoreSettings {
+    /// `ssl.keystore.location`. A PEM file has both the key and the chain.
+    File { path: PathBuf, format: StoreFormat, password: Option<Secret>, key_password: Option<Secret> },
+    /// `ssl.keystore.certificate.chain` and `ssl.keystore.key`: PEM, whose line breaks may be blanks or missing.
+    Inline { chain: Secret, key: Secret, key_password: Option<Secret> },
+    /// librdkafka's `ssl.certificate.location` and `ssl.key.location`.
+    PemFiles { chain: PathBuf, key: PathBuf, key_password: Option<Secret> },
+}
+
+/// The source of the trusted certificates.
+#[derive(Clone, Default, PartialEq, Eq, Debug)]
+pub enum TrustStoreSettings {
+    /// The authorities of the operating system.
+    #[default]
+    System,
+    /// `ssl.truststore.location`.
+    File { path: PathBuf, format: StoreFormat, password: Option<Secret> },
+    /// `ssl.truststore.certificates`: PEM.
+    Inline(Secret),
+}
+
+/// `ssl.client.auth`.
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
+pub enum ClientAuth {
+    #[default]
+    None,
+    Requested,
+    Required,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum TlsVersion {
+    Tls12,
+    Tls13,
+}
+
+/// The settings of one side of TLS connections.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TlsSettings {
+    /// A server always has one.
+    pub key_store: Option<KeyStoreSettings>,
+    pub trust_store: TrustStoreSettings,
+    pub client_auth: ClientAuth,
+    /// `ssl.enabled.protocols`. Never empty.
+    pub versions: Vec<TlsVersion>,
+    /// `ssl.cipher.suites`, by Java's names. Empty: all.
+    pub cipher_suites: Vec<String>,
+    /// `ssl.principal.mapping.rules`.
+    pub principal_mapping_rules: String,
+    /// `ssl.endpoint.identification.algorithm`: a client compares the server's certificate with the host that it dialed.
+    pub verifies_host: bool,
+    /// `ssl.allow.dn.changes`.
+    pub allows_dn_changes: bool,
+    /// `ssl.allow.san.changes`.
+    pub allows_san_changes: bool,
+}
+
+impl Default for TlsSettings {
+    fn default() -> Self {
+        Self {
+            key_store: None,
+            trust_store: TrustStoreSettings::System,
+            client_auth: ClientAuth::None,
+            versions: vec![TlsVersion::Tls12, TlsVersion::Tls13],
+            cipher_suites: Vec::new(),
+            principal_mapping_rules: "DEFAULT".to_owned(),
+            verifies_host: true,
+            allows_dn_changes: false,
+            allows_san_changes: false,
+        }
+    }
+}
+
+impl TlsSettings {
+    /// The files of both stores.
+    pub fn files(&self) -> Vec<&Path> {
+        let mut files: Vec<&Path> = match &self.key_store {
+            Some(KeyStoreSettings::File { path, .. }) => vec![path],
+            Some(KeyStoreSettings::PemFiles { chain, key, .. }) => vec![chain, key],
+            Some(KeyStoreSettings::Inline { .. }) | None => Vec::new(),
+        };
+        if let TrustStoreSettings::File { path, .. } = &self.trust_store {
+            files.push(path);
+        }
+        files
+    }
+
+    pub(super) fn of_client(scope: &mut ConfigScope<'_, '_>) -> Self {
+        check_implementation(scope);
+        Self {
+            key_store: key_store(scope),
+            trust_store: trust_store(scope),
+            versions: versions(scope),
+            cipher_suites: scope.value("ssl.cipher.suites"),
+            verifies_host: verifies_host(scope),
+            ..Self::default()
+        }
+    }
+
+    /// With `inherits_client_auth` false, `ssl.client.auth` counts only with the scope's prefix.
+    pub(super) fn of_server(scope: &mut ConfigScope<'_, '_>, inherits_client_auth: bool) -> Self {
+        let has_client_auth = inherits_client_auth || scope.has_own("ssl.client.auth");
+        let client_auth = match has_client_auth.then(|| scope.value::<String>("ssl.client.auth")).as_deref() {
+            Some("required") => ClientAuth::Required,
+            Some("requested") => ClientAuth::Requested,
+            _ => ClientAuth::None,
+        };
+        let settings = Self {
+            client_auth,
+            principal_mapping_rules: scope.value("ssl.principal.mapping.rules"),
+            allows_dn_changes: scope.value("ssl.allow.dn.changes"),
+            allows_san_changes: scope.value("ssl.allow.san.changes"),
+            ..Self::of_client(scope)
+        };
+        if settings.key_store.is_none() {
+            let problem = "is missing, and TLS needs a key: set it or ssl.keystore.location, or set ssl.keystore.key and \
+                           ssl.keystore.certificate.chain";
+            scope.refuse("ssl.keystore.location", problem);
+        }
+        if client_auth != ClientAuth::None && settings.trust_store == TrustStoreSettings::System {
+            let problem = "accepts the certificates of all public authorities; set ssl.truststore.location";
+            scope.warn_unsafe("ssl.client.auth", problem);
+        }
+        settings
+    }
+}
+
+/// Refuses settings that select another implementation than Java's own, such as a certified one.
+fn check_implementation(scope: &mut ConfigScope<'_, '_>) {
+    for (name, known) in [
+        ("ssl.keymanager.algorithm", &["SunX509", "NewSunX509", "PKIX"][..]),
+        ("ssl.trustmanager.algorithm", &["PKIX", "SunPKIX", "SunX509", "X509", "X.509"]),
+        ("ssl.provider", &["SunJSSE"]),
+    ] {
+        if let Some(text) = scope.text(name).filter(|text| !known.iter().any(|known| known.eq_ignore_ascii_case(text)))
+        {
+            scope.refuse(name, format!("{text} is not served, as TLS is built in; remove this line"));
+        }
+    }
+    check_engine(scope);
+}
+
+pub(super) fn check_engine(scope: &mut ConfigScope<'_, '_>) {
+    let instead = "remove this line: changed key stores and trust stores are reloaded without it";
+    scope.class("ssl.engine.factory.class", super::KAFKA_SECURITY, &["ssl.DefaultSslEngineFactory"], instead);
+}
+
+fn format(scope: &mut ConfigScope<'_, '_>, name: &'static str) -> StoreFormat {
+    let text = scope.text(name).unwrap_or("JKS");
+    match text.to_ascii_uppercase().as_str() {
+        "JKS" => StoreFormat::Jks,
+        "PKCS12" => StoreFormat::Pkcs12,
+        "PEM" => StoreFormat::Pem,
+        _ => {
+            let problem = format!("{text} is not one of JKS, PKCS12, PEM; `keytool -importkeystore` converts a store");
+            scope.refuse(name, problem);
+            StoreFormat::Jks
+        }
+    }
+}
+
+fn key_store(scope: &mut ConfigScope<'_, '_>) -> Option<KeyStoreSettings> {
+    let format = format(scope, "ssl.keystore.type");
+    let (password, key_password) = (scope.secret("ssl.keystore.password"), scope.secret("ssl.key.password"));
+    let (chain, key) = (scope.secret("ssl.keystore.certificate.chain"), scope.secret("ssl.keystore.key"));
+    let (name, problem) = match (scope.text("ssl.keystore.location"), chain, key) {
+        (None, None, None) => return None,
+        (Some(path), None, None) => {
+            return Some(KeyStoreSettings::File { path: path.into(), format, password, key_password });
+        }
+        (None, Some(chain), Some(key)) => return Some(KeyStoreSettings::Inline { chain, key, key_password }),
+        (_, None, Some(_)) => ("ssl.keystore.key", "needs ssl.keystore.certificate.chain"),
+        (_, Some(_), None) => ("ssl.keystore.certificate.chain", "needs ssl.keystore.key"),
+        (Some(_), Some(_), Some(_)) => {
+            ("ssl.keystore.key", "is set together with ssl.keystore.location; remove one of them, or set it empty")
+        }
+    };
+    scope.refuse(name, problem);
+    None
+}
+
+fn trust_store(scope: &mut ConfigScope<'_, '_>) -> TrustStoreSettings {
+    let (format, password) = (format(scope, "ssl.truststore.type"), scope.secret("ssl.truststore.password"));
+    match (scope.text("ssl.truststore.location"), scope.secret("ssl.truststore.certificates")) {
+        (None, None) => TrustStoreSettings::System,
+        (Some(path), None) => TrustStoreSettings::File { path: path.into(), format, password },
+        (path, Some(certificates)) => {
+            if path.is_some() {
+                let problem = "is set together with ssl.truststore.location; remove one of them, or set it empty";
+                scope.refuse("ssl.truststore.certificates", problem);
+            }
+            TrustStoreSettings::Inline(certificates)
+        }
+    }
+}
+
+fn versions(scope: &mut ConfigScope<'_, '_>) -> Vec<TlsVersion> {
+    const NAME: &str = "ssl.enabled.protocols";
+    let names: Vec<String> = scope.value(NAME);
+    let (mut versions, mut outdated) = (Vec::new(), Vec::new());
+    for name in &names {
+        match name.as_str() {
+            "TLSv1.2" => versions.push(TlsVersion::Tls12),
+            "TLSv1.3" => versions.push(TlsVersion::Tls13),
+            "TLSv1.1" | "TLSv1" | "SSLv3" | "SSLv2Hello" => outdated.push(name.as_str()),
+            _ => scope.refuse(NAME, format!("{name} is not one of TLSv1.2, TLSv1.3")),
+        }
+    }
+    match (outdated.join(", ").as_str(), versions.is_empty()) {
+        ("", _) => {}
+        (outdated, true) => {
+            scope.refuse(NAME, format!("has only outdated versions ({outdated}); add TLSv1.2 or TLSv1.3"))
+        }
+        (outdated, false) => scope.warn(NAME, format!("has outdated versions, which are not served: {outdated}")),
+    }
+    if versions.is_empty() { TlsSettings::default().versions } else { versions }
+}
+
+fn verifies_host(scope: &mut ConfigScope<'_, '_>) -> bool {
+    const NAME: &str = "ssl.endpoint.identification.algorithm";
+    match scope.written(NAME).map(str::to_ascii_lowercase).as_deref() {
+        None | Some("https" | "ldaps") => true,
+        // librdkafka has the word.
+        Some("" | "none") => false,
+        Some(other) => {
+            scope.refuse(NAME, format!("{other} is not https; an empty value disables the check of host names"));
+            true
+        }
+    }
+}
