@@ -147,6 +147,10 @@ impl Image {
         self.security.tokens.values()
     }
 
+    pub fn delegation_token_count(&self) -> usize {
+        self.security.tokens.len()
+    }
+
     pub fn has_quotas(&self) -> bool {
         !self.security.quotas.is_empty()
     }

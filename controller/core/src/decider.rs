@@ -26,6 +26,7 @@ use crate::mutations::MutationQuotas;
 use crate::request_outcomes::RequestOutcomes;
 use crate::room::FullDirectories;
 use crate::settings::Settings;
+use crate::tokens::TokenIndex;
 
 /// The limit of records in one request, so that a Raft entry stays within some MiB. A topic of 10,000 partitions fits, with its
 /// configs.
@@ -187,6 +188,8 @@ pub struct Decider {
     pub(crate) mutations: MutationQuotas,
     /// The record levels of the other controllers, as far as they answered last.
     pub(crate) voter_levels: BTreeMap<ControllerId, i16>,
+    pub(crate) token_index: TokenIndex,
+    pub(crate) token_check_due: Instant,
 }
 
 impl Decider {
@@ -199,6 +202,8 @@ impl Decider {
         Self {
             mutations: MutationQuotas::new(settings.mutation_windows),
             voter_levels: BTreeMap::new(),
+            token_index: TokenIndex::default(),
+            token_check_due: now,
             settings,
             overlay: image,
             liveness,
@@ -241,6 +246,7 @@ impl Decider {
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
             mutations: self.mutations.clone(),
             voter_levels: self.voter_levels.clone(),
+            token_index: TokenIndex::default(),
             ..*self
         };
         self.answer(decide(&mut copy).response)

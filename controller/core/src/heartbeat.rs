@@ -122,8 +122,8 @@ impl Decider {
         self.liveness.tick_due
     }
 
-    /// Fences dead brokers and runs due elections. Called at [`Decider::tick_due`], before any other input that has waited as long,
-    /// so that a stall of this process is detected first and not counted as the brokers' silence.
+    /// Fences dead brokers, runs due elections and removes expired tokens. Called at [`Decider::tick_due`], before any other input that
+    /// has waited as long, so that a stall of this process is detected first and not counted as the brokers' silence.
     pub fn tick(&mut self, context: &mut Context<'_>) -> Decision<()> {
         let now = context.now.instant;
         let mut draft = self.draft(context);
@@ -145,6 +145,7 @@ impl Decider {
         self.move_leaders_to_room(&mut draft, now);
         self.run_due_elections(context, &mut draft);
         self.continue_decommissions(&mut draft, context.now.instant);
+        self.remove_expired_tokens(&mut draft, context.now);
         let checks = draft.image.alive_brokers().map(|broker| self.liveness.next_check(broker.id, now));
         let check = checks.min().unwrap_or(now + TICK_INTERVAL_MAX).min(now + TICK_INTERVAL_MAX);
         self.liveness.tick_due = check.min(self.elections_due().max(now + TICK_INTERVAL));

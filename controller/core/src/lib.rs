@@ -6,7 +6,7 @@
 //! the response.
 //!
 //! - [`topics`], [`create_partitions`], [`configs`], [`elect_leaders`], [`reassignment`],
-//!   [`decommission`], [`fencing`], [`plan`], [`guards`]: requests of administrators
+//!   [`decommission`], [`fencing`], [`plan`], [`guards`], [`tokens`]: requests of administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
@@ -53,6 +53,7 @@ mod record_level;
 pub mod request_outcomes;
 mod room;
 mod settings;
+pub mod tokens;
 pub mod topic_name;
 pub mod topics;
 pub mod update_features;

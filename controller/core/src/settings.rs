@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use odradek_common::ControllerId;
-use odradek_common::config::{ControllerConfig, GroupLimits, TopicDefaults};
+use odradek_common::config::{ControllerConfig, GroupLimits, TokenSettings, TopicDefaults};
 use odradek_common::quota::QuotaWindows;
 
 /// Static settings. [`crate::effective::TopicSettings`] adds the overrides of a topic and of the cluster.
@@ -33,6 +33,8 @@ pub struct Settings {
     pub leader_imbalance_check_interval: Duration,
     /// `controller.quota.window.num` and `controller.quota.window.size.seconds`
     pub mutation_windows: QuotaWindows,
+    /// `delegation.token.*`
+    pub tokens: TokenSettings,
 }
 
 impl Default for Settings {
@@ -50,6 +52,7 @@ impl Default for Settings {
             disconnect_grace: Duration::from_millis(500),
             leader_rebalance_enable: true,
             leader_imbalance_check_interval: Duration::from_secs(300),
+            tokens: TokenSettings::default(),
             mutation_windows: QuotaWindows::default(),
         }
     }
@@ -69,7 +72,11 @@ impl From<&ControllerConfig> for Settings {
             disconnect_grace: config.brokers.disconnect_grace,
             leader_rebalance_enable: config.brokers.leader_rebalance_enable,
             leader_imbalance_check_interval: config.brokers.leader_imbalance_check_interval,
-            mutation_windows: QuotaWindows::default(),
+            mutation_windows: QuotaWindows {
+                count: config.quotas.controller_windows,
+                length: config.quotas.controller_window,
+            },
+            tokens: config.security.tokens.clone(),
         }
     }
 }

@@ -69,7 +69,7 @@ fn topic<'a>(image: &'a Image, id: &[u8]) -> Option<&'a Topic> {
     image.topic(Uuid(id.try_into().ok()?)).map(|topic| &**topic)
 }
 
-fn change(kind: ChangeKind, resource: String, summary: String) -> Change {
+pub(super) fn change(kind: ChangeKind, resource: String, summary: String) -> Change {
     Change { kind: kind.into(), resource, summary, ..Change::default() }
 }
 
@@ -111,7 +111,7 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
             let (old_value, new_value) = (Some(old.to_string()), Some(new.to_string()));
             Change { old_value, new_value, ..change(ChangeKind::FeatureChanged, format!("feature/{name}"), summary) }
         }
-        _ => return None,
+        other => super::security::of_record(other, before, after)?,
     })
 }
 

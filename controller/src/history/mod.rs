@@ -6,6 +6,7 @@
 
 mod describe;
 pub mod reversible;
+mod security;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

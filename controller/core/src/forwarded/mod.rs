@@ -2,22 +2,30 @@
 //!
 //! [`FORWARDED_APIS`] lists the requests that controllers answer. The submodules translate: a request becomes the input of a
 //! decision, and the decision's outcomes become the response. They check only what the encoding can get wrong.
+//! ACLs, SCRAM credentials and quotas change only through these requests, so their submodules also decide.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+mod acls;
 mod brokers;
+mod client_quotas;
 mod configs;
 mod elections;
 mod features;
 mod reassignments;
+mod scram;
+mod security;
+mod tokens;
 mod topics;
 
 use bytes::Bytes;
 use odradek_common::{BrokerId, ErrorCode};
 use odradek_wire::{
-    AlterConfigsRequest, AlterPartitionReassignmentsRequest, ApiKey, CreatePartitionsRequest, CreateTopicsRequest,
-    DecodeError, Decoder, DeleteTopicsRequest, ElectLeadersRequest, EncodeError, Encoder,
-    IncrementalAlterConfigsRequest, ListPartitionReassignmentsRequest, Message, Request, Str, UnregisterBrokerRequest,
+    AlterClientQuotasRequest, AlterConfigsRequest, AlterPartitionReassignmentsRequest,
+    AlterUserScramCredentialsRequest, ApiKey, CreateAclsRequest, CreateDelegationTokenRequest, CreatePartitionsRequest,
+    CreateTopicsRequest, DecodeError, Decoder, DeleteAclsRequest, DeleteTopicsRequest, ElectLeadersRequest,
+    EncodeError, Encoder, ExpireDelegationTokenRequest, IncrementalAlterConfigsRequest,
+    ListPartitionReassignmentsRequest, Message, RenewDelegationTokenRequest, Request, Str, UnregisterBrokerRequest,
     UpdateFeaturesRequest,
 };
 
@@ -67,6 +75,18 @@ pub const FORWARDED_APIS: &[(ApiKey, ForwardedApi)] = &[
     decided!(UnregisterBrokerRequest, |decider, context, _, request| decider
         .answer_unregister_broker(context, request)),
     decided!(UpdateFeaturesRequest, Decider::answer_update_features),
+    decided!(CreateAclsRequest, |decider, context, _, request| decider.answer_create_acls(context, request)),
+    decided!(DeleteAclsRequest, |decider, context, _, request| decider.answer_delete_acls(context, request)),
+    decided!(AlterUserScramCredentialsRequest, |decider, context, _, request| {
+        decider.answer_alter_scram_credentials(context, request)
+    }),
+    decided!(AlterClientQuotasRequest, |decider, context, _, request| {
+        decider.answer_alter_client_quotas(context, request)
+    }),
+    decided!(CreateDelegationTokenRequest, Decider::answer_create_token),
+    decided!(RenewDelegationTokenRequest, |decider, context, _, request| decider.answer_renew_token(context, request)),
+    decided!(ExpireDelegationTokenRequest, |decider, context, _, request| decider
+        .answer_expire_token(context, request)),
     (ApiKey::DescribeQuorum, ForwardedApi::QuorumState),
 ];
 
@@ -106,6 +126,13 @@ impl Decider {
     /// # Errors
     /// [`ForwardError`]. Nothing was decided, except with `Encode`.
     pub fn forward(&mut self, context: &mut Context<'_>, request: ForwardedRequest) -> Decision<Encoded> {
+        let (creates_token, version) = (request.api_key == ApiKey::CreateDelegationToken.code(), request.version);
+        let decision = self.decide_once(context, request);
+        if creates_token { decision.map(|logged| self.with_token_hmac(version, logged?)) } else { decision }
+    }
+
+    /// Returns the response in the form that the log keeps.
+    fn decide_once(&mut self, context: &mut Context<'_>, request: ForwardedRequest) -> Decision<Encoded> {
         let ForwardedRequest { api_key, version, body, attempt } = request;
         let Some(ForwardedApi::Decision(decide)) = forwarded_api(api_key) else {
             return self.answer(Err(ForwardError::UnknownApi(api_key)));

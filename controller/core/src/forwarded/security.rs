@@ -1,0 +1,66 @@
+//! The steps that requests for ACLs, credentials and quotas share: the permission, the limits, and the guard against older nodes.
+
+use odradek_common::ErrorCode;
+use odradek_common::security::{Operation, Resource};
+use odradek_metadata::features::METADATA_VERSION;
+
+use crate::decider::{Context, Decider, Decision, Draft};
+use crate::error::ApiError;
+
+/// The limit of records in one request (Kafka's `MAX_RECORDS_PER_USER_OP`).
+pub(super) const RECORDS_MAX: usize = 10_000;
+/// The limit of a name, a principal, a host or a salt. With it, the records of a request fit into one Raft entry.
+pub(super) const TEXT_BYTES_MAX: usize = 2_048;
+
+impl Decider {
+    /// Takes a decision that needs `operation` on the cluster. It writes all records of `decide`, or none if the response is an error.
+    pub(super) fn alter_security<R>(
+        &mut self,
+        context: &mut Context<'_>,
+        operation: Operation,
+        decide: impl FnOnce(&mut Draft, &mut Context<'_>) -> Result<R, ApiError>,
+    ) -> Decision<Result<R, ApiError>> {
+        let mut draft = self.draft(context);
+        let allowed = context.access.authorize(&self.overlay, operation, Resource::Cluster);
+        let decided = allowed.and_then(|()| decide(&mut draft, context)).and_then(|response| {
+            if !draft.records.is_empty() {
+                self.check_security_readers()?;
+            }
+            Ok(response)
+        });
+        match decided {
+            Ok(response) => self.decide(draft, Ok(response)),
+            Err(error) => self.answer(Err(error)),
+        }
+    }
+}
+
+impl Draft {
+    /// # Errors
+    /// POLICY_VIOLATION if the request has more than [`RECORDS_MAX`] records by now.
+    pub(super) fn check_size(&self) -> Result<(), ApiError> {
+        if self.records.len() <= RECORDS_MAX {
+            return Ok(());
+        }
+        let message = format!(
+            "Unable to perform excessively large batch operation. Send at most {RECORDS_MAX} changes at a time."
+        );
+        Err(ApiError::new(ErrorCode::PolicyViolation, message))
+    }
+
+    pub(super) fn has_metadata_version(&self, level: i16) -> bool {
+        self.image.feature_level(METADATA_VERSION) >= level
+    }
+}
+
+pub(super) fn invalid(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
+}
+
+/// Returns the message of a refusal if `bytes` is above [`TEXT_BYTES_MAX`].
+pub(super) fn check_length(field: &str, bytes: usize) -> Result<(), String> {
+    match bytes {
+        0..=TEXT_BYTES_MAX => Ok(()),
+        _ => Err(format!("The {field} has {bytes} bytes; the limit is {TEXT_BYTES_MAX}.")),
+    }
+}

@@ -1,0 +1,224 @@
+//! The life of delegation tokens: creation, renewal, expiry and removal (KIP-48, KIP-373, Kafka's `DelegationTokenControlManager`).
+//!
+//! A token's password is the HMAC of its id under `delegation.token.secret.key`. No decision here returns or records it.
+//! Refusals are bare error codes, because the responses have no message.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_common::security::{DelegationToken, Operation, Resource, Secret};
+use odradek_common::time::{Now, Timestamp};
+use odradek_common::{ErrorCode, Uuid};
+use odradek_metadata::features::{DELEGATION_TOKEN_LEVEL, METADATA_VERSION};
+use odradek_metadata::proto::{RemoveDelegationTokenRecord, record::Kind};
+use odradek_metadata::{Image, token_record};
+use odradek_sasl::token;
+
+use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+
+/// Every authenticated client may create tokens, and every node keeps all of them in memory. Hence these two limits.
+const TOKENS_MAX: usize = 100_000;
+/// The limit of a token's owner, requester and renewers together.
+const PRINCIPALS_BYTES_MAX: usize = 8 << 10;
+
+/// A request for a token. Principals are written as `User:alice`.
+#[derive(Clone, Debug, Default)]
+pub struct NewToken {
+    /// `None`: the caller.
+    pub owner: Option<Arc<str>>,
+    pub renewers: Vec<Arc<str>>,
+    /// At most `delegation.token.max.lifetime.ms`, which is also the meaning of 0 and less.
+    pub lifetime_max_ms: i64,
+}
+
+/// Finds a token by its HMAC. It is built at the first renewal or expiry of a leadership.
+///
+/// The entries hold the first eight bytes of each HMAC, so the time of a lookup reveals nothing of the other 56.
+#[derive(Default)]
+pub(crate) struct TokenIndex(Option<BTreeSet<([u8; 8], Arc<str>)>>);
+
+impl TokenIndex {
+    fn entry(key: &Secret, id: &Arc<str>) -> ([u8; 8], Arc<str>) {
+        (token::hmac(key, id).first_chunk().copied().unwrap_or_default(), id.clone())
+    }
+
+    fn insert(&mut self, key: &Secret, id: &Arc<str>) {
+        if let Some(entries) = &mut self.0 {
+            entries.insert(Self::entry(key, id));
+        }
+    }
+
+    fn remove(&mut self, key: &Secret, id: &Arc<str>) {
+        if let Some(entries) = &mut self.0 {
+            entries.remove(&Self::entry(key, id));
+        }
+    }
+
+    fn find(&mut self, key: &Secret, image: &Image, hmac: &[u8]) -> Option<Arc<DelegationToken>> {
+        let start = *hmac.first_chunk()?;
+        let all = || image.delegation_tokens().map(|token| Self::entry(key, &token.id)).collect();
+        let entries = self.0.get_or_insert_with(all).range((start, Arc::from(""))..);
+        let (_, id) = entries.take_while(|entry| entry.0 == start).find(|(_, id)| token::is_hmac_of(key, id, hmac))?;
+        image.delegation_token(id).cloned()
+    }
+}
+
+impl Decider {
+    /// Creates a token. Its id comes from `context.rng`.
+    ///
+    /// # Errors
+    /// In Kafka's order: DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, DELEGATION_TOKEN_AUTHORIZATION_FAILED, INVALID_PRINCIPAL_TYPE,
+    /// DELEGATION_TOKEN_AUTH_DISABLED, UNSUPPORTED_VERSION. POLICY_VIOLATION above a limit.
+    pub fn create_token(
+        &mut self,
+        context: &mut Context<'_>,
+        request: NewToken,
+    ) -> Decision<Result<DelegationToken, ErrorCode>> {
+        let mut draft = self.draft(context);
+        let created = self.new_token(context, request).inspect(|token| draft.push(token_record(token)));
+        self.decide(draft, created)
+    }
+
+    fn new_token(&mut self, context: &mut Context<'_>, request: NewToken) -> Result<DelegationToken, ErrorCode> {
+        let requester = token_caller(context)?;
+        let NewToken { owner, renewers, lifetime_max_ms } = request;
+        let owner = owner.unwrap_or_else(|| requester.clone());
+        if owner != requester {
+            let allowed = context.access.authorize(&self.overlay, Operation::CreateTokens, Resource::User(&owner));
+            allowed.map_err(|error| error.code)?;
+        }
+        if !renewers.iter().all(|renewer| renewer.starts_with("User:")) {
+            return Err(ErrorCode::InvalidPrincipalType);
+        }
+        let key = self.token_key()?;
+        self.check_security_readers().map_err(|error| error.code)?;
+        let bytes: usize = renewers.iter().chain([&owner, &requester]).map(|principal| principal.len()).sum();
+        if bytes > PRINCIPALS_BYTES_MAX || self.overlay.delegation_token_count() >= TOKENS_MAX {
+            return Err(ErrorCode::PolicyViolation);
+        }
+        let id: Arc<str> = loop {
+            let id = Uuid::from_random(context.rng.bytes16()).to_string();
+            if self.overlay.delegation_token(&id).is_none() {
+                break id.into();
+            }
+        };
+        self.token_index.insert(&key, &id);
+        let (now, settings) = (context.now.wall, &self.settings.tokens);
+        let expires_at_max = after(now, limited(lifetime_max_ms, settings.lifetime_max));
+        let expires_at = after(now, limited(0, settings.expiry)).min(expires_at_max);
+        Ok(DelegationToken { id, owner, requester, renewers, issued_at: now, expires_at, expires_at_max })
+    }
+
+    /// Moves the expiry of a token to `period_ms` from now, and returns it. The period is at most `delegation.token.expiry.time.ms`,
+    /// which is also the meaning of 0 and less.
+    ///
+    /// # Errors
+    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, _AUTH_DISABLED, _NOT_FOUND, _EXPIRED, _OWNER_MISMATCH.
+    pub fn renew_token(
+        &mut self,
+        context: &mut Context<'_>,
+        hmac: &[u8],
+        period_ms: i64,
+    ) -> Decision<Result<Timestamp, ErrorCode>> {
+        let (mut draft, now) = (self.draft(context), context.now.wall);
+        let renewed = token_caller(context).and_then(|caller| {
+            let token = self.find_token(hmac)?;
+            check_alive(&token, now)?;
+            check_renewer(&token, &caller)?;
+            Ok(draft.move_expiry(&token, after(now, limited(period_ms, self.settings.tokens.expiry))))
+        });
+        self.decide(draft, renewed)
+    }
+
+    /// Moves the expiry of a token to `period_ms` from now, and returns it. A negative period removes the token.
+    ///
+    /// # Errors
+    /// DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, _AUTH_DISABLED, _NOT_FOUND, _OWNER_MISMATCH, _EXPIRED.
+    pub fn expire_token(
+        &mut self,
+        context: &mut Context<'_>,
+        hmac: &[u8],
+        period_ms: i64,
+    ) -> Decision<Result<Timestamp, ErrorCode>> {
+        let (mut draft, now) = (self.draft(context), context.now.wall);
+        let expired = token_caller(context).and_then(|caller| {
+            let token = self.find_token(hmac)?;
+            check_renewer(&token, &caller)?;
+            if period_ms < 0 {
+                self.remove_token(&mut draft, &token.id);
+                return Ok(now);
+            }
+            check_alive(&token, now)?;
+            Ok(draft.move_expiry(&token, after(now, period_ms)))
+        });
+        self.decide(draft, expired)
+    }
+
+    /// Runs at the start of a leadership, and then every `delegation.token.expiry.check.interval.ms`.
+    pub(crate) fn remove_expired_tokens(&mut self, draft: &mut Draft, now: Now) {
+        if now.instant < self.token_check_due {
+            return;
+        }
+        let expired = self.overlay.delegation_tokens().filter(|token| check_alive(token, now.wall).is_err());
+        let expired: Vec<_> = expired.take(RECORDS_PER_REQUEST_MAX).map(|token| token.id.clone()).collect();
+        // A full list is continued at the next tick.
+        if expired.len() < RECORDS_PER_REQUEST_MAX {
+            self.token_check_due = now.instant + self.settings.tokens.expiry_check_interval;
+        }
+        expired.iter().for_each(|id| self.remove_token(draft, id));
+    }
+
+    fn remove_token(&mut self, draft: &mut Draft, id: &Arc<str>) {
+        if let Some(key) = &self.settings.tokens.secret_key {
+            self.token_index.remove(key, id);
+        }
+        draft.push(Kind::RemoveDelegationToken(RemoveDelegationTokenRecord { token_id: id.to_string() }));
+    }
+
+    fn find_token(&mut self, hmac: &[u8]) -> Result<Arc<DelegationToken>, ErrorCode> {
+        let key = self.token_key()?;
+        self.token_index.find(&key, &self.overlay, hmac).ok_or(ErrorCode::DelegationTokenNotFound)
+    }
+
+    fn token_key(&self) -> Result<Secret, ErrorCode> {
+        let key = self.settings.tokens.secret_key.clone().ok_or(ErrorCode::DelegationTokenAuthDisabled)?;
+        let is_supported = self.overlay.feature_level(METADATA_VERSION) >= DELEGATION_TOKEN_LEVEL;
+        is_supported.then_some(key).ok_or(ErrorCode::UnsupportedVersion)
+    }
+}
+
+impl Draft {
+    /// Returns the new expiry, which is never behind the token's limit.
+    fn move_expiry(&mut self, token: &DelegationToken, wanted: Timestamp) -> Timestamp {
+        let expires_at = wanted.min(token.expires_at_max);
+        self.push(token_record(&DelegationToken { expires_at, ..token.clone() }));
+        expires_at
+    }
+}
+
+/// The principal of a caller that may manage tokens: it has logged in, and not with a token.
+fn token_caller(context: &Context<'_>) -> Result<Arc<str>, ErrorCode> {
+    let identity =
+        context.access.identity().filter(|identity| context.access.is_authenticated() && !identity.is_by_token);
+    identity.map(|identity| identity.principal.clone()).ok_or(ErrorCode::DelegationTokenRequestNotAllowed)
+}
+
+fn check_alive(token: &DelegationToken, now: Timestamp) -> Result<(), ErrorCode> {
+    if token.expires_at.min(token.expires_at_max) < now { Err(ErrorCode::DelegationTokenExpired) } else { Ok(()) }
+}
+
+/// The requester of another user's token is not among its renewers, as in Kafka.
+fn check_renewer(token: &DelegationToken, caller: &Arc<str>) -> Result<(), ErrorCode> {
+    let may_renew = token.owner == *caller || token.renewers.contains(caller);
+    if may_renew { Ok(()) } else { Err(ErrorCode::DelegationTokenOwnerMismatch) }
+}
+
+fn limited(wanted_ms: i64, limit: Duration) -> i64 {
+    let limit = i64::try_from(limit.as_millis()).unwrap_or(i64::MAX);
+    if wanted_ms > 0 { wanted_ms.min(limit) } else { limit }
+}
+
+fn after(now: Timestamp, period_ms: i64) -> Timestamp {
+    Timestamp(now.0.saturating_add(period_ms))
+}

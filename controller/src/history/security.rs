@@ -1,0 +1,82 @@
+//! Puts the records of ACLs, credentials, quotas and tokens into words. No salt, key or HMAC is among them.
+
+use odradek_common::Uuid;
+use odradek_common::security::{AclBinding, QuotaKey, ScramMechanism};
+use odradek_metadata::proto::record::Kind;
+use odradek_metadata::proto::{ClientQuotaRecord, DelegationTokenRecord};
+use odradek_metadata::{Image, quota_entity};
+use odradek_proto::admin::{Change, ChangeKind};
+use odradek_relay::status::shortened;
+
+use super::describe::{TEXT_BYTES_MAX, change};
+
+/// `None` for a record of another kind.
+pub(super) fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
+    let id = |bytes: &[u8]| bytes.try_into().ok().map(Uuid);
+    let mechanism = |code: i32| ScramMechanism::from_code(code.try_into().ok()?);
+    Some(match record {
+        Kind::Acl(record) => of_acl(ChangeKind::AclCreated, "created", after.acl(id(&record.id)?)?),
+        Kind::RemoveAcl(record) => of_acl(ChangeKind::AclDeleted, "deleted", before.acl(id(&record.id)?)?),
+        Kind::ScramCredential(record) => {
+            let mechanism = mechanism(record.mechanism)?;
+            let verb = if before.scram_credential(&record.name, mechanism).is_some() { "replaced" } else { "created" };
+            of_credential(verb, &record.name, mechanism)
+        }
+        Kind::RemoveScramCredential(record) => of_credential("deleted", &record.name, mechanism(record.mechanism)?),
+        Kind::DelegationToken(record) => of_token_record(record, before),
+        Kind::RemoveDelegationToken(record) => {
+            of_token("removed", &record.token_id, &before.delegation_token(&record.token_id)?.owner)
+        }
+        Kind::ClientQuota(record) => of_quota(record, before)?,
+        _ => return None,
+    })
+}
+
+fn short(text: &str) -> String {
+    shortened(text, TEXT_BYTES_MAX)
+}
+
+fn of_acl(kind: ChangeKind, verb: &str, acl: &AclBinding) -> Change {
+    let AclBinding { resource_kind, pattern, operation, permission, .. } = acl;
+    let [name, principal, host] = [&acl.resource_name, &acl.principal, &acl.host].map(|text| short(text));
+    let summary =
+        format!("{verb} ACL: {permission} {principal} {operation} on {resource_kind} {name} ({pattern}) from {host}");
+    change(kind, "acls".to_owned(), summary)
+}
+
+fn of_credential(verb: &str, user: &str, mechanism: ScramMechanism) -> Change {
+    let summary = format!("{verb} the {} credential of user {}", mechanism.name(), short(user));
+    change(ChangeKind::CredentialChanged, format!("user/{user}"), summary)
+}
+
+fn of_token_record(record: &DelegationTokenRecord, before: &Image) -> Change {
+    let verb = match before.delegation_token(&record.token_id) {
+        None => "created",
+        Some(former) if former.expires_at.0 <= record.expiry_timestamp_ms => "renewed",
+        Some(_) => "shortened",
+    };
+    of_token(verb, &record.token_id, &record.owner)
+}
+
+fn of_token(verb: &str, id: &str, owner: &str) -> Change {
+    let summary = format!("{verb} delegation token {} of {}", short(id), short(owner));
+    change(ChangeKind::TokenChanged, format!("token/{id}"), summary)
+}
+
+fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
+    let (entity, key) = (quota_entity::of_record(record)?, QuotaKey::from_name(&record.key)?);
+    let parts = quota_entity::parts(&entity).map(|(kind, name)| match name {
+        Some(name) => format!("{kind} {}", short(name)),
+        None => format!("the default {kind}"),
+    });
+    let holder = Vec::from_iter(parts).join(" with ");
+    let [old_value, new_value] =
+        [before.quota(&entity, key), record.value].map(|value| value.map(|value| value.to_string()));
+    let was = old_value.as_ref().map(|old| format!(" (was {old})")).unwrap_or_default();
+    let summary = match &new_value {
+        Some(new) => format!("set {}={new} for {holder}{was}", key.name()),
+        None => format!("unset {} for {holder}{was}", key.name()),
+    };
+    let config = record.key.clone();
+    Some(Change { config, old_value, new_value, ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary) })
+}
