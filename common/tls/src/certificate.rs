@@ -1,0 +1,206 @@
+//! The facts of an X.509 certificate, for verification, principals, metrics and listings. Parsing verifies nothing.
+
+use std::net::IpAddr;
+
+use odradek_common::security::NodeName;
+use odradek_common::time::Timestamp;
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
+use x509_parser::public_key::PublicKey;
+use x509_parser::x509::{SubjectPublicKeyInfo, X509Version};
+
+use crate::der::hex;
+use crate::{TlsError, name, pem};
+
+pub(crate) const DAY_MS: i64 = 86_400_000;
+
+/// One certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Certificate {
+    pub der: CertificateDer<'static>,
+    /// As Java prints it (RFC 2253).
+    pub subject: String,
+    pub issuer: String,
+    /// The most specific one.
+    pub common_name: Option<String>,
+    pub dns_names: Vec<String>,
+    pub addresses: Vec<IpAddr>,
+    pub uris: Vec<String>,
+    /// `None` also if the certificate names several nodes.
+    pub node: Option<NodeName>,
+    pub not_before: Timestamp,
+    pub not_after: Timestamp,
+    /// The certificate has the constraint `CA:TRUE`.
+    pub is_authority: bool,
+    /// In hex.
+    pub serial: String,
+    /// As `RSA 2048` or `ECDSA P-256`.
+    pub key_kind: String,
+    pub(crate) emails: Vec<String>,
+    pub(crate) subject_attributes: Vec<(String, String)>,
+    pub(crate) subject_der: Vec<u8>,
+    pub(crate) issuer_der: Vec<u8>,
+    /// The `SubjectPublicKeyInfo`.
+    pub(crate) public_key_der: Vec<u8>,
+    pub(crate) limits: CertificateLimits,
+}
+
+/// The restrictions of a certificate's extensions. The default has none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct CertificateLimits {
+    /// Versions 1 and 2 have no extensions.
+    pub is_before_v3: bool,
+    pub intermediates_max: Option<u32>,
+    pub excludes_issuing: bool,
+    pub excludes_servers: bool,
+    pub excludes_clients: bool,
+    pub has_name_constraints: bool,
+    /// An extension is repeated or malformed, or it is critical and unknown.
+    pub is_irregular: bool,
+}
+
+impl Certificate {
+    pub fn parse(der: &[u8]) -> Result<Self, TlsError> {
+        match x509_parser::parse_x509_certificate(der) {
+            Ok(([], parsed)) => Ok(Self::of(der, &parsed)),
+            _ => Err(TlsError::new("a certificate is damaged or is not X.509; export it again")),
+        }
+    }
+
+    /// The certificates of a PEM text, which has at least one. Keys and other blocks are skipped.
+    pub fn all_in_pem(text: &str) -> Result<Vec<Self>, TlsError> {
+        pem::certificates(text)?.iter().map(|der| Self::parse(der)).collect()
+    }
+
+    pub fn pem(&self) -> String {
+        pem::encode("CERTIFICATE", &self.der)
+    }
+
+    /// The DNS names, then the addresses.
+    pub fn hosts(&self) -> Vec<String> {
+        self.dns_names.iter().cloned().chain(self.addresses.iter().map(IpAddr::to_string)).collect()
+    }
+
+    /// Negative after the expiry.
+    pub fn days_left(&self, now: Timestamp) -> f64 {
+        self.not_after.0.saturating_sub(now.0) as f64 / DAY_MS as f64
+    }
+
+    pub fn is_valid_at(&self, now: Timestamp) -> bool {
+        (self.not_before.0..=self.not_after.0).contains(&now.0)
+    }
+
+    /// SHA-256, as keytool and openssl print it.
+    pub fn fingerprint(&self) -> String {
+        digest(&SHA256, &self.der).as_ref().iter().map(|byte| format!("{byte:02X}")).collect::<Vec<_>>().join(":")
+    }
+
+    pub(crate) fn is_self_issued(&self) -> bool {
+        self.subject == self.issuer
+    }
+
+    /// All alternative names, as text.
+    pub(crate) fn alternative_names(&self) -> Vec<String> {
+        [self.hosts(), self.uris.clone(), self.emails.clone()].concat()
+    }
+
+    fn of(der: &[u8], parsed: &X509Certificate<'_>) -> Self {
+        let subject_attributes = name::attributes(parsed.subject());
+        let common_name = subject_attributes.iter().find(|(keyword, _)| keyword == "CN");
+        let mut certificate = Self {
+            der: der.to_vec().into(),
+            subject: name::rfc_2253(parsed.subject()),
+            issuer: name::rfc_2253(parsed.issuer()),
+            common_name: common_name.map(|(_, text)| text.clone()),
+            dns_names: Vec::new(),
+            addresses: Vec::new(),
+            uris: Vec::new(),
+            node: None,
+            not_before: Timestamp(parsed.validity().not_before.timestamp().saturating_mul(1000)),
+            not_after: Timestamp(parsed.validity().not_after.timestamp().saturating_mul(1000)),
+            is_authority: false,
+            serial: hex(&parsed.serial.to_bytes_be()),
+            key_kind: key_kind(parsed.public_key()),
+            emails: Vec::new(),
+            subject_attributes,
+            subject_der: parsed.subject().as_raw().to_vec(),
+            issuer_der: parsed.issuer().as_raw().to_vec(),
+            public_key_der: parsed.public_key().raw.to_vec(),
+            limits: CertificateLimits {
+                is_before_v3: parsed.version() != X509Version::V3,
+                is_irregular: parsed.extensions_map().is_err(),
+                ..CertificateLimits::default()
+            },
+        };
+        parsed.extensions().iter().for_each(|extension| certificate.add_extension(extension));
+        let mut nodes = certificate.uris.iter().filter_map(|uri| NodeName::from_uri(uri));
+        certificate.node = nodes.next().filter(|first| nodes.all(|other| other == *first));
+        certificate
+    }
+
+    fn add_extension(&mut self, extension: &X509Extension<'_>) {
+        let limits = &mut self.limits;
+        match extension.parsed_extension() {
+            ParsedExtension::BasicConstraints(constraints) => {
+                (self.is_authority, limits.intermediates_max) = (constraints.ca, constraints.path_len_constraint);
+            }
+            ParsedExtension::KeyUsage(usage) => limits.excludes_issuing = !usage.key_cert_sign(),
+            ParsedExtension::ExtendedKeyUsage(usage) => {
+                limits.excludes_servers = !usage.any && !usage.server_auth;
+                limits.excludes_clients = !usage.any && !usage.client_auth;
+            }
+            ParsedExtension::NameConstraints(_) => limits.has_name_constraints = true,
+            ParsedExtension::SubjectAlternativeName(names) => {
+                names.general_names.iter().for_each(|name| self.add_name(name));
+            }
+            ParsedExtension::ParseError { .. } => limits.is_irregular = true,
+            _ => limits.is_irregular |= extension.critical,
+        }
+    }
+
+    fn add_name(&mut self, name: &GeneralName<'_>) {
+        match *name {
+            GeneralName::DNSName(host) => self.dns_names.push(host.to_owned()),
+            GeneralName::URI(uri) => self.uris.push(uri.to_owned()),
+            GeneralName::RFC822Name(email) => self.emails.push(email.to_owned()),
+            GeneralName::IPAddress(bytes) => {
+                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+                self.addresses.extend(v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)));
+            }
+            GeneralName::Invalid(..) => self.limits.is_irregular = true,
+            _ => {}
+        }
+    }
+}
+
+fn key_kind(key: &SubjectPublicKeyInfo<'_>) -> String {
+    let algorithm = key.algorithm.algorithm.to_id_string();
+    let curve = key.algorithm.parameters.as_ref().and_then(|curve| Some(curve.as_oid().ok()?.to_id_string()));
+    let known = match (algorithm.as_str(), curve.as_deref(), key.parsed()) {
+        (_, _, Ok(PublicKey::RSA(rsa))) => {
+            let modulus: Vec<u8> = rsa.modulus.iter().copied().skip_while(|byte| *byte == 0).collect();
+            let bits = modulus.len() * 8 - modulus.first().map_or(0, |top| top.leading_zeros() as usize);
+            return format!("RSA {bits}");
+        }
+        (_, Some("1.2.840.10045.3.1.7"), _) => "ECDSA P-256",
+        (_, Some("1.3.132.0.34"), _) => "ECDSA P-384",
+        (_, Some("1.3.132.0.35"), _) => "ECDSA P-521",
+        ("1.2.840.10045.2.1", ..) => "ECDSA on a rare curve",
+        ("1.3.101.112", ..) => "Ed25519",
+        ("1.3.101.113", ..) => "Ed448",
+        ("1.2.840.10040.4.1", ..) => "DSA",
+        ("1.2.840.113549.1.1.10", ..) => "RSASSA-PSS",
+        _ => return algorithm,
+    };
+    known.to_owned()
+}
+
+/// As `2031-05-17 09:30:00 UTC`.
+pub fn utc_text(at: Timestamp) -> String {
+    match time::OffsetDateTime::from_unix_timestamp(at.0.div_euclid(1000)) {
+        Ok(at) => format!("{} {:02}:{:02}:{:02} UTC", at.date(), at.hour(), at.minute(), at.second()),
+        Err(_) => format!("{} ms after 1970", at.0),
+    }
+}

@@ -1,0 +1,222 @@
+//! Settings and stores as the configs of rustls, for a server and for a client.
+//!
+//! Sessions are never resumed. Every connection therefore passes the trust store and the expiry dates of its own time.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_common::config::{ClientAuth, TlsSettings};
+use odradek_common::time::Timestamp;
+use rustls::client::{ResolvesClientCert, Resumption};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, ServerConfig, SignatureScheme};
+
+use crate::stores::OwnKey;
+use crate::trust::PeerVerifier;
+use crate::{Certificate, Handshake, HandshakeError, HandshakeFailure, PrincipalRules, Stores, TlsError, suites};
+
+/// The parts of the machine that TLS depends on.
+#[derive(Clone)]
+pub struct TlsEnvironment {
+    pub clock: Arc<dyn Fn() -> Timestamp + Send + Sync>,
+    /// Called only for settings without a trust store. It may block.
+    pub system_roots: fn() -> Vec<CertificateDer<'static>>,
+}
+
+/// The TLS of a listener.
+#[derive(Clone, Debug)]
+pub struct ServerTls {
+    config: Arc<ServerConfig>,
+    rules: Arc<PrincipalRules>,
+}
+
+/// The TLS of a client.
+#[derive(Clone, Debug)]
+pub struct ClientTls {
+    config: Arc<ClientConfig>,
+    verifies_host: bool,
+}
+
+impl ServerTls {
+    pub fn new(stores: &Stores, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError> {
+        let rules = Arc::new(PrincipalRules::parse(&settings.principal_mapping_rules)?);
+        let (provider, versions) = suites::enabled(settings)?;
+        check_server_keys(stores, &provider)?;
+        let provider = Arc::new(provider);
+        let builder = ServerConfig::builder_with_details(provider.clone(), Arc::new(environment.clone()));
+        let builder = builder.with_protocol_versions(&versions).map_err(|error| TlsError::new(error.to_string()))?;
+        let builder = match settings.client_auth {
+            ClientAuth::None => builder.with_no_client_auth(),
+            auth => {
+                let verifier =
+                    PeerVerifier::new(trusted(stores, environment)?, &provider, auth == ClientAuth::Required);
+                builder.with_client_cert_verifier(Arc::new(verifier))
+            }
+        };
+        let mut config = builder.with_cert_resolver(Arc::new(KeyChooser(stores.keys.clone())));
+        config.ignore_client_order = true;
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        (config.send_tls13_tickets, config.max_tls13_tickets) = (0, 0);
+        config.enable_secret_extraction = true;
+        Ok(Self { config: Arc::new(config), rules })
+    }
+
+    /// With `alpn`, a client that offers only other protocols is refused. Without it, offers are ignored.
+    pub fn handshake(&self, alpn: Option<&str>) -> Result<Handshake, HandshakeError> {
+        let mut config = self.config.clone();
+        if let Some(protocol) = alpn {
+            Arc::make_mut(&mut config).alpn_protocols = vec![protocol.into()];
+        }
+        Handshake::of_server(config, self.rules.clone())
+    }
+
+    pub fn rustls_config(&self) -> Arc<ServerConfig> {
+        self.config.clone()
+    }
+}
+
+impl ClientTls {
+    pub fn new(stores: &Stores, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError> {
+        let (provider, versions) = suites::enabled(settings)?;
+        let provider = Arc::new(provider);
+        let verifier = PeerVerifier::new(trusted(stores, environment)?, &provider, settings.verifies_host);
+        let builder = ClientConfig::builder_with_details(provider, Arc::new(environment.clone()));
+        let builder = builder.with_protocol_versions(&versions).map_err(|error| TlsError::new(error.to_string()))?;
+        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = builder.with_client_cert_resolver(Arc::new(KeyChooser(stores.keys.clone())));
+        config.resumption = Resumption::disabled();
+        config.enable_secret_extraction = true;
+        Ok(Self { config: Arc::new(config), verifies_host: settings.verifies_host })
+    }
+
+    /// The same trust, without a certificate of its own.
+    pub fn without_certificate(mut self) -> Self {
+        Arc::make_mut(&mut self.config).client_auth_cert_resolver = Arc::new(KeyChooser(Vec::new()));
+        self
+    }
+
+    pub fn handshake(&self, host: &str) -> Result<Handshake, HandshakeError> {
+        let name = match ServerName::try_from(host.trim_matches(['[', ']']).to_owned()) {
+            Ok(name) => name,
+            // No name is sent for an address.
+            Err(_) if !self.verifies_host => Ipv4Addr::UNSPECIFIED.into(),
+            Err(_) => {
+                let text = format!("no certificate can name the host {host}, which is no DNS name and no address");
+                return Err(HandshakeError::new(HandshakeFailure::Certificate, text));
+            }
+        };
+        Handshake::of_client(self.config.clone(), name)
+    }
+
+    pub fn rustls_config(&self) -> Arc<ClientConfig> {
+        self.config.clone()
+    }
+}
+
+/// Performs a handshake in memory between two nodes with these stores. Host names are not checked.
+pub fn check_handshake(
+    (server, client): (&Stores, &Stores),
+    settings: &TlsSettings,
+    environment: &TlsEnvironment,
+) -> Result<(), TlsError> {
+    let settings = TlsSettings { verifies_host: false, ..settings.clone() };
+    let (server, client) =
+        (ServerTls::new(server, &settings, environment)?, ClientTls::new(client, &settings, environment)?);
+    let exchange = || {
+        let (mut server, mut client) = (server.handshake(None)?, client.handshake("localhost")?);
+        while !(server.is_complete() && client.is_complete()) {
+            let sent = client.take_outgoing();
+            server.receive(&sent)?;
+            let answered = server.take_outgoing();
+            if sent.is_empty() && answered.is_empty() {
+                return Err(server.on_end());
+            }
+            client.receive(&answered)?;
+        }
+        server.finish().map(drop)
+    };
+    exchange().map_err(|error| {
+        TlsError::new(format!(
+            "nodes with these stores cannot connect to each other: {error}; add a new authority to all trust stores \
+             before any key store uses it"
+        ))
+    })
+}
+
+fn check_server_keys(stores: &Stores, provider: &CryptoProvider) -> Result<(), TlsError> {
+    let Some(own) = stores.chain.first() else {
+        return Err(TlsError::new("a listener with TLS needs a key; set ssl.keystore.location or ssl.keystore.key"));
+    };
+    let has_suite = |own: &OwnKey| {
+        provider.cipher_suites.iter().any(|suite| suite.usable_for_signature_algorithm(own.certified.key.algorithm()))
+    };
+    if stores.keys.iter().any(has_suite) {
+        return Ok(());
+    }
+    Err(TlsError::new(format!(
+        "ssl.cipher.suites: none of these works with a key of the kind {}; add a suite of that kind or of TLS 1.3",
+        own.key_kind
+    )))
+}
+
+fn trusted(stores: &Stores, environment: &TlsEnvironment) -> Result<Vec<Certificate>, TlsError> {
+    if !stores.trusted.is_empty() {
+        return Ok(stores.trusted.clone());
+    }
+    let roots: Vec<_> = (environment.system_roots)().iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+    if roots.is_empty() {
+        return Err(TlsError::new(
+            "this machine trusts no authority; set ssl.truststore.location, or install ca-certificates",
+        ));
+    }
+    Ok(roots)
+}
+
+impl TimeProvider for TlsEnvironment {
+    fn current_time(&self) -> Option<UnixTime> {
+        u64::try_from((self.clock)().0).ok().map(|ms| UnixTime::since_unix_epoch(Duration::from_millis(ms)))
+    }
+}
+
+impl fmt::Debug for TlsEnvironment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("TlsEnvironment")
+    }
+}
+
+/// Chooses among the keys of a store.
+#[derive(Debug)]
+struct KeyChooser(Vec<OwnKey>);
+
+impl KeyChooser {
+    /// The first key that the peer can verify and that is preferred. Failing that, an unsuitable key still gives the peer a
+    /// precise reason for its log.
+    fn choose(&self, schemes: &[SignatureScheme], is_preferred: impl Fn(&OwnKey) -> bool) -> Option<Arc<CertifiedKey>> {
+        let best =
+            self.0.iter().min_by_key(|own| (own.certified.key.choose_scheme(schemes).is_none(), !is_preferred(own)));
+        best.map(|own| own.certified.clone())
+    }
+}
+
+impl ResolvesServerCert for KeyChooser {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let is_host = |name: &String| hello.server_name().is_some_and(|host| host.eq_ignore_ascii_case(name));
+        self.choose(hello.signature_schemes(), |own| own.chain.iter().any(|one| one.dns_names.iter().any(is_host)))
+    }
+}
+
+impl ResolvesClientCert for KeyChooser {
+    fn resolve(&self, issuers: &[&[u8]], schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.choose(schemes, |own| own.chain.iter().any(|one| issuers.contains(&one.issuer_der.as_slice())))
+    }
+
+    fn has_certs(&self) -> bool {
+        !self.0.is_empty()
+    }
+}

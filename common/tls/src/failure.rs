@@ -1,0 +1,158 @@
+//! The reasons why a TLS connection fails, in plain words.
+
+use std::io;
+
+use rustls::{AlertDescription, CertificateError, Error, PeerIncompatible};
+
+/// A peer's text in a reason, such as its subject, is cut so that the reason has this length at most.
+const TEXT_BYTES_MAX: usize = 600;
+
+/// A failed handshake, or a violation of TLS after it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{text}")]
+pub struct HandshakeError {
+    pub kind: HandshakeFailure,
+    text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HandshakeFailure {
+    /// The peer closed the connection without sending a byte, as a probe of the port does.
+    Closed,
+    /// The connection ended in the middle of the handshake.
+    Broken,
+    TimedOut,
+    /// The peer does not speak TLS.
+    Plaintext,
+    /// This side refuses the peer's certificate, or misses one.
+    Certificate,
+    /// The peer refuses this side's certificate.
+    Refused,
+    /// The two sides have no version, suite or algorithm in common.
+    Incompatible,
+    Garbled,
+}
+
+impl HandshakeFailure {
+    /// A fixed word, for labels and subjects of log lines.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Closed => "closed",
+            Self::Broken => "broken",
+            Self::TimedOut => "timed_out",
+            Self::Plaintext => "plaintext",
+            Self::Certificate => "certificate",
+            Self::Refused => "refused",
+            Self::Incompatible => "incompatible",
+            Self::Garbled => "garbled",
+        }
+    }
+}
+
+impl HandshakeError {
+    pub fn new(kind: HandshakeFailure, text: impl Into<String>) -> Self {
+        let mut text = text.into();
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
+        Self { kind, text }
+    }
+
+    /// The error inside an `io::Error`.
+    pub fn of(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    /// Whether a retry fails in the same way until somebody changes a config or a certificate.
+    pub fn is_refusal(&self) -> bool {
+        use HandshakeFailure::{Certificate, Incompatible, Plaintext, Refused};
+        matches!(self.kind, Certificate | Refused | Incompatible | Plaintext)
+    }
+
+    pub fn remedy(&self) -> &'static str {
+        match self.kind {
+            HandshakeFailure::Closed | HandshakeFailure::Plaintext => "use the same security.protocol on both sides",
+            HandshakeFailure::Broken => "read the peer's log: it may not trust this side's certificate",
+            HandshakeFailure::TimedOut | HandshakeFailure::Garbled => "check the peer, and the proxies in between",
+            HandshakeFailure::Certificate => {
+                "give the peer a valid certificate from an authority in this side's trust store"
+            }
+            HandshakeFailure::Refused => {
+                "check this side's certificate and the peer's trust store; the peer's log has the reason"
+            }
+            HandshakeFailure::Incompatible => "align ssl.enabled.protocols and ssl.cipher.suites on both sides",
+        }
+    }
+
+    pub(crate) fn garbled(text: &str) -> Self {
+        Self::new(HandshakeFailure::Garbled, format!("the peer violates TLS: {text}"))
+    }
+
+    pub(crate) fn of_alert(alert: AlertDescription) -> Self {
+        use AlertDescription as A;
+        let (kind, text) = match alert {
+            A::CertificateRequired | A::NoCertificate => (HandshakeFailure::Refused, "requires a client certificate"),
+            A::CertificateExpired => (HandshakeFailure::Refused, "refuses this side's certificate as expired"),
+            A::UnknownCA => (HandshakeFailure::Refused, "does not trust the issuer of this side's certificate"),
+            A::BadCertificate
+            | A::UnsupportedCertificate
+            | A::CertificateRevoked
+            | A::CertificateUnknown
+            | A::AccessDenied
+            | A::DecryptError => (HandshakeFailure::Refused, "refuses this side's certificate"),
+            A::ProtocolVersion => (HandshakeFailure::Incompatible, "accepts none of this side's TLS versions"),
+            A::HandshakeFailure | A::InsufficientSecurity | A::NoApplicationProtocol => {
+                (HandshakeFailure::Incompatible, "accepts none of this side's cipher suites or algorithms")
+            }
+            _ => (HandshakeFailure::Broken, "ended the TLS connection"),
+        };
+        Self::new(kind, format!("the peer {text} (alert {alert:?})"))
+    }
+}
+
+impl From<Error> for HandshakeError {
+    fn from(error: Error) -> Self {
+        use PeerIncompatible as P;
+        let incompatible = |text: &str| Self::new(HandshakeFailure::Incompatible, format!("the peer {text}"));
+        match error {
+            Error::AlertReceived(alert) => Self::of_alert(alert),
+            Error::InvalidCertificate(CertificateError::Other(refusal)) => {
+                Self::new(HandshakeFailure::Certificate, refusal.0.to_string())
+            }
+            Error::InvalidCertificate(_) => Self::new(HandshakeFailure::Certificate, error.to_string()),
+            Error::NoCertificatesPresented => Self::new(
+                HandshakeFailure::Certificate,
+                "the peer sent no certificate: it has none from an authority in this side's trust store",
+            ),
+            Error::PeerIncompatible(P::NoCipherSuitesInCommon) => incompatible("offers no enabled cipher suite"),
+            Error::PeerIncompatible(
+                P::ServerDoesNotSupportTls12Or13
+                | P::ServerTlsVersionIsDisabledByOurConfig
+                | P::SignatureAlgorithmsExtensionRequired
+                | P::SupportedVersionsExtensionRequired
+                | P::Tls12NotOffered
+                | P::Tls12NotOfferedOrEnabled,
+            ) => incompatible("offers no enabled TLS version"),
+            Error::PeerIncompatible(other) => {
+                incompatible(&format!("lacks a required algorithm or extension ({other:?})"))
+            }
+            Error::NoApplicationProtocol => {
+                incompatible("asks for an application protocol that this port does not serve")
+            }
+            other => Self::garbled(&other.to_string()),
+        }
+    }
+}
+
+impl From<HandshakeError> for io::Error {
+    fn from(error: HandshakeError) -> Self {
+        let kind = match error.kind {
+            HandshakeFailure::Closed => io::ErrorKind::UnexpectedEof,
+            HandshakeFailure::Broken => io::ErrorKind::ConnectionAborted,
+            HandshakeFailure::TimedOut => io::ErrorKind::TimedOut,
+            HandshakeFailure::Certificate | HandshakeFailure::Refused => io::ErrorKind::PermissionDenied,
+            HandshakeFailure::Plaintext | HandshakeFailure::Incompatible | HandshakeFailure::Garbled => {
+                io::ErrorKind::InvalidData
+            }
+        };
+        Self::new(kind, error)
+    }
+}

@@ -1,0 +1,56 @@
+//! `ssl.enabled.protocols` and `ssl.cipher.suites`, as a provider of rustls.
+
+use odradek_common::config::{TlsSettings, TlsVersion};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::ring::{ALL_CIPHER_SUITES, kx_group};
+use rustls::version::{TLS12, TLS13};
+use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+
+use crate::TlsError;
+
+/// All algorithms of ring.
+pub fn ring_provider() -> CryptoProvider {
+    #[allow(deprecated, reason = "ring lacks post-quantum key exchange, which Kafka's clients do not require")]
+    let provider = rustls::crypto::ring::default_provider();
+    // The order of Java and OpenSSL. A key exchange on P-384 costs ten times as much.
+    CryptoProvider { kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1], ..provider }
+}
+
+/// The enabled suites in their configured order, and the versions that have one.
+///
+/// A suite that ring lacks (CBC, DHE) is skipped, which only narrows the choice. As in Java, a list without a suite of TLS 1.3
+/// turns that version off.
+pub fn enabled(settings: &TlsSettings) -> Result<(CryptoProvider, Vec<&'static SupportedProtocolVersion>), TlsError> {
+    let is_enabled = |suite: &SupportedCipherSuite| {
+        settings.versions.contains(&if suite.tls13().is_some() { TlsVersion::Tls13 } else { TlsVersion::Tls12 })
+    };
+    let available: Vec<SupportedCipherSuite> = ALL_CIPHER_SUITES.iter().copied().filter(is_enabled).collect();
+    let names = || available.iter().map(java_name).collect::<Vec<_>>().join(", ");
+    if let Some(wrong) =
+        settings.cipher_suites.iter().find(|name| !name.starts_with("TLS_") && !name.starts_with("SSL_"))
+    {
+        return Err(TlsError::new(format!(
+            "ssl.cipher.suites: {wrong} is not Java's name of a suite; choose from {}",
+            names()
+        )));
+    }
+    let named = |name: &String| available.iter().copied().find(|suite| java_name(suite) == *name);
+    let cipher_suites: Vec<_> = match &settings.cipher_suites[..] {
+        [] => available.clone(),
+        configured => configured.iter().filter_map(named).collect(),
+    };
+    if cipher_suites.is_empty() {
+        return Err(TlsError::new(format!(
+            "ssl.cipher.suites: none of these is supported with the versions in ssl.enabled.protocols; choose from {}",
+            names()
+        )));
+    }
+    let has_suite = |version: &&SupportedProtocolVersion| cipher_suites.iter().any(|suite| suite.version() == *version);
+    let versions = [&TLS13, &TLS12].into_iter().filter(has_suite).collect();
+    Ok((CryptoProvider { cipher_suites, ..ring_provider() }, versions))
+}
+
+/// The name in IANA's registry, which Java uses.
+fn java_name(suite: &SupportedCipherSuite) -> String {
+    suite.suite().as_str().unwrap_or_default().replace("TLS13_", "TLS_")
+}
