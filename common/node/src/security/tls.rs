@@ -1,1 +1,156 @@
-//! TLS on the world's sockets, with certificates that are replaced while the process runs.
+//! TLS on the world's sockets: handshakes, the encrypted halves of a socket, and certificates that change while a node runs.
+//!
+//! `odradek_tls` holds the protocol and the formats. The caller logs a failed handshake, because it knows the listener and the
+//! peer. This module logs replaced stores and expiry.
+
+mod buffers;
+mod holder;
+mod reader;
+mod writer;
+
+use std::future::poll_fn;
+use std::io;
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+use std::time::Duration;
+
+use odradek_common::config::TlsSettings;
+use odradek_tls::{ClientTls, Handshake, ServerTls, Session};
+pub use odradek_tls::{HANDSHAKE_BYTE, HandshakeError, HandshakeFailure, TlsError, TlsPeer};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadBuf};
+
+pub use self::holder::{StoreExpiry, TlsHolder, TlsSide, expiry_metric};
+use self::reader::TlsReader;
+use self::writer::TlsWriter;
+use crate::world::{Socket, World};
+
+/// The time for a whole handshake, unless the caller has a limit of its own.
+pub const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+
+/// The time for a refused client to receive the alert. A close with unread bytes resets the connection, and the client would
+/// report that reset instead of the reason.
+const ALERT_PATIENCE: Duration = Duration::from_millis(500);
+const DISCARDED_READS_MAX: usize = 16;
+
+/// The TLS of a listener.
+pub type TlsAcceptor = TlsHolder<ServerTls>;
+
+/// The TLS of a client.
+pub type TlsConnector = TlsHolder<ClientTls>;
+
+impl TlsAcceptor {
+    /// Confirms this application protocol to clients that offer it, and refuses clients that offer only others.
+    pub fn with_alpn(self, protocol: &'static str) -> Self {
+        Self { alpn: Some(protocol), ..self }
+    }
+
+    /// As [`TlsHolder::check`]. In addition, nodes with the old and with the new stores must accept each other. Blocks.
+    pub fn check_between_nodes(&self, settings: &TlsSettings) -> Result<(), TlsError> {
+        self.check_next(settings, true)
+    }
+
+    /// Performs a server's handshake. A peer that has sent nothing costs no buffer.
+    pub async fn accept(&self, world: &World, mut socket: Socket, patience: Duration) -> HandshakeResult {
+        let began = world.instant();
+        let first = world.timeout(patience, receive(&mut socket)).await.map_err(|_| timed_out(patience))?;
+        let mut handshake = Box::new(self.current().side.handshake(self.alpn)?);
+        let mut result = handshake.receive(&first.unwrap_or_default());
+        if result.is_ok() {
+            let left = patience.saturating_sub(world.instant().saturating_since(began));
+            result = world
+                .timeout(left, exchange(&mut socket, &mut handshake))
+                .await
+                .unwrap_or_else(|_| Err(timed_out(patience)));
+        }
+        match result {
+            Ok(()) => Ok(encrypted(socket, handshake.finish()?)),
+            Err(error) => {
+                let alert = handshake.take_outgoing();
+                drop(handshake);
+                let _ = world.timeout(ALERT_PATIENCE, refuse(&mut socket, &alert)).await;
+                Err(error)
+            }
+        }
+    }
+}
+
+impl TlsConnector {
+    /// The same trust, without a client certificate.
+    pub fn without_certificate(self) -> Self {
+        Self { is_anonymous: true, ..self }
+    }
+
+    /// The current state, for a client with a TLS stream of its own.
+    pub fn rustls_config(&self) -> Arc<rustls::ClientConfig> {
+        self.client().rustls_config()
+    }
+
+    /// Performs a client's handshake. With TLS 1.3, the server's refusal of this client is the error of the first read.
+    pub async fn connect(&self, world: &World, mut socket: Socket, host: &str, patience: Duration) -> HandshakeResult {
+        let mut handshake = Box::new(self.client().handshake(host)?);
+        let result = world.timeout(patience, exchange(&mut socket, &mut handshake)).await;
+        if let Err(error) = result.map_err(|_| timed_out(patience))? {
+            let _ = world.timeout(ALERT_PATIENCE, socket.write_all(&handshake.take_outgoing())).await;
+            return Err(error);
+        }
+        Ok(encrypted(socket, handshake.finish()?))
+    }
+
+    fn client(&self) -> ClientTls {
+        let client = self.current().side.clone();
+        if self.is_anonymous { client.without_certificate() } else { client }
+    }
+}
+
+type HandshakeResult = Result<(Socket, TlsPeer), HandshakeError>;
+
+async fn exchange(socket: &mut Socket, handshake: &mut Handshake) -> Result<(), HandshakeError> {
+    loop {
+        // After a failed write, the peer's alert may still be readable.
+        let is_sent = socket.write_all(&handshake.take_outgoing()).await.is_ok();
+        if handshake.is_complete() {
+            return if is_sent { Ok(()) } else { Err(handshake.on_end()) };
+        }
+        match receive(socket).await {
+            Ok(bytes) if !bytes.is_empty() => handshake.receive(&bytes)?,
+            _ => return Err(handshake.on_end()),
+        }
+    }
+}
+
+/// Sends the alert, if there is one, and waits until the client closes.
+async fn refuse(socket: &mut Socket, alert: &[u8]) -> io::Result<()> {
+    if !alert.is_empty() {
+        socket.write_all(alert).await?;
+        socket.shutdown().await?;
+        for _ in 0..DISCARDED_READS_MAX {
+            if receive(socket).await?.is_empty() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn encrypted(socket: Socket, session: Session) -> (Socket, TlsPeer) {
+    let reader = Box::new(TlsReader::new(socket.reader, session.opener, session.unread));
+    let writer = Box::new(TlsWriter::new(socket.writer, session.sealer));
+    (Socket { reader, writer, peer: socket.peer, local: socket.local }, session.peer)
+}
+
+/// The next bytes; none at the end of the stream.
+async fn receive(socket: &mut Socket) -> io::Result<Vec<u8>> {
+    poll_fn(|cx| {
+        let mut stack = [const { MaybeUninit::uninit() }; 8 * 1024];
+        let mut buffer = ReadBuf::uninit(&mut stack);
+        ready!(Pin::new(&mut *socket).poll_read(cx, &mut buffer))?;
+        Poll::Ready(Ok(buffer.filled().to_vec()))
+    })
+    .await
+}
+
+fn timed_out(patience: Duration) -> HandshakeError {
+    HandshakeError::new(HandshakeFailure::TimedOut, format!("the TLS handshake did not finish within {patience:?}"))
+}

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use odradek_common::fs::File;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// The receiving half.
 pub trait SocketReader: AsyncRead + Send + Sync + Unpin {}
@@ -35,6 +35,9 @@ pub trait SocketWriter: AsyncWrite + Send + Sync + Unpin {
     fn is_closed_by_peer(&self) -> bool {
         false
     }
+
+    /// Sends a few last bytes if that is possible at once. It serves `Drop`, which cannot wait. A world may ignore this.
+    fn send_last(&self, _bytes: &[u8]) {}
 }
 
 /// A connection. Take its fields to split it.
@@ -43,6 +46,13 @@ pub struct Socket {
     pub writer: Box<dyn SocketWriter>,
     pub peer: SocketAddr,
     pub local: SocketAddr,
+}
+
+impl Socket {
+    /// Puts received bytes back, so that they are read again.
+    pub fn unread(self, bytes: Vec<u8>) -> Self {
+        Self { reader: Box::new(io::Cursor::new(bytes).chain(self.reader)), ..self }
+    }
 }
 
 impl fmt::Debug for Socket {

@@ -1,0 +1,335 @@
+//! The TLS state of a listener or client, which new settings and changed files replace while connections stay open.
+//!
+//! A watch compares the content of the files with the state in use. It reads them by their path, so it also follows the symbolic
+//! links that Kubernetes swaps. Stores that cannot be used leave the old state in place, and are tried again.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use odradek_common::config::TlsSettings;
+use odradek_common::fs::Fs;
+use odradek_common::time::{Instant, Timestamp};
+use odradek_tls::{
+    Certificate, ClientTls, ServerTls, StoreFiles, Stores, TlsEnvironment, TlsError, check_handshake, utc_text,
+};
+
+use crate::metrics::Metric;
+use crate::telemetry::ended;
+use crate::world::{DiskWork, World};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Changed files are used when they are the same after this time. A PEM file is also valid when a writer has finished only its
+/// first certificate.
+const SETTLING: Duration = Duration::from_millis(100);
+const SETTLING_ROUNDS_MAX: usize = 10;
+
+/// The pause before the same unusable files are decoded again. Their certificate may have become valid.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(20);
+
+/// The warning begins this long before the expiry, but only in the last fifth of a certificate's life.
+const WARNING_MS: i64 = 30 * 86_400_000;
+
+/// The state of a server or of a client.
+pub trait TlsSide: Send + Sync + Sized + 'static {
+    fn build(stores: &Stores, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError>;
+}
+
+impl TlsSide for ServerTls {
+    fn build(stores: &Stores, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError> {
+        Self::new(stores, settings, environment)
+    }
+}
+
+impl TlsSide for ClientTls {
+    fn build(stores: &Stores, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError> {
+        Self::new(stores, settings, environment)
+    }
+}
+
+/// A handle of the state. Clones share it.
+#[derive(Clone)]
+pub struct TlsHolder<Side> {
+    pub(super) shared: Arc<HolderState<Side>>,
+    /// Only for servers.
+    pub(super) alpn: Option<&'static str>,
+    /// Only for clients.
+    pub(super) is_anonymous: bool,
+}
+
+pub(super) struct HolderState<Side> {
+    name: String,
+    fs: Arc<dyn Fs>,
+    environment: TlsEnvironment,
+    current: Mutex<Arc<LoadedTls<Side>>>,
+    /// Locked for a whole reload, so that an older one cannot overwrite a newer one. Handshakes never take this lock.
+    target: tokio::sync::Mutex<ReloadTarget>,
+}
+
+pub(super) struct LoadedTls<Side> {
+    pub side: Side,
+    settings: TlsSettings,
+    stores: Stores,
+    digest: Vec<u8>,
+}
+
+/// The settings that should be in use.
+struct ReloadTarget {
+    settings: TlsSettings,
+    /// The digest of the files that failed last, and the time of the next attempt with them.
+    failed: Option<(Vec<u8>, Instant)>,
+}
+
+/// The expiry of one store.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoreExpiry {
+    /// The holder's name.
+    pub listener: String,
+    /// `key` or `trust`.
+    pub store: &'static str,
+    pub not_after: Timestamp,
+}
+
+/// Holders of one process need different names.
+pub fn expiry_metric(expiries: impl IntoIterator<Item = StoreExpiry>, now: Timestamp) -> Metric {
+    let help = "Days until a certificate of the key store or trust store expires; negative afterwards.";
+    let mut metric = Metric::gauge("odradek_tls_certificate_expiry_days", help);
+    for StoreExpiry { listener, store, not_after } in expiries {
+        let days = not_after.0.saturating_sub(now.0) as f64 / 86_400_000.0;
+        metric.push(vec![("listener", listener), ("store", store.to_owned())], days);
+    }
+    metric
+}
+
+impl<Side: TlsSide> TlsHolder<Side> {
+    /// Loads the stores on the disk pool, and watches them until the last clone is dropped.
+    pub async fn open(world: &World, name: &str, settings: &TlsSettings) -> Result<Self, TlsError> {
+        let (own_world, name, settings) = (world.clone(), name.to_owned(), settings.clone());
+        let holder = world.on_disk(move || Self::load(&own_world, &name, &settings)).await?;
+        world.spawn("tls-watch", watch(world.clone(), Arc::downgrade(&holder.shared)));
+        Ok(holder)
+    }
+
+    /// Blocks, and starts no watch.
+    pub fn load(world: &World, name: &str, settings: &TlsSettings) -> Result<Self, TlsError> {
+        let clock = world.clock.clone();
+        let environment = TlsEnvironment {
+            clock: Arc::new(move || clock.now().wall),
+            system_roots: || rustls_native_certs::load_native_certs().certs,
+        };
+        let loaded =
+            StoreFiles::read(&*world.fs, settings).and_then(|files| LoadedTls::decode(&files, settings, &environment));
+        let shared = HolderState {
+            current: Mutex::new(Arc::new(loaded.map_err(|error| error.within(format_args!("TLS of {name}")))?)),
+            name: name.to_owned(),
+            fs: world.fs.clone(),
+            environment,
+            target: ReloadTarget { settings: settings.clone(), failed: None }.into(),
+        };
+        Ok(Self { shared: Arc::new(shared), alpn: None, is_anonymous: false })
+    }
+
+    /// Kafka's validation of a dynamic change. It blocks, and changes nothing.
+    pub fn check(&self, settings: &TlsSettings) -> Result<(), TlsError> {
+        self.check_next(settings, false)
+    }
+
+    pub(super) fn check_next(&self, settings: &TlsSettings, is_between_nodes: bool) -> Result<(), TlsError> {
+        let HolderState { name, fs, environment, .. } = &*self.shared;
+        let check = || {
+            let old = self.current();
+            let new = LoadedTls::<Side>::decode(&StoreFiles::read(&**fs, settings)?, settings, environment)?;
+            old.check_successor(&new, (environment.clock)())?;
+            // An expired certificate could otherwise never be replaced.
+            let peer = if old.is_valid_at((environment.clock)()) { &old.stores } else { &new.stores };
+            let mut pairs = [(peer, &new.stores), (&new.stores, peer)].into_iter().filter(|_| is_between_nodes);
+            pairs.try_for_each(|pair| check_handshake(pair, settings, environment))
+        };
+        check().map_err(|error| error.within(format_args!("TLS of {name}")))
+    }
+
+    /// Applies new settings, or changed files. After an error, which is logged, the watch keeps trying.
+    pub async fn replace(&self, world: &World, settings: &TlsSettings) -> Result<(), TlsError> {
+        let mut target = self.shared.target.lock().await;
+        *target = ReloadTarget { settings: settings.clone(), failed: None };
+        self.shared.reload(world, &mut target).await
+    }
+
+    /// The own certificate that is in use.
+    pub fn certificate(&self) -> Option<Arc<Certificate>> {
+        self.current().stores.chain.first().cloned().map(Arc::new)
+    }
+
+    pub fn expiry(&self) -> Vec<StoreExpiry> {
+        let current = self.current();
+        let listener = || self.shared.name.clone();
+        let expiry = |(store, certificate): (_, &Certificate)| StoreExpiry {
+            listener: listener(),
+            store,
+            not_after: certificate.not_after,
+        };
+        current.expiring().map(expiry).collect()
+    }
+
+    pub(super) fn current(&self) -> Arc<LoadedTls<Side>> {
+        self.shared.current()
+    }
+}
+
+impl<Side> fmt::Debug for TlsHolder<Side> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "TLS of {}", self.shared.name)
+    }
+}
+
+async fn watch<Side: TlsSide>(world: World, state: Weak<HolderState<Side>>) {
+    let mut next_check = world.instant();
+    while let Some(state) = state.upgrade() {
+        if world.instant() >= next_check {
+            state.report_expiry();
+            next_check = world.instant() + EXPIRY_CHECK_INTERVAL;
+        }
+        // `reload` has logged the error.
+        let _ = state.reload(&world, &mut *state.target.lock().await).await;
+        drop(state);
+        world.sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl<Side: TlsSide> HolderState<Side> {
+    fn current(&self) -> Arc<LoadedTls<Side>> {
+        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn reload(self: &Arc<Self>, world: &World, target: &mut ReloadTarget) -> Result<(), TlsError> {
+        let result = self.try_reload(world, target).await;
+        match &result {
+            Ok(()) if target.failed.is_none() => {
+                ended("tls.store_unusable", &self.name, "the configured stores are in use")
+            }
+            Ok(()) => {}
+            Err(error) => tracing::warn!(
+                event = "tls.store_unusable", ongoing = %self.name, listener = %self.name, reason = %error,
+                remedy = "correct the store; the node tries again by itself",
+                "a changed TLS store cannot be used: the previous certificates stay in use"
+            ),
+        }
+        result.map_err(|error| error.within(format_args!("TLS of {}", self.name)))
+    }
+
+    async fn try_reload(self: &Arc<Self>, world: &World, target: &mut ReloadTarget) -> Result<(), TlsError> {
+        let (old, settings) = (self.current(), target.settings.clone());
+        let has_new_settings = old.settings != settings;
+        let (mut digest, mut files) = self.read(world, &settings).await?;
+        if !has_new_settings && digest == old.digest {
+            target.failed = None;
+            return Ok(());
+        }
+        if target.failed.as_ref().is_some_and(|(failed, retry_at)| *failed == digest && world.instant() < *retry_at) {
+            return Ok(());
+        }
+        for _ in 0..SETTLING_ROUNDS_MAX {
+            world.sleep(SETTLING).await;
+            let earlier = digest;
+            (digest, files) = self.read(world, &settings).await?;
+            if digest == earlier {
+                break;
+            }
+        }
+        target.failed = Some((digest, world.instant() + RETRY_PAUSE));
+        let state = self.clone();
+        let decode = move || {
+            let new = LoadedTls::decode(&files, &settings, &state.environment)?;
+            // New settings have passed `check` already, or a restarted node receives them from the metadata.
+            if !has_new_settings {
+                old.check_successor(&new, (state.environment.clock)())?;
+            }
+            Ok::<_, TlsError>(new)
+        };
+        let new = world.on_lane(DiskWork::Upkeep, decode).await?;
+        target.failed = None;
+        self.install(new);
+        Ok(())
+    }
+
+    /// Returns the digest of the files, and the files.
+    async fn read(&self, world: &World, settings: &TlsSettings) -> Result<(Vec<u8>, StoreFiles), TlsError> {
+        let has_files = !settings.files().is_empty();
+        let (fs, settings) = (self.fs.clone(), settings.clone());
+        let read = move || StoreFiles::read(&*fs, &settings).map(|files| (files.digest(), files));
+        if has_files { world.on_lane(DiskWork::Upkeep, read).await } else { read() }
+    }
+
+    fn install(&self, new: LoadedTls<Side>) {
+        let own = new.stores.chain.first();
+        tracing::info!(
+            event = "tls.reloaded", listener = %self.name,
+            subject = own.map(|own| own.subject.as_str()), serial = own.map(|own| own.serial.as_str()),
+            expires = own.map(|own| utc_text(own.not_after)), trusted = new.stores.trusted.len(),
+            "new connections use the changed TLS stores"
+        );
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(new);
+        self.report_expiry();
+    }
+
+    fn report_expiry(&self) {
+        let now = (self.environment.clock)();
+        for (store, certificate) in self.current().expiring() {
+            let Certificate { subject, not_before, not_after, .. } = certificate;
+            let (listener, which, expires) = (&self.name, format!("{} {store}", self.name), utc_text(*not_after));
+            let left_ms = not_after.0.saturating_sub(now.0);
+            if left_ms < 0 {
+                tracing::error!(
+                    event = "tls.certificate_expiring", ongoing = %which, %listener, store, %subject, %expires,
+                    remedy = "replace the store's file with a renewed certificate; no restart is needed",
+                    "a TLS certificate has expired: peers may refuse new connections"
+                );
+            } else if left_ms < WARNING_MS.min(not_after.0.saturating_sub(not_before.0) / 5) {
+                tracing::warn!(
+                    event = "tls.certificate_expiring", ongoing = %which, %listener, store, %subject, %expires,
+                    remedy = "replace the store's file with a renewed certificate; no restart is needed",
+                    "a TLS certificate expires in {:.1} days", certificate.days_left(now)
+                );
+            } else {
+                ended("tls.certificate_expiring", which, "the certificate is renewed");
+            }
+        }
+    }
+}
+
+impl<Side: TlsSide> LoadedTls<Side> {
+    fn decode(files: &StoreFiles, settings: &TlsSettings, environment: &TlsEnvironment) -> Result<Self, TlsError> {
+        let stores = Stores::decode(files, settings)?;
+        Ok(Self {
+            side: Side::build(&stores, settings, environment)?,
+            settings: settings.clone(),
+            stores,
+            digest: files.digest(),
+        })
+    }
+
+    fn expiring(&self) -> impl Iterator<Item = (&'static str, &Certificate)> {
+        let stores = [("key", self.stores.expiring_own()), ("trust", self.stores.expiring_trusted())];
+        stores.into_iter().filter_map(|(store, certificate)| Some((store, certificate?)))
+    }
+
+    fn is_valid_at(&self, now: Timestamp) -> bool {
+        self.stores.chain.first().is_none_or(|own| own.is_valid_at(now))
+    }
+
+    /// Kafka's conditions. In addition, a valid certificate is never replaced by one that peers would refuse now.
+    fn check_successor(&self, next: &Self, now: Timestamp) -> Result<(), TlsError> {
+        self.stores.check_successor(&next.stores, &next.settings)?;
+        match next.stores.chain.first() {
+            Some(own) if self.is_valid_at(now) && !own.is_valid_at(now) => Err(TlsError::new(format!(
+                "the new certificate is valid only from {} to {}; install one that is valid now",
+                utc_text(own.not_before),
+                utc_text(own.not_after)
+            ))),
+            _ => Ok(()),
+        }
+    }
+}
