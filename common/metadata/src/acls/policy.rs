@@ -99,13 +99,6 @@ impl AclPolicy {
         if self.is_open_without_acls && has_no_acl() { Verdict::Open } else { Verdict::Closed }
     }
 
-    /// The allowed operations, one bit each, as responses carry them (KIP-430).
-    pub fn authorized_operations(&self, acls: &AclIndex, caller: Caller<'_>, resource: Resource<'_>) -> i32 {
-        let operations = resource.kind().operations().iter();
-        let allowed = operations.filter(|operation| self.decide(acls, caller, **operation, resource).is_allowed());
-        allowed.fold(0, |bits, operation| bits | 1 << operation.code())
-    }
-
     /// Whether the caller may write to any topic, which an idempotent producer needs (Kafka's `authorizeByResourceType`).
     pub fn may_write_some_topic(&self, acls: &AclIndex, caller: Caller<'_>) -> bool {
         // Kafka recognises super users and open resources by a decision on this name.
