@@ -40,6 +40,7 @@ impl LineBudget {
             // An operator has asked for these lines.
             _ if line.is_verbose || line.is_about_node() => Self::new(10_000, 10),
             "metadata.changed" | "admin.relayed" => Self::new(10_000, 1_000),
+            "acl.denied" => Self::new(1_000, 1_000),
             "group.changed" => Self::new(50, 20_000),
             _ if line.level == Level::ERROR => Self::new(20, 60_000),
             _ => Self::new(10, 60_000),
