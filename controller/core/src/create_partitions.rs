@@ -1,9 +1,10 @@
 //! Adding partitions to topics (Kafka's `ReplicationControlManager.createPartitions`, KIP-195).
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
-use odradek_metadata::partition_record;
 use odradek_metadata::proto::record::Kind;
+use odradek_metadata::{PartitionRegistration, partition_record};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::error::ApiError;
@@ -27,7 +28,8 @@ impl Decider {
     ///
     /// # Errors
     /// By topic: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS (for coordinators' topics always), INVALID_REPLICA_ASSIGNMENT,
-    /// INVALID_REPLICATION_FACTOR, and INVALID_REQUEST for a topic that is named twice, which has one outcome at the start.
+    /// INVALID_REPLICATION_FACTOR, THROTTLING_QUOTA_EXCEEDED. At the start stand INVALID_REQUEST, once for a topic that is named
+    /// twice, and TOPIC_AUTHORIZATION_FAILED.
     /// POLICY_VIOLATION for every topic of the request when all together would get too many new partitions.
     pub fn create_partitions(
         &mut self,
@@ -37,19 +39,31 @@ impl Decider {
     ) -> Decision<Vec<TopicOutcome<()>>> {
         let mut draft = self.draft(context);
         let named_twice = named_twice(topics.iter().map(|topic| topic.topic.as_str()));
-        let distinct = || topics.iter().filter(|topic| !named_twice.contains(topic.topic.as_str()));
-        let additional = distinct().filter_map(|topic| {
+        let mut outcomes: Vec<_> = duplicates(&named_twice).collect();
+        let mut allowed = Vec::with_capacity(topics.len());
+        for topic in topics.iter().filter(|topic| !named_twice.contains(topic.topic.as_str())) {
+            match context.access.authorize(&self.overlay, Operation::Alter, Resource::Topic(&topic.topic)) {
+                Ok(()) => allowed.push(topic),
+                result => outcomes.push(TopicOutcome { name: topic.topic.clone(), result }),
+            }
+        }
+        let additional = allowed.iter().filter_map(|topic| {
             let existing = self.overlay.topic_by_name(&topic.topic)?.partition_count();
             Some(i64::from(topic.count) - i64::from(existing))
         });
         if let Err(error) = check_partitions_in_total(additional, "additional partitions") {
             return self.answer(all_refused(topics.iter().map(|topic| topic.topic.as_str()), &error));
         }
-        let mut outcomes: Vec<_> = duplicates(&named_twice).collect();
-        outcomes.extend(distinct().map(|topic| TopicOutcome {
-            name: topic.topic.clone(),
-            result: add_partitions(&mut draft, context, topic),
-        }));
+        for topic in allowed {
+            let result = new_partitions(&draft, context, topic).and_then(|records| {
+                if !validate_only {
+                    self.mutations.charge(&self.overlay, context, records.len())?;
+                }
+                records.into_iter().for_each(|record| draft.push(record));
+                Ok(())
+            });
+            outcomes.push(TopicOutcome { name: topic.topic.clone(), result });
+        }
         if validate_only { self.answer(outcomes) } else { self.decide(draft, outcomes) }
     }
 }
@@ -74,8 +88,9 @@ fn fixed_count(topic: &str) -> Option<&'static str> {
     }
 }
 
-fn add_partitions(draft: &mut Draft, context: &mut Context<'_>, wanted: &NewPartitions) -> Result<(), ApiError> {
-    let Some(topic) = draft.image.topic_by_name(&wanted.topic).cloned() else {
+/// The records of a topic's new partitions.
+fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitions) -> Result<Vec<Kind>, ApiError> {
+    let Some(topic) = draft.image.topic_by_name(&wanted.topic) else {
         let message = "This server does not host this topic-partition.";
         return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message));
     };
@@ -116,9 +131,8 @@ fn add_partitions(draft: &mut Draft, context: &mut Context<'_>, wanted: &NewPart
             partitions.collect::<Result<Vec<_>, ApiError>>()?
         }
     };
-    for (position, partition) in partitions.iter().enumerate() {
-        let index = PartitionIndex(existing + position as i32);
-        draft.push(Kind::Partition(partition_record(topic.id, index, partition)));
-    }
-    Ok(())
+    let record = |(index, partition): (i32, &PartitionRegistration)| {
+        Kind::Partition(partition_record(topic.id, PartitionIndex(index), partition))
+    };
+    Ok((existing..).zip(&partitions).map(record).collect())
 }

@@ -2,14 +2,19 @@
 //!
 //! A request may name many topics. Each has its own outcome, and the records of all successful ones are one entry of the log.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod deletion;
 
+use std::collections::BTreeSet;
+
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{
     DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, directory, partition_record,
 };
 
+pub use self::deletion::{DeletedTopic, TopicRef};
+use crate::access::Access;
 use crate::configs::{check_topic_configs, config_record};
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::error::ApiError;
@@ -47,29 +52,14 @@ pub struct TopicOutcome<T> {
     pub result: Result<T, ApiError>,
 }
 
-/// How a request names a topic.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum TopicRef {
-    Name(String),
-    Id(TopicId),
-}
-
-/// The outcome of deleting one topic.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DeletedTopic {
-    /// The topic's name and id, if they are known.
-    pub name: Option<String>,
-    pub id: TopicId,
-    pub result: Result<(), ApiError>,
-}
-
 impl Decider {
     /// Creates topics, or only validates the request.
     ///
     /// # Errors
     /// By topic: INVALID_TOPIC_EXCEPTION, TOPIC_ALREADY_EXISTS, INVALID_PARTITIONS, INVALID_REPLICATION_FACTOR,
-    /// INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, and INVALID_REQUEST for a topic that is named twice, which has one outcome at
-    /// the end. POLICY_VIOLATION for every topic of the request when all together have too many partitions.
+    /// INVALID_REPLICA_ASSIGNMENT, INVALID_CONFIG, THROTTLING_QUOTA_EXCEEDED. At the end follow INVALID_REQUEST, once for a
+    /// topic that is named twice, and TOPIC_AUTHORIZATION_FAILED. POLICY_VIOLATION for every topic of the request when all
+    /// together have too many partitions.
     pub fn create_topics(
         &mut self,
         context: &mut Context<'_>,
@@ -78,8 +68,10 @@ impl Decider {
     ) -> Decision<Vec<TopicOutcome<CreatedTopic>>> {
         let mut draft = self.draft(context);
         let named_twice = named_twice(topics.iter().map(|topic| topic.name.as_str()));
-        let distinct = || topics.iter().filter(|topic| !named_twice.contains(topic.name.as_str()));
-        let partitions = distinct().map(|topic| match (topic.assignments.len(), topic.partitions) {
+        let distinct = topics.iter().filter(|topic| !named_twice.contains(topic.name.as_str()));
+        let (allowed, denied): (Vec<_>, Vec<_>) =
+            distinct.partition(|topic| may_create(&self.overlay, &mut context.access, &topic.name));
+        let partitions = allowed.iter().map(|topic| match (topic.assignments.len(), topic.partitions) {
             (0, -1) => i64::from(self.settings.num_partitions),
             (0, wanted) => i64::from(wanted),
             (assigned, _) => assigned as i64,
@@ -87,22 +79,25 @@ impl Decider {
         if let Err(error) = check_partitions_in_total(partitions, "partitions") {
             return self.answer(all_refused(topics.iter().map(|topic| topic.name.as_str()), &error));
         }
-        let mut outcomes: Vec<_> = distinct()
+        let mut outcomes: Vec<_> = (allowed.into_iter())
             .map(|topic| TopicOutcome {
                 name: topic.name.clone(),
-                result: self.create_topic(&mut draft, context, topic),
+                result: self.create_topic(&mut draft, context, topic, validate_only),
             })
             .collect();
         outcomes.extend(duplicates(&named_twice));
+        let error = ApiError::new(ErrorCode::TopicAuthorizationFailed, "Authorization failed.");
+        outcomes.extend(all_refused(denied.iter().map(|topic| topic.name.as_str()), &error));
         if validate_only { self.answer(outcomes) } else { self.decide(draft, outcomes) }
     }
 
     /// Pushes all records of the topic, or none.
     fn create_topic(
-        &self,
+        &mut self,
         draft: &mut Draft,
         context: &mut Context<'_>,
         topic: &NewTopic,
+        validate_only: bool,
     ) -> Result<CreatedTopic, ApiError> {
         topic_name::check(&topic.name)?;
         if topic.name == topic_name::CLUSTER_METADATA {
@@ -124,6 +119,9 @@ impl Decider {
         let records = draft.records.len() + 1 + configs.len() + assignments.len();
         if records > RECORDS_PER_REQUEST_MAX {
             return Err(too_large());
+        }
+        if !validate_only {
+            self.mutations.charge(&self.overlay, context, assignments.len())?;
         }
         let id = self.new_topic_id(context);
         draft.push(Kind::Topic(proto::TopicRecord { name: topic.name.clone(), topic_id: id.0.to_vec() }));
@@ -175,72 +173,13 @@ impl Decider {
             }
         }
     }
+}
 
-    /// Deletes topics. Brokers remove the data when they apply the record.
-    ///
-    /// # Errors
-    /// By topic: UNKNOWN_TOPIC_OR_PARTITION by name, UNKNOWN_TOPIC_ID by id, TOPIC_DELETION_DISABLED, INVALID_REQUEST
-    /// for a topic that is named twice, which has one outcome.
-    pub fn delete_topics(&mut self, context: &mut Context<'_>, topics: &[TopicRef]) -> Decision<Vec<DeletedTopic>> {
-        let mut draft = self.draft(context);
-        let mut times = BTreeMap::<&TopicRef, usize>::new();
-        for topic in topics {
-            *times.entry(topic).or_default() += 1;
-        }
-        let by_name = |topic: &&TopicRef| match topic {
-            TopicRef::Name(name) => self.overlay.topic_id(name),
-            TopicRef::Id(_) => None,
-        };
-        let named: BTreeSet<TopicId> = times.keys().filter_map(by_name).collect();
-        let refused = |name: Option<&str>, id: TopicId, message: &str| DeletedTopic {
-            name: name.map(str::to_owned),
-            id,
-            result: Err(ApiError::new(ErrorCode::InvalidRequest, message)),
-        };
-        let outcomes = times.iter().filter_map(|(topic, count)| match topic {
-            TopicRef::Name(name) if *count > 1 => Some(refused(Some(name), TopicId::ZERO, "Duplicate topic name.")),
-            TopicRef::Id(id) if *count > 1 => Some(refused(None, *id, "Duplicate topic id.")),
-            TopicRef::Name(name) => match self.overlay.topic_id(name) {
-                Some(id) if times.contains_key(&TopicRef::Id(id)) => {
-                    let message = "The provided topic name maps to an ID that was already supplied.";
-                    Some(refused(Some(name), id, message))
-                }
-                _ => Some(self.delete_topic(&mut draft, topic)),
-            },
-            // The topic has its outcome under its name.
-            TopicRef::Id(id) if named.contains(id) => None,
-            TopicRef::Id(_) => Some(self.delete_topic(&mut draft, topic)),
-        });
-        let outcomes = outcomes.collect();
-        self.decide(draft, outcomes)
-    }
-
-    fn delete_topic(&self, draft: &mut Draft, topic: &TopicRef) -> DeletedTopic {
-        let found = match topic {
-            TopicRef::Name(name) => self.overlay.topic_by_name(name),
-            TopicRef::Id(id) => self.overlay.topic(*id),
-        };
-        let (name, id) = match (found, topic) {
-            (Some(found), _) => (Some(found.name.to_string()), found.id),
-            (None, TopicRef::Name(name)) => (Some(name.clone()), TopicId::ZERO),
-            (None, TopicRef::Id(id)) => (None, *id),
-        };
-        let refused = |code: ErrorCode, message: &str| Err(ApiError::new(code, message));
-        let result = match (found, topic) {
-            _ if !self.settings.delete_topic_enable => {
-                refused(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled: delete.topic.enable is false.")
-            }
-            (None, TopicRef::Name(_)) => {
-                refused(ErrorCode::UnknownTopicOrPartition, "This server does not host this topic-partition.")
-            }
-            (None, TopicRef::Id(_)) => refused(ErrorCode::UnknownTopicId, "This server does not host this topic ID."),
-            (Some(found), _) => {
-                draft.push(Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: found.id.0.to_vec() }));
-                Ok(())
-            }
-        };
-        DeletedTopic { name, id, result }
-    }
+/// The name of the metadata log passes: it is refused later, to every caller alike.
+fn may_create(image: &Image, access: &mut Access, name: &str) -> bool {
+    name == topic_name::CLUSTER_METADATA
+        || access.allows(image, Operation::Create, Resource::Cluster)
+        || access.authorize(image, Operation::Create, Resource::Topic(name)).is_ok()
 }
 
 fn manual_assignments(image: &Image, topic: &NewTopic) -> Result<Vec<PartitionRegistration>, ApiError> {

@@ -1,6 +1,7 @@
 //! UnregisterBroker in Kafka's encoding.
 
 use odradek_common::BrokerId;
+use odradek_common::security::{Operation, Resource};
 use odradek_wire::unregister_broker_request::UnregisterBrokerRequest;
 use odradek_wire::unregister_broker_response::UnregisterBrokerResponse;
 
@@ -12,7 +13,11 @@ impl Decider {
         context: &mut Context<'_>,
         request: UnregisterBrokerRequest,
     ) -> Decision<UnregisterBrokerResponse> {
-        self.unregister_broker(context, BrokerId(request.broker_id)).map(|result| {
+        let decision = match context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster) {
+            Ok(()) => self.unregister_broker(context, BrokerId(request.broker_id)),
+            refusal => self.answer(refusal),
+        };
+        decision.map(|result| {
             // On success Kafka sends the default message, which is empty.
             result.map_or_else(
                 |error| UnregisterBrokerResponse {

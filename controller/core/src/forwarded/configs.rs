@@ -1,6 +1,7 @@
 //! IncrementalAlterConfigs and AlterConfigs in Kafka's encoding.
 
 use odradek_common::ErrorCode;
+use odradek_common::security::{Operation, Resource};
 use odradek_metadata::{ConfigResource, ResourceType};
 use odradek_wire::{
     Str, alter_configs_request as replace_request, alter_configs_response as replace_response,
@@ -21,7 +22,8 @@ impl Decider {
         let (mut changes, mut names, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for resource in request.resources {
             let name = (resource.resource_type, resource.resource_name.clone());
-            match config_change(&resource) {
+            let named = self.authorized_resource(context, resource.resource_type, &resource.resource_name);
+            match named.and_then(|named| config_change(named, &resource)) {
                 Ok(change) => {
                     changes.push(change);
                     names.push(name);
@@ -51,7 +53,7 @@ impl Decider {
         let (mut replacements, mut names, mut refused) = (Vec::new(), Vec::new(), Vec::new());
         for resource in request.resources {
             let name = (resource.resource_type, resource.resource_name.clone());
-            match config_resource(resource.resource_type, &resource.resource_name) {
+            match self.authorized_resource(context, resource.resource_type, &resource.resource_name) {
                 Ok(parsed) => {
                     let configs = resource.configs.iter();
                     let configs = configs
@@ -75,17 +77,26 @@ impl Decider {
             replace_response::AlterConfigsResponse { responses: responses.collect(), ..Default::default() }
         })
     }
-}
 
-fn config_resource(kind: i8, name: &Str) -> Result<ConfigResource, ApiError> {
-    match ResourceType::from_code(i32::from(kind)) {
-        Some(kind) => Ok(ConfigResource { kind, name: name.as_str().into() }),
-        None => Err(ApiError::new(ErrorCode::InvalidRequest, format!("Unknown config resource type {kind}"))),
+    /// The resource with this type and name, if the caller may alter its configs.
+    fn authorized_resource(&self, context: &mut Context<'_>, kind: i8, name: &Str) -> Result<ConfigResource, ApiError> {
+        let Some(kind) = ResourceType::from_code(i32::from(kind)) else {
+            return Err(ApiError::new(ErrorCode::InvalidRequest, format!("Unknown config resource type {kind}")));
+        };
+        let resource = match kind {
+            ResourceType::Topic => Resource::Topic(name),
+            ResourceType::Group => Resource::Group(name),
+            _ => Resource::Cluster,
+        };
+        context.access.authorize(&self.overlay, Operation::AlterConfigs, resource)?;
+        Ok(ConfigResource { kind, name: name.as_str().into() })
     }
 }
 
-fn config_change(resource: &alter_request::AlterConfigsResource) -> Result<ConfigChange, ApiError> {
-    let named = config_resource(resource.resource_type, &resource.resource_name)?;
+fn config_change(
+    named: ConfigResource,
+    resource: &alter_request::AlterConfigsResource,
+) -> Result<ConfigChange, ApiError> {
     let operations = resource.configs.iter().map(|config| {
         let value = config.value.as_ref().map(|value| value.to_string());
         let operation = match (config.config_operation, value) {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicPartition};
 use odradek_wire::Str;
 use odradek_wire::elect_leaders_request::ElectLeadersRequest;
@@ -18,10 +19,16 @@ impl Decider {
         context: &mut Context<'_>,
         request: ElectLeadersRequest,
     ) -> Decision<ElectLeadersResponse> {
+        if let Err(error) = context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster) {
+            return self.answer(refused_election(&error, request));
+        }
         let election = match request.election_type {
             0 => ElectionType::Preferred,
             1 => ElectionType::Unclean,
-            unknown => return self.answer(unknown_election(unknown, request)),
+            unknown => {
+                let error = ApiError::new(ErrorCode::InvalidRequest, format!("Unknown election type {unknown}"));
+                return self.answer(refused_election(&error, request));
+            }
         };
         let result = |partition_id: i32, outcome: Result<(), ApiError>| {
             let (error_code, error_message) = error_fields(outcome);
@@ -66,13 +73,13 @@ impl Decider {
     }
 }
 
-/// The refusal of an election type that does not exist, for every partition of the request.
-fn unknown_election(kind: i8, request: ElectLeadersRequest) -> ElectLeadersResponse {
-    let error_code = ErrorCode::InvalidRequest.code();
+/// The refusal of a whole request, for each of its partitions.
+fn refused_election(error: &ApiError, request: ElectLeadersRequest) -> ElectLeadersResponse {
+    let error_code = error.code.code();
     let refused = |partition_id: i32| PartitionResult {
         partition_id,
         error_code,
-        error_message: Some(format!("Unknown election type {kind}").into()),
+        error_message: Some(error.message.as_str().into()),
         ..Default::default()
     };
     let results = request.topic_partitions.into_iter().flatten().map(|topic| ReplicaElectionResult {

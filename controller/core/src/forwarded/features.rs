@@ -1,5 +1,6 @@
 //! UpdateFeatures in Kafka's encoding.
 
+use odradek_common::security::{Operation, Resource};
 use odradek_wire::update_features_request::UpdateFeaturesRequest;
 use odradek_wire::update_features_response::{UpdatableFeatureResult, UpdateFeaturesResponse};
 
@@ -14,6 +15,10 @@ impl Decider {
         version: i16,
         request: UpdateFeaturesRequest,
     ) -> Decision<UpdateFeaturesResponse> {
+        if let refusal @ Err(_) = context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster) {
+            let (error_code, error_message) = error_fields(refusal);
+            return self.answer(UpdateFeaturesResponse { error_code, error_message, ..Default::default() });
+        }
         let updates: Vec<FeatureUpdate> = (request.feature_updates.iter())
             .map(|update| FeatureUpdate {
                 name: update.feature.to_string(),

@@ -1,5 +1,6 @@
 //! AlterPartitionReassignments and ListPartitionReassignments in Kafka's encoding.
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{PartitionIndex, TopicPartition};
 use odradek_metadata::Replicas;
 use odradek_wire::{
@@ -17,6 +18,14 @@ impl Decider {
         context: &mut Context<'_>,
         request: request::AlterPartitionReassignmentsRequest,
     ) -> Decision<response::AlterPartitionReassignmentsResponse> {
+        if let refusal @ Err(_) = context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster) {
+            let (error_code, error_message) = error_fields(refusal);
+            return self.answer(response::AlterPartitionReassignmentsResponse {
+                error_code,
+                error_message,
+                ..Default::default()
+            });
+        }
         if request.topics.is_empty() {
             return self.answer(response::AlterPartitionReassignmentsResponse::default());
         }
@@ -50,6 +59,22 @@ impl Decider {
                 ..Default::default()
             }
         })
+    }
+
+    pub(super) fn answer_list_partition_reassignments(
+        &self,
+        context: &mut Context<'_>,
+        request: list_request::ListPartitionReassignmentsRequest,
+    ) -> Decision<list_response::ListPartitionReassignmentsResponse> {
+        if let refusal @ Err(_) = context.access.authorize(&self.overlay, Operation::Describe, Resource::Cluster) {
+            let (error_code, error_message) = error_fields(refusal);
+            return self.answer(list_response::ListPartitionReassignmentsResponse {
+                error_code,
+                error_message,
+                ..Default::default()
+            });
+        }
+        self.answer_list_reassignments(request)
     }
 
     pub(super) fn answer_list_reassignments(

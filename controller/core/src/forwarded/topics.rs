@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use odradek_common::config::{broker_synonym, topic_definitions};
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, PartitionIndex, TopicId};
 use odradek_metadata::{ConfigResource, Image};
 use odradek_wire::{
@@ -11,6 +12,7 @@ use odradek_wire::{
 };
 
 use super::{broker_ids, error_fields};
+use crate::access::Access;
 use crate::create_partitions::NewPartitions;
 use crate::decider::{Context, Decider, Decision};
 use crate::settings::Settings;
@@ -24,14 +26,15 @@ impl Decider {
     ) -> Decision<create_topics_response::CreateTopicsResponse> {
         let topics: Vec<NewTopic> = request.topics.into_iter().map(new_topic).collect();
         let decision = self.create_topics(context, &topics, request.validate_only);
-        let (image, settings) = (&self.overlay, &self.settings);
+        let (image, settings, access) = (&self.overlay, &self.settings, &context.access);
         let by_name: BTreeMap<&str, &NewTopic> = topics.iter().map(|topic| (topic.name.as_str(), topic)).collect();
         decision.map(|outcomes| create_topics_response::CreateTopicsResponse {
             topics: (outcomes.into_iter())
                 .filter_map(|outcome| {
-                    Some(created_topic(image, settings, by_name.get(outcome.name.as_str())?, outcome))
+                    Some(created_topic(image, settings, access, by_name.get(outcome.name.as_str())?, outcome))
                 })
                 .collect(),
+            throttle_time_ms: access.throttle_time_ms(),
             ..Default::default()
         })
     }
@@ -81,7 +84,8 @@ impl Decider {
                 }
             });
             let responses = refused.into_iter().chain(deleted).collect();
-            delete_topics_response::DeleteTopicsResponse { responses, ..Default::default() }
+            let throttle_time_ms = context.access.throttle_time_ms();
+            delete_topics_response::DeleteTopicsResponse { responses, throttle_time_ms, ..Default::default() }
         })
     }
 
@@ -108,7 +112,11 @@ impl Decider {
                     ..Default::default()
                 }
             });
-            create_partitions_response::CreatePartitionsResponse { results: results.collect(), ..Default::default() }
+            create_partitions_response::CreatePartitionsResponse {
+                results: results.collect(),
+                throttle_time_ms: context.access.throttle_time_ms(),
+                ..Default::default()
+            }
         })
     }
 }
@@ -132,6 +140,7 @@ fn new_topic(topic: create_topics_request::CreatableTopic) -> NewTopic {
 fn created_topic(
     image: &Image,
     settings: &Settings,
+    access: &Access,
     topic: &NewTopic,
     outcome: TopicOutcome<CreatedTopic>,
 ) -> create_topics_response::CreatableTopicResult {
@@ -146,6 +155,18 @@ fn created_topic(
             configs: Some(Vec::new()),
             ..Default::default()
         },
+        Ok(created) if !access.allows(image, Operation::DescribeConfigs, Resource::Topic(&topic.name)) => {
+            create_topics_response::CreatableTopicResult {
+                name,
+                topic_id: created.id,
+                error_message: None,
+                topic_config_error_code: ErrorCode::TopicAuthorizationFailed.code(),
+                num_partitions: -1,
+                replication_factor: -1,
+                configs: Some(Vec::new()),
+                ..Default::default()
+            }
+        }
         Ok(created) => create_topics_response::CreatableTopicResult {
             name,
             topic_id: created.id,

@@ -1,0 +1,136 @@
+//! Deleting topics, by name or by id (Kafka's `ControllerApis.deleteTopics`).
+//!
+//! A caller that may not describe a topic learns neither whether its name exists, nor the name behind its id.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_common::security::{Operation, Resource};
+use odradek_common::{ErrorCode, TopicId};
+use odradek_metadata::proto::{self, record::Kind};
+
+use crate::access::Access;
+use crate::decider::{Context, Decider, Decision, Draft};
+use crate::error::ApiError;
+
+/// How a request names a topic.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TopicRef {
+    Name(String),
+    Id(TopicId),
+}
+
+/// The outcome of deleting one topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DeletedTopic {
+    /// The topic's name and id, if they are known.
+    pub name: Option<String>,
+    pub id: TopicId,
+    pub result: Result<(), ApiError>,
+}
+
+impl Decider {
+    /// Deletes topics. Brokers remove the data when they apply the record.
+    ///
+    /// # Errors
+    /// By topic: TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION by name, UNKNOWN_TOPIC_ID by id,
+    /// TOPIC_DELETION_DISABLED, THROTTLING_QUOTA_EXCEEDED, INVALID_REQUEST for a topic that is named twice, which has one outcome.
+    pub fn delete_topics(&mut self, context: &mut Context<'_>, topics: &[TopicRef]) -> Decision<Vec<DeletedTopic>> {
+        let mut draft = self.draft(context);
+        let mut times = BTreeMap::<&TopicRef, usize>::new();
+        for topic in topics {
+            *times.entry(topic).or_default() += 1;
+        }
+        let mut outcomes = Vec::with_capacity(times.len());
+        // Names sort before ids. A topic with both has its outcome under its name.
+        let mut named_too = BTreeSet::new();
+        for (topic, count) in &times {
+            let invalid = |message: &str| Err(ApiError::new(ErrorCode::InvalidRequest, message));
+            let outcome = match topic {
+                TopicRef::Name(_) if *count > 1 => topic.outcome(invalid("Duplicate topic name.")),
+                TopicRef::Id(_) if *count > 1 => topic.outcome(invalid("Duplicate topic id.")),
+                TopicRef::Id(id) if named_too.contains(id) => continue,
+                _ => match (self.refusal_to_delete(&mut context.access, topic), self.id_of_name(topic)) {
+                    (Some(refusal), _) => refusal,
+                    (None, Some(id)) if times.contains_key(&TopicRef::Id(id)) => {
+                        named_too.insert(id);
+                        let result = invalid("The provided topic name maps to an ID that was already supplied.");
+                        DeletedTopic { id, ..topic.outcome(result) }
+                    }
+                    (None, _) => self.delete_topic(&mut draft, context, topic),
+                },
+            };
+            outcomes.push(outcome);
+        }
+        self.decide(draft, outcomes)
+    }
+
+    fn id_of_name(&self, topic: &TopicRef) -> Option<TopicId> {
+        match topic {
+            TopicRef::Name(name) => self.overlay.topic_id(name),
+            TopicRef::Id(_) => None,
+        }
+    }
+
+    /// The outcome for a caller that may not delete this topic.
+    fn refusal_to_delete(&self, access: &mut Access, topic: &TopicRef) -> Option<DeletedTopic> {
+        let image = &self.overlay;
+        if access.allows(image, Operation::Delete, Resource::Cluster) {
+            return None;
+        }
+        if !self.settings.delete_topic_enable {
+            return Some(topic.outcome(Err(deletion_disabled())));
+        }
+        match topic {
+            TopicRef::Name(name) => {
+                let mut result = access.authorize(image, Operation::Describe, Resource::Topic(name));
+                if result.is_ok() && image.topic_id(name).is_some() {
+                    result = access.authorize(image, Operation::Delete, Resource::Topic(name));
+                }
+                result.is_err().then(|| topic.outcome(result))
+            }
+            TopicRef::Id(id) => {
+                let name = &*image.topic(*id)?.name;
+                let error = access.authorize(image, Operation::Delete, Resource::Topic(name)).err()?;
+                let name = access.allows(image, Operation::Describe, Resource::Topic(name)).then(|| name.to_owned());
+                Some(DeletedTopic { name, ..topic.outcome(Err(error)) })
+            }
+        }
+    }
+
+    fn delete_topic(&mut self, draft: &mut Draft, context: &mut Context<'_>, topic: &TopicRef) -> DeletedTopic {
+        let (found, unknown, message) = match topic {
+            TopicRef::Name(name) => (
+                self.overlay.topic_by_name(name),
+                ErrorCode::UnknownTopicOrPartition,
+                "This server does not host this topic-partition.",
+            ),
+            TopicRef::Id(id) => {
+                (self.overlay.topic(*id), ErrorCode::UnknownTopicId, "This server does not host this topic ID.")
+            }
+        };
+        let result = match found {
+            _ if !self.settings.delete_topic_enable => Err(deletion_disabled()),
+            None => Err(ApiError::new(unknown, message)),
+            Some(found) => self.mutations.charge(&self.overlay, context, found.partition_count() as usize),
+        };
+        let Some(found) = found else { return topic.outcome(result) };
+        if result.is_ok() {
+            draft.push(Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: found.id.0.to_vec() }));
+        }
+        DeletedTopic { name: Some(found.name.to_string()), id: found.id, result }
+    }
+}
+
+impl TopicRef {
+    /// An outcome that names the topic only as the request did.
+    fn outcome(&self, result: Result<(), ApiError>) -> DeletedTopic {
+        match self {
+            Self::Name(name) => DeletedTopic { name: Some(name.clone()), id: TopicId::ZERO, result },
+            Self::Id(id) => DeletedTopic { name: None, id: *id, result },
+        }
+    }
+}
+
+fn deletion_disabled() -> ApiError {
+    ApiError::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled: delete.topic.enable is false.")
+}
