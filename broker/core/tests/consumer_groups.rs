@@ -25,7 +25,7 @@ use odradek_broker_core::coordinator::{Completion, InTransaction, Runtime, Runti
 use odradek_broker_core::group::{
     Assigned, Assignor, BoundedTime, ConsumerConfig, ConsumerGroup, ConsumerRecord, GroupClient, GroupConfig,
     GroupQuery, GroupRecord, GroupRequest, GroupResponse, GroupShard, MemberState, MigrationPolicy, Partitions,
-    RebalanceHistory,
+    RebalanceHistory, TopicFilter,
 };
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::{Instant, Now, Timestamp};
@@ -180,6 +180,10 @@ impl<'a> Words<'a> {
             client_id: self.named.get("client").copied().unwrap_or("app").to_owned(),
             host: "/127.0.0.1".to_owned(),
             api_version: self.named_number("version", 1),
+            topics: self.named.get("hidden").map_or_else(TopicFilter::default, |hidden| {
+                let hidden = hidden.to_string();
+                TopicFilter::new(move |topic| topic != hidden)
+            }),
         }
     }
 }

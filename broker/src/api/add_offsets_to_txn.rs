@@ -7,7 +7,7 @@ use std::sync::Arc;
 use odradek_broker_core::group::OFFSETS_TOPIC;
 use odradek_broker_core::transaction::{Producer, TransactionVersion};
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
-use odradek_wire::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use odradek_wire::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, ApiKey};
 
 use super::add_partitions_to_txn::PRODUCER_FENCED;
 use super::dispatch::ClientRequest;
@@ -19,10 +19,15 @@ impl Api {
         client_request: ClientRequest<AddOffsetsToTxnRequest>,
     ) -> HandlerOutcome<AddOffsetsToTxnResponse> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        if !self.allows(&context, Operation::Write, Resource::TransactionalId(&request.transactional_id)) {
+        if !self.authorize(
+            &context,
+            ApiKey::AddOffsetsToTxn,
+            Operation::Write,
+            Resource::TransactionalId(&request.transactional_id),
+        ) {
             return HandlerOutcome::Done(answer(ErrorCode::TransactionalIdAuthorizationFailed));
         }
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::AddOffsetsToTxn, Operation::Read, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(answer(ErrorCode::GroupAuthorizationFailed));
         }
         if request.transactional_id.is_empty() {

@@ -11,7 +11,7 @@ use odradek_wire::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPa
 use odradek_wire::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
-use odradek_wire::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, Str};
+use odradek_wire::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, ApiKey, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource, metadata};
@@ -42,7 +42,7 @@ impl Api {
                 ..AddPartitionsToTxnResponse::default()
             });
         }
-        if !self.allows(&context, Operation::ClusterAction, Resource::Cluster) {
+        if !self.authorize(&context, ApiKey::AddPartitionsToTxn, Operation::ClusterAction, Resource::Cluster) {
             let error_code = ErrorCode::ClusterAuthorizationFailed.code();
             return HandlerOutcome::Done(AddPartitionsToTxnResponse {
                 error_code,
@@ -72,7 +72,9 @@ impl Api {
         } = transaction;
         let is_client = version < FROM_BROKERS;
         let id = transactional_id.detached();
-        if is_client && !self.allows(context, Operation::Write, Resource::TransactionalId(&id)) {
+        if is_client
+            && !self.authorize(context, ApiKey::AddPartitionsToTxn, Operation::Write, Resource::TransactionalId(&id))
+        {
             return HandlerOutcome::Done(same_for_all(id, &topics, ErrorCode::TransactionalIdAuthorizationFailed));
         }
         // All partitions are added, or none.
@@ -124,8 +126,14 @@ impl Api {
             let found = image.topic_by_name(&topic.name);
             // Clients write to internal topics through AddOffsetsToTxn alone.
             let is_internal = metadata::is_internal(&topic.name);
-            let allowed =
-                !is_client || (!is_internal && self.allows(context, Operation::Write, Resource::Topic(&topic.name)));
+            let allowed = !is_client
+                || (!is_internal
+                    && self.authorize(
+                        context,
+                        ApiKey::AddPartitionsToTxn,
+                        Operation::Write,
+                        Resource::Topic(&topic.name),
+                    ));
             let error_of = |index: &i32| match found {
                 _ if !allowed => ErrorCode::TopicAuthorizationFailed,
                 Some(found) if found.partition(PartitionIndex(*index)).is_some() => ErrorCode::None,

@@ -7,11 +7,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicPartition};
-use odradek_wire::Str;
 use odradek_wire::alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
 use odradek_wire::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsResponse,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -29,7 +29,7 @@ impl Api {
                 targets.extend(topic.partitions.iter().map(|index| ((topic.name.clone(), *index), dir.path.clone())));
             }
         }
-        if !self.allows(&context, Operation::Alter, Resource::Cluster) {
+        if !self.authorize(&context, ApiKey::AlterReplicaLogDirs, Operation::Alter, Resource::Cluster) {
             let refused = targets.into_keys().map(|key| (key, ErrorCode::ClusterAuthorizationFailed));
             return HandlerOutcome::Done(response(refused));
         }

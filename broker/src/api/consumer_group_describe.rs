@@ -5,7 +5,7 @@ use std::sync::Arc;
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
 use odradek_wire::consumer_group_describe_response::DescribedGroup;
-use odradek_wire::{ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Str};
+use odradek_wire::{ApiKey, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, Str};
 
 use super::authorizer::authorized_operations;
 use super::dispatch::ClientRequest;
@@ -40,7 +40,7 @@ impl Api {
         id: Str,
         tells_operations: bool,
     ) -> HandlerOutcome<DescribedGroup> {
-        if !self.allows(context, Operation::Describe, Resource::Group(&id)) {
+        if !self.authorize(context, ApiKey::ConsumerGroupDescribe, Operation::Describe, Resource::Group(&id)) {
             return HandlerOutcome::Done(failed(id, ErrorCode::GroupAuthorizationFailed));
         }
         if id.is_empty() {
@@ -74,12 +74,15 @@ impl Api {
         })
     }
 
-    /// Whether the client may describe all topics that members are subscribed to or assigned.
+    /// Whether the client may describe all topics in the members' assignments. As in Kafka, a subscription is no secret.
     fn may_see_topics(&self, context: &RequestContext, group: &DescribedGroup) -> bool {
         group.members.iter().all(|member| {
-            let had = member.assignment.topic_partitions.iter().chain(&member.target_assignment.topic_partitions);
-            let mut names = member.subscribed_topic_names.iter().chain(had.map(|topic| &topic.topic_name));
-            names.all(|name| self.allows(context, Operation::Describe, Resource::Topic(name)))
+            let mut topics =
+                member.assignment.topic_partitions.iter().chain(&member.target_assignment.topic_partitions);
+            topics.all(|topic| {
+                let topic = Resource::Topic(&topic.topic_name);
+                self.authorize(context, ApiKey::ConsumerGroupDescribe, Operation::Describe, topic)
+            })
         })
     }
 }

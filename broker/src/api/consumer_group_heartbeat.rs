@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use odradek_broker_core::group::{GroupRequest, GroupResponse};
+use odradek_broker_core::group::{GroupRequest, GroupResponse, TopicFilter};
 use odradek_common::ErrorCode;
-use odradek_wire::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
+use odradek_wire::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
@@ -32,15 +32,28 @@ impl Api {
         if !self.serves_consumer_groups() {
             return HandlerOutcome::Done(answer(ErrorCode::UnsupportedVersion));
         }
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(
+            &context,
+            ApiKey::ConsumerGroupHeartbeat,
+            Operation::Read,
+            Resource::Group(&request.group_id),
+        ) {
             return HandlerOutcome::Done(answer(ErrorCode::GroupAuthorizationFailed));
         }
         let mut names = request.subscribed_topic_names.iter().flatten();
-        if !names.all(|name| self.allows(&context, Operation::Describe, Resource::Topic(name))) {
+        if !names.all(|name| {
+            self.authorize(&context, ApiKey::ConsumerGroupHeartbeat, Operation::Describe, Resource::Topic(name))
+        }) {
             return HandlerOutcome::Done(answer(ErrorCode::TopicAuthorizationFailed));
         }
         let group_id = request.group_id.clone();
-        let request = GroupRequest::ConsumerHeartbeat(group_client(&context, version), self.cache.image(), request);
+        let mut client = group_client(&context, version);
+        if !self.authorizer.is_super_user(&context) {
+            let authorizer = self.authorizer.clone();
+            client.topics =
+                TopicFilter::new(move |name| authorizer.allows(&context, Operation::Describe, Resource::Topic(name)));
+        }
+        let request = GroupRequest::ConsumerHeartbeat(client, self.cache.image(), request);
         let outcome: HandlerOutcome<_> = self.groups.request(&group_id, request).into();
         drop((permit, group_id));
         outcome.map(|answered| match answered {

@@ -2,6 +2,8 @@
 //! topic is unknown, and the client finds it when it retries.
 //!
 //! The controllers choose the numbers of partitions and replicas, unless this broker's own file does (KAFKA-19655).
+//!
+//! A topic is created with its client's rights and quota. The topics of coordinators are created with the broker's.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,6 +11,7 @@ use std::time::Duration;
 
 use odradek_broker_core::group::OFFSETS_TOPIC;
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
+use odradek_common::ErrorCode;
 use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use odradek_wire::create_topics_response::CreateTopicsResponse;
@@ -85,15 +88,19 @@ impl Api {
         let mut body = Encoder::new();
         request.encode(&mut body, VERSION).map_err(|error| error.to_string())?;
         let body = body.into_bytes().unwrap_or_default();
+        let mut sender = self.forwarded_context(context);
+        sender.is_for_broker = matches!(name.as_str(), OFFSETS_TOPIC | TRANSACTIONS_TOPIC);
         let forwarded = self
-            .ask_controller(context, CreateTopicsRequest::API_KEY, VERSION, body, PATIENCE)
+            .ask_controller_as(sender, CreateTopicsRequest::API_KEY, VERSION, body, PATIENCE)
             .await
             .map_err(|error| error.to_string())?;
         let response = CreateTopicsResponse::decode(&mut Decoder::new(forwarded.body), VERSION);
         let response = response.map_err(|error| error.to_string())?;
         match response.topics.first() {
+            // The client's retries create the topic as soon as its quota allows.
+            Some(topic) if topic.error_code == ErrorCode::ThrottlingQuotaExceeded.code() => Ok(()),
             Some(topic) if topic.error_code != 0 => {
-                let code = odradek_common::ErrorCode::from_code(topic.error_code);
+                let code = ErrorCode::from_code(topic.error_code);
                 Err(format!("{code}: {}", topic.error_message.as_deref().unwrap_or_default()))
             }
             _ => Ok(()),

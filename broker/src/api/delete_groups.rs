@@ -6,7 +6,7 @@ use std::sync::Arc;
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
 use odradek_wire::delete_groups_response::DeletableGroupResult;
-use odradek_wire::{DeleteGroupsRequest, DeleteGroupsResponse, Str};
+use odradek_wire::{ApiKey, DeleteGroupsRequest, DeleteGroupsResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -23,7 +23,7 @@ impl Api {
             if !seen.insert(id.clone()) {
                 continue;
             }
-            if !self.allows(&context, Operation::Delete, Resource::Group(&id)) {
+            if !self.authorize(&context, ApiKey::DeleteGroups, Operation::Delete, Resource::Group(&id)) {
                 results.push(HandlerOutcome::Done(result(id, ErrorCode::GroupAuthorizationFailed)));
                 continue;
             }

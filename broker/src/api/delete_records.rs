@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
-use odradek_wire::Str;
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
 use odradek_wire::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsResponse, DeleteRecordsTopicResult,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
+use super::{Api, HandlerOutcome, Operation, Resource};
 
 /// Keeps each partition once, with the last offset that the request has for it, and no topic without partitions, as Kafka does by
 /// putting the request into a map.
@@ -46,7 +46,15 @@ impl Api {
         // One result for each partition. Those of deletions are filled in when they are done.
         let (mut response, mut entries, mut places) = (DeleteRecordsResponse::default(), Vec::new(), Vec::new());
         for (topic_at, named) in once_each(request.topics).into_iter().enumerate() {
-            let topic = image.topic_by_name(&named.name).map(|topic| &**topic);
+            let topic = match self.authorize(
+                &context,
+                ApiKey::DeleteRecords,
+                Operation::Delete,
+                Resource::Topic(&named.name),
+            ) {
+                true => image.topic_by_name(&named.name).ok_or(ErrorCode::UnknownTopicOrPartition),
+                false => Err(ErrorCode::TopicAuthorizationFailed),
+            };
             let mut results = Vec::with_capacity(named.partitions.len());
             for (partition_at, partition) in named.partitions.iter().enumerate() {
                 let mut result = DeleteRecordsPartitionResult {
@@ -54,7 +62,7 @@ impl Api {
                     low_watermark: -1,
                     ..DeleteRecordsPartitionResult::default()
                 };
-                match self.deletable(&context, &named.name, topic, partition.partition_index) {
+                match deletable(topic, partition.partition_index) {
                     Ok(id) => {
                         entries.push((id, Offset(partition.offset)));
                         places.push((topic_at, partition_at));
@@ -81,25 +89,17 @@ impl Api {
             response
         })
     }
+}
 
-    fn deletable(
-        &self,
-        context: &RequestContext,
-        name: &str,
-        topic: Option<&Topic>,
-        index: i32,
-    ) -> Result<TopicIdPartition, ErrorCode> {
-        if !self.allows(context, Operation::Delete, Resource::Topic(name)) {
-            return Err(ErrorCode::TopicAuthorizationFailed);
-        }
-        let partition = PartitionIndex(index);
-        let topic = topic.filter(|topic| topic.partition(partition).is_some());
-        let topic = topic.ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        if topic.is_internal() {
-            return Err(ErrorCode::InvalidTopicException);
-        }
-        Ok(TopicIdPartition { topic_id: topic.id, partition })
+fn deletable(topic: Result<&Arc<Topic>, ErrorCode>, index: i32) -> Result<TopicIdPartition, ErrorCode> {
+    let (topic, partition) = (topic?, PartitionIndex(index));
+    if topic.partition(partition).is_none() {
+        return Err(ErrorCode::UnknownTopicOrPartition);
     }
+    if topic.is_internal() {
+        return Err(ErrorCode::InvalidTopicException);
+    }
+    Ok(TopicIdPartition { topic_id: topic.id, partition })
 }
 
 #[cfg(test)]

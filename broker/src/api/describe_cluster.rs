@@ -8,9 +8,8 @@ use odradek_metadata::Image;
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
-use odradek_wire::{RawTaggedField, own};
+use odradek_wire::{ApiKey, RawTaggedField, own};
 
-use super::authorizer::authorized_operations;
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
@@ -31,10 +30,8 @@ impl Api {
             ..DescribeClusterResponse::default()
         };
         let response = match request.endpoint_type {
-            BROKERS if self.allows(&context, Operation::Describe, Resource::Cluster) => {
-                self.cluster(&context, &request)
-            }
-            BROKERS => error(ErrorCode::ClusterAuthorizationFailed, "describing the cluster is not allowed".to_owned()),
+            // The brokers are no secret: Metadata lists them, too.
+            BROKERS => self.cluster(&context, &request),
             CONTROLLERS => error(
                 ErrorCode::MismatchedEndpointType,
                 "The request was sent to an endpoint of type BROKER, but we wanted an endpoint of type CONTROLLER"
@@ -45,7 +42,9 @@ impl Api {
         match NodeQuery::of(&request).filter(|_| response.error_code == 0) {
             None => HandlerOutcome::Done(response),
             // Logs name the topics, groups and clients of all users, so only the cluster's administrators may read them.
-            Some(query) if self.allows(&context, Operation::Alter, Resource::Cluster) => self.diagnose(query, response),
+            Some(query) if self.authorize(&context, ApiKey::DescribeCluster, Operation::Alter, Resource::Cluster) => {
+                self.diagnose(query, response)
+            }
             Some(_) => HandlerOutcome::Done(error(
                 ErrorCode::ClusterAuthorizationFailed,
                 "diagnostics need the permission Alter on the cluster".to_owned(),
@@ -99,11 +98,13 @@ impl Api {
             ..DescribeClusterResponse::default()
         };
         if request.include_cluster_authorized_operations {
-            response.cluster_authorized_operations =
-                authorized_operations(&*self.authorizer, context, Resource::Cluster);
+            response.cluster_authorized_operations = self.cluster_operations(context);
         }
-        if own::field(&request.unknown_tagged_fields, own::TRAFFIC).is_some() {
-            response.unknown_tagged_fields.push(RawTaggedField { tag: own::TRAFFIC, data: self.describe_traffic() });
+        if own::field(&request.unknown_tagged_fields, own::TRAFFIC).is_some()
+            && self.authorize(context, ApiKey::DescribeCluster, Operation::Describe, Resource::Cluster)
+        {
+            let data = self.describe_traffic(context);
+            response.unknown_tagged_fields.push(RawTaggedField { tag: own::TRAFFIC, data });
         }
         response
     }

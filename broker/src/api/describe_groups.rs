@@ -7,7 +7,7 @@ use odradek_broker_core::group::{Cause, GroupQuery, GroupRequest, GroupResponse,
 use odradek_common::ErrorCode;
 use odradek_proto::admin as proto;
 use odradek_wire::describe_groups_response::DescribedGroup;
-use odradek_wire::{DescribeGroupsRequest, DescribeGroupsResponse, RawTaggedField, Str, own};
+use odradek_wire::{ApiKey, DescribeGroupsRequest, DescribeGroupsResponse, RawTaggedField, Str, own};
 use prost::Message as _;
 
 use super::authorizer::authorized_operations;
@@ -25,7 +25,7 @@ impl Api {
         let groups = request.groups.into_iter().map(|id| {
             let mut group = self.describe_group(&context, version, id, tells_operations);
             if tells_history && group.error_code != ErrorCode::GroupAuthorizationFailed.code() {
-                group.unknown_tagged_fields.extend(self.history(&group.group_id));
+                group.unknown_tagged_fields.extend(self.history(&context, &group.group_id));
             }
             group
         });
@@ -34,9 +34,15 @@ impl Api {
     }
 
     /// The journal of a group of either protocol. It is in the coordinator's memory, so that the response is immediate.
-    fn history(&self, id: &Str) -> Option<RawTaggedField> {
+    /// Moves in topics that the client may not describe are left out.
+    fn history(&self, context: &RequestContext, id: &Str) -> Option<RawTaggedField> {
         match self.groups.request(id, GroupRequest::History(id.detached())).into() {
-            HandlerOutcome::Done(Ok(GroupResponse::History(Some(history)))) => {
+            HandlerOutcome::Done(Ok(GroupResponse::History(Some(mut history)))) => {
+                for entry in &mut history.entries {
+                    entry
+                        .moves
+                        .retain(|moved| self.allows(context, Operation::Describe, Resource::Topic(&moved.topic)));
+                }
                 Some(RawTaggedField { tag: own::HISTORY, data: to_proto(*history).encode_to_vec().into() })
             }
             _ => None,
@@ -50,7 +56,7 @@ impl Api {
         id: Str,
         tells_operations: bool,
     ) -> DescribedGroup {
-        if !self.allows(context, Operation::Describe, Resource::Group(&id)) {
+        if !self.authorize(context, ApiKey::DescribeGroups, Operation::Describe, Resource::Group(&id)) {
             return failed(id, ErrorCode::GroupAuthorizationFailed);
         }
         let query = GroupQuery::Describe { groups: vec![id.clone()], api_version: version };

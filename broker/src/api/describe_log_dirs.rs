@@ -7,11 +7,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
-use odradek_wire::Str;
 use odradek_wire::describe_log_dirs_request::DescribeLogDirsRequest;
 use odradek_wire::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -23,7 +23,7 @@ impl Api {
         client_request: ClientRequest<DescribeLogDirsRequest>,
     ) -> HandlerOutcome<DescribeLogDirsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
-        if !self.allows(&context, Operation::Describe, Resource::Cluster) {
+        if !self.authorize(&context, ApiKey::DescribeLogDirs, Operation::Describe, Resource::Cluster) {
             let error_code = ErrorCode::ClusterAuthorizationFailed.code();
             return HandlerOutcome::Done(DescribeLogDirsResponse { error_code, ..DescribeLogDirsResponse::default() });
         }

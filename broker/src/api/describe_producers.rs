@@ -5,15 +5,18 @@
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
-use odradek_wire::Str;
 use odradek_wire::describe_producers_request::DescribeProducersRequest;
 use odradek_wire::describe_producers_response::{
     DescribeProducersResponse, PartitionResponse, ProducerState, TopicResponse,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource, topic_name};
 use crate::replica::ActiveProducer;
+
+/// A partition's error with its message.
+type ProducersRefusal = (ErrorCode, Option<Str>);
 
 impl Api {
     pub(super) fn describe_producers(
@@ -22,8 +25,9 @@ impl Api {
     ) -> HandlerOutcome<DescribeProducersResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
         let topics = request.topics.into_iter().map(|topic| {
+            let checked = self.check_producers_topic(&context, &topic.name);
             let partitions = topic.partition_indexes.iter().map(|index| {
-                let producers = self.producers(&context, &topic.name, *index);
+                let producers = checked.clone().and_then(|()| self.producers(&topic.name, *index));
                 partition_response(*index, producers)
             });
             let partitions = partitions.collect();
@@ -35,19 +39,17 @@ impl Api {
         })
     }
 
-    fn producers(
-        &self,
-        context: &RequestContext,
-        name: &str,
-        index: i32,
-    ) -> Result<Vec<ActiveProducer>, (ErrorCode, Option<Str>)> {
-        let refused = |code: ErrorCode, message: &str| (code, Some(Str::from(message)));
+    fn check_producers_topic(&self, context: &RequestContext, name: &str) -> Result<(), ProducersRefusal> {
         if let Some(problem) = topic_name::problem(name) {
             return Err(refused(ErrorCode::InvalidTopicException, &problem));
         }
-        if !self.allows(context, Operation::Read, Resource::Topic(name)) {
+        if !self.authorize(context, ApiKey::DescribeProducers, Operation::Read, Resource::Topic(name)) {
             return Err(refused(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."));
         }
+        Ok(())
+    }
+
+    fn producers(&self, name: &str, index: i32) -> Result<Vec<ActiveProducer>, ProducersRefusal> {
         let image = self.cache.image();
         let Some(topic) = image.topic_by_name(name) else {
             let message = "This server does not host this topic-partition.";
@@ -62,9 +64,13 @@ impl Api {
     }
 }
 
+fn refused(code: ErrorCode, message: &str) -> ProducersRefusal {
+    (code, Some(Str::from(message)))
+}
+
 fn partition_response(
     partition_index: i32,
-    producers: Result<Vec<ActiveProducer>, (ErrorCode, Option<Str>)>,
+    producers: Result<Vec<ActiveProducer>, ProducersRefusal>,
 ) -> PartitionResponse {
     match producers {
         Ok(producers) => PartitionResponse {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
-use odradek_wire::Str;
 use odradek_wire::describe_topic_partitions_request::DescribeTopicPartitionsRequest;
 use odradek_wire::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponse, DescribeTopicPartitionsResponsePartition,
     DescribeTopicPartitionsResponseTopic,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::authorizer::authorized_operations;
 use super::counters::ErrorTally;
@@ -37,25 +37,16 @@ impl Api {
         if !is_large {
             return HandlerOutcome::Done(encode(envelope, &self.describe_page(&context, &request, &image).into()));
         }
-        let listener = context.listener.clone();
-        match self.authorizer.audience(&context) {
-            Some(audience) => {
-                let key = ResponseKey { api_key: envelope.api_key, version, body, listener, audience };
-                let page = self.shared_response(key, move |api, image| {
-                    let page = api.describe_page(&context, &request, image);
-                    Some((encode_body(&page, version)?, ErrorTally::of(&page, version)))
-                });
-                page.map(move |page| {
-                    let reply = page.and_then(|(page, errors)| encode_around(envelope, [Part::Shared(page)], errors));
-                    reply.unwrap_or(RequestOutcome::Close)
-                })
-            }
-            None => {
-                let (api, world) = (self.clone(), self.world.clone());
-                let build = move || encode(envelope, &api.describe_page(&context, &request, &api.cache.image()).into());
-                HandlerOutcome::waiting(async move { world.on_disk(build).await })
-            }
-        }
+        let (listener, audience) = (context.listener.clone(), self.authorizer.audience(&context));
+        let key = ResponseKey { api_key: envelope.api_key, version, body, listener, audience };
+        let page = self.shared_response(key, move |api, image| {
+            let page = api.describe_page(&context, &request, image);
+            Some((encode_body(&page, version)?, ErrorTally::of(&page, version)))
+        });
+        page.map(move |page| {
+            let reply = page.and_then(|(page, errors)| encode_around(envelope, [Part::Shared(page)], errors));
+            reply.unwrap_or(RequestOutcome::Close)
+        })
     }
 
     fn describe_page(
@@ -85,10 +76,12 @@ impl Api {
         let mut page = Page { image, listener: &context.listener, left: limit, response: Default::default() };
         let mut refused = Vec::new();
         for name in names {
-            if !self.allows(context, Operation::Describe, Resource::Topic(name)) {
-                if !all {
-                    refused.push(failed(ErrorCode::TopicAuthorizationFailed, name));
-                }
+            let topic = Resource::Topic(name);
+            if all && !self.allows(context, Operation::Describe, topic) {
+                continue;
+            }
+            if !all && !self.authorize(context, ApiKey::DescribeTopicPartitions, Operation::Describe, topic) {
+                refused.push(failed(ErrorCode::TopicAuthorizationFailed, name));
                 continue;
             }
             if !page.add(name, if name == from { from_partition } else { 0 }) {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use odradek_node::traffic::{TrafficFlow, TrafficReport};
 
 use super::traffic::{FlowDirection, TopicVolume};
-use super::{Api, RequestContext};
+use super::{Api, Operation, RequestContext, Resource};
 
 impl Api {
     pub(super) fn count_traffic(
@@ -17,13 +17,16 @@ impl Api {
         self.traffic.count(client, direction, volumes, self.world.instant());
     }
 
-    /// The flows of existing topics, as JSON. The caller authorises.
-    pub(super) fn describe_traffic(&self) -> Bytes {
+    /// The flows of the existing topics that the client may describe, as JSON.
+    pub(super) fn describe_traffic(&self, context: &RequestContext) -> Bytes {
         let (now, image, started) = (self.world.instant(), self.cache.image(), self.traffic.started);
+        let visible = |id| {
+            image.topic(id).filter(|topic| self.allows(context, Operation::Describe, Resource::Topic(&topic.name)))
+        };
         let mut flows = Vec::new();
         for (client_id, of_client) in self.traffic.flows(now) {
             flows.extend(of_client.into_iter().filter_map(|(key, counter)| {
-                let topic = if key.topic.is_zero() { None } else { Some(image.topic(key.topic)?.name.to_string()) };
+                let topic = if key.topic.is_zero() { None } else { Some(visible(key.topic)?.name.to_string()) };
                 Some(TrafficFlow {
                     id: counter.id,
                     topic,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use odradek_broker_core::transaction::TransactionResponse;
 use odradek_common::ErrorCode;
 use odradek_wire::describe_transactions_response::TransactionState;
-use odradek_wire::{DescribeTransactionsRequest, DescribeTransactionsResponse, Str};
+use odradek_wire::{ApiKey, DescribeTransactionsRequest, DescribeTransactionsResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -32,7 +32,7 @@ impl Api {
     }
 
     fn describe_transaction(&self, context: &RequestContext, id: &Str) -> Result<TransactionState, ErrorCode> {
-        if !self.allows(context, Operation::Describe, Resource::TransactionalId(id)) {
+        if !self.authorize(context, ApiKey::DescribeTransactions, Operation::Describe, Resource::TransactionalId(id)) {
             return Err(ErrorCode::TransactionalIdAuthorizationFailed);
         }
         if id.is_empty() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use odradek_broker_core::transaction::{Producer, TransactionVersion};
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
-use odradek_wire::{EndTxnRequest, EndTxnResponse};
+use odradek_wire::{ApiKey, EndTxnRequest, EndTxnResponse};
 
 use super::add_partitions_to_txn::PRODUCER_FENCED;
 use super::dispatch::ClientRequest;
@@ -21,7 +21,12 @@ impl Api {
         client_request: ClientRequest<EndTxnRequest>,
     ) -> HandlerOutcome<EndTxnResponse> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        if !self.allows(&context, Operation::Write, Resource::TransactionalId(&request.transactional_id)) {
+        if !self.authorize(
+            &context,
+            ApiKey::EndTxn,
+            Operation::Write,
+            Resource::TransactionalId(&request.transactional_id),
+        ) {
             return HandlerOutcome::Done(failed(ErrorCode::TransactionalIdAuthorizationFailed));
         }
         if request.transactional_id.is_empty() {

@@ -10,7 +10,7 @@ use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
 use odradek_common::ErrorCode;
 use odradek_metadata::Image;
 use odradek_wire::find_coordinator_response::Coordinator;
-use odradek_wire::{FindCoordinatorRequest, FindCoordinatorResponse, Str};
+use odradek_wire::{ApiKey, FindCoordinatorRequest, FindCoordinatorResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -75,14 +75,21 @@ impl Api {
         key: &str,
     ) -> Result<CoordinatorAddress, LookupError> {
         let (topic_name, partition) = match key_type {
-            GROUP if !self.allows(context, Operation::Describe, Resource::Group(key)) => {
+            GROUP if !self.authorize(context, ApiKey::FindCoordinator, Operation::Describe, Resource::Group(key)) => {
                 return Err((
                     ErrorCode::GroupAuthorizationFailed,
                     Str::from_static("describing this group is not allowed"),
                 ));
             }
             GROUP => (OFFSETS_TOPIC, self.groups.partition_for(key)),
-            TRANSACTION if !self.allows(context, Operation::Describe, Resource::TransactionalId(key)) => {
+            TRANSACTION
+                if !self.authorize(
+                    context,
+                    ApiKey::FindCoordinator,
+                    Operation::Describe,
+                    Resource::TransactionalId(key),
+                ) =>
+            {
                 let message = "describing this transactional id is not allowed";
                 return Err((ErrorCode::TransactionalIdAuthorizationFailed, Str::from_static(message)));
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_common::ErrorCode;
-use odradek_proto::broker::{ForwardRequest, ForwardResponse, RequestContext as ForwardedContext};
+use odradek_proto::broker::{BrokerPolicy, ForwardRequest, ForwardResponse, RequestContext as ForwardedContext};
 use odradek_wire::create_partitions_response::CreatePartitionsTopicResult;
 use odradek_wire::create_topics_response::CreatableTopicResult;
 use odradek_wire::delete_topics_response::DeletableTopicResult;
@@ -25,7 +25,7 @@ use super::counters::ErrorTally;
 use super::dispatch::ClientRequest;
 use super::response::{Envelope, encode, encode_around};
 use super::table::{Permission, served_api};
-use super::{Api, HandlerOutcome, Part, RequestContext, RequestOutcome, Resource};
+use super::{Api, HandlerOutcome, Operation, Part, RequestContext, RequestOutcome, Resource};
 use crate::metadata::ControllerError;
 
 /// The least time that this broker's own metadata has to follow the controller's response.
@@ -41,6 +41,11 @@ pub(super) trait Forwarded: Request + Send + Sync + 'static {
         0
     }
 
+    /// The operation that the controller authorises for each topic, with the names in the request.
+    fn topic_operation(&self) -> Option<(Operation, Vec<&str>)> {
+        None
+    }
+
     /// The response when the request did not reach a controller, or must not be forwarded.
     fn failed(&self, error_code: i16, message: Str) -> Self::Response;
 }
@@ -54,16 +59,12 @@ impl Api {
     ) -> HandlerOutcome<RequestOutcome> {
         let ClientRequest { context, body: request, permit, .. } = client_request;
         let timeout_ms = request.timeout_ms();
+        let refusal = self.refusal_to_forward(&context, &request);
         let failed = move |error: ErrorCode, message: &str| {
             encode(envelope, &request.failed(error.code(), Str::from(message)).into())
         };
-        if let Some(Permission::OnCluster(operation)) = served_api(R::API_KEY).map(|api| api.permission)
-            && !self.allows(&context, operation, Resource::Cluster)
-        {
-            return HandlerOutcome::Done(failed(
-                ErrorCode::ClusterAuthorizationFailed,
-                "Cluster authorization failed.",
-            ));
+        if let Some((error, message)) = refusal {
+            return HandlerOutcome::Done(failed(error, message));
         }
         let api = self.clone();
         let wanted = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
@@ -85,6 +86,51 @@ impl Api {
         })
     }
 
+    fn refusal_to_forward<R: Forwarded>(
+        &self,
+        context: &RequestContext,
+        request: &R,
+    ) -> Option<(ErrorCode, &'static str)> {
+        if let Some(Permission::OnCluster(operation)) = served_api(R::API_KEY).map(|api| api.permission) {
+            let is_allowed = self.authorize(context, R::API_KEY, operation, Resource::Cluster);
+            return (!is_allowed).then_some((ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed."));
+        }
+        // Controllers of a version without ACLs authorise nothing. They can only be active while no ACL exists, and then the
+        // decision is the same for every resource.
+        let (operation, topics) = request.topic_operation().filter(|_| self.cache.image().acl_count() == 0)?;
+        if self.allows(context, operation, Resource::Cluster) {
+            return None;
+        }
+        // These calls write the audit log.
+        for topic in topics {
+            self.authorize(context, R::API_KEY, operation, Resource::Topic(topic));
+        }
+        Some((ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."))
+    }
+
+    /// The client, as the controller needs it for authorisation, quotas and the history of changes.
+    pub(super) fn forwarded_context(&self, context: &RequestContext) -> ForwardedContext {
+        let identity = &context.identity;
+        ForwardedContext {
+            principal: identity.principal.to_string(),
+            client_id: context.client_id.to_string(),
+            client_address: context.peer.ip().to_string(),
+            listener: context.listener.to_string(),
+            software: match (&context.software_name, &context.software_version) {
+                (Some(name), Some(version)) => format!("{name}/{version}"),
+                _ => String::new(),
+            },
+            is_by_token: identity.is_by_token,
+            is_authenticated: context.is_authenticated,
+            node: identity.node.map(|node| node.to_string()).unwrap_or_default(),
+            is_for_broker: false,
+            broker_policy: self.authorizer.policy().map(|policy| BrokerPolicy {
+                is_super_user: policy.is_super_user(identity),
+                is_open_without_acls: policy.is_open_without_acls,
+            }),
+        }
+    }
+
     /// Returns the controller's response once this broker has seen the change. That wait is bounded: a client that is
     /// answered before notices with its next Metadata.
     pub(super) async fn ask_controller(
@@ -95,18 +141,19 @@ impl Api {
         body: Bytes,
         patience: Duration,
     ) -> Result<ForwardResponse, ControllerError> {
+        self.ask_controller_as(self.forwarded_context(context), api_key, version, body, patience).await
+    }
+
+    pub(super) async fn ask_controller_as(
+        &self,
+        sender: ForwardedContext,
+        api_key: ApiKey,
+        version: i16,
+        body: Bytes,
+        patience: Duration,
+    ) -> Result<ForwardResponse, ControllerError> {
         let request = ForwardRequest {
-            context: Some(ForwardedContext {
-                principal: context.identity.principal.to_string(),
-                client_id: context.client_id.to_string(),
-                client_address: context.peer.ip().to_string(),
-                listener: context.listener.to_string(),
-                software: match (&context.software_name, &context.software_version) {
-                    (Some(name), Some(version)) => format!("{name}/{version}"),
-                    _ => String::new(),
-                },
-                ..ForwardedContext::default()
-            }),
+            context: Some(sender),
             broker_id: self.broker_id.0,
             api_key: api_key.code().into(),
             api_version: version.into(),
@@ -128,6 +175,10 @@ impl Api {
 }
 
 impl Forwarded for CreateTopicsRequest {
+    fn topic_operation(&self) -> Option<(Operation, Vec<&str>)> {
+        Some((Operation::Create, self.topics.iter().map(|topic| topic.name.as_str()).collect()))
+    }
+
     fn timeout_ms(&self) -> i32 {
         self.timeout_ms
     }
@@ -144,6 +195,11 @@ impl Forwarded for CreateTopicsRequest {
 }
 
 impl Forwarded for DeleteTopicsRequest {
+    fn topic_operation(&self) -> Option<(Operation, Vec<&str>)> {
+        let names = self.topic_names.iter().chain(self.topics.iter().filter_map(|topic| topic.name.as_ref()));
+        Some((Operation::Delete, names.map(Str::as_str).collect()))
+    }
+
     fn timeout_ms(&self) -> i32 {
         self.timeout_ms
     }
@@ -163,6 +219,10 @@ impl Forwarded for DeleteTopicsRequest {
 }
 
 impl Forwarded for CreatePartitionsRequest {
+    fn topic_operation(&self) -> Option<(Operation, Vec<&str>)> {
+        Some((Operation::Alter, self.topics.iter().map(|topic| topic.name.as_str()).collect()))
+    }
+
     fn timeout_ms(&self) -> i32 {
         self.timeout_ms
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
-use odradek_wire::{HeartbeatRequest, HeartbeatResponse};
+use odradek_wire::{ApiKey, HeartbeatRequest, HeartbeatResponse};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -15,7 +15,7 @@ impl Api {
         client_request: ClientRequest<HeartbeatRequest>,
     ) -> HandlerOutcome<HeartbeatResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::Heartbeat, Operation::Read, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(answer(ErrorCode::GroupAuthorizationFailed));
         }
         let group_id = request.group_id.clone();

@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use odradek_broker_core::transaction::{Producer, TwoPhase};
 use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
+use odradek_wire::ApiKey;
 use odradek_wire::init_producer_id_request::InitProducerIdRequest;
 use odradek_wire::init_producer_id_response::InitProducerIdResponse;
 
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, Resource};
+use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 use crate::replica::VERIFICATION_LASTS;
 
 const NO_PRODUCER_ID: i64 = -1;
@@ -31,19 +32,9 @@ impl Api {
         client_request: ClientRequest<InitProducerIdRequest>,
     ) -> HandlerOutcome<InitProducerIdResponse> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        let resource = request.transactional_id.as_ref().map(|id| Resource::TransactionalId(id));
-        let (operation, refused) = match resource {
-            Some(_) => (Operation::Write, ErrorCode::TransactionalIdAuthorizationFailed),
-            None => (Operation::IdempotentWrite, ErrorCode::ClusterAuthorizationFailed),
-        };
-        if !self.allows(&context, operation, resource.unwrap_or(Resource::Cluster)) {
-            return HandlerOutcome::Done(failed(refused));
-        }
         let two_phase = TwoPhase { enable: request.enable2_pc, keep_prepared: request.keep_prepared_txn };
-        if two_phase != TwoPhase::default()
-            && resource.is_some_and(|resource| !self.allows(&context, Operation::TwoPhaseCommit, resource))
-        {
-            return HandlerOutcome::Done(failed(refused));
+        if let Err(error) = self.authorize_producer(&context, request.transactional_id.as_deref(), two_phase) {
+            return HandlerOutcome::Done(failed(error));
         }
         let has_id = request.producer_id != NO_PRODUCER_ID;
         let has_epoch = request.producer_epoch != NO_PRODUCER_EPOCH;
@@ -71,6 +62,24 @@ impl Api {
             Err(ErrorCode::ProducerFenced) if version < PRODUCER_FENCED => failed(ErrorCode::InvalidProducerEpoch),
             Err(error) => failed(error),
         })
+    }
+
+    fn authorize_producer(
+        &self,
+        context: &RequestContext,
+        transactional_id: Option<&str>,
+        two_phase: TwoPhase,
+    ) -> Result<(), ErrorCode> {
+        let may = |operation, resource| self.authorize(context, ApiKey::InitProducerId, operation, resource);
+        let Some(id) = transactional_id.map(Resource::TransactionalId) else {
+            // WRITE on any topic suffices (KIP-679).
+            let is_allowed =
+                self.authorizer.may_write_some_topic(context) || may(Operation::IdempotentWrite, Resource::Cluster);
+            return is_allowed.then_some(()).ok_or(ErrorCode::ClusterAuthorizationFailed);
+        };
+        let is_allowed =
+            may(Operation::Write, id) && (two_phase == TwoPhase::default() || may(Operation::TwoPhaseCommit, id));
+        is_allowed.then_some(()).ok_or(ErrorCode::TransactionalIdAuthorizationFailed)
     }
 
     fn next_producer_id(&self) -> HandlerOutcome<InitProducerIdResponse> {

@@ -1,11 +1,12 @@
 //! JoinGroup: a member joins a classic group. The response waits for the group's next generation.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use odradek_broker_core::group::{GroupClient, GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
-use odradek_wire::{JoinGroupRequest, JoinGroupResponse, Str};
+use odradek_metadata::acls::host_text;
+use odradek_wire::{ApiKey, JoinGroupRequest, JoinGroupResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -18,17 +19,21 @@ const NULLABLE_PROTOCOL: i16 = 7;
 
 /// The client behind a request, in the form that groups store.
 pub(super) fn group_client(context: &RequestContext, api_version: i16) -> GroupClient {
-    GroupClient { client_id: context.client_id.to_string(), host: java_host(context.peer), api_version }
+    GroupClient {
+        client_id: context.client_id.to_string(),
+        host: java_host(context.peer),
+        api_version,
+        ..GroupClient::default()
+    }
 }
 
 /// An address without a name as Java prints it (`InetAddress.toString`), because tools and dashboards compare it with Kafka's.
 /// IPv6 addresses are printed with all eight groups.
 fn java_host(peer: SocketAddr) -> String {
-    let IpAddr::V6(ip) = peer.ip().to_canonical() else { return format!("/{}", peer.ip().to_canonical()) };
-    let groups = ip.segments().map(|group| format!("{group:x}")).join(":");
+    let address = host_text(peer.ip());
     match peer {
-        SocketAddr::V6(peer) if peer.scope_id() != 0 => format!("/{groups}%{}", peer.scope_id()),
-        _ => format!("/{groups}"),
+        SocketAddr::V6(peer) if peer.scope_id() != 0 => format!("/{address}%{}", peer.scope_id()),
+        _ => format!("/{address}"),
     }
 }
 
@@ -38,7 +43,7 @@ impl Api {
         client_request: ClientRequest<JoinGroupRequest>,
     ) -> HandlerOutcome<JoinGroupResponse> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::JoinGroup, Operation::Read, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(failed(version, ErrorCode::GroupAuthorizationFailed));
         }
         if version < REBALANCE_TIMEOUT {

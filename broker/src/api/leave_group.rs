@@ -5,7 +5,7 @@ use std::sync::Arc;
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
 use odradek_wire::leave_group_request::MemberIdentity;
-use odradek_wire::{LeaveGroupRequest, LeaveGroupResponse};
+use odradek_wire::{ApiKey, LeaveGroupRequest, LeaveGroupResponse};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -19,7 +19,7 @@ impl Api {
         client_request: ClientRequest<LeaveGroupRequest>,
     ) -> HandlerOutcome<LeaveGroupResponse> {
         let ClientRequest { context, version, body: mut request, .. } = client_request;
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::LeaveGroup, Operation::Read, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(failed(ErrorCode::GroupAuthorizationFailed));
         }
         if version < MANY_MEMBERS {

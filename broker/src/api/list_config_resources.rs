@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odradek_common::ErrorCode;
 use odradek_metadata::ResourceType;
+use odradek_wire::ApiKey;
 use odradek_wire::list_config_resources_request::ListConfigResourcesRequest;
 use odradek_wire::list_config_resources_response::{ConfigResource, ListConfigResourcesResponse};
 
@@ -24,7 +25,7 @@ impl Api {
                 ..ListConfigResourcesResponse::default()
             })
         };
-        if !self.allows(&context, Operation::DescribeConfigs, Resource::Cluster) {
+        if !self.authorize(&context, ApiKey::ListConfigResources, Operation::DescribeConfigs, Resource::Cluster) {
             return failed(ErrorCode::ClusterAuthorizationFailed);
         }
         let wanted: Vec<i8> = match request.resource_types.as_slice() {

@@ -13,7 +13,7 @@ use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsReques
 use odradek_wire::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
 };
-use odradek_wire::{RawTaggedField, own};
+use odradek_wire::{ApiKey, RawTaggedField, own};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -72,7 +72,12 @@ impl Api {
         let mut unread_left = own::OLDEST_UNREAD_OFFSETS_MAX;
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
-            let topic = match self.allows(&context, Operation::Describe, Resource::Topic(&asked.name)) {
+            let topic = match self.authorize(
+                &context,
+                ApiKey::ListOffsets,
+                Operation::Describe,
+                Resource::Topic(&asked.name),
+            ) {
                 false => Err(ErrorCode::TopicAuthorizationFailed),
                 true => image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition),
             };

@@ -1,7 +1,7 @@
 //! Metadata: topics by name or id, the brokers' addresses for the client's listener, and the creation of missing topics.
 //!
 //! A response with many topics is built on the disk pool. If it has all topics, everything behind the brokers and the
-//! controller is the same for every client, and is shared (`shared_responses`).
+//! controller is the same for all clients with the same rights, and is shared (`shared_responses`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use bytes::Bytes;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, Uuid};
 use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration, Topic};
-use odradek_wire::Str;
 use odradek_wire::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use odradek_wire::metadata_response::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::authorizer::authorized_operations;
 use super::counters::ErrorTally;
@@ -81,14 +81,12 @@ impl Api {
         if !is_large {
             return HandlerOutcome::Done(encode(envelope, &self.describe_topics(&client_request, &image).into()));
         }
-        match self.authorizer.audience(&client_request.context).filter(|_| named.is_none()) {
-            Some(audience) => self.with_all_topics(client_request, body, envelope, audience),
-            None => {
-                let (api, world) = (self.clone(), self.world.clone());
-                let build = move || encode(envelope, &api.describe_topics(&client_request, &api.cache.image()).into());
-                HandlerOutcome::waiting(async move { world.on_disk(build).await })
-            }
+        if named.is_none() {
+            return self.with_all_topics(client_request, body, envelope);
         }
+        let (api, world) = (self.clone(), self.world.clone());
+        let build = move || encode(envelope, &api.describe_topics(&client_request, &api.cache.image()).into());
+        HandlerOutcome::waiting(async move { world.on_disk(build).await })
     }
 
     /// Responds with shared topics. Brokers and controller are built for each client: dead brokers are listed for a while, and
@@ -98,10 +96,9 @@ impl Api {
         client_request: ClientRequest<MetadataRequest>,
         body: Bytes,
         envelope: Envelope,
-        audience: u64,
     ) -> HandlerOutcome<RequestOutcome> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        let listener = context.listener.clone();
+        let (listener, audience) = (context.listener.clone(), self.authorizer.audience(&context));
         let key = ResponseKey { api_key: envelope.api_key, version, body, listener, audience };
         let (builder_context, request) = (context.clone(), Arc::new(request));
         let (api, own_request) = (self.clone(), request.clone());
@@ -205,8 +202,7 @@ impl Api {
             ..MetadataResponse::default()
         };
         if request.include_cluster_authorized_operations {
-            response.cluster_authorized_operations =
-                authorized_operations(&*self.authorizer, context, Resource::Cluster);
+            response.cluster_authorized_operations = self.cluster_operations(context);
         }
         response
     }
@@ -223,21 +219,27 @@ impl Api {
         if !ids.is_empty() {
             return ids.into_iter().map(|id| self.by_id(context, id, view)).collect();
         }
+        let create = request.allow_auto_topic_creation && self.config.topic_creation.auto_create_enable;
+        let may_create = |name: &str| {
+            self.allows(context, Operation::Create, Resource::Cluster)
+                || self.authorize(context, ApiKey::Metadata, Operation::Create, Resource::Topic(name))
+        };
         let mut missing = Vec::new();
         let mut seen = BTreeSet::new();
         let mut found = Vec::with_capacity(topics.len());
         for name in topics.iter().filter_map(|topic| topic.name.as_ref()).filter(|name| seen.insert(name.as_str())) {
-            if !self.allows(context, Operation::Describe, Resource::Topic(name)) {
+            if !self.authorize(context, ApiKey::Metadata, Operation::Describe, Resource::Topic(name)) {
                 found.push(failed(ErrorCode::TopicAuthorizationFailed, Some(name.clone()), Uuid::ZERO));
             } else if let Some(topic) = view.image.topic_by_name(name) {
                 found.push(view.topic(topic));
+            } else if create && !may_create(name) {
+                found.push(missing_topic(ErrorCode::TopicAuthorizationFailed, name));
             } else if !topic_name::is_valid(name) {
                 found.push(failed(ErrorCode::InvalidTopicException, Some(name.clone()), Uuid::ZERO));
             } else {
                 missing.push(name);
             }
         }
-        let create = request.allow_auto_topic_creation && self.config.topic_creation.auto_create_enable;
         if let Some(topic) = missing.first().filter(|_| !create) {
             tracing::info!(
                 event = "topic.unknown", recurring = "", grace_ms = 3_000, %topic, peer = %context.peer,
@@ -247,19 +249,10 @@ impl Api {
             );
         }
         for name in missing {
-            let mut error = ErrorCode::UnknownTopicOrPartition;
             if create {
-                let may_create = self.allows(context, Operation::Create, Resource::Cluster)
-                    || self.allows(context, Operation::Create, Resource::Topic(name));
-                if may_create {
-                    self.create_automatically(context, name);
-                } else {
-                    error = ErrorCode::TopicAuthorizationFailed;
-                }
+                self.create_automatically(context, name);
             }
-            let mut topic = failed(error, Some(name.clone()), Uuid::ZERO);
-            topic.is_internal = is_internal(name);
-            found.push(topic);
+            found.push(missing_topic(ErrorCode::UnknownTopicOrPartition, name));
         }
         found
     }
@@ -268,7 +261,9 @@ impl Api {
         match view.image.topic(id) {
             None => failed(ErrorCode::UnknownTopicId, None, id),
             // Without permission the topic's name stays secret, too.
-            Some(topic) if !self.allows(context, Operation::Describe, Resource::Topic(&topic.name)) => {
+            Some(topic)
+                if !self.authorize(context, ApiKey::Metadata, Operation::Describe, Resource::Topic(&topic.name)) =>
+            {
                 failed(ErrorCode::TopicAuthorizationFailed, None, id)
             }
             Some(topic) => view.topic(topic),
@@ -278,6 +273,10 @@ impl Api {
 
 fn failed(error: ErrorCode, name: Option<Str>, topic_id: Uuid) -> MetadataResponseTopic {
     MetadataResponseTopic { error_code: error.code(), name, topic_id, ..MetadataResponseTopic::default() }
+}
+
+fn missing_topic(error: ErrorCode, name: &Str) -> MetadataResponseTopic {
+    MetadataResponseTopic { is_internal: is_internal(name), ..failed(error, Some(name.clone()), Uuid::ZERO) }
 }
 
 /// Kafka's internal topics, whether they exist or not.

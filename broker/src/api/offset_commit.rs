@@ -9,7 +9,7 @@ use odradek_common::{ErrorCode, PartitionIndex, TopicId};
 use odradek_metadata::{Image, Topic};
 use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
-use odradek_wire::{OffsetCommitRequest, OffsetCommitResponse, Str};
+use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
@@ -40,12 +40,12 @@ impl Api {
         client_request: ClientRequest<OffsetCommitRequest>,
     ) -> HandlerOutcome<OffsetCommitResponse> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::OffsetCommit, Operation::Read, Resource::Group(&request.group_id)) {
             let error = ErrorCode::GroupAuthorizationFailed;
             let topics = request.topics.iter().map(|topic| refused(topic, error)).collect();
             return HandlerOutcome::Done(OffsetCommitResponse { topics, ..OffsetCommitResponse::default() });
         }
-        let draft = self.draft_commit(&context, version >= TOPIC_IDS, &mut request.topics);
+        let draft = self.draft_commit(&context, ApiKey::OffsetCommit, version >= TOPIC_IDS, &mut request.topics);
         if request.topics.is_empty() {
             return HandlerOutcome::Done(OffsetCommitResponse {
                 topics: draft.topics,
@@ -68,13 +68,14 @@ impl Api {
     pub(super) fn draft_commit(
         &self,
         context: &RequestContext,
+        api: ApiKey,
         by_id: bool,
         asked: &mut Vec<OffsetCommitRequestTopic>,
     ) -> CommitDraft {
         let image = self.cache.image();
         let mut draft = CommitDraft { topics: Vec::with_capacity(asked.len()), pending: Vec::new() };
         for mut topic in std::mem::take(asked).into_iter().filter(|topic| !topic.partitions.is_empty()) {
-            let found = match self.topic_to_commit(context, by_id, &topic, &image) {
+            let found = match self.topic_to_commit(context, api, by_id, &topic, &image) {
                 Ok(found) => found,
                 Err(error) => {
                     draft.topics.push(refused(&topic, error));
@@ -112,6 +113,7 @@ impl Api {
     fn topic_to_commit<'a>(
         &self,
         context: &RequestContext,
+        api: ApiKey,
         by_id: bool,
         asked: &OffsetCommitRequestTopic,
         image: &'a Image,
@@ -121,7 +123,7 @@ impl Api {
             false => image.topic_by_name(&asked.name),
         };
         let name = found.map_or(asked.name.as_str(), |topic| &topic.name);
-        if !self.allows(context, Operation::Read, Resource::Topic(name)) {
+        if !self.authorize(context, api, Operation::Read, Resource::Topic(name)) {
             return Err(ErrorCode::TopicAuthorizationFailed);
         }
         found.ok_or(ErrorCode::UnknownTopicOrPartition)

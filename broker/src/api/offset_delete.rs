@@ -7,7 +7,7 @@ use std::sync::Arc;
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::{ErrorCode, PartitionIndex};
 use odradek_wire::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
-use odradek_wire::{OffsetDeleteRequest, OffsetDeleteResponse};
+use odradek_wire::{ApiKey, OffsetDeleteRequest, OffsetDeleteResponse};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -18,14 +18,15 @@ impl Api {
         client_request: ClientRequest<OffsetDeleteRequest>,
     ) -> HandlerOutcome<OffsetDeleteResponse> {
         let ClientRequest { context, body: mut request, .. } = client_request;
-        if !self.allows(&context, Operation::Delete, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::OffsetDelete, Operation::Delete, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(failed(ErrorCode::GroupAuthorizationFailed));
         }
         let image = self.cache.image();
         let mut refused: Vec<OffsetDeleteResponseTopic> = Vec::new();
         for topic in &mut request.topics {
             let found = image.topic_by_name(&topic.name);
-            let is_allowed = self.allows(&context, Operation::Read, Resource::Topic(&topic.name));
+            let is_allowed =
+                self.authorize(&context, ApiKey::OffsetDelete, Operation::Read, Resource::Topic(&topic.name));
             let mut partitions = Vec::new();
             topic.partitions.retain(|partition| {
                 let index = PartitionIndex(partition.partition_index);

@@ -12,7 +12,7 @@ use odradek_wire::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions, OffsetFetchResponseTopic,
     OffsetFetchResponseTopics,
 };
-use odradek_wire::{OffsetFetchRequest, OffsetFetchResponse, Str};
+use odradek_wire::{ApiKey, OffsetFetchRequest, OffsetFetchResponse, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
@@ -65,7 +65,7 @@ impl Api {
     ) -> HandlerOutcome<OffsetFetchResponseGroup> {
         let group_id = group.group_id.detached();
         let names = group.topics.clone();
-        if !self.allows(context, Operation::Describe, Resource::Group(&group_id)) {
+        if !self.authorize(context, ApiKey::OffsetFetch, Operation::Describe, Resource::Group(&group_id)) {
             let error = ErrorCode::GroupAuthorizationFailed;
             return HandlerOutcome::Done(failed(version, group_id, names.as_deref(), error));
         }
@@ -136,7 +136,7 @@ impl Api {
         } else {
             topic.topic_id = image.topic_id(&topic.name).unwrap_or_default();
         }
-        match self.allows(context, Operation::Describe, Resource::Topic(&topic.name)) {
+        match self.authorize(context, ApiKey::OffsetFetch, Operation::Describe, Resource::Topic(&topic.name)) {
             true => Ok(()),
             false => Err(ErrorCode::TopicAuthorizationFailed),
         }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use odradek_common::{ErrorCode, LeaderEpoch, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
+use odradek_wire::ApiKey;
 use odradek_wire::offset_for_leader_epoch_request::{OffsetForLeaderEpochRequest, OffsetForLeaderPartition};
 use odradek_wire::offset_for_leader_epoch_response::{
     EpochEndOffset, OffsetForLeaderEpochResponse, OffsetForLeaderTopicResult,
@@ -22,8 +23,13 @@ impl Api {
     ) -> HandlerOutcome<OffsetForLeaderEpochResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
         let image = self.cache.image();
+        let is_broker = self.allows(&context, Operation::ClusterAction, Resource::Cluster);
+        let may_describe = |name: &str| {
+            is_broker
+                || self.authorize(&context, ApiKey::OffsetForLeaderEpoch, Operation::Describe, Resource::Topic(name))
+        };
         let topics = request.topics.into_iter().map(|asked| {
-            let topic = match self.allows(&context, Operation::Describe, Resource::Topic(&asked.topic)) {
+            let topic = match may_describe(&asked.topic) {
                 false => Err(ErrorCode::TopicAuthorizationFailed),
                 true => image.topic_by_name(&asked.topic).ok_or(ErrorCode::UnknownTopicOrPartition),
             };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
 use odradek_common::ErrorCode;
-use odradek_wire::{SyncGroupRequest, SyncGroupResponse};
+use odradek_wire::{ApiKey, SyncGroupRequest, SyncGroupResponse};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -21,7 +21,7 @@ impl Api {
         if version >= PROTOCOL && (request.protocol_type.is_none() || request.protocol_name.is_none()) {
             return HandlerOutcome::Done(failed(ErrorCode::InconsistentGroupProtocol));
         }
-        if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        if !self.authorize(&context, ApiKey::SyncGroup, Operation::Read, Resource::Group(&request.group_id)) {
             return HandlerOutcome::Done(failed(ErrorCode::GroupAuthorizationFailed));
         }
         let group_id = request.group_id.clone();

@@ -12,7 +12,7 @@ use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCo
 use odradek_wire::offset_commit_response::OffsetCommitResponseTopic;
 use odradek_wire::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
 use odradek_wire::txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic};
-use odradek_wire::{OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
+use odradek_wire::{ApiKey, OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse};
 
 use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
@@ -37,10 +37,10 @@ impl Api {
     ) -> HandlerOutcome<TxnOffsetCommitResponse> {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
         let mut topics: Vec<_> = std::mem::take(&mut request.topics).into_iter().map(to_commit).collect();
-        let refusal = if !self.allows(&context, Operation::Write, Resource::TransactionalId(&request.transactional_id))
-        {
+        let may = |operation, resource| self.authorize(&context, ApiKey::TxnOffsetCommit, operation, resource);
+        let refusal = if !may(Operation::Write, Resource::TransactionalId(&request.transactional_id)) {
             Some(ErrorCode::TransactionalIdAuthorizationFailed)
-        } else if !self.allows(&context, Operation::Read, Resource::Group(&request.group_id)) {
+        } else if !may(Operation::Read, Resource::Group(&request.group_id)) {
             Some(ErrorCode::GroupAuthorizationFailed)
         } else {
             None
@@ -48,7 +48,7 @@ impl Api {
         if let Some(error) = refusal {
             return HandlerOutcome::Done(response(version, topics.iter().map(|topic| refused(topic, error)).collect()));
         }
-        let draft = self.draft_commit(&context, version >= TOPIC_IDS, &mut topics);
+        let draft = self.draft_commit(&context, ApiKey::TxnOffsetCommit, version >= TOPIC_IDS, &mut topics);
         if topics.is_empty() {
             return HandlerOutcome::Done(response(version, draft.topics));
         }

@@ -10,7 +10,7 @@ use odradek_wire::write_txn_markers_request::WritableTxnMarker;
 use odradek_wire::write_txn_markers_response::{
     WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
 };
-use odradek_wire::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
+use odradek_wire::{ApiKey, WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -21,8 +21,9 @@ impl Api {
         client_request: ClientRequest<WriteTxnMarkersRequest>,
     ) -> HandlerOutcome<WriteTxnMarkersResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
-        let may = |operation| self.allows(&context, operation, Resource::Cluster);
-        if !may(Operation::Alter) && !may(Operation::ClusterAction) {
+        if !self.allows(&context, Operation::Alter, Resource::Cluster)
+            && !self.authorize(&context, ApiKey::WriteTxnMarkers, Operation::ClusterAction, Resource::Cluster)
+        {
             let markers = request.markers.iter().map(refused).collect();
             return HandlerOutcome::Done(WriteTxnMarkersResponse { markers, ..WriteTxnMarkersResponse::default() });
         }

@@ -416,7 +416,7 @@ impl Member {
 }
 
 fn client() -> GroupClient {
-    GroupClient { client_id: "app".into(), host: "/127.0.0.1".into(), api_version: 10 }
+    GroupClient { client_id: "app".into(), host: "/127.0.0.1".into(), api_version: 10, ..GroupClient::default() }
 }
 
 fn apply(image: &mut Image, kinds: Vec<Kind>) {

@@ -1,6 +1,7 @@
 //! Requests to the group coordinator, and its answers.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicId};
@@ -28,6 +29,30 @@ pub struct GroupClient {
     /// As Java prints an address: `/10.0.0.1`.
     pub host: String,
     pub api_version: i16,
+    /// Not stored. Only ConsumerGroupHeartbeat needs it.
+    pub topics: TopicFilter,
+}
+
+/// The topics that a client may describe. The default accepts all.
+#[derive(Clone, Default)]
+pub struct TopicFilter(Option<Arc<NamePredicate>>);
+
+type NamePredicate = dyn Fn(&str) -> bool + Send + Sync;
+
+impl TopicFilter {
+    pub fn new(accepts: impl Fn(&str) -> bool + Send + Sync + 'static) -> Self {
+        Self(Some(Arc::new(accepts)))
+    }
+
+    pub(super) fn accepts(&self, topic: &str) -> bool {
+        self.0.as_ref().is_none_or(|accepts| accepts(topic))
+    }
+}
+
+impl fmt::Debug for TopicFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if self.0.is_some() { "some topics" } else { "all topics" })
+    }
 }
 
 /// A request that may change a group. The broker names topics in every request, and converts versions without `members` or a

@@ -33,7 +33,7 @@ pub use self::consumer::{
     Assignor, BoundedTime, ConsumerConfig, ConsumerGroup, ConsumerMember, ConsumerState, MigrationPolicy,
 };
 pub use self::journal::{Cause, CauseKind, PartitionMove, RebalanceEntry, RebalanceHistory, RebalanceOutcome};
-pub use self::messages::{GroupClient, GroupQuery, GroupRequest, GroupResponse};
+pub use self::messages::{GroupClient, GroupQuery, GroupRequest, GroupResponse, TopicFilter};
 pub use self::records::{
     Assigned, ClassicInfo, CommittedOffset, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupMetadata, GroupRecord,
     MemberInfo, MemberRecord, MemberState, OffsetKey, Partitions, ResolvedRegex, TargetEpoch,

@@ -180,7 +180,12 @@ impl Bench {
             protocols: protocols.collect(),
             ..Default::default()
         };
-        let client = GroupClient { client_id: "app".into(), host: "/127.0.0.1".into(), api_version: version };
+        let client = GroupClient {
+            client_id: "app".into(),
+            host: "/127.0.0.1".into(),
+            api_version: version,
+            ..GroupClient::default()
+        };
         self.send(GroupRequest::Join(client, request))
     }
 

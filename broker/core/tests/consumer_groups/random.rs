@@ -70,7 +70,12 @@ impl Bench {
     fn heartbeat(&mut self, request: ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        let client = GroupClient { client_id: "app".into(), host: "/127.0.0.1".into(), api_version: 1 };
+        let client = GroupClient {
+            client_id: "app".into(),
+            host: "/127.0.0.1".into(),
+            api_version: 1,
+            ..GroupClient::default()
+        };
         let request = GroupRequest::ConsumerHeartbeat(client, Arc::new(self.image.clone()), request);
         let mut done = self.runtime.request(ticket, request, self.now, &mut self.rng, &mut self.log);
         done.extend(self.commit());

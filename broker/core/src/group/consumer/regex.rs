@@ -1,5 +1,5 @@
 //! Subscriptions by regular expression, in RE2's syntax. The coordinator resolves them to topics and stores the result with
-//! the group.
+//! the group. An expression matches only topics that the member whose heartbeat caused the resolution may describe, as in Kafka.
 //!
 //! Matching is linear in the topic's name, and expressions that would need much memory are refused.
 
@@ -10,7 +10,7 @@ use odradek_common::ErrorCode;
 use regex::{Regex, RegexBuilder};
 
 use super::{ConsumerContext, ConsumerGroup, ConsumerMember, MemberChange};
-use crate::group::messages::GroupRefusal;
+use crate::group::messages::{GroupRefusal, TopicFilter};
 use crate::group::records::{ConsumerRecord, GroupEpoch, ResolvedRegex};
 
 /// The least time between two resolutions of a group's expressions (Kafka's `REGEX_BATCH_REFRESH_MIN_INTERVAL_MS`).
@@ -81,6 +81,7 @@ impl ConsumerGroup {
     pub(in crate::group) fn resolve_regexes(
         &mut self,
         context: &ConsumerContext<'_>,
+        visible: &TopicFilter,
         timestamp: i64,
     ) -> RegexResolution {
         let version = context.topics.version();
@@ -92,7 +93,7 @@ impl ConsumerGroup {
                 |_| BTreeSet::new(),
                 |compiled| {
                     let names = context.topics.image().topics_by_name().map(|topic| &topic.name);
-                    names.filter(|name| compiled.is_match(name)).cloned().collect()
+                    names.filter(|name| compiled.is_match(name) && visible.accepts(name)).cloned().collect()
                 },
             );
             let resolved = ResolvedRegex { topics: names, version, timestamp };

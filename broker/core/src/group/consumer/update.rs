@@ -8,7 +8,6 @@
 //! 3. [`MemberUpdate::reconcile`]: the member takes one step towards its target.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::reconcile::{MemberStep, reconcile};
 use super::{ConsumerContext, ConsumerGroup, ConsumerMember, KnownMember, MemberChange};
@@ -44,6 +43,8 @@ pub(in crate::group) struct MemberDecision {
     pub replaced: Option<Arc<str>>,
     /// The group's epoch after the decision, if the topics were compared with their hash.
     pub checked_epoch: Option<i32>,
+    /// The group's regular expressions have to be resolved.
+    pub has_regexes_to_resolve: bool,
 }
 
 /// The result of the first step.
@@ -66,13 +67,12 @@ impl MemberUpdate<'_> {
             causes: Vec::new(),
             replaced: self.known.replaced.clone(),
             checked_epoch: None,
+            has_regexes_to_resolve: false,
         };
         let revision = self.revise_group(&mut decision, context, turn)?;
         let (target_epoch, target) = self.assign(&mut decision, revision.epoch, context, turn);
         self.reconcile(&mut decision, target_epoch, &target, revision.has_new_subscription, context, turn)?;
-        if revision.has_regexes_to_resolve {
-            turn.schedule(GroupTimer::Regexes(self.group.id.clone()), Duration::ZERO);
-        }
+        decision.has_regexes_to_resolve = revision.has_regexes_to_resolve;
         Ok(decision)
     }
 

@@ -1,6 +1,7 @@
 //! ConsumerGroupHeartbeat, and the timers of consumer groups.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{ErrorCode, Uuid};
@@ -96,6 +97,11 @@ impl GroupShard {
         let response = heartbeat_response(id, request, &update.known.member.current, &decision, &context);
         let session = GroupTimer::Session { group: group.id.clone(), member: decision.member.id.clone() };
         turn.schedule(session, millis(context.session_timeout_ms(id)));
+        // Only these heartbeats cause a resolution, because it needs a client's rights. Each member with an expression sends them.
+        if decision.has_regexes_to_resolve {
+            turn.schedule(GroupTimer::Regexes(group.id.clone()), Duration::ZERO);
+            self.regex_filters.insert(group.id.clone(), client.topics.clone());
+        }
         if let Some(classic) = self.groups.get_mut(id) {
             if classic.member_count() > 0 {
                 self.journals.because(Cause::of_group(CauseKind::ToConsumer, ""));
@@ -237,8 +243,8 @@ impl GroupShard {
     }
 
     pub(super) fn resolve_regexes(&mut self, id: &str, turn: &mut GroupTurn<'_>) {
-        let Some(group) = self.consumers.get_mut(id) else { return };
-        let resolution = group.resolve_regexes(&context(&self.config, &self.topics), turn.wall().0);
+        let (Some(visible), Some(group)) = (self.regex_filters.remove(id), self.consumers.get_mut(id)) else { return };
+        let resolution = group.resolve_regexes(&context(&self.config, &self.topics), &visible, turn.wall().0);
         for record in resolution.records {
             write(&group.id, record, turn);
         }

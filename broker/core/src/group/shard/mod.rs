@@ -24,7 +24,7 @@ use super::classic::{ClassicGroup, ClassicState};
 use super::config::GroupConfig;
 use super::consumer::{ConsumerContext, ConsumerGroup, ConsumerState, start_sessions};
 use super::journal::{Cause, CauseKind, GroupStanding, Journals, RebalanceHistory, RebalanceOutcome};
-use super::messages::{GroupQuery, GroupRequest, GroupResponse, is_final};
+use super::messages::{GroupQuery, GroupRequest, GroupResponse, TopicFilter, is_final};
 use super::offsets::{OffsetView, Offsets};
 use super::records::{self, CommittedOffset, ConsumerRecord, GroupRecord, OffsetKey};
 use super::topics::GroupTopics;
@@ -45,6 +45,8 @@ pub struct GroupShard {
     uncommitted: BTreeSet<Arc<str>>,
     /// Soft: the classic group that a consumer group becomes when the records of this turn are replayed.
     downgraded: Option<ClassicGroup>,
+    /// Soft: the rights with which the regular expressions of a group are about to be resolved.
+    regex_filters: BTreeMap<Arc<str>, TopicFilter>,
     topics: GroupTopics,
     offsets: Offsets,
     /// Soft: the result of the last search for deleted topics.
@@ -70,6 +72,7 @@ impl GroupShard {
             consumers: BTreeMap::new(),
             uncommitted: BTreeSet::new(),
             downgraded: None,
+            regex_filters: BTreeMap::new(),
             topics: GroupTopics::new(image),
             offsets: Offsets::default(),
             missing_topics: MissingTopics { version: -1, ids: BTreeSet::new() },

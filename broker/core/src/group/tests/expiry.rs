@@ -70,7 +70,12 @@ fn offsets_of_groups_with_unknown_subscriptions_do_not_expire() {
                 }],
                 ..Default::default()
             };
-            let client = GroupClient { client_id: "app".into(), host: "/127.0.0.1".into(), api_version: 3 };
+            let client = GroupClient {
+                client_id: "app".into(),
+                host: "/127.0.0.1".into(),
+                api_version: 3,
+                ..GroupClient::default()
+            };
             bench.send(GroupRequest::Join(client, request))
         };
         let ticket = join(&mut bench, "");
