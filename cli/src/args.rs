@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
+use odradek_common::security::Secret;
 
 pub use self::log::{DecoderFlags, LogCommand, LogDumpArgs, LogVerifyArgs};
 pub use self::partitions::{
@@ -308,6 +309,13 @@ pub struct StorageFormatArgs {
     /// Skip directories that are already formatted for this node and cluster.
     #[arg(long, short = 'g')]
     pub ignore_formatted: bool,
+    /// A first user, as SCRAM-SHA-512=[name=admin,password=secret]. Further keys: iterations, salt, and saltedpassword in place of
+    /// password. Can be repeated. Give all controllers the same users; brokers ignore them.
+    #[arg(long, short = 'S', value_name = "CREDENTIAL", value_parser = |text: &str| Ok::<_, String>(Secret::new(text)))]
+    pub add_scram: Vec<Secret>,
+    /// A file with one value of --add-scram in each line, which keeps passwords out of the list of processes. `-` is standard input.
+    #[arg(long, value_name = "FILE")]
+    pub add_scram_file: Option<PathBuf>,
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {
