@@ -1,18 +1,28 @@
 //! A client's connection to a Kafka broker over the world's sockets. It has one request in flight, or several when it is split
 //! into its halves; responses arrive in the order of the requests. Followers, coordinators, the command line and tests use it.
+//!
+//! The world's dialer for brokers provides TLS and the login. A session with a lifetime is renewed between two requests.
+
+mod renewal;
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use odradek_wire::frame::{LENGTH_BYTES, ResponseFrame, check_length, encode_request};
+use odradek_wire::frame::{FrameError, LENGTH_BYTES, ResponseFrame, check_length, encode_request};
 use odradek_wire::{MessagePart, Request, Str};
 use tokio::io::AsyncReadExt;
 
+use self::renewal::{Recipient, SessionRenewal, SharedReader};
+use crate::security::sasl::{DialRefusal, Dialed, Dialer, login};
 use crate::world::{Socket, SocketReader, SocketWriter, World, send_vectored};
 
 /// Larger responses are refused. The largest that `fetch.max.bytes` allows by default has 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// The first byte of a TLS server's response to a client that speaks no TLS.
+pub(crate) const TLS_ALERT_BYTE: u8 = 0x15;
 
 /// A connected client. It cannot be used after an error, because a response may still arrive.
 pub struct Connection {
@@ -25,18 +35,44 @@ pub struct RequestSender {
     writer: Box<dyn SocketWriter>,
     client_id: Str,
     correlation_id: i32,
+    renewal: Option<Box<SessionRenewal>>,
 }
 
 /// The receiving half of a [`Connection`].
 pub struct ResponseReceiver {
-    reader: Box<dyn SocketReader>,
+    reader: ResponseReader,
+}
+
+enum ResponseReader {
+    Own(Box<dyn SocketReader>),
+    Shared(Arc<SharedReader>),
 }
 
 impl Connection {
-    /// Connects, or fails after `patience`.
+    /// Connects, or fails after `patience`. TLS and the login have time limits of their own.
     pub async fn open(world: &World, host: &str, port: u16, client_id: &str, patience: Duration) -> io::Result<Self> {
-        let Socket { reader, writer, .. } = world.timeout(patience, world.net.connect(host, port)).await??;
-        let requests = RequestSender { writer, client_id: Str::from(client_id), correlation_id: 0 };
+        Self::open_with(world, &world.dialers.brokers, host, port, client_id, patience).await
+    }
+
+    /// As [`Connection::open`], with another dialer.
+    pub async fn open_with(
+        world: &World,
+        dialer: &Dialer,
+        host: &str,
+        port: u16,
+        client_id: &str,
+        patience: Duration,
+    ) -> io::Result<Self> {
+        let Dialed { socket, session_lifetime } = dialer.dial_within(world, host, port, patience).await?;
+        let Socket { reader, writer, .. } = socket;
+        let (reader, renewal) = match session_lifetime {
+            None => (ResponseReader::Own(reader), None),
+            Some(lifetime) => {
+                let reader = SharedReader::new(reader);
+                (ResponseReader::Shared(reader.clone()), Some(Box::new(SessionRenewal::new(world, dialer, reader, lifetime))))
+            }
+        };
+        let requests = RequestSender { writer, client_id: Str::from(client_id), correlation_id: 0, renewal };
         Ok(Self { requests, responses: ResponseReceiver { reader } })
     }
 
@@ -65,7 +101,10 @@ impl Connection {
 impl RequestSender {
     /// Sends a request, and returns its correlation id for [`ResponseReceiver::receive`].
     pub async fn send<R: Request>(&mut self, version: i16, request: &R) -> io::Result<i32> {
-        self.correlation_id = self.correlation_id.wrapping_add(1);
+        if let Some(renewal) = self.renewal.as_mut().filter(|renewal| renewal.is_due()) {
+            Box::pin(renewal.renew(&mut *self.writer)).await?;
+        }
+        self.correlation_id = (self.correlation_id + 1) % login::CORRELATION_ID;
         let parts = encode_request(version, self.correlation_id, Some(self.client_id.clone()), request)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
         send_parts(&mut *self.writer, &parts).await?;
@@ -81,7 +120,10 @@ impl ResponseReceiver {
 
     /// Receives the next response undecoded, for [`decode_response`].
     pub async fn receive_frame(&mut self) -> io::Result<Bytes> {
-        receive_frame(&mut *self.reader, RESPONSE_BYTES_MAX).await
+        match &mut self.reader {
+            ResponseReader::Own(reader) => receive_frame(&mut **reader, RESPONSE_BYTES_MAX).await.map_err(explain_length),
+            ResponseReader::Shared(reader) => reader.receive(Recipient::Caller).await,
+        }
     }
 }
 
@@ -103,9 +145,12 @@ pub async fn send_parts(writer: &mut dyn SocketWriter, parts: &[MessagePart]) ->
 pub async fn receive_frame(reader: &mut dyn SocketReader, bytes_max: usize) -> io::Result<Bytes> {
     let mut prefix = [0; LENGTH_BYTES];
     reader.read_exact(&mut prefix).await?;
-    let len = check_length(prefix, bytes_max).map_err(invalid)?;
-    // The buffer grows with the bytes that arrive; the length alone reserves little.
-    let mut frame = BytesMut::with_capacity(len.min(1 << 20));
+    receive_body(reader, check_length(prefix, bytes_max).map_err(invalid)?, 1 << 20).await
+}
+
+/// Receives `len` bytes. The buffer grows with the bytes that arrive; the length alone reserves at most `reserved_max`.
+pub(crate) async fn receive_body(reader: &mut dyn SocketReader, len: usize, reserved_max: usize) -> io::Result<Bytes> {
+    let mut frame = BytesMut::with_capacity(len.min(reserved_max));
     while frame.len() < len {
         let missing = len - frame.len();
         if (&mut *reader).take(missing as u64).read_buf(&mut frame).await? == 0 {
@@ -113,6 +158,16 @@ pub async fn receive_frame(reader: &mut dyn SocketReader, bytes_max: usize) -> i
         }
     }
     Ok(frame.freeze())
+}
+
+/// Recognises a TLS alert that was read as the length of a response.
+pub(crate) fn explain_length(error: io::Error) -> io::Error {
+    match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        Some(FrameError::Length { length, .. }) if length.to_be_bytes().starts_with(&[TLS_ALERT_BYTE, 3]) => {
+            DialRefusal::tls_is_required().into()
+        }
+        _ => error,
+    }
 }
 
 /// Decodes a response. It must be the one to the request with this correlation id.

@@ -20,6 +20,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 pub use self::url::HttpUrl;
+use crate::security::tls;
 use crate::world::World;
 
 const TIME_LIMIT: Duration = Duration::from_secs(10);
@@ -126,16 +127,22 @@ impl HttpResponse {
 pub struct HttpClient {
     world: World,
     tls: Option<Arc<ClientConfig>>,
+    connector: Option<tls::TlsConnector>,
 }
 
 impl HttpClient {
     /// A client that trusts the system's authorities, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`.
     pub fn new(world: &World) -> Self {
-        Self { world: world.clone(), tls: None }
+        Self { world: world.clone(), tls: None, connector: None }
     }
 
     pub fn trusting(self, tls: Arc<ClientConfig>) -> Self {
         Self { tls: Some(tls), ..self }
+    }
+
+    /// Uses the stores of a config, in place of [`Self::trusting`].
+    pub fn connecting_by(self, connector: tls::TlsConnector) -> Self {
+        Self { connector: Some(connector), ..self }
     }
 
     pub async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
@@ -148,6 +155,10 @@ impl HttpClient {
         let socket = self.world.net.connect(&url.host, url.port).await.map_err(HttpError::of)?;
         if !url.is_https() {
             return exchange(Box::new(socket), message, request.body_limit).await;
+        }
+        if let Some(connector) = &self.connector {
+            let connected = connector.connect(&self.world, socket, &url.host, request.time_limit).await;
+            return exchange(Box::new(connected.map_err(HttpError::of)?.0), message, request.body_limit).await;
         }
         let tls = match &self.tls {
             Some(tls) => tls.clone(),

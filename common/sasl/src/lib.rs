@@ -14,13 +14,15 @@ pub mod scram;
 pub mod token;
 
 use ring::digest::{SHA256, digest};
+use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use subtle::ConstantTimeEq;
 use thiserror::Error;
 
 pub use client::{ClientExchange, ClientLogin};
 
-/// A failed exchange. `Display` is the reason for the own log, and contains no secret.
+/// A failed exchange. `Display` is the reason for the own log, and contains no secret. A peer's text occurs only
+/// after a colon.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{reason}")]
 pub struct SaslError {
@@ -56,6 +58,11 @@ pub fn random_bytes<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     SystemRandom::new().fill(&mut bytes).expect("the system's random generator works");
     bytes
+}
+
+/// Returns a keyed hash, by which a password is recognised without being kept.
+pub fn fingerprint(key: &[u8], password: &str) -> Vec<u8> {
+    hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), password.as_bytes()).as_ref().to_vec()
 }
 
 /// Compares secrets. The time depends neither on their common prefix nor on the equality of their lengths.

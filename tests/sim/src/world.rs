@@ -125,6 +125,7 @@ impl NodeWorld {
             tasks: Arc::new(tasks()),
             disk: Arc::new(disk_pool(tasks(), disk_rng, self.clone())),
             fs: self.fs.clone(),
+            dialers: Default::default(),
         }
     }
 }

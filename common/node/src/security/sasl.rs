@@ -1,1 +1,37 @@
-//! SASL over Kafka's protocol, for servers and clients.
+//! SASL over Kafka's protocol, for servers and clients. The mechanisms are in `odradek_sasl`.
+//!
+//! A listener has one [`SaslServer`], and each of its connections a [`SaslSession`]. [`PasswordChecker`] serves callers that
+//! send a password in an HTTP header. A [`Dialer`] opens connections to other nodes: TCP, then TLS, then the login.
+
+mod access_token;
+mod assertion;
+mod counters;
+mod dialer;
+mod jwks;
+pub(crate) mod login;
+mod passwords;
+mod provider;
+mod refusal;
+mod server;
+mod session;
+#[cfg(test)]
+mod tests;
+mod verifier;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use odradek_metadata::Image;
+
+pub use self::counters::{AuthenticationCounters, authentication_metrics};
+pub use self::dialer::{Dialed, Dialer, Dialers};
+pub use self::passwords::{PasswordChecker, PasswordRefusal};
+pub use self::refusal::{DialRefusal, RefusalKind};
+pub use self::server::SaslServer;
+pub use self::session::{SaslSession, SaslStep};
+
+/// Returns the latest metadata, which holds the SCRAM credentials and the delegation tokens.
+pub type ImageSource = Arc<dyn Fn() -> Arc<Image> + Send + Sync>;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

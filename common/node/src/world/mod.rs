@@ -36,6 +36,8 @@ use odradek_common::fs::Fs;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 
+use crate::security::sasl::{Dialer, Dialers};
+
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
 pub use log_file::{LogCursor, LogFile, LogFileLimits, LogPage, read_log_page};
 pub use output::{Output, dropped_lines, flush_stderr};
@@ -54,6 +56,8 @@ pub struct World {
     pub tasks: Arc<dyn Spawn>,
     pub disk: Arc<dyn DiskPool>,
     pub fs: Arc<dyn Fs>,
+    /// The credentials for connections to brokers and controllers.
+    pub dialers: Dialers,
 }
 
 /// Stream sockets.
@@ -157,6 +161,11 @@ impl World {
     /// As [`World::real`], for a process whose runtime allows [`DiskThreads::max`] blocking threads.
     pub fn real_with(threads: DiskThreads) -> Self {
         real::world(threads)
+    }
+
+    /// The same world with these credentials.
+    pub fn dialing(&self, brokers: Dialer, controllers: Dialer) -> Self {
+        Self { dialers: Dialers { brokers, controllers }, ..self.clone() }
     }
 
     pub fn now(&self) -> Now {

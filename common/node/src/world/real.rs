@@ -32,6 +32,7 @@ pub(super) fn world(threads: DiskThreads) -> World {
         tasks: Arc::new(RealSpawn { runtime }),
         disk: Arc::new(disk),
         fs: Arc::new(RealFs),
+        dialers: Default::default(),
     }
 }
 

@@ -12,7 +12,7 @@ use thiserror::Error;
 use super::keys::{Algorithm, KeySet};
 
 /// Longer tokens are refused before they are decoded.
-const TOKEN_BYTES_MAX: usize = 64 << 10;
+const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 /// The holder of a valid token.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -98,13 +98,13 @@ impl<'a> Jwt<'a> {
             return Err(refusal("the token is not valid yet"));
         }
         if let Some(issuer) = rules.issuer.as_deref().filter(|issuer| self.text("iss") != Some(issuer)) {
-            return Err(refusal(format!("the token's issuer is `{}`, not `{issuer}`", self.text("iss").unwrap_or(""))));
+            return Err(refusal(format!("the token has another issuer: `{}`, not `{issuer}`", self.text("iss").unwrap_or(""))));
         }
         if !rules.audiences.is_empty() {
             let audiences = self.texts("aud")?;
             if !rules.audiences.iter().any(|expected| audiences.contains(&expected.as_str())) {
                 return Err(refusal(format!(
-                    "the token's audience is {audiences:?}, not one of {:?}",
+                    "the token has another audience: {audiences:?}, not one of {:?}",
                     rules.audiences
                 )));
             }

@@ -1,0 +1,197 @@
+//! Opens connections to brokers and controllers: TCP, then TLS, then the SASL login.
+//!
+//! A [`World`] has one dialer for brokers and one for controllers. Other connections, such as those of HTTP, use neither.
+
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use odradek_common::ErrorCode;
+use odradek_common::config::ClientSecurity;
+use odradek_common::security::{NodeKind, Secret};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::login::{self, LoginChannel, LoginSource};
+use super::refusal::{ExplainingReader, explain_handshake};
+use super::{DialRefusal, RefusalKind, lock};
+use crate::connection::TLS_ALERT_BYTE;
+use crate::security::tls::{HANDSHAKE_BYTE, StoreExpiry, TlsConnector};
+use crate::world::{Socket, World};
+
+/// The time for the TLS handshake, and also for the login.
+const STEP_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The credentials of a process for other nodes.
+#[derive(Clone, Default)]
+pub struct Dialers {
+    pub brokers: Dialer,
+    pub controllers: Dialer,
+}
+
+/// A security protocol with a client's credentials. The default is plaintext. Clones share their state.
+#[derive(Clone, Default)]
+pub struct Dialer {
+    tls: Option<TlsConnector>,
+    login: Option<Arc<Mutex<Arc<LoginSource>>>>,
+    requires_controller: bool,
+}
+
+/// An open connection.
+pub struct Dialed {
+    pub socket: Socket,
+    /// After this time the server closes the connection at a request, unless the client has logged in again.
+    pub session_lifetime: Option<Duration>,
+}
+
+impl Dialer {
+    /// Reads the stores, and watches their files. Contacts no server.
+    pub async fn new(world: &World, security: &ClientSecurity) -> anyhow::Result<Self> {
+        Self::named(world, "client", security).await
+    }
+
+    /// As [`Self::new`]. The name labels the log lines and the metric of the certificates.
+    pub async fn named(world: &World, name: &str, security: &ClientSecurity) -> anyhow::Result<Self> {
+        let mut dialer = Self::default();
+        if let Some(settings) = &security.tls {
+            dialer.tls = Some(TlsConnector::open(world, name, settings).await?);
+        }
+        if let Some(settings) = &security.sasl {
+            dialer.login = Some(Arc::new(Mutex::new(LoginSource::open(world, name, settings).await?)));
+        }
+        Ok(dialer)
+    }
+
+    /// Uses other stores and credentials from now on. The protocol cannot change.
+    pub async fn replace(&self, world: &World, security: &ClientSecurity) -> anyhow::Result<()> {
+        let is_same_protocol = self.has_tls() == security.tls.is_some() && self.has_login() == security.sasl.is_some();
+        anyhow::ensure!(is_same_protocol, "a change of the security protocol needs a restart");
+        if let Some((login, settings)) = self.login.as_ref().zip(security.sasl.as_ref())
+            && lock(login).settings.as_ref() != Some(settings)
+        {
+            let name = lock(login).name.clone();
+            let source = LoginSource::open(world, &name, settings).await?;
+            *lock(login) = source;
+        }
+        if let Some((tls, settings)) = self.tls.as_ref().zip(security.tls.as_ref()) {
+            tls.replace(world, settings).await?;
+        }
+        Ok(())
+    }
+
+    /// Accepts only servers whose certificate names a controller. Has no effect without TLS.
+    pub fn requiring_controller(self) -> Self {
+        Self { requires_controller: true, ..self }
+    }
+
+    /// A dialer with the same trust that presents no certificate, and logs in as this user: by this dialer's mechanism if that
+    /// takes passwords, else by SCRAM-SHA-512.
+    pub fn for_user(&self, user: &str, password: Secret) -> Self {
+        let source = LoginSource::of_user(self.login_source().as_deref(), user, password);
+        let tls = self.tls.as_ref().map(TlsConnector::without_certificate);
+        Self { tls, login: Some(Arc::new(Mutex::new(source))), requires_controller: self.requires_controller }
+    }
+
+    pub fn is_plaintext(&self) -> bool {
+        !self.has_tls() && !self.has_login()
+    }
+
+    pub fn has_tls(&self) -> bool {
+        self.tls.is_some()
+    }
+
+    pub fn has_login(&self) -> bool {
+        self.login.is_some()
+    }
+
+    pub fn tls(&self) -> Option<&TlsConnector> {
+        self.tls.as_ref()
+    }
+
+    pub fn expiry(&self) -> Vec<StoreExpiry> {
+        self.tls().map(TlsConnector::expiry).unwrap_or_default()
+    }
+
+    /// The longest time of [`Self::dial`] beyond that for TCP.
+    pub fn extra_time(&self) -> Duration {
+        let login = self.login_source().map_or(Duration::ZERO, |source| source.time_limit().saturating_add(STEP_PATIENCE));
+        login.saturating_add(if self.has_tls() { STEP_PATIENCE } else { Duration::ZERO })
+    }
+
+    /// Connects without a time limit for TCP. A refusal is a [`DialRefusal`].
+    pub async fn dial(&self, world: &World, host: &str, port: u16) -> io::Result<Dialed> {
+        self.secure(world, world.net.connect(host, port).await?, host).await
+    }
+
+    /// As [`Self::dial`], with `patience` for TCP.
+    pub async fn dial_within(&self, world: &World, host: &str, port: u16, patience: Duration) -> io::Result<Dialed> {
+        self.secure(world, world.timeout(patience, world.net.connect(host, port)).await??, host).await
+    }
+
+    /// Finds out why a listener closes this dialer's connections without a response.
+    pub async fn diagnose(&self, world: &World, host: &str, port: u16) -> Option<DialRefusal> {
+        let probe = async {
+            let mut socket = self.dial(world, host, port).await?.socket;
+            if self.has_login() { Ok(None) } else { login::handshake(&mut socket, "").await.map(Some) }
+        };
+        match world.timeout(STEP_PATIENCE, Box::pin(probe)).await.ok()? {
+            Ok(Some(response)) if response.error_code == ErrorCode::UnsupportedSaslMechanism.code() => {
+                let protocol = if self.has_tls() { "SASL_SSL" } else { "SASL_PLAINTEXT" };
+                let message = format!(
+                    "the listener requires a login: set security.protocol to {protocol}, and sasl.mechanism to {}",
+                    login::offered(&response)
+                );
+                Some(DialRefusal::new(RefusalKind::Protocol, message))
+            }
+            Ok(_) => None,
+            Err(error) => match DialRefusal::of(&error) {
+                Some(refusal) => Some(refusal.clone()),
+                None if self.has_tls() => None,
+                None => {
+                    let outcome = world.timeout(STEP_PATIENCE, speaks_tls(world, host, port)).await;
+                    matches!(outcome, Ok(Ok(true))).then(DialRefusal::tls_is_required)
+                }
+            },
+        }
+    }
+
+    /// Logs in, for the first time or again. Returns the session's lifetime.
+    pub(crate) async fn log_in(&self, world: &World, channel: &mut impl LoginChannel) -> io::Result<Option<Duration>> {
+        let Some(source) = self.login_source() else { return Ok(None) };
+        login::log_in(world, &source.current(world).await?, channel).await
+    }
+
+    fn login_source(&self) -> Option<Arc<LoginSource>> {
+        self.login.as_ref().map(|login| lock(login).clone())
+    }
+
+    async fn secure(&self, world: &World, mut socket: Socket, host: &str) -> io::Result<Dialed> {
+        let mut session_lifetime = None;
+        if let Some(tls) = &self.tls {
+            socket = Box::pin(self.encrypt(world, tls, socket, host)).await?;
+        }
+        if let Some(source) = self.login_source() {
+            let patience = source.time_limit().saturating_add(STEP_PATIENCE);
+            session_lifetime = world.timeout(patience, Box::pin(self.log_in(world, &mut socket))).await??;
+        }
+        Ok(Dialed { socket, session_lifetime })
+    }
+
+    async fn encrypt(&self, world: &World, tls: &TlsConnector, socket: Socket, host: &str) -> io::Result<Socket> {
+        let connected = tls.connect(world, socket, host, STEP_PATIENCE).await;
+        let (mut socket, peer) = connected.map_err(|error| explain_handshake(error.into()))?;
+        if self.requires_controller && peer.node.is_none_or(|node| node.kind != NodeKind::Controller) {
+            let message = "the server's certificate names no controller, as odradek.node.certificates requires: check \
+                           the address and that server's key store";
+            return Err(DialRefusal::new(RefusalKind::Certificate, message).into());
+        }
+        socket.reader = Box::new(ExplainingReader(socket.reader));
+        Ok(socket)
+    }
+}
+
+/// Sends an empty ClientHello, to which a TLS server responds with an alert.
+async fn speaks_tls(world: &World, host: &str, port: u16) -> io::Result<bool> {
+    let mut socket = world.net.connect(host, port).await?;
+    socket.write_all(&[HANDSHAKE_BYTE, 3, 1, 0, 4, 1, 0, 0, 0]).await?;
+    Ok(socket.read_u8().await? == TLS_ALERT_BYTE)
+}

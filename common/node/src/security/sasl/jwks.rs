@@ -1,0 +1,128 @@
+//! An identity provider's keys, from a file or a URL.
+//!
+//! The keys are loaded again periodically, and when a token names an unknown one. After a failure the last good keys stay in use.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use anyhow::Context;
+use odradek_common::config::{JwtSettings, OAuthUrl};
+use odradek_common::time::Instant;
+use odradek_sasl::bearer::KeySet;
+
+use super::lock;
+use super::provider::{ProviderEndpoint, read_text};
+use crate::http::HttpRequest;
+use crate::telemetry;
+use crate::world::World;
+
+/// Anybody can name an unknown key. Such tokens cause at most one request in this time.
+const UNKNOWN_KEY_INTERVAL: Duration = Duration::from_secs(5);
+const REFRESH_MIN: Duration = Duration::from_millis(100);
+/// Bounds the interval for a file, and after a failure.
+const REFRESH_SOON: Duration = Duration::from_secs(30);
+
+pub(super) struct ProviderKeys {
+    world: World,
+    listener: String,
+    source: KeySource,
+    /// The keys, and the start of the request that returned them.
+    latest: Mutex<(Arc<KeySet>, Instant)>,
+    /// The end of the latest request for an unknown key. Logins with that key wait for the lock.
+    asked_at: tokio::sync::Mutex<Option<Instant>>,
+}
+
+enum KeySource {
+    File(PathBuf),
+    Endpoint(Box<ProviderEndpoint>),
+}
+
+impl KeySource {
+    async fn load(&self, world: &World, may_retry: bool) -> anyhow::Result<Arc<KeySet>> {
+        let keys = match self {
+            Self::File(path) => {
+                KeySet::parse(read_text(world, path).await?.as_bytes()).with_context(|| path.display().to_string())
+            }
+            Self::Endpoint(endpoint) => {
+                let retry_period = if may_retry { endpoint.retry_period() } else { Duration::ZERO };
+                let body = endpoint.send(world, HttpRequest::get(&endpoint.url), retry_period).await?;
+                KeySet::parse(&body).with_context(|| endpoint.url.to_string())
+            }
+        };
+        keys.map(Arc::new)
+    }
+}
+
+impl ProviderKeys {
+    /// Loads the keys, and starts their refresh, which ends with the last reference.
+    pub async fn start(world: &World, listener: &str, settings: &JwtSettings) -> anyhow::Result<Arc<Self>> {
+        let (source, interval) = match &settings.jwks {
+            OAuthUrl::File(path) => (KeySource::File(path.clone()), settings.refresh.min(REFRESH_SOON)),
+            OAuthUrl::Http(url) => {
+                let endpoint = ProviderEndpoint::open(world, &format!("{listener} JWKS"), url, &settings.http).await?;
+                (KeySource::Endpoint(Box::new(endpoint)), settings.refresh)
+            }
+        };
+        let latest = Mutex::new((source.load(world, true).await?, world.instant()));
+        let keys =
+            Arc::new(Self { world: world.clone(), listener: listener.into(), source, latest, asked_at: None.into() });
+        world.spawn("refresh of a JWKS", keep_fresh(world.clone(), Arc::downgrade(&keys), interval.max(REFRESH_MIN)));
+        Ok(keys)
+    }
+
+    /// Returns the keys for a token with this `kid`.
+    pub async fn for_key(&self, id: Option<&str>) -> Arc<KeySet> {
+        let is_unknown = || id.is_some_and(|id| !self.keys().has_key(id));
+        if is_unknown() {
+            let mut asked_at = self.asked_at.lock().await;
+            let now = self.world.instant();
+            if is_unknown() && asked_at.is_none_or(|at| now >= at + UNKNOWN_KEY_INTERVAL) {
+                // Also set in advance, because the login may be dropped.
+                *asked_at = Some(now);
+                self.refresh(false).await;
+                *asked_at = Some(self.world.instant());
+            }
+        }
+        self.keys()
+    }
+
+    fn keys(&self) -> Arc<KeySet> {
+        lock(&self.latest).0.clone()
+    }
+
+    /// Returns whether it succeeded.
+    async fn refresh(&self, may_retry: bool) -> bool {
+        let (listener, start) = (self.listener.as_str(), self.world.instant());
+        let keys = match Box::pin(self.source.load(&self.world, may_retry)).await {
+            Ok(keys) => keys,
+            Err(error) => {
+                tracing::warn!(
+                    event = "sasl.jwks_failed", ongoing = listener, listener, error = %format_args!("{error:#}"),
+                    remedy = "check the identity provider and sasl.oauthbearer.jwks.endpoint.url",
+                    "cannot load the identity provider's keys: the previous ones stay in use"
+                );
+                return false;
+            }
+        };
+        telemetry::ended("sasl.jwks_failed", listener, "the identity provider's keys are loaded again");
+        let mut latest = lock(&self.latest);
+        // A slow response must not undo a later one.
+        if start >= latest.1 {
+            if keys != latest.0 {
+                tracing::info!(event = "sasl.jwks_changed", listener, keys = keys.count(), "the identity provider has new keys");
+            }
+            *latest = (keys, start);
+        }
+        true
+    }
+}
+
+async fn keep_fresh(world: World, keys: Weak<ProviderKeys>, interval: Duration) {
+    let mut is_fresh = true;
+    loop {
+        world.sleep(if is_fresh { interval } else { interval.min(REFRESH_SOON) }).await;
+        let Some(keys) = keys.upgrade() else { return };
+        is_fresh = keys.refresh(true).await;
+    }
+}

@@ -1,0 +1,177 @@
+//! A client's login over Kafka's protocol: SaslHandshake, then SaslAuthenticate. It needs Kafka 2.2 or later.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_common::ErrorCode;
+use odradek_common::config::SaslLogin;
+use odradek_common::security::{ScramMechanism, Secret};
+use odradek_sasl::ClientLogin;
+use odradek_sasl::scram::ScramLogin;
+use odradek_wire::frame::encode_request;
+use odradek_wire::{MessagePart, Request, SaslAuthenticateRequest, SaslHandshakeRequest, SaslHandshakeResponse, Str};
+
+use super::access_token::AccessTokens;
+use super::session::{LIFETIME_MAX, REAUTHENTICATION_INTERVAL_MIN};
+use super::{DialRefusal, RefusalKind};
+use crate::connection::{decode_response, explain_length, receive_frame, send_parts};
+use crate::world::{Socket, World};
+
+/// Distinguishes the responses of a login from those to other requests.
+pub(crate) const CORRELATION_ID: i32 = i32::MAX;
+const VERSION: i16 = 1;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+
+/// Carries the requests of a login.
+pub(crate) trait LoginChannel: Send {
+    fn exchange(&mut self, request: Vec<MessagePart>) -> impl Future<Output = io::Result<Bytes>> + Send;
+}
+
+impl LoginChannel for Socket {
+    async fn exchange(&mut self, request: Vec<MessagePart>) -> io::Result<Bytes> {
+        send_parts(&mut *self.writer, &request).await?;
+        receive_frame(&mut *self.reader, RESPONSE_BYTES_MAX).await.map_err(explain_length)
+    }
+}
+
+/// A client's credentials, or the way to obtain them.
+pub(super) struct LoginSource {
+    /// The dialer's name.
+    pub name: String,
+    /// `None` for credentials that come from no config.
+    pub settings: Option<SaslLogin>,
+    credentials: Credentials,
+}
+
+enum Credentials {
+    Password(ClientLogin),
+    Tokens(Box<AccessTokens>),
+}
+
+impl LoginSource {
+    pub async fn open(world: &World, name: &str, settings: &SaslLogin) -> anyhow::Result<Arc<Self>> {
+        let credentials = match settings {
+            SaslLogin::OAuthBearer(login) => Credentials::Tokens(Box::new(AccessTokens::open(world, name, login).await?)),
+            SaslLogin::Plain { user, password } => {
+                Credentials::Password(ClientLogin::Plain { user: user.clone(), password: password.clone() })
+            }
+            SaslLogin::Scram { mechanism, user, password, is_token } => {
+                Credentials::Password(ClientLogin::Scram(ScramLogin::new(*mechanism, user, password.clone(), *is_token)))
+            }
+        };
+        Ok(Arc::new(Self { name: name.into(), settings: Some(settings.clone()), credentials }))
+    }
+
+    /// The credentials of another user, for the mechanism of `original` if that takes passwords.
+    pub fn of_user(original: Option<&Self>, user: &str, password: Secret) -> Arc<Self> {
+        let login = match original.map(|original| &original.credentials) {
+            Some(Credentials::Password(ClientLogin::Plain { .. })) => ClientLogin::Plain { user: user.into(), password },
+            Some(Credentials::Password(ClientLogin::Scram(login))) => {
+                ClientLogin::Scram(ScramLogin::new(login.mechanism(), user, password, false))
+            }
+            _ => ClientLogin::Scram(ScramLogin::new(ScramMechanism::Sha512, user, password, false)),
+        };
+        Arc::new(Self { name: String::new(), settings: None, credentials: Credentials::Password(login) })
+    }
+
+    /// The time that [`Self::current`] may take.
+    pub fn time_limit(&self) -> Duration {
+        match &self.credentials {
+            Credentials::Password(_) => Duration::ZERO,
+            Credentials::Tokens(tokens) => tokens.time_limit(),
+        }
+    }
+
+    pub async fn current(&self, world: &World) -> io::Result<ClientLogin> {
+        match &self.credentials {
+            Credentials::Password(login) => Ok(login.clone()),
+            Credentials::Tokens(tokens) => tokens.login(world).await.map_err(|error| {
+                DialRefusal::new(RefusalKind::Login, format!("cannot obtain a token for OAUTHBEARER: {error:#}")).into()
+            }),
+        }
+    }
+}
+
+/// Returns the session's lifetime, if it has one.
+pub(super) async fn log_in(
+    world: &World,
+    login: &ClientLogin,
+    channel: &mut impl LoginChannel,
+) -> io::Result<Option<Duration>> {
+    let mechanism = login.mechanism();
+    let refused = |reason: &dyn std::fmt::Display| {
+        let user = match login {
+            ClientLogin::Plain { user, .. } => format!(" as {user:?}"),
+            ClientLogin::Scram(login) => format!(" as {:?}", login.user()),
+            ClientLogin::Bearer { .. } => String::new(),
+        };
+        let message = format!("the login{user} with {mechanism} failed ({reason}): check the credentials");
+        io::Error::from(DialRefusal::new(RefusalKind::Login, message))
+    };
+    check_handshake(mechanism, &handshake(channel, mechanism).await?)?;
+    let (mut exchange, mut message) = login.begin();
+    loop {
+        let response = call(channel, &SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() }).await?;
+        if response.error_code != 0 {
+            let name = ErrorCode::from_code(response.error_code).name();
+            return Err(refused(&printable(response.error_message.as_deref().unwrap_or(name))));
+        }
+        let bytes = response.auth_bytes;
+        let outcome;
+        (outcome, exchange) = if exchange.is_step_slow(&bytes) {
+            world.on_disk(move || (exchange.step(&bytes), exchange)).await
+        } else {
+            (exchange.step(&bytes), exchange)
+        };
+        match outcome.map_err(|error| refused(&error))? {
+            Some(next) => message = next,
+            None => {
+                let lifetime_ms = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
+                return Ok(lifetime_ms.map(|ms| Duration::from_millis(ms).min(LIFETIME_MAX)));
+            }
+        }
+    }
+}
+
+/// The time after which a session is renewed. The other half of its lifetime is for requests that wait at the server.
+pub(crate) fn renewal_delay(lifetime: Duration, is_renewed: bool) -> Duration {
+    // The margin covers a server whose clock is slower.
+    let least = if is_renewed { REAUTHENTICATION_INTERVAL_MIN.mul_f32(1.05) } else { Duration::ZERO };
+    least.max(lifetime / 2)
+}
+
+pub(super) async fn handshake(channel: &mut impl LoginChannel, mechanism: &str) -> io::Result<SaslHandshakeResponse> {
+    call(channel, &SaslHandshakeRequest { mechanism: mechanism.into() }).await
+}
+
+fn check_handshake(mechanism: &str, response: &SaslHandshakeResponse) -> Result<(), DialRefusal> {
+    let (kind, message) = match ErrorCode::from_code(response.error_code) {
+        ErrorCode::None => return Ok(()),
+        ErrorCode::UnsupportedSaslMechanism => (
+            RefusalKind::Login,
+            format!("the listener does not offer {mechanism}: set sasl.mechanism to {}", offered(response)),
+        ),
+        ErrorCode::IllegalSaslState => {
+            (RefusalKind::Protocol, "the listener does not use SASL: set security.protocol to PLAINTEXT or SSL".into())
+        }
+        other => (RefusalKind::Login, format!("the listener refuses {mechanism} with {}", other.name())),
+    };
+    Err(DialRefusal::new(kind, message))
+}
+
+pub(super) fn offered(response: &SaslHandshakeResponse) -> String {
+    printable(&response.mechanisms.iter().map(Str::as_str).collect::<Vec<_>>().join(" or "))
+}
+
+/// A server's text may be shown on a terminal.
+fn printable(text: &str) -> String {
+    text.chars().filter(|character| !character.is_control()).take(300).collect()
+}
+
+async fn call<R: Request>(channel: &mut impl LoginChannel, request: &R) -> io::Result<R::Response> {
+    let parts = encode_request(VERSION, CORRELATION_ID, Some(Str::from_static("odradek")), request)
+        .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error))?;
+    decode_response::<R>(channel.exchange(parts).await?, VERSION, CORRELATION_ID)
+}

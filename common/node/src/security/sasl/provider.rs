@@ -1,0 +1,81 @@
+//! Requests to an identity provider, and the files that replace them. Time, size and retries are limited.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use bytes::Bytes;
+use odradek_common::config::OAuthHttp;
+use odradek_common::fs::read_file;
+
+use crate::http::{HttpClient, HttpRequest, HttpResponse, HttpUrl};
+use crate::security::tls::TlsConnector;
+use crate::world::World;
+
+const BYTES_MAX: usize = 1 << 20;
+const ATTEMPTS_MAX: u32 = 10;
+/// The default for connecting, and also for reading.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// One URL of an identity provider.
+pub(super) struct ProviderEndpoint {
+    pub url: HttpUrl,
+    client: HttpClient,
+    settings: OAuthHttp,
+}
+
+impl ProviderEndpoint {
+    pub async fn open(world: &World, name: &str, url: &str, settings: &OAuthHttp) -> anyhow::Result<Self> {
+        let client = match &settings.tls {
+            Some(tls) => HttpClient::new(world).connecting_by(TlsConnector::open(world, name, tls).await?),
+            None => HttpClient::new(world),
+        };
+        Ok(Self { url: url.parse()?, client, settings: settings.clone() })
+    }
+
+    /// The limit of one attempt.
+    pub fn time_limit(&self) -> Duration {
+        self.settings.connect_timeout.unwrap_or(TIMEOUT).saturating_add(self.settings.read_timeout.unwrap_or(TIMEOUT))
+    }
+
+    /// As in Kafka, the longest backoff is also the time after which no attempt begins.
+    pub fn retry_period(&self) -> Duration {
+        self.settings.retry_backoff_max
+    }
+
+    /// Returns the body of a successful response. Failures that may pass are retried for `retry_period`.
+    pub async fn send(&self, world: &World, request: HttpRequest, retry_period: Duration) -> anyhow::Result<Bytes> {
+        let request = request.header("accept", "application/json").time_limit(self.time_limit()).body_limit(BYTES_MAX);
+        let (start, mut backoff, mut attempts) = (world.instant(), self.settings.retry_backoff, 0);
+        loop {
+            let error = match self.client.send(request.clone()).await {
+                Ok(response) if (200..300).contains(&response.status) => return Ok(response.body),
+                Ok(response) if matches!(response.status, 408 | 429 | 500..) => self.failure(&response),
+                Ok(response) => return Err(self.failure(&response)),
+                Err(error) => error.into(),
+            };
+            attempts += 1;
+            if attempts == ATTEMPTS_MAX || world.instant().saturating_since(start).saturating_add(backoff) >= retry_period {
+                return Err(error);
+            }
+            world.sleep(backoff).await;
+            backoff = backoff.saturating_mul(2);
+        }
+    }
+
+    /// Names the error code of RFC 6749. The rest of a body may repeat the request's secret.
+    fn failure(&self, response: &HttpResponse) -> anyhow::Error {
+        let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let is_code = |code: &&str| code.len() <= 40 && code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        let code = body["error"].as_str().filter(is_code).map(|code| format!(" ({code})"));
+        anyhow!("{} responded with status {}{}", self.url, response.status, code.unwrap_or_default())
+    }
+}
+
+/// Reads a key, a token or a template, without a byte order mark and surrounding blanks.
+pub(super) async fn read_text(world: &World, path: &Path) -> anyhow::Result<String> {
+    let (fs, file) = (world.fs.clone(), path.to_owned());
+    let bytes = world.on_disk(move || read_file(&*fs, &file, BYTES_MAX as u64)).await;
+    let bytes = bytes.with_context(|| format!("cannot read {}", path.display()))?;
+    Ok(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').trim().to_owned())
+}

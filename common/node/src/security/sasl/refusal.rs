@@ -1,0 +1,82 @@
+//! The error of a connection that a retry with the same settings will not open.
+
+use std::error::Error;
+use std::fmt;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::io::{AsyncRead, ReadBuf};
+
+use crate::security::tls::{HandshakeError, HandshakeFailure};
+use crate::world::SocketReader;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RefusalKind {
+    /// The server refuses the credentials or their mechanism, or the client cannot obtain them.
+    Login,
+    /// One side refuses the other's certificate.
+    Certificate,
+    /// One side uses TLS or SASL, and the other does not.
+    Protocol,
+}
+
+/// The payload of an `io::Error` of the kind `PermissionDenied`. The message names the remedy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DialRefusal {
+    pub kind: RefusalKind,
+    pub message: String,
+}
+
+impl DialRefusal {
+    /// Finds a refusal in an error or among its causes.
+    pub fn of<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
+        // The `source` of an `io::Error` skips its payload.
+        let cause = |error: &&'a (dyn Error + 'static)| match error.downcast_ref::<io::Error>() {
+            Some(error) => error.get_ref().map(|payload| payload as &(dyn Error + 'static)),
+            None => (*error).source(),
+        };
+        std::iter::successors(Some(error), cause).find_map(|error| error.downcast_ref())
+    }
+
+    pub(super) fn new(kind: RefusalKind, message: impl Into<String>) -> Self {
+        Self { kind, message: message.into() }
+    }
+
+    pub(crate) fn tls_is_required() -> Self {
+        Self::new(RefusalKind::Protocol, "the listener requires TLS: set security.protocol to SSL or SASL_SSL")
+    }
+}
+
+impl fmt::Display for DialRefusal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl Error for DialRefusal {}
+
+impl From<DialRefusal> for io::Error {
+    fn from(refusal: DialRefusal) -> Self {
+        Self::new(io::ErrorKind::PermissionDenied, refusal)
+    }
+}
+
+/// Turns a refused TLS handshake into a [`DialRefusal`]. Other errors stay as they are.
+pub(super) fn explain_handshake(error: io::Error) -> io::Error {
+    let Some(handshake) = HandshakeError::of(&error).filter(|handshake| handshake.is_refusal()) else { return error };
+    let kind = match handshake.kind {
+        HandshakeFailure::Certificate | HandshakeFailure::Refused => RefusalKind::Certificate,
+        _ => RefusalKind::Protocol,
+    };
+    DialRefusal::new(kind, format!("{handshake}: {}", handshake.remedy())).into()
+}
+
+/// With TLS 1.3, a server's refusal of the client's certificate is the error of the first read.
+pub(super) struct ExplainingReader(pub Box<dyn SocketReader>);
+
+impl AsyncRead for ExplainingReader {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0).poll_read(cx, buffer).map_err(explain_handshake)
+    }
+}

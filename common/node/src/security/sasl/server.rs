@@ -1,0 +1,124 @@
+//! The state that the connections of one SASL listener share: mechanisms, sources of credentials, and counters.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use odradek_common::config::{SaslServerSettings, SecurityConfig};
+use odradek_common::security::{ScramCredential, ScramMechanism, Secret};
+use odradek_metadata::Image;
+use odradek_sasl::{SaslError, token};
+use tokio::sync::OnceCell;
+
+use super::verifier::Verifier;
+use super::{AuthenticationCounters, ImageSource, SaslSession, lock};
+use crate::world::World;
+
+/// SASL on one listener.
+pub struct SaslServer {
+    pub(super) world: World,
+    pub(super) listener: String,
+    pub(super) failure_delay: Duration,
+    offer: Mutex<Arc<MechanismOffer>>,
+    images: ImageSource,
+    token_key: Option<Secret>,
+    token_credentials: Mutex<BTreeMap<(String, ScramMechanism), LazyCredential>>,
+    counters: AuthenticationCounters,
+}
+
+type LazyCredential = Arc<OnceCell<Arc<ScramCredential>>>;
+
+/// The mechanisms in force.
+pub(super) struct MechanismOffer {
+    pub settings: SaslServerSettings,
+    pub mechanisms: Vec<Arc<Mechanism>>,
+}
+
+pub(super) struct Mechanism {
+    pub name: &'static str,
+    pub verifier: Verifier,
+    pub session_max: Option<Duration>,
+}
+
+impl MechanismOffer {
+    async fn start(world: &World, listener: &str, settings: &SaslServerSettings) -> anyhow::Result<Arc<Self>> {
+        let mut mechanisms = Vec::new();
+        for mechanism in &settings.mechanisms {
+            mechanisms.push(Arc::new(Mechanism {
+                name: mechanism.verifier.mechanism().name(),
+                verifier: Verifier::start(world, listener, &mechanism.verifier).await?,
+                session_max: mechanism.reauth_max,
+            }));
+        }
+        Ok(Arc::new(Self { settings: settings.clone(), mechanisms }))
+    }
+}
+
+impl SaslServer {
+    /// Fails if the keys of an identity provider cannot be loaded.
+    pub async fn start(
+        world: &World,
+        listener: &str,
+        settings: &SaslServerSettings,
+        security: &SecurityConfig,
+        images: ImageSource,
+    ) -> anyhow::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            world: world.clone(),
+            listener: listener.to_owned(),
+            failure_delay: security.failed_authentication_delay,
+            offer: Mutex::new(MechanismOffer::start(world, listener, settings).await?),
+            images,
+            token_key: security.tokens.secret_key.clone(),
+            token_credentials: Mutex::default(),
+            counters: AuthenticationCounters::default(),
+        }))
+    }
+
+    /// Applies other settings to later logins. After an error the previous ones stay in force.
+    pub async fn replace(&self, settings: &SaslServerSettings) -> anyhow::Result<()> {
+        if self.offer().settings != *settings {
+            let offer = MechanismOffer::start(&self.world, &self.listener, settings).await?;
+            *lock(&self.offer) = offer;
+        }
+        Ok(())
+    }
+
+    pub fn session(self: &Arc<Self>, peer: SocketAddr) -> Box<SaslSession> {
+        Box::new(SaslSession::new(self.clone(), peer))
+    }
+
+    pub fn counters(&self) -> &AuthenticationCounters {
+        &self.counters
+    }
+
+    pub(super) fn offer(&self) -> Arc<MechanismOffer> {
+        lock(&self.offer).clone()
+    }
+
+    pub(super) fn image(&self) -> Arc<Image> {
+        (self.images)()
+    }
+
+    /// Returns the credential of a token that exists. Only its first login runs PBKDF2.
+    pub(super) async fn token_credential(
+        &self,
+        mechanism: ScramMechanism,
+        id: &str,
+    ) -> Result<Arc<ScramCredential>, SaslError> {
+        let key = self.token_key.clone().ok_or_else(|| SaslError::hidden("delegation.token.secret.key is not set"))?;
+        let (image, id) = (self.image(), id.to_owned());
+        let credential = {
+            let mut known = lock(&self.token_credentials);
+            let count = known.len();
+            let credential = known.entry((id.clone(), mechanism)).or_default().clone();
+            if known.len() > count && known.len().is_power_of_two() {
+                known.retain(|(id, _), _| image.delegation_token(id).is_some());
+            }
+            credential
+        };
+        let derive = move || Arc::new(token::credential(mechanism, &key, &id));
+        Ok(credential.get_or_init(|| self.world.on_disk(derive)).await.clone())
+    }
+}

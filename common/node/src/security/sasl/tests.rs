@@ -1,0 +1,1 @@
+//! Sessions, dialers and providers against each other, over local sockets.

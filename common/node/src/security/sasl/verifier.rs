@@ -1,0 +1,175 @@
+//! The server's side of one exchange: passes a client's messages to the mechanism, with the credentials that they name.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use anyhow::Context;
+use odradek_common::config::SaslVerifier;
+use odradek_common::security::{Identity, ScramMechanism, Secret};
+use odradek_common::time::Timestamp;
+use odradek_sasl::SaslError;
+use odradek_sasl::bearer::{Bearer, BearerMessage, BearerRefusal, Jwt, SignedRules, UnsecuredRules};
+use odradek_sasl::plain::PlainMessage;
+use odradek_sasl::scram::{ScramChallenge, ScramGreeting};
+
+use super::jwks::ProviderKeys;
+use super::server::SaslServer;
+use crate::world::World;
+
+/// A mechanism with the listener's settings for it.
+pub(super) enum Verifier {
+    Plain(BTreeMap<String, Secret>),
+    Scram(ScramMechanism),
+    Signed(Arc<ProviderKeys>, SignedRules),
+    Unsecured(UnsecuredRules),
+}
+
+/// A caller whose credential was accepted.
+pub(super) struct Caller {
+    pub identity: Identity,
+    pub credential_expires_at: Option<Timestamp>,
+}
+
+/// The effect of a client's message.
+pub(super) enum Verdict {
+    Accepted(Caller, Vec<u8>),
+    Challenged(Box<AwaitedProof>, Vec<u8>),
+    TokenRefused(BearerRefusal),
+}
+
+/// A SCRAM exchange between its two messages.
+pub(super) struct AwaitedProof {
+    mechanism: ScramMechanism,
+    greeting: ScramGreeting,
+    challenge: ScramChallenge,
+}
+
+impl Verifier {
+    pub async fn start(world: &World, listener: &str, settings: &SaslVerifier) -> anyhow::Result<Self> {
+        Ok(match settings {
+            SaslVerifier::Plain { users } => Self::Plain(users.clone()),
+            SaslVerifier::Scram(mechanism) => Self::Scram(*mechanism),
+            SaslVerifier::Jwt(settings) => {
+                let keys = ProviderKeys::start(world, listener, settings).await.with_context(|| {
+                    format!("listener {listener} cannot load the keys of sasl.oauthbearer.jwks.endpoint.url")
+                })?;
+                let rules = SignedRules {
+                    issuer: settings.issuer.clone(),
+                    audiences: settings.audiences.clone(),
+                    clock_skew: settings.clock_skew,
+                    subject_claim: settings.subject_claim.clone(),
+                    scope_claim: settings.scope_claim.clone(),
+                };
+                Self::Signed(keys, rules)
+            }
+            SaslVerifier::UnsecuredJwt(settings) => {
+                tracing::warn!(
+                    event = "sasl.unsecured_tokens", listener,
+                    remedy = "set sasl.oauthbearer.jwks.endpoint.url, or remove OAUTHBEARER from sasl.enabled.mechanisms",
+                    "this listener accepts tokens without a signature: ANYBODY can log in as ANY user"
+                );
+                Self::Unsecured(UnsecuredRules {
+                    subject_claim: settings.principal_claim.clone(),
+                    scope_claim: settings.scope_claim.clone(),
+                    required_scopes: settings.required_scope.clone(),
+                    clock_skew: settings.clock_skew,
+                })
+            }
+        })
+    }
+
+    pub fn takes_tokens(&self) -> bool {
+        matches!(self, Self::Signed(..) | Self::Unsecured(_))
+    }
+
+    /// Takes the first message, and sets `user` to the name that it claims.
+    pub async fn begin(&self, server: &SaslServer, message: &[u8], user: &mut String) -> Result<Verdict, SaslError> {
+        match self {
+            Self::Plain(users) => {
+                let message = PlainMessage::parse(message)?;
+                message.user.clone_into(user);
+                message.verify(users.get(message.user))?;
+                Ok(Verdict::Accepted(Caller::of_user(message.user, None), Vec::new()))
+            }
+            Self::Scram(mechanism) => {
+                let greeting = ScramGreeting::parse(message)?;
+                user.clone_from(&greeting.user);
+                AwaitedProof::challenge(server, *mechanism, greeting).await
+            }
+            Self::Signed(keys, rules) => {
+                let message = BearerMessage::parse(message)?;
+                // The decoded token is not kept during a request for keys.
+                let key_id = Jwt::parse(message.token).ok().and_then(|jwt| jwt.key_id().map(str::to_owned));
+                let keys = keys.for_key(key_id.as_deref()).await;
+                let now = server.world.timestamp();
+                judge_bearer(&message, Jwt::parse(message.token).and_then(|jwt| jwt.verify(&keys, rules, now)), user)
+            }
+            Self::Unsecured(rules) => {
+                let (message, now) = (BearerMessage::parse(message)?, server.world.timestamp());
+                judge_bearer(&message, Jwt::parse(message.token).and_then(|jwt| jwt.accept_unsecured(rules, now)), user)
+            }
+        }
+    }
+}
+
+fn judge_bearer(
+    message: &BearerMessage<'_>,
+    bearer: Result<Bearer, BearerRefusal>,
+    user: &mut String,
+) -> Result<Verdict, SaslError> {
+    match bearer {
+        Ok(bearer) => {
+            *user = bearer.user;
+            message.check_authorization(user)?;
+            Ok(Verdict::Accepted(Caller::of_user(user, Some(bearer.expires_at)), Vec::new()))
+        }
+        Err(refusal) => Ok(Verdict::TokenRefused(refusal)),
+    }
+}
+
+impl Caller {
+    fn of_user(user: &str, credential_expires_at: Option<Timestamp>) -> Self {
+        Self { identity: Identity::of_user(user), credential_expires_at }
+    }
+
+    fn of_token(server: &SaslServer, id: &str) -> Result<Self, SaslError> {
+        let image = server.image();
+        let token = image.delegation_token(id).ok_or_else(|| SaslError::hidden("the delegation token is unknown"))?;
+        if token.expires_at <= server.world.timestamp() {
+            return Err(SaslError::hidden("the delegation token has expired"));
+        }
+        let identity = Identity { is_by_token: true, ..Identity::of_principal(&token.owner) };
+        Ok(Self { identity, credential_expires_at: Some(token.expires_at) })
+    }
+}
+
+impl AwaitedProof {
+    async fn challenge(
+        server: &SaslServer,
+        mechanism: ScramMechanism,
+        greeting: ScramGreeting,
+    ) -> Result<Verdict, SaslError> {
+        let credential = if greeting.is_token {
+            Caller::of_token(server, &greeting.user)?;
+            server.token_credential(mechanism, &greeting.user).await?
+        } else {
+            let credential = server.image().scram_credential(&greeting.user, mechanism).cloned();
+            credential.ok_or_else(|| SaslError::hidden("the user is unknown, or has no credential for this mechanism"))?
+        };
+        let (challenge, response) = greeting.challenge(mechanism, credential)?;
+        Ok(Verdict::Challenged(Box::new(Self { mechanism, greeting, challenge }), response))
+    }
+
+    /// Takes the final message. A credential that was revoked since the first one no longer counts.
+    pub fn finish(self, server: &SaslServer, message: &[u8]) -> Result<Verdict, SaslError> {
+        let (image, user) = (server.image(), &self.greeting.user);
+        let caller = if self.greeting.is_token {
+            Caller::of_token(server, user)?
+        } else if image.scram_credential(user, self.mechanism).is_some_and(|now| **now == *self.challenge.credential()) {
+            Caller::of_user(user, None)
+        } else {
+            return Err(SaslError::hidden("the credential was changed during the login"));
+        };
+        Ok(Verdict::Accepted(caller, self.challenge.verify(message)?))
+    }
+}
