@@ -112,6 +112,10 @@ impl AsyncWrite for RealWriter {
 }
 
 impl SocketWriter for RealWriter {
+    fn send_last(&self, bytes: &[u8]) {
+        let _ = self.0.try_write(bytes);
+    }
+
     fn poll_send_file(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
