@@ -69,7 +69,10 @@ impl Connection {
             None => (ResponseReader::Own(reader), None),
             Some(lifetime) => {
                 let reader = SharedReader::new(reader);
-                (ResponseReader::Shared(reader.clone()), Some(Box::new(SessionRenewal::new(world, dialer, reader, lifetime))))
+                (
+                    ResponseReader::Shared(reader.clone()),
+                    Some(Box::new(SessionRenewal::new(world, dialer, reader, lifetime))),
+                )
             }
         };
         let requests = RequestSender { writer, client_id: Str::from(client_id), correlation_id: 0, renewal };
@@ -102,7 +105,7 @@ impl RequestSender {
     /// Sends a request, and returns its correlation id for [`ResponseReceiver::receive`].
     pub async fn send<R: Request>(&mut self, version: i16, request: &R) -> io::Result<i32> {
         if let Some(renewal) = self.renewal.as_mut().filter(|renewal| renewal.is_due()) {
-            Box::pin(renewal.renew(&mut *self.writer)).await?;
+            renewal.renew(&mut *self.writer).await?;
         }
         self.correlation_id = (self.correlation_id + 1) % login::CORRELATION_ID;
         let parts = encode_request(version, self.correlation_id, Some(self.client_id.clone()), request)
@@ -121,7 +124,9 @@ impl ResponseReceiver {
     /// Receives the next response undecoded, for [`decode_response`].
     pub async fn receive_frame(&mut self) -> io::Result<Bytes> {
         match &mut self.reader {
-            ResponseReader::Own(reader) => receive_frame(&mut **reader, RESPONSE_BYTES_MAX).await.map_err(explain_length),
+            ResponseReader::Own(reader) => {
+                receive_frame(&mut **reader, RESPONSE_BYTES_MAX).await.map_err(explain_length)
+            }
             ResponseReader::Shared(reader) => reader.receive(Recipient::Caller).await,
         }
     }

@@ -98,7 +98,10 @@ impl<'a> Jwt<'a> {
             return Err(refusal("the token is not valid yet"));
         }
         if let Some(issuer) = rules.issuer.as_deref().filter(|issuer| self.text("iss") != Some(issuer)) {
-            return Err(refusal(format!("the token has another issuer: `{}`, not `{issuer}`", self.text("iss").unwrap_or(""))));
+            return Err(refusal(format!(
+                "the token has another issuer: `{}`, not `{issuer}`",
+                self.text("iss").unwrap_or("")
+            )));
         }
         if !rules.audiences.is_empty() {
             let audiences = self.texts("aud")?;

@@ -76,7 +76,10 @@ impl AccessTokens {
                 bearer::unsecured_token(claims.collect(), world.timestamp(), *lifetime)
             }
         };
-        ensure!(bearer::is_token(token.expose()), "the token is empty, or has characters that a bearer token must not have");
+        ensure!(
+            bearer::is_token(token.expose()),
+            "the token is empty, or has characters that a bearer token must not have"
+        );
         Ok(ClientLogin::Bearer { token, extensions: self.settings.extensions.clone().into_iter().collect() })
     }
 
@@ -93,7 +96,12 @@ impl AccessTokens {
         latest.outcome.clone().map(|(token, _)| token).map_err(|reason| anyhow!(reason))
     }
 
-    fn after(&self, world: &World, previous: Option<LatestToken>, fetched: anyhow::Result<(Secret, Duration)>) -> LatestToken {
+    fn after(
+        &self,
+        world: &World,
+        previous: Option<LatestToken>,
+        fetched: anyhow::Result<(Secret, Duration)>,
+    ) -> LatestToken {
         let now = world.instant();
         match fetched {
             Ok((token, lifetime)) => {
@@ -106,7 +114,9 @@ impl AccessTokens {
                 let valid = previous.and_then(|previous| previous.outcome.ok()).filter(|(_, end)| replaced_at < *end);
                 if valid.is_some() {
                     tracing::warn!(
-                        event = "sasl.token_refresh_failed", recurring = "", error = reason,
+                        event = "sasl.token_refresh_failed",
+                        recurring = "",
+                        error = reason,
                         remedy = "check the identity provider and this client's credentials for it",
                         "cannot obtain a new token: the previous one serves until it expires"
                     );
@@ -117,7 +127,12 @@ impl AccessTokens {
     }
 
     /// Returns a new token and its remaining lifetime.
-    async fn fetch(&self, world: &World, grant: &OAuthGrant, scope: Option<&str>) -> anyhow::Result<(Secret, Duration)> {
+    async fn fetch(
+        &self,
+        world: &World,
+        grant: &OAuthGrant,
+        scope: Option<&str>,
+    ) -> anyhow::Result<(Secret, Duration)> {
         let endpoint = self.endpoint.as_ref().context("the login has no token endpoint")?;
         let request = token_request(world, endpoint, grant, scope).await?;
         let body = endpoint.send(world, request, endpoint.retry_period().min(RETRY_PERIOD_MAX)).await?;
@@ -144,7 +159,8 @@ async fn token_request(
     match grant {
         OAuthGrant::ClientSecret { id, secret, is_url_encoded } => {
             add("grant_type", "client_credentials");
-            let login = [id.as_str(), secret.expose()].map(|part| if *is_url_encoded { escape(part) } else { part.into() });
+            let login =
+                [id.as_str(), secret.expose()].map(|part| if *is_url_encoded { escape(part) } else { part.into() });
             authorization = Some(format!("Basic {}", STANDARD.encode(login.join(":"))));
         }
         OAuthGrant::ClientAssertion { id, assertion } => {

@@ -62,7 +62,8 @@ fn sign(settings: &SignedAssertion, key_pem: &str, text: &str) -> anyhow::Result
     let key = odradek_tls::private_key_in_pem(key_pem, settings.passphrase.as_ref())?;
     let key = PrivateKeyDer::try_from(key).map_err(anyhow::Error::msg)?;
     let signer = rustls::crypto::ring::sign::any_supported_type(&key)?.choose_scheme(&[scheme]);
-    let signature = signer.with_context(|| format!("the key cannot sign with {}", settings.algorithm))?.sign(text.as_bytes())?;
+    let signature =
+        signer.with_context(|| format!("the key cannot sign with {}", settings.algorithm))?.sign(text.as_bytes())?;
     match scheme {
         SignatureScheme::RSA_PKCS1_SHA256 => Ok(signature),
         _ => fixed_width(&signature).ok_or_else(|| anyhow!("the signature is malformed")),

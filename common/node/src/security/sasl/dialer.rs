@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use odradek_common::ErrorCode;
 use odradek_common::config::ClientSecurity;
 use odradek_common::security::{NodeKind, Secret};
@@ -87,7 +88,7 @@ impl Dialer {
     /// takes passwords, else by SCRAM-SHA-512.
     pub fn for_user(&self, user: &str, password: Secret) -> Self {
         let source = LoginSource::of_user(self.login_source().as_deref(), user, password);
-        let tls = self.tls.as_ref().map(TlsConnector::without_certificate);
+        let tls = self.tls.clone().map(TlsConnector::without_certificate);
         Self { tls, login: Some(Arc::new(Mutex::new(source))), requires_controller: self.requires_controller }
     }
 
@@ -113,7 +114,8 @@ impl Dialer {
 
     /// The longest time of [`Self::dial`] beyond that for TCP.
     pub fn extra_time(&self) -> Duration {
-        let login = self.login_source().map_or(Duration::ZERO, |source| source.time_limit().saturating_add(STEP_PATIENCE));
+        let login =
+            self.login_source().map_or(Duration::ZERO, |source| source.time_limit().saturating_add(STEP_PATIENCE));
         login.saturating_add(if self.has_tls() { STEP_PATIENCE } else { Duration::ZERO })
     }
 
@@ -155,9 +157,17 @@ impl Dialer {
     }
 
     /// Logs in, for the first time or again. Returns the session's lifetime.
-    pub(crate) async fn log_in(&self, world: &World, channel: &mut impl LoginChannel) -> io::Result<Option<Duration>> {
-        let Some(source) = self.login_source() else { return Ok(None) };
-        login::log_in(world, &source.current(world).await?, channel).await
+    ///
+    /// The future's type is erased, because it would otherwise nest an HTTP client into the type of every caller.
+    pub(crate) fn log_in<'a>(
+        &'a self,
+        world: &'a World,
+        channel: &'a mut impl LoginChannel,
+    ) -> BoxFuture<'a, io::Result<Option<Duration>>> {
+        Box::pin(async move {
+            let Some(source) = self.login_source() else { return Ok(None) };
+            login::log_in(world, &source.current(world).await?, channel).await
+        })
     }
 
     fn login_source(&self) -> Option<Arc<LoginSource>> {
@@ -171,7 +181,7 @@ impl Dialer {
         }
         if let Some(source) = self.login_source() {
             let patience = source.time_limit().saturating_add(STEP_PATIENCE);
-            session_lifetime = world.timeout(patience, Box::pin(self.log_in(world, &mut socket))).await??;
+            session_lifetime = world.timeout(patience, self.log_in(world, &mut socket)).await??;
         }
         Ok(Dialed { socket, session_lifetime })
     }

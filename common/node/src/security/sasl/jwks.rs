@@ -110,7 +110,12 @@ impl ProviderKeys {
         // A slow response must not undo a later one.
         if start >= latest.1 {
             if keys != latest.0 {
-                tracing::info!(event = "sasl.jwks_changed", listener, keys = keys.count(), "the identity provider has new keys");
+                tracing::info!(
+                    event = "sasl.jwks_changed",
+                    listener,
+                    keys = keys.count(),
+                    "the identity provider has new keys"
+                );
             }
             *latest = (keys, start);
         }

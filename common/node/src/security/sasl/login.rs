@@ -53,13 +53,15 @@ enum Credentials {
 impl LoginSource {
     pub async fn open(world: &World, name: &str, settings: &SaslLogin) -> anyhow::Result<Arc<Self>> {
         let credentials = match settings {
-            SaslLogin::OAuthBearer(login) => Credentials::Tokens(Box::new(AccessTokens::open(world, name, login).await?)),
+            SaslLogin::OAuthBearer(login) => {
+                Credentials::Tokens(Box::new(AccessTokens::open(world, name, login).await?))
+            }
             SaslLogin::Plain { user, password } => {
                 Credentials::Password(ClientLogin::Plain { user: user.clone(), password: password.clone() })
             }
-            SaslLogin::Scram { mechanism, user, password, is_token } => {
-                Credentials::Password(ClientLogin::Scram(ScramLogin::new(*mechanism, user, password.clone(), *is_token)))
-            }
+            SaslLogin::Scram { mechanism, user, password, is_token } => Credentials::Password(ClientLogin::Scram(
+                ScramLogin::new(*mechanism, user, password.clone(), *is_token),
+            )),
         };
         Ok(Arc::new(Self { name: name.into(), settings: Some(settings.clone()), credentials }))
     }
@@ -67,7 +69,9 @@ impl LoginSource {
     /// The credentials of another user, for the mechanism of `original` if that takes passwords.
     pub fn of_user(original: Option<&Self>, user: &str, password: Secret) -> Arc<Self> {
         let login = match original.map(|original| &original.credentials) {
-            Some(Credentials::Password(ClientLogin::Plain { .. })) => ClientLogin::Plain { user: user.into(), password },
+            Some(Credentials::Password(ClientLogin::Plain { .. })) => {
+                ClientLogin::Plain { user: user.into(), password }
+            }
             Some(Credentials::Password(ClientLogin::Scram(login))) => {
                 ClientLogin::Scram(ScramLogin::new(login.mechanism(), user, password, false))
             }
@@ -113,7 +117,8 @@ pub(super) async fn log_in(
     check_handshake(mechanism, &handshake(channel, mechanism).await?)?;
     let (mut exchange, mut message) = login.begin();
     loop {
-        let response = call(channel, &SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() }).await?;
+        let response =
+            call(channel, &SaslAuthenticateRequest { auth_bytes: message.into(), ..Default::default() }).await?;
         if response.error_code != 0 {
             let name = ErrorCode::from_code(response.error_code).name();
             return Err(refused(&printable(response.error_message.as_deref().unwrap_or(name))));

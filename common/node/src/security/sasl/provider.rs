@@ -55,7 +55,9 @@ impl ProviderEndpoint {
                 Err(error) => error.into(),
             };
             attempts += 1;
-            if attempts == ATTEMPTS_MAX || world.instant().saturating_since(start).saturating_add(backoff) >= retry_period {
+            if attempts == ATTEMPTS_MAX
+                || world.instant().saturating_since(start).saturating_add(backoff) >= retry_period
+            {
                 return Err(error);
             }
             world.sleep(backoff).await;
@@ -66,7 +68,8 @@ impl ProviderEndpoint {
     /// Names the error code of RFC 6749. The rest of a body may repeat the request's secret.
     fn failure(&self, response: &HttpResponse) -> anyhow::Error {
         let body: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let is_code = |code: &&str| code.len() <= 40 && code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
+        let is_code =
+            |code: &&str| code.len() <= 40 && code.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_');
         let code = body["error"].as_str().filter(is_code).map(|code| format!(" ({code})"));
         anyhow!("{} responded with status {}{}", self.url, response.status, code.unwrap_or_default())
     }

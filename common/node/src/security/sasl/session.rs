@@ -148,7 +148,9 @@ impl SaslSession {
             reader.read_exact(&mut prefix).await.ok()?;
             let step = match check_length(prefix, self.frame_bytes_max()) {
                 Ok(len) => self.step(receive_body(reader, len, 1 << 10).await.ok()?).await,
-                Err(_) if prefix[0] == HANDSHAKE_BYTE => self.fail("the client begins TLS where SASL is due", vec![]).await,
+                Err(_) if prefix[0] == HANDSHAKE_BYTE => {
+                    self.fail("the client begins TLS where SASL is due", vec![]).await
+                }
                 Err(_) => self.fail_for_size().await,
             };
             let response = match step {
@@ -237,7 +239,8 @@ impl SaslSession {
             let response = SaslHandshakeResponse { error_code: ErrorCode::UnsupportedSaslMechanism.code(), mechanisms };
             return self.fail("the mechanism is not in sasl.enabled.mechanisms", reply.with(&response)).await;
         };
-        if let Some(previous) = self.login.as_ref().map(|login| login.mechanism).filter(|name| *name != mechanism.name) {
+        if let Some(previous) = self.login.as_ref().map(|login| login.mechanism).filter(|name| *name != mechanism.name)
+        {
             // Kafka accepts the handshake, and closes the connection at the next request.
             self.report(&format!("the client changed its mechanism: it logged in with {previous}"));
         } else {
@@ -267,7 +270,9 @@ impl SaslSession {
     /// `reply` is `None` for a bare frame.
     async fn on_message(&mut self, mut exchange: Exchange, message: &[u8], reply: Option<ReplyTo>) -> SaslStep {
         let verdict = match exchange.stage {
-            ExchangeStage::First => exchange.mechanism.verifier.begin(&self.server, message, &mut self.named_user).await,
+            ExchangeStage::First => {
+                exchange.mechanism.verifier.begin(&self.server, message, &mut self.named_user).await
+            }
             ExchangeStage::Proof(proof) => proof.finish(&self.server, message),
             ExchangeStage::Refused(message) => return self.close(refusal(reply, message)).await,
         };
@@ -294,7 +299,9 @@ impl SaslSession {
                     "Authentication failed during {again}authentication due to invalid credentials with SASL mechanism {}",
                     exchange.mechanism.name
                 );
-                return self.fail(&error.to_string(), refusal(reply, error.for_client().map_or(general, Into::into))).await;
+                return self
+                    .fail(&error.to_string(), refusal(reply, error.for_client().map_or(general, Into::into)))
+                    .await;
             }
         };
         SaslStep::Respond(match reply {

@@ -169,7 +169,10 @@ async fn a_split_connection_renews_its_session_between_requests() {
     let idle = requests.send(12, &MetadataRequest::default()).await.unwrap();
     responses.receive::<MetadataRequest>(12, idle).await.unwrap();
     let counters = fixture.server.counters();
-    assert_eq!([&counters.successful, &counters.successful_again, &counters.expired_killed].map(|c| c.get()), [1, 4, 0]);
+    assert_eq!(
+        [&counters.successful, &counters.successful_again, &counters.expired_killed].map(|c| c.get()),
+        [1, 4, 0]
+    );
 
     fixture.set_password("other");
     fixture.advance(HOUR);
@@ -261,13 +264,15 @@ async fn refusals_name_their_remedy() {
 #[tokio::test]
 async fn a_remembered_password_ends_with_its_credential() {
     let fixture = Fixture::start().await;
-    let checker = PasswordChecker::new(&fixture.world, vec![("bob".into(), Secret::new("a:b"))], source(&fixture.image));
+    let checker =
+        PasswordChecker::new(&fixture.world, vec![("bob".into(), Secret::new("a:b"))], source(&fixture.image));
     let peer = ([127, 0, 0, 1], 1).into();
     let check = async |user, password| checker.check(user, password, peer).await.map(|identity| identity.principal);
     for _ in 0..2 {
         assert_eq!(check("alice", "secret").await, Ok("User:alice".into()));
     }
-    for (user, password) in [("alice", "other"), ("alice", ""), ("nobody", ""), ("nobody", "secret"), ("bob", "secret")] {
+    for (user, password) in [("alice", "other"), ("alice", ""), ("nobody", ""), ("nobody", "secret"), ("bob", "secret")]
+    {
         assert_eq!(check(user, password).await, Err(PasswordRefusal::Wrong), "{user} {password}");
     }
     fixture.set_password("other");

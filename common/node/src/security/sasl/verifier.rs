@@ -64,8 +64,10 @@ impl Verifier {
             }
             SaslVerifier::UnsecuredJwt(settings) => {
                 tracing::warn!(
-                    event = "sasl.unsecured_tokens", listener,
-                    remedy = "set sasl.oauthbearer.jwks.endpoint.url, or remove OAUTHBEARER from sasl.enabled.mechanisms",
+                    event = "sasl.unsecured_tokens",
+                    listener,
+                    remedy =
+                        "set sasl.oauthbearer.jwks.endpoint.url, or remove OAUTHBEARER from sasl.enabled.mechanisms",
                     "this listener accepts tokens without a signature: ANYBODY can log in as ANY user"
                 );
                 Self::Unsecured(UnsecuredRules {
@@ -154,7 +156,8 @@ impl AwaitedProof {
             server.token_credential(mechanism, &greeting.user).await?
         } else {
             let credential = server.image().scram_credential(&greeting.user, mechanism).cloned();
-            credential.ok_or_else(|| SaslError::hidden("the user is unknown, or has no credential for this mechanism"))?
+            credential
+                .ok_or_else(|| SaslError::hidden("the user is unknown, or has no credential for this mechanism"))?
         };
         let (challenge, response) = greeting.challenge(mechanism, credential)?;
         Ok(Verdict::Challenged(Box::new(Self { mechanism, greeting, challenge }), response))
@@ -165,7 +168,8 @@ impl AwaitedProof {
         let (image, user) = (server.image(), &self.greeting.user);
         let caller = if self.greeting.is_token {
             Caller::of_token(server, user)?
-        } else if image.scram_credential(user, self.mechanism).is_some_and(|now| **now == *self.challenge.credential()) {
+        } else if image.scram_credential(user, self.mechanism).is_some_and(|now| **now == *self.challenge.credential())
+        {
             Caller::of_user(user, None)
         } else {
             return Err(SaslError::hidden("the credential was changed during the login"));
