@@ -34,6 +34,11 @@ pub fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Option<Image>> {
     }
 }
 
+/// Whether a file's image is that of a taken-over cluster. The first users of a new cluster come without feature levels.
+pub fn is_adopted(image: &Image) -> bool {
+    !image.features().is_empty()
+}
+
 /// The file's bytes.
 ///
 /// # Errors

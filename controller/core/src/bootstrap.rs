@@ -22,7 +22,8 @@ impl Decider {
     /// controllers' addresses.
     ///
     /// `bootstrap` is the metadata of a taken-over cluster: topics with their partitions and configs, the brokers' last
-    /// registrations, and producer ids. Only the first leader uses it.
+    /// registrations, producer ids, ACLs, credentials and quotas. For a new cluster it has only the first users, and no feature
+    /// levels. Only the first leader uses it.
     ///
     /// # Errors
     /// [`WrongCluster`]: the controller must stop.
@@ -40,8 +41,9 @@ impl Decider {
                 return self.answer(Err(WrongCluster { expected, found }));
             }
             draft.push(Kind::Cluster(proto::ClusterRecord { cluster_id: cluster_id.to_owned() }));
+            let with_levels = bootstrap.filter(|image| odradek_metadata::bootstrap::is_adopted(image));
             for feature in features::SUPPORTED {
-                let level = bootstrap.map_or(feature.max_level, |image| {
+                let level = with_levels.map_or(feature.max_level, |image| {
                     image.feature_level(feature.name).clamp(feature.min_level, feature.max_level)
                 });
                 draft.push(Kind::FeatureLevel(proto::FeatureLevelRecord {
