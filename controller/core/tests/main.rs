@@ -1,5 +1,7 @@
 //! The controller's decisions, each checked for its response, its records and the invariants of the metadata.
 
+#[path = "main/access.rs"]
+mod access;
 #[path = "main/alter_partition.rs"]
 mod alter_partition;
 #[path = "main/api.rs"]
@@ -32,5 +34,9 @@ mod reassignment;
 mod registration;
 #[path = "main/room.rs"]
 mod room;
+#[path = "main/security.rs"]
+mod security;
+#[path = "main/tokens.rs"]
+mod tokens;
 #[path = "main/topics.rs"]
 mod topics;

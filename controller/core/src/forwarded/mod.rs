@@ -71,7 +71,9 @@ pub const FORWARDED_APIS: &[(ApiKey, ForwardedApi)] = &[
     decided!(AlterPartitionReassignmentsRequest, |decider, context, _, request| {
         decider.answer_alter_reassignments(context, request)
     }),
-    decided!(ListPartitionReassignmentsRequest, |decider, _, _, request| decider.answer_list_reassignments(request)),
+    decided!(ListPartitionReassignmentsRequest, |decider, context, _, request| {
+        decider.answer_list_partition_reassignments(context, request)
+    }),
     decided!(UnregisterBrokerRequest, |decider, context, _, request| decider
         .answer_unregister_broker(context, request)),
     decided!(UpdateFeaturesRequest, Decider::answer_update_features),

@@ -20,7 +20,7 @@ pub fn forward<Q: Request>(cluster: &mut Cluster, version: i16, request: &Q) -> 
     response
 }
 
-fn encoded<Q: Request>(version: i16, request: &Q) -> ForwardedRequest {
+pub fn encoded<Q: Request>(version: i16, request: &Q) -> ForwardedRequest {
     let mut out = Encoder::new();
     request.encode(&mut out, version).expect("encodable");
     let body = out.into_bytes().expect("no holes");
