@@ -98,7 +98,7 @@ fn filters(components: &[ComponentData]) -> Result<BTreeMap<&str, NameFilter<'_>
         if ![USER, CLIENT_ID, IP].contains(&kind) {
             return Err((ErrorCode::UnsupportedVersion, format!("Unsupported entity type {kind}")));
         }
-        let filter = match (component.match_type, component.r#match.as_deref()) {
+        let filter = match (component.match_type, component.match_.as_deref()) {
             (EXACT, name @ Some(_)) | (DEFAULT, name @ None) => NameFilter::Exact(name),
             (SPECIFIED, None) => NameFilter::Any,
             (EXACT, None) => return invalid("Request specified MATCH_TYPE_EXACT, but set match string to null."),
