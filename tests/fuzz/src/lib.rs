@@ -9,6 +9,7 @@ mod controller;
 mod coordinators;
 pub mod driver;
 mod files;
+mod sasl;
 mod telemetry;
 mod texts;
 mod wire;
@@ -46,6 +47,13 @@ pub const TARGETS: &[Target] = &[
     // Written by people.
     target("properties", texts::properties, texts::properties_seeds),
     target("meta_properties", texts::meta_properties, texts::meta_properties_seeds),
+    // From clients that log in, their servers, and identity providers.
+    target("sasl_plain", sasl::plain, sasl::plain_seeds),
+    target("scram_server", sasl::scram_server, sasl::scram_server_seeds),
+    target("scram_client", sasl::scram_client, sasl::scram_client_seeds),
+    target("bearer", sasl::bearer, sasl::bearer_seeds),
+    target("jwt", sasl::jwt, sasl::jwt_seeds),
+    target("jwks", sasl::jwks, sasl::jwks_seeds),
 ];
 
 pub fn find(name: &str) -> Option<&'static Target> {
