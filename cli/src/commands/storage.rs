@@ -1,11 +1,14 @@
 //! `odradek storage`: prepares directories of this machine, without a cluster.
 
+mod first_users;
+
 use std::path::{Path, PathBuf};
 
 use odradek_common::Uuid;
 use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, Properties};
 use odradek_common::fs::Fs;
-use odradek_common::meta_properties;
+use odradek_common::meta_properties::{self, MetaProperties};
+use odradek_node::program::config_sources;
 use serde::Serialize;
 
 use super::Context;
@@ -44,6 +47,16 @@ struct FormattedDirectory {
     directory: String,
     /// False if the directory was already formatted.
     formatted: bool,
+    /// The users of `--add-scram`, if they were written into this directory.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    users: Vec<String>,
+}
+
+/// The directories of one node.
+struct NodeLocation {
+    node_id: i32,
+    dirs: Vec<PathBuf>,
+    is_controller: bool,
 }
 
 fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError> {
@@ -53,11 +66,23 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
         return Err(CliError::usage(format!("--cluster-id: {cluster_id} is reserved")));
     }
     // All files are read before anything is written.
-    let nodes: Vec<(i32, Vec<PathBuf>)> =
+    let nodes: Vec<NodeLocation> =
         command.config.iter().map(|file| directories(context, file, &command.set)).collect::<Result<_, _>>()?;
     let fs = &*context.world.fs;
     let mut formatted = FormatReport { cluster_id: cluster_id.to_string(), directories: Vec::new() };
-    for (node_id, dirs) in nodes {
+    let first_users = first_users::read(fs, command, &formatted.cluster_id)?;
+    for NodeLocation { node_id, dirs, is_controller } in nodes {
+        let mut users = Vec::new();
+        // The users are written first: a formatted directory without them would start a cluster that admits nobody.
+        if let (Some(first_users), true, [dir]) = (&first_users, is_controller, &dirs[..]) {
+            match MetaProperties::read(fs, dir).map_err(|error| CliError::failed(error.to_string()))? {
+                None => {
+                    first_users::write(fs, dir, first_users, context.world.timestamp().0)?;
+                    users.extend(first_users.scram_users().map(ToString::to_string));
+                }
+                Some(_) => eprintln!("odradek: {} is already formatted, so no user is added to it", dir.display()),
+            }
+        }
         let mut rng = context.world.rng();
         let written =
             meta_properties::format_all(fs, &dirs, &formatted.cluster_id, node_id, command.ignore_formatted, &mut rng)
@@ -66,12 +91,18 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
             node_id,
             directory: dir.display().to_string(),
             formatted: written.contains(dir),
+            users: users.clone(),
         }));
     }
     output::print(context.global.output, &formatted, |formatted| {
         let line = |dir: &FormattedDirectory| match dir.formatted {
             true => {
-                format!("{} is formatted for node {} of cluster {}\n", dir.directory, dir.node_id, formatted.cluster_id)
+                let users =
+                    if dir.users.is_empty() { String::new() } else { format!(", with the users {:?}", dir.users) };
+                format!(
+                    "{} is formatted for node {} of cluster {}{users}\n",
+                    dir.directory, dir.node_id, formatted.cluster_id
+                )
             }
             false => format!("{} was already formatted\n", dir.directory),
         };
@@ -79,26 +110,26 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
     })
 }
 
-/// Reads a node's file. `sets` from the command line override it.
+/// Reads a node's file, with the values of its config providers. `sets` from the command line override it.
 pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Result<Properties, CliError> {
     let source = file.display().to_string();
     let text = read_text(fs, file, CONFIG_BYTES_MAX)?;
-    Properties::load(&text, &source, sets).map_err(|error| CliError::failed(error.to_string()))
+    let properties = Properties::load(&text, &source, sets).map_err(|error| CliError::failed(error.to_string()))?;
+    properties.resolve(&config_sources(fs)).map_err(|errors| CliError::failed(errors.to_string()))
 }
 
-/// Returns a node's id and its directories.
-fn directories(context: &Context, file: &Path, sets: &[String]) -> Result<(i32, Vec<PathBuf>), CliError> {
+fn directories(context: &Context, file: &Path, sets: &[String]) -> Result<NodeLocation, CliError> {
     let properties = read_properties(&*context.world.fs, file, sets)?;
     let warn = |warnings: Vec<ConfigWarning>| warnings.iter().for_each(|warning| eprintln!("odradek: {warning}"));
     let fail = |errors: ConfigErrors| CliError::failed(errors.to_string());
     if is_controller(&properties) {
         let (config, warnings) = ControllerConfig::from_properties(&properties).map_err(fail)?;
         warn(warnings);
-        Ok((config.node_id.0, vec![config.metadata_log_dir]))
+        Ok(NodeLocation { node_id: config.node_id.0, dirs: vec![config.metadata_log_dir], is_controller: true })
     } else {
         let (config, warnings) = BrokerConfig::from_properties(&properties).map_err(fail)?;
         warn(warnings);
-        Ok((config.node_id.0, config.log_dirs))
+        Ok(NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, is_controller: false })
     }
 }
 
