@@ -30,7 +30,7 @@ pub struct AdoptArgs {
     /// A config that overrides the files.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Continue although ACLs, users, quotas and delegation tokens are lost, and every client gets access.
+    /// Leave ACLs, SCRAM users, quotas and delegation tokens behind, instead of taking them over.
     #[arg(long)]
     pub without_security: bool,
     /// Continue after an unclean shutdown, or without the directories of some in-sync replicas.

@@ -10,8 +10,9 @@
 
 mod inspect;
 mod kafka_metadata;
+mod security;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig};
@@ -49,8 +50,10 @@ struct AdoptionReport {
     group_configs: usize,
     client_metrics_configs: usize,
     next_producer_id: i64,
-    /// The numbers of ACLs, quotas and the like that are not taken over, by kind.
-    left_behind: std::collections::BTreeMap<&'static str, i64>,
+    /// The numbers of ACLs, credentials, tokens and quotas that are taken over, by kind.
+    security: BTreeMap<&'static str, i64>,
+    /// The numbers of entries that are not taken over, by kind.
+    left_behind: BTreeMap<&'static str, i64>,
     notes: Vec<String>,
 }
 
@@ -72,7 +75,7 @@ struct AdoptedController {
 pub fn execute(context: &Context, command: &AdoptArgs) -> Result<(), CliError> {
     let fs = &*context.world.fs;
     let (controllers, voters) = controllers(fs, command)?;
-    let brokers: Vec<(i32, Vec<PathBuf>)> = command
+    let configs: Vec<BrokerConfig> = command
         .broker
         .iter()
         .map(|file| {
@@ -80,17 +83,21 @@ pub fn execute(context: &Context, command: &AdoptArgs) -> Result<(), CliError> {
             let (config, warnings) =
                 BrokerConfig::from_properties(&properties).map_err(|error| config_error(&error))?;
             print_warnings(&warnings);
-            Ok((config.node_id.0, config.log_dirs))
+            Ok(config)
         })
         .collect::<Result<_, CliError>>()?;
+    let brokers: Vec<_> = configs.iter().map(|config| (config.node_id.0, config.log_dirs.clone())).collect();
     check_voters(&controllers, &voters, command)?;
     let copy = latest_metadata(fs, command, &controllers, &brokers)?;
-    let inspection = inspect::inspect(fs, &copy, &brokers, &controller_dirs(&controllers))?;
-    let image = copy
+    let mut inspection = inspect::inspect(fs, &copy, &brokers, &controller_dirs(&controllers))?;
+    let mut image = copy
         .metadata
         .to_bootstrap(&inspection.cluster_id)
         .map_err(|error| CliError::failed(format!("{}: {error}", copy.dir.display())))?;
-    refuse_obstacles(command, &inspection, &copy)?;
+    refuse_obstacles(command, &inspection)?;
+    if !command.without_security {
+        inspection.notes.extend(take_security(&copy, &configs, &mut image)?);
+    }
     let bytes =
         bootstrap::encode(&image, context.world.timestamp().0).map_err(|error| CliError::failed(error.to_string()))?;
     if !command.dry_run {
@@ -199,7 +206,7 @@ fn latest_metadata(
 }
 
 /// Fails if the cluster cannot be adopted, or only with an option that was not given.
-fn refuse_obstacles(command: &AdoptArgs, inspection: &Inspection, copy: &MetadataCopy) -> Result<(), CliError> {
+fn refuse_obstacles(command: &AdoptArgs, inspection: &Inspection) -> Result<(), CliError> {
     if let Some(first) = inspection.impossible.first() {
         let more = match inspection.impossible.len() {
             1 => String::new(),
@@ -214,21 +221,27 @@ fn refuse_obstacles(command: &AdoptArgs, inspection: &Inspection, copy: &Metadat
         };
         return Err(CliError::failed(format!("{first}{more}; --force goes on nevertheless")));
     }
-    let security = ["ACLs", "SCRAM credentials", "delegation tokens", "client quotas"];
-    let left: Vec<String> = security
-        .iter()
-        .filter_map(|what| Some((what, *copy.metadata.left_behind.get(what)?)))
-        .filter(|(_, count)| *count > 0)
-        .map(|(what, count)| format!("{count} {what}"))
-        .collect();
-    if !left.is_empty() && !command.without_security {
+    Ok(())
+}
+
+/// Adds ACLs, credentials, tokens and quotas to the image, and returns notes on them. Fails if the ACLs would not be enforced.
+fn take_security(copy: &MetadataCopy, brokers: &[BrokerConfig], image: &mut Image) -> Result<Vec<String>, CliError> {
+    const ALTERNATIVE: &str = "--without-security leaves all ACLs, users, delegation tokens and quotas behind";
+    let added = copy.metadata.security.add_to(image);
+    added.map_err(|problem| CliError::failed(format!("{}: {problem}; {ALTERNATIVE}", copy.dir.display())))?;
+    if let Some(open) = brokers.iter().find(|broker| broker.security.authorizer.is_none() && image.acl_count() > 0) {
         return Err(CliError::failed(format!(
-            "the cluster has {}, which are not served here: everybody would be let in, and without limits; \
-             --without-security leaves them behind",
-            left.join(", ")
+            "the cluster has {} ACLs, but broker {} has no authorizer.class.name and would let everybody in: copy that config and \
+             super.users from Kafka's file; {ALTERNATIVE}",
+            image.acl_count(),
+            open.node_id
         )));
     }
-    Ok(())
+    let mut notes = security::notes(image);
+    if image.delegation_token_count() > 0 && brokers.iter().any(|broker| broker.security.tokens.secret_key.is_none()) {
+        notes.push("the delegation tokens work only with Kafka's delegation.token.secret.key on all nodes".to_owned());
+    }
+    Ok(notes)
 }
 
 fn write_controller_dirs(
@@ -273,6 +286,10 @@ fn report(
     if command.force {
         notes.extend(inspection.risks);
     }
+    let (mut security, mut left_behind) = (copy.metadata.security.counts(), copy.metadata.left_behind.clone());
+    if command.without_security {
+        left_behind.append(&mut security);
+    }
     AdoptionReport {
         cluster_id: inspection.cluster_id,
         adopted: !command.dry_run,
@@ -291,7 +308,8 @@ fn report(
         group_configs: count(ResourceType::Group),
         client_metrics_configs: count(ResourceType::ClientMetrics),
         next_producer_id: image.next_producer_id(),
-        left_behind: copy.metadata.left_behind,
+        security,
+        left_behind,
         notes,
     }
 }
@@ -325,6 +343,7 @@ fn text(report: &AdoptionReport) -> String {
     for controller in &report.controllers {
         text.push_str(&format!("controller {}: {}\n", controller.node_id, controller.directory));
     }
+    report.security.iter().for_each(|(what, count)| text.push_str(&format!("{what}: {count}\n")));
     for (what, count) in report.left_behind.iter().filter(|(_, count)| **count > 0) {
         text.push_str(&format!("left behind: {count} {what}\n"));
     }

@@ -1,8 +1,8 @@
 //! Reads the metadata of a KRaft cluster from the directory of one of Kafka's nodes: the newest snapshot and the log behind it
 //! are replayed into an [`Image`].
 //!
-//! This corresponds to Kafka's `BatchFileReader`, `MetadataDelta` and the replay methods of its control managers. Records of
-//! features that Odradek does not have, such as ACLs, are only counted.
+//! This corresponds to Kafka's `BatchFileReader`, `MetadataDelta` and the replay methods of its control managers. Configs of
+//! kinds that Odradek does not have are only counted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,6 +18,7 @@ use odradek_records::{ControlType, DECOMPRESSED_BYTES_MAX, control};
 use odradek_wire as wire;
 use odradek_wire::{MetadataFrame, TypedRecord};
 
+use super::security::KafkaSecurity;
 use crate::error::CliError;
 
 /// One node's copy of the metadata.
@@ -37,7 +38,8 @@ pub struct KafkaMetadata {
     pub image: Image,
     /// The registered controllers.
     pub controllers: Vec<i32>,
-    /// The numbers of ACLs, quotas and the like that are not taken over, by kind.
+    pub security: KafkaSecurity,
+    /// The numbers of records that are not taken over, by kind.
     pub left_behind: BTreeMap<&'static str, i64>,
     /// The records of the metadata transaction that has not ended, if there is one.
     transaction: Option<Vec<MetadataRecord>>,
@@ -187,7 +189,7 @@ impl KafkaMetadata {
             wire::PartitionChangeRecord::RECORD_TYPE => Kind::PartitionChange(partition_change(decode(frame)?)),
             wire::ConfigRecord::RECORD_TYPE => match config(decode(frame)?) {
                 Some(record) => Kind::Config(record),
-                None => return self.leave_behind("configs of an unknown kind", 1),
+                None => return self.leave_behind("configs of an unknown kind"),
             },
             wire::FeatureLevelRecord::RECORD_TYPE => {
                 let record: wire::FeatureLevelRecord = decode(frame)?;
@@ -250,17 +252,7 @@ impl KafkaMetadata {
                 Kind::BrokerRegistrationChange(fencing(record.id, record.epoch, false))
             }
             wire::NoOpRecord::RECORD_TYPE | wire::ZkMigrationStateRecord::RECORD_TYPE => return Ok(()),
-            wire::AccessControlEntryRecord::RECORD_TYPE => return self.leave_behind("ACLs", 1),
-            wire::RemoveAccessControlEntryRecord::RECORD_TYPE => return self.leave_behind("ACLs", -1),
-            wire::UserScramCredentialRecord::RECORD_TYPE => return self.leave_behind("SCRAM credentials", 1),
-            wire::RemoveUserScramCredentialRecord::RECORD_TYPE => return self.leave_behind("SCRAM credentials", -1),
-            wire::DelegationTokenRecord::RECORD_TYPE => return self.leave_behind("delegation tokens", 1),
-            wire::RemoveDelegationTokenRecord::RECORD_TYPE => return self.leave_behind("delegation tokens", -1),
-            wire::ClientQuotaRecord::RECORD_TYPE => {
-                let removed = decode::<wire::ClientQuotaRecord>(frame)?.remove;
-                return self.leave_behind("client quotas", if removed { -1 } else { 1 });
-            }
-            other => return Err(format!("of the unknown type {other}; a newer Kafka wrote it")),
+            _ => return self.security.replay(frame),
         };
         self.apply(kind, offset)
     }
@@ -270,10 +262,8 @@ impl KafkaMetadata {
     }
 
     /// Counts a record that is not taken over.
-    fn leave_behind(&mut self, what: &'static str, count: i64) -> Result<(), String> {
-        let left = self.left_behind.entry(what).or_default();
-        // A quota that is changed has several records, so that the number of quotas is an upper bound.
-        *left = (*left + count).max(0);
+    fn leave_behind(&mut self, what: &'static str) -> Result<(), String> {
+        *self.left_behind.entry(what).or_default() += 1;
         Ok(())
     }
 
@@ -292,8 +282,8 @@ impl KafkaMetadata {
         cleared.into_iter().try_for_each(|record| self.apply(Kind::Partition(record), offset))
     }
 
-    /// Returns the image with which the new quorum starts: the state of Kafka's last controller. Brokers that were serving then
-    /// count as alive until they register again or are fenced for their silence, as when a whole cluster restarts.
+    /// Returns the image with which the new quorum starts: the state of Kafka's last controller, without `security`. Brokers that were
+    /// serving then count as alive until they register again or are fenced for their silence, as when a whole cluster restarts.
     ///
     /// # Errors
     /// The records contradict each other.
@@ -314,7 +304,7 @@ impl KafkaMetadata {
     }
 }
 
-fn decode<M: odradek_wire::Message>(frame: MetadataFrame) -> Result<M, String> {
+pub(super) fn decode<M: odradek_wire::Message>(frame: MetadataFrame) -> Result<M, String> {
     frame.decode().map_err(|error| error.to_string())
 }
 
@@ -412,7 +402,7 @@ fn broker(record: wire::RegisterBrokerRecord) -> Result<proto::RegisterBrokerRec
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use bytes::Bytes;
     use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
     use odradek_records::RecordBatchBuilder;
@@ -423,7 +413,7 @@ mod tests {
     const TOPIC: Uuid = Uuid([7; 16]);
 
     /// Encodes a record in Kafka's frame.
-    fn framed<M: TypedRecord>(message: &M, version: i16) -> Bytes {
+    pub fn framed<M: TypedRecord>(message: &M, version: i16) -> Bytes {
         let mut out = Encoder::new();
         for byte in [1, M::RECORD_TYPE as i8, version as i8] {
             out.i8(byte);
@@ -486,7 +476,7 @@ mod tests {
         assert_eq!((found.leader, found.leader_epoch, found.partition_epoch.0), (BrokerId(2), LeaderEpoch(5), 10));
         assert_eq!(found.directories.as_slice(), [Uuid([1; 16]), Uuid([2; 16])]);
         assert_eq!(metadata.image.topic_config("orders", "retention.ms"), Some("7"));
-        assert_eq!(metadata.left_behind.get("ACLs"), Some(&1));
+        assert_eq!(metadata.security.counts().get("ACLs"), Some(&1));
 
         let bootstrap = metadata.to_bootstrap("MkU3OEVBNTcwNTJENDM2Qg").expect("it fits");
         let found = bootstrap.partition(TOPIC, PartitionIndex(0)).expect("a partition");

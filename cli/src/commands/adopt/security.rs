@@ -1,0 +1,238 @@
+//! The ACLs, SCRAM credentials, delegation tokens and quotas in Kafka's metadata.
+//!
+//! Only their final state is translated. So `--without-security` works whatever they contain, and a cluster that has removed all of
+//! them starts without such a record, which older versions of Odradek could not read.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use odradek_common::security::{QuotaEntity, QuotaKey, QuotaName};
+use odradek_metadata::features::{ACL_RANGE_LEVEL, METADATA_VERSION};
+use odradek_metadata::proto::{self, record::Kind};
+use odradek_metadata::{Image, quota_entity, quota_record};
+use odradek_wire::{self as wire, MetadataFrame, Str, TypedRecord, Uuid};
+
+use super::kafka_metadata::decode;
+
+type EntityParts = BTreeMap<Str, Option<Str>>;
+
+/// The state that Kafka's records have left.
+#[derive(Debug, Default)]
+pub struct KafkaSecurity {
+    acls: BTreeMap<Uuid, proto::AclRecord>,
+    credentials: BTreeMap<(Str, i8), proto::ScramCredentialRecord>,
+    tokens: BTreeMap<Str, proto::DelegationTokenRecord>,
+    quotas: BTreeMap<(EntityParts, Str), f64>,
+}
+
+impl KafkaSecurity {
+    /// # Errors
+    /// The record is damaged, or of another type than those of this module.
+    pub fn replay(&mut self, frame: MetadataFrame) -> Result<(), String> {
+        match frame.kind {
+            wire::AccessControlEntryRecord::RECORD_TYPE => {
+                let record: wire::AccessControlEntryRecord = decode(frame)?;
+                self.acls.insert(record.id, acl(&record));
+            }
+            wire::RemoveAccessControlEntryRecord::RECORD_TYPE => {
+                self.acls.remove(&decode::<wire::RemoveAccessControlEntryRecord>(frame)?.id);
+            }
+            wire::UserScramCredentialRecord::RECORD_TYPE => {
+                let record: wire::UserScramCredentialRecord = decode(frame)?;
+                self.credentials.insert((record.name.detached(), record.mechanism), credential(&record));
+            }
+            wire::RemoveUserScramCredentialRecord::RECORD_TYPE => {
+                let record: wire::RemoveUserScramCredentialRecord = decode(frame)?;
+                self.credentials.remove(&(record.name, record.mechanism));
+            }
+            wire::DelegationTokenRecord::RECORD_TYPE => {
+                let record: wire::DelegationTokenRecord = decode(frame)?;
+                self.tokens.insert(record.token_id.detached(), token(&record));
+            }
+            wire::RemoveDelegationTokenRecord::RECORD_TYPE => {
+                self.tokens.remove(&decode::<wire::RemoveDelegationTokenRecord>(frame)?.token_id);
+            }
+            wire::ClientQuotaRecord::RECORD_TYPE => {
+                let record: wire::ClientQuotaRecord = decode(frame)?;
+                let key =
+                    (record.entity.into_iter().map(|part| (part.entity_type, part.entity_name)).collect(), record.key);
+                match record.remove {
+                    true => self.quotas.remove(&key),
+                    false => self.quotas.insert(key, record.value),
+                };
+            }
+            other => return Err(format!("of the unknown type {other}; a newer Kafka wrote it")),
+        }
+        Ok(())
+    }
+
+    /// The numbers of entries, by kind. Kinds without any are missing.
+    pub fn counts(&self) -> BTreeMap<&'static str, i64> {
+        let counts = [
+            ("ACLs", self.acls.len()),
+            ("SCRAM credentials", self.credentials.len()),
+            ("delegation tokens", self.tokens.len()),
+            ("client quotas", self.quotas.len()),
+        ];
+        counts.into_iter().filter(|(_, count)| *count > 0).map(|(kind, count)| (kind, count as i64)).collect()
+    }
+
+    /// Adds all entries to an image.
+    ///
+    /// # Errors
+    /// An entry has a type that this version does not know.
+    pub fn add_to(&self, image: &mut Image) -> Result<(), String> {
+        // Kafka may hold one ACL under several ids.
+        let mut seen = BTreeSet::new();
+        let acls = self.acls.values().filter(|acl| {
+            let codes = [acl.resource_type, acl.pattern_type, acl.operation, acl.permission_type];
+            seen.insert((codes, [&acl.resource_name, &acl.principal, &acl.host]))
+        });
+        let kinds = (acls.cloned().map(Kind::Acl))
+            .chain(self.credentials.values().cloned().map(Kind::ScramCredential))
+            .chain(self.tokens.values().cloned().map(Kind::DelegationToken));
+        let quotas = self.quotas.iter().map(|((parts, key), value)| quota(parts, key, *value));
+        for kind in kinds.map(Ok).chain(quotas) {
+            let record = proto::Record { kind: Some(kind?) };
+            image.replay(&record, image.offset()).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// The entries of an adopted image that act differently than in Kafka.
+pub fn notes(image: &Image) -> Vec<String> {
+    let had_ranges = image.feature_level(METADATA_VERSION) >= ACL_RANGE_LEVEL;
+    let ranges = image.acls().filter(|(_, acl)| !had_ranges && acl.host.contains('/')).map(|(_, acl)| {
+        format!(
+            "the host {:?} in an ACL of {:?} matched no client in this Kafka; here it is a range of addresses",
+            acl.host, acl.principal
+        )
+    });
+    let hosts = image.all_quotas().filter_map(|(entity, _)| match entity {
+        QuotaEntity::Ip(QuotaName::Named(host)) if host.parse::<IpAddr>().is_err() => {
+            Some(format!("the quota of the host {host:?} has no effect here: set it for the host's address"))
+        }
+        _ => None,
+    });
+    Vec::from_iter(BTreeSet::from_iter(ranges.chain(hosts)))
+}
+
+fn acl(record: &wire::AccessControlEntryRecord) -> proto::AclRecord {
+    proto::AclRecord {
+        id: record.id.0.to_vec(),
+        resource_type: record.resource_type.into(),
+        resource_name: record.resource_name.to_string(),
+        pattern_type: record.pattern_type.into(),
+        principal: record.principal.to_string(),
+        host: record.host.to_string(),
+        operation: record.operation.into(),
+        permission_type: record.permission_type.into(),
+    }
+}
+
+fn credential(record: &wire::UserScramCredentialRecord) -> proto::ScramCredentialRecord {
+    proto::ScramCredentialRecord {
+        name: record.name.to_string(),
+        mechanism: record.mechanism.into(),
+        salt: record.salt.to_vec(),
+        stored_key: record.stored_key.to_vec(),
+        server_key: record.server_key.to_vec(),
+        iterations: record.iterations.unsigned_abs(),
+    }
+}
+
+fn token(record: &wire::DelegationTokenRecord) -> proto::DelegationTokenRecord {
+    proto::DelegationTokenRecord {
+        token_id: record.token_id.to_string(),
+        owner: record.owner.to_string(),
+        requester: record.requester.to_string(),
+        renewers: record.renewers.iter().map(ToString::to_string).collect(),
+        issue_timestamp_ms: record.issue_timestamp,
+        expiry_timestamp_ms: record.expiration_timestamp,
+        max_timestamp_ms: record.max_timestamp,
+    }
+}
+
+fn quota(parts: &EntityParts, key: &Str, value: f64) -> Result<Kind, String> {
+    let entity = quota_entity::of_parts(parts.iter().map(|(kind, name)| (kind.as_str(), name.as_deref())));
+    let (entity, key) = entity
+        .zip(QuotaKey::from_name(key))
+        .ok_or_else(|| format!("the quota {key:?} of {parts:?} is of an unknown kind"))?;
+    // Older versions of Kafka accept infinity and NaN, which limit nothing.
+    Ok(quota_record(&entity, key, Some(value.min(f64::MAX))))
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::security::ScramMechanism;
+    use odradek_wire::client_quota_record::EntityData;
+
+    use super::super::kafka_metadata::tests::framed;
+    use super::*;
+
+    fn replay(security: &mut KafkaSecurity, record: &impl TypedRecord) {
+        security.replay(MetadataFrame::open(framed(record, 0)).expect("a frame")).expect("understood");
+    }
+
+    fn acl(id: u8, host: &str) -> wire::AccessControlEntryRecord {
+        wire::AccessControlEntryRecord {
+            id: Uuid([id; 16]),
+            resource_type: 2,
+            resource_name: "orders".into(),
+            pattern_type: 3,
+            principal: "User:alice".into(),
+            host: host.into(),
+            operation: 3,
+            permission_type: 3,
+            ..Default::default()
+        }
+    }
+
+    fn quota(kind: &str, key: &str, value: f64) -> wire::ClientQuotaRecord {
+        let entity =
+            vec![EntityData { entity_type: kind.into(), entity_name: Some("gateway".into()), ..Default::default() }];
+        wire::ClientQuotaRecord { entity, key: key.into(), value, ..Default::default() }
+    }
+
+    fn image(security: &KafkaSecurity) -> Result<Image, String> {
+        let mut image = Image::new();
+        security.add_to(&mut image).map(|()| image)
+    }
+
+    #[test]
+    fn the_final_state_is_taken_over_with_notes() {
+        let mut security = KafkaSecurity::default();
+        for record in [acl(1, "*"), acl(2, "*"), acl(3, "*"), acl(4, "10.0.0.0/8")] {
+            replay(&mut security, &record);
+        }
+        replay(&mut security, &wire::RemoveAccessControlEntryRecord { id: Uuid([1; 16]), ..Default::default() });
+        for iterations in [4096, 8192] {
+            let name = "alice".into();
+            replay(
+                &mut security,
+                &wire::UserScramCredentialRecord { name, mechanism: 2, iterations, ..Default::default() },
+            );
+        }
+        replay(&mut security, &quota("ip", "connection_creation_rate", 5.0));
+        replay(&mut security, &quota("user", "request_percentage", f64::INFINITY));
+        let image = image(&security).expect("known kinds");
+        assert_eq!(image.acl_count(), 2);
+        assert_eq!(image.scram_credential("alice", ScramMechanism::Sha512).map(|found| found.iterations), Some(8192));
+        let user = QuotaEntity::User(QuotaName::Named("gateway".into()));
+        assert_eq!(image.quota(&user, QuotaKey::RequestPercentage), Some(f64::MAX));
+        let notes = notes(&image);
+        assert!(notes.len() == 2 && notes[0].contains("10.0.0.0/8") && notes[1].contains("gateway"), "{notes:?}");
+    }
+
+    #[test]
+    fn removed_entries_leave_no_record_and_unknown_ones_are_errors() {
+        let mut security = KafkaSecurity::default();
+        replay(&mut security, &quota("tenant", "request_percentage", 1.0));
+        assert!(image(&security).expect_err("an unknown type").contains("tenant"));
+        replay(&mut security, &wire::ClientQuotaRecord { remove: true, ..quota("tenant", "request_percentage", 0.0) });
+        assert!(security.counts().is_empty() && !image(&security).expect("empty").has_security_records());
+        replay(&mut security, &wire::AccessControlEntryRecord { operation: 99, ..acl(1, "*") });
+        assert!(image(&security).expect_err("an unknown operation").contains("operation 99"));
+    }
+}
