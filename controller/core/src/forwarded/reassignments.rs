@@ -74,13 +74,6 @@ impl Decider {
                 ..Default::default()
             });
         }
-        self.answer_list_reassignments(request)
-    }
-
-    pub(super) fn answer_list_reassignments(
-        &self,
-        request: list_request::ListPartitionReassignmentsRequest,
-    ) -> Decision<list_response::ListPartitionReassignmentsResponse> {
         let numbers = |replicas: &Replicas| replicas.iter().map(|id| id.0).collect();
         let wanted: Option<Vec<(String, Vec<PartitionIndex>)>> = request.topics.map(|topics| {
             let topics = topics.iter();
