@@ -1,21 +1,30 @@
-//! gRPC over the world's sockets: a client's channel that connects through `Net`, and the stream of accepted connections that
+//! gRPC over the world's sockets: a client's channel with the world's credentials for controllers, and the stream of accepted connections that
 //! a tonic server reads.
 
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use hyper_util::rt::TokioIo;
+use odradek_wire::ApiVersionsRequest;
+use odradek_wire::frame::encode_request;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::Code;
 use tonic::transport::server::Connected;
 use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::connection::{receive_frame, send_parts};
+use crate::security::sasl::DialRefusal;
 use crate::world::{Listener, Socket, World};
 
-/// Time for opening a connection.
+/// Time for opening a connection. TLS and the login have their own.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A controller's response to ApiVersions lists a few requests.
+const VERSIONS_BYTES_MAX: usize = 4 * 1024;
 
 /// A peer that froze, or a network path that drops packets, is detected after the sum of both times. The connection is then
 /// closed, and a stream that only receives ends instead of waiting for ever. Connections without a running call are not checked.
@@ -30,11 +39,31 @@ pub fn channel(world: &World, host: &str, port: u16) -> Channel {
     let endpoint = endpoint.http2_keep_alive_interval(KEEP_ALIVE_INTERVAL).keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let (world, host) = (world.clone(), host.clone());
-        async move {
-            let socket = world.timeout(CONNECT_TIMEOUT, world.net.connect(&host, port)).await??;
-            Ok::<_, io::Error>(TokioIo::new(socket))
-        }
+        async move { connect(&world, &host, port).await.map(TokioIo::new) }
     }))
+}
+
+async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
+    let dialer = &world.dialers.controllers;
+    let mut socket = dialer.dial_within(world, host, port, CONNECT_TIMEOUT).await?.socket;
+    if dialer.has_tls() && !dialer.has_login() {
+        // In TLS 1.3 the refusal of a client's certificate arrives with the first response. HTTP/2 would lose its reason.
+        let request = encode_request(0, 0, None, &ApiVersionsRequest::default()).map_err(io::Error::other)?;
+        let exchange = async {
+            let sent = send_parts(&mut *socket.writer, &request).await;
+            receive_frame(&mut *socket.reader, VERSIONS_BYTES_MAX).await.and(sent)
+        };
+        world.timeout(dialer.extra_time(), exchange).await??;
+    }
+    Ok(socket)
+}
+
+/// The reason of a call that failed for a certificate, a login or a permission. A retry does not help.
+pub fn refusal(status: &tonic::Status) -> Option<String> {
+    match status.code() {
+        Code::Unauthenticated | Code::PermissionDenied => Some(status.message().to_owned()),
+        _ => DialRefusal::of(status).map(ToString::to_string),
+    }
 }
 
 /// The innermost cause of a failed call, such as `Connection refused`, or else the server's message.
@@ -47,12 +76,15 @@ fn bracketed(host: &str) -> String {
     if host.contains(':') && !host.starts_with('[') { format!("[{host}]") } else { host.to_owned() }
 }
 
-/// The accepted connections of a listener, for `serve_with_incoming_shutdown`.
+/// The accepted connections of a listener without security, for `serve_with_incoming_shutdown`.
 pub fn incoming(world: World, listener: Arc<dyn Listener>) -> impl futures::Stream<Item = io::Result<ServerSocket>> {
     futures::stream::unfold((world, listener), |(world, listener)| async move {
         loop {
             match listener.accept().await {
-                Ok(socket) => return Some((Ok(ServerSocket { socket, is_new: true }), (world, listener))),
+                Ok(socket) => {
+                    let peer = socket.peer;
+                    return Some((Ok(ServerSocket::new(socket, peer)), (world, listener)));
+                }
                 Err(error) => {
                     // No free descriptor, or a peer that closed at once. The pause avoids a busy loop.
                     crate::telemetry::accept_failed("gRPC", &error);
@@ -63,38 +95,33 @@ pub fn incoming(world: World, listener: Arc<dyn Listener>) -> impl futures::Stre
     })
 }
 
-/// An accepted connection.
-pub struct ServerSocket {
+/// An accepted connection. Each of its requests carries a clone of `caller` as an extension.
+pub struct ServerSocket<C = SocketAddr> {
     socket: Socket,
-    /// No byte has arrived yet.
-    is_new: bool,
+    caller: C,
 }
 
-impl Connected for ServerSocket {
-    type ConnectInfo = std::net::SocketAddr;
-
-    fn connect_info(&self) -> Self::ConnectInfo {
-        self.socket.peer
+impl<C> ServerSocket<C> {
+    pub fn new(socket: Socket, caller: C) -> Self {
+        Self { socket, caller }
     }
 }
 
-impl AsyncRead for ServerSocket {
+impl<C: Clone + Send + Sync + 'static> Connected for ServerSocket<C> {
+    type ConnectInfo = C;
+
+    fn connect_info(&self) -> C {
+        self.caller.clone()
+    }
+}
+
+impl<C: Unpin> AsyncRead for ServerSocket<C> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        std::task::ready!(Pin::new(&mut self.socket).poll_read(cx, buffer))?;
-        // HTTP/2 begins with "PRI". The server closes other connections without a log line.
-        if std::mem::take(&mut self.is_new) && buffer.filled().get(before).is_some_and(|first| *first != b'P') {
-            tracing::warn!(
-                event = "listener.wrong_protocol", recurring = "", peer = %self.socket.peer,
-                remedy = "correct the address in this client, or turn its TLS off",
-                "a client speaks TLS or another protocol that this controller does not serve"
-            );
-        }
-        Poll::Ready(Ok(()))
+        Pin::new(&mut self.socket).poll_read(cx, buffer)
     }
 }
 
-impl AsyncWrite for ServerSocket {
+impl<C: Unpin> AsyncWrite for ServerSocket<C> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.socket).poll_write(cx, buffer)
     }

@@ -11,6 +11,7 @@
 pub mod clients;
 mod exporter;
 mod family;
+mod guard;
 mod otlp;
 mod process;
 mod recorders;

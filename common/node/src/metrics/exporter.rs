@@ -3,12 +3,14 @@
 use std::sync::{Arc, Mutex};
 
 use anyhow::Context as _;
-use odradek_common::config::{HostPort, OtlpConfig};
+use odradek_common::config::{HostPort, MetricsSecurity, OtlpConfig};
 use odradek_common::time::Timestamp;
 
+use super::guard::ScrapeGuard;
 use super::otlp::OtlpTarget;
 use super::{Metrics, lock, process, server};
 use crate::diagnostics::NodeRole;
+use crate::security::tls::expiry_metric;
 use crate::telemetry;
 use crate::world::{TaskHandle, World};
 
@@ -50,24 +52,39 @@ pub struct MetricsExporter {
 }
 
 impl MetricsExporter {
+    /// As [`Self::start_secured`], for an open listener.
+    pub async fn start(world: &World, listener: Option<&HostPort>, otlp: &OtlpConfig) -> anyhow::Result<Self> {
+        Self::start_secured(world, listener, &MetricsSecurity::default(), otlp).await
+    }
+
     /// Serves `/metrics`, `/live` and `/ready` at `listener`. Call this first, so that probes are answered during a recovery.
     ///
     /// # Errors
-    /// The address cannot be bound, or the configs of OTLP do not form a request.
-    pub async fn start(world: &World, listener: Option<&HostPort>, otlp: &OtlpConfig) -> anyhow::Result<Self> {
+    /// The address cannot be bound, a store of TLS cannot be loaded, or the configs of OTLP do not form a request.
+    pub async fn start_secured(
+        world: &World,
+        listener: Option<&HostPort>,
+        security: &MetricsSecurity,
+        otlp: &OtlpConfig,
+    ) -> anyhow::Result<Self> {
         let (metrics, readiness, start) = (Metrics::default(), ReadinessProbe::default(), world.timestamp());
         let otlp = OtlpTarget::of(otlp)?;
         metrics.register(move || process::metrics(start));
         metrics.register(telemetry::metrics);
         let mut tasks = Vec::new();
         if let Some(address) = listener {
+            let guard = ScrapeGuard::open(world, security).await.context("the metrics listener cannot use TLS")?;
+            if let Some(tls) = guard.tls.clone() {
+                let world = world.clone();
+                metrics.register(move || vec![expiry_metric(tls.expiry(), world.timestamp())]);
+            }
             let listener = world.net.bind(&address.host, address.port).await;
             let listener =
                 listener.with_context(|| format!("cannot listen on {address} (odradek.metrics.listener)"))?;
             let port = listener.local_addr().map_or(address.port, |bound| bound.port());
             let address = HostPort { host: address.host.clone(), port };
             tracing::info!(event = "metrics.listening", %address, "metrics are served at /metrics");
-            tasks.push(server::serve(world, listener, metrics.clone(), readiness.clone()));
+            tasks.push(server::serve(world, listener, guard, metrics.clone(), readiness.clone()));
         }
         Ok(Self { world: world.clone(), metrics, readiness, start, otlp, tasks })
     }

@@ -2,16 +2,20 @@
 //!
 //! Anybody may connect, so the number of connections, the size of a request and its time are limited. Each connection serves one
 //! request. A probe never waits for a scrape: it uses no blocking thread, and a new connection displaces the oldest one that is
-//! not being sent metrics.
+//! not being sent metrics. `guard` decides who may read the metrics.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{ACCEPT, ACCEPT_ENCODING, ALLOW, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, VARY};
+use hyper::header::{
+    ACCEPT, ACCEPT_ENCODING, ALLOW, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, VARY,
+    WWW_AUTHENTICATE,
+};
 use hyper::http::request::Parts;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -20,6 +24,7 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::exporter::{Readiness, ReadinessProbe};
+use super::guard::{ScrapeGuard, ScraperProof};
 use super::text::{TextFormat, render};
 use super::{Metrics, gzip};
 use crate::world::{Listener, Socket, TaskHandle, World};
@@ -41,6 +46,7 @@ type ScrapeSlot = OnceLock<OwnedSemaphorePermit>;
 
 struct MetricsServer {
     world: World,
+    guard: ScrapeGuard,
     metrics: Metrics,
     readiness: ReadinessProbe,
     scrapes: Arc<Semaphore>,
@@ -50,11 +56,17 @@ struct MetricsServer {
 pub(super) fn serve(
     world: &World,
     listener: Box<dyn Listener>,
+    guard: ScrapeGuard,
     metrics: Metrics,
     readiness: ReadinessProbe,
 ) -> TaskHandle {
-    let server =
-        MetricsServer { world: world.clone(), metrics, readiness, scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)) };
+    let server = MetricsServer {
+        world: world.clone(),
+        guard,
+        metrics,
+        readiness,
+        scrapes: Arc::new(Semaphore::new(SCRAPES_MAX)),
+    };
     world.spawn("metrics", Arc::new(server).accept(listener))
 }
 
@@ -86,15 +98,20 @@ impl MetricsServer {
     }
 
     async fn converse(self: Arc<Self>, socket: Socket, slot: Arc<ScrapeSlot>) {
-        let service = service_fn(|request: Request<hyper::body::Incoming>| {
-            // A request's body is not read.
-            let (server, slot, (head, _)) = (self.clone(), slot.clone(), request.into_parts());
-            async move { Ok::<_, Infallible>(server.respond(&head, &slot).await) }
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .max_buf_size(REQUEST_BYTES_MAX)
-            .serve_connection(TokioIo::new(socket), service);
+        let connection = async {
+            let Some((socket, proof)) = self.guard.greet(&self.world, socket).await else { return Ok(()) };
+            let peer = socket.peer;
+            let service = service_fn(|request: Request<hyper::body::Incoming>| {
+                // A request's body is not read.
+                let (server, slot, (head, _)) = (self.clone(), slot.clone(), request.into_parts());
+                async move { Ok::<_, Infallible>(server.respond(&head, &slot, peer, proof).await) }
+            });
+            http1::Builder::new()
+                .keep_alive(false)
+                .max_buf_size(REQUEST_BYTES_MAX)
+                .serve_connection(TokioIo::new(socket), service)
+                .await
+        };
         match self.world.timeout(REQUEST_TIME_MAX, connection).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::debug!(%error, "a request for metrics"),
@@ -102,7 +119,13 @@ impl MetricsServer {
         }
     }
 
-    async fn respond(&self, head: &Parts, slot: &ScrapeSlot) -> Response<Full<Bytes>> {
+    async fn respond(
+        &self,
+        head: &Parts,
+        slot: &ScrapeSlot,
+        peer: SocketAddr,
+        proof: ScraperProof,
+    ) -> Response<Full<Bytes>> {
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
         match head.uri.path() {
             "/metrics" | "/live" | "/ready" if !is_read => {
@@ -110,7 +133,18 @@ impl MetricsServer {
                 refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
                 refused
             }
-            "/metrics" => self.scrape(&head.headers, slot).await,
+            "/metrics" => match self.guard.refusal(peer, proof, head.headers.get(AUTHORIZATION)) {
+                None => self.scrape(&head.headers, slot).await,
+                Some((status, reason)) => {
+                    let mut refused = response(status, TEXT, format!("{reason}\n"));
+                    if status == StatusCode::UNAUTHORIZED {
+                        refused
+                            .headers_mut()
+                            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"metrics\""));
+                    }
+                    refused
+                }
+            },
             "/live" => response(StatusCode::OK, TEXT, "live: this process runs\n"),
             "/ready" => match self.readiness.check() {
                 Readiness::Ready(reason) => response(StatusCode::OK, TEXT, format!("ready: {reason}\n")),
@@ -188,7 +222,7 @@ mod tests {
         });
         let listener = world.net.bind("127.0.0.1", 0).await.expect("bound");
         let port = listener.local_addr().expect("bound").port();
-        serve(&world, listener, metrics, ReadinessProbe::default());
+        serve(&world, listener, ScrapeGuard::default(), metrics, ReadinessProbe::default());
         port
     }
 

@@ -1,0 +1,154 @@
+//! Decides who may read `/metrics`: TLS, a password, a client certificate.
+//!
+//! Kubernetes' probes have neither a password nor a certificate. So the handshake never demands a certificate, the port also
+//! serves plain HTTP, and only `/metrics` is refused without the proofs.
+
+use std::net::SocketAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
+use hyper::header::HeaderValue;
+use odradek_common::config::{ClientAuth, MetricsSecurity, TlsSettings};
+use odradek_common::security::Secret;
+use odradek_sasl::are_equal;
+use tokio::io::AsyncReadExt;
+
+use crate::security::tls::{HANDSHAKE_BYTE, HANDSHAKE_PATIENCE, TlsAcceptor};
+use crate::world::{Socket, World};
+
+/// The listener's name in log lines and in the metric of expiry.
+const LISTENER: &str = "metrics";
+
+/// The proofs that a connection has given.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum ScraperProof {
+    None,
+    Tls,
+    Certificate,
+}
+
+/// See the module. The default admits everybody.
+#[derive(Default)]
+pub(super) struct ScrapeGuard {
+    pub tls: Option<TlsAcceptor>,
+    rule: ScrapeRule,
+}
+
+#[derive(Default)]
+struct ScrapeRule {
+    /// `None` without TLS.
+    client_auth: Option<ClientAuth>,
+    /// `USER:PASSWORD`.
+    login: Option<Secret>,
+}
+
+impl ScrapeGuard {
+    pub async fn open(world: &World, security: &MetricsSecurity) -> anyhow::Result<Self> {
+        let mut guard = Self::default();
+        if let Some(settings) = &security.tls {
+            let client_auth =
+                if settings.client_auth == ClientAuth::None { ClientAuth::None } else { ClientAuth::Requested };
+            guard.tls =
+                Some(TlsAcceptor::open(world, LISTENER, &TlsSettings { client_auth, ..settings.clone() }).await?);
+            guard.rule.client_auth = Some(settings.client_auth);
+        }
+        guard.rule.login =
+            security.login.as_ref().map(|(user, password)| Secret::new(format!("{user}:{}", password.expose())));
+        Ok(guard)
+    }
+
+    /// Completes the TLS handshake of a client that begins one. `None`: the connection has ended.
+    pub async fn greet(&self, world: &World, mut socket: Socket) -> Option<(Socket, ScraperProof)> {
+        let Some(tls) = &self.tls else { return Some((socket, ScraperProof::None)) };
+        let (first, peer) = (socket.read_u8().await.ok()?, socket.peer);
+        let socket = socket.unread(vec![first]);
+        if first != HANDSHAKE_BYTE {
+            return Some((socket, ScraperProof::None));
+        }
+        match Box::pin(tls.accept(world, socket, HANDSHAKE_PATIENCE)).await {
+            Ok((socket, peer)) if peer.principal.is_some() => Some((socket, ScraperProof::Certificate)),
+            Ok((socket, _)) => Some((socket, ScraperProof::Tls)),
+            Err(error) => {
+                tracing::warn!(
+                    event = "tls.handshake_failed", recurring = error.kind.name(), listener = LISTENER, %peer,
+                    reason = %error, remedy = error.remedy(), "a TLS handshake failed"
+                );
+                None
+            }
+        }
+    }
+
+    /// The status and the text of a refusal.
+    pub fn refusal(
+        &self,
+        peer: SocketAddr,
+        proof: ScraperProof,
+        authorization: Option<&HeaderValue>,
+    ) -> Option<(StatusCode, &'static str)> {
+        let (status, reason) = self.rule.refusal(proof, authorization.map(HeaderValue::as_bytes))?;
+        tracing::warn!(
+            event = "metrics.refused", recurring = reason, %peer, reason, remedy = "correct the scraper's configuration",
+            "refused a request for metrics"
+        );
+        Some((status, reason))
+    }
+}
+
+impl ScrapeRule {
+    /// A required certificate is needed beside the password. A requested one replaces it.
+    fn refusal(&self, proof: ScraperProof, authorization: Option<&[u8]>) -> Option<(StatusCode, &'static str)> {
+        match (self.client_auth, proof) {
+            (Some(_), ScraperProof::None) => {
+                return Some((StatusCode::FORBIDDEN, "metrics are served only over HTTPS"));
+            }
+            (Some(ClientAuth::Required), ScraperProof::Tls) => {
+                return Some((StatusCode::FORBIDDEN, "metrics need a client certificate"));
+            }
+            (Some(ClientAuth::Requested), ScraperProof::Certificate) => return None,
+            _ => {}
+        }
+        let expected = self.login.as_ref()?.expose().as_bytes();
+        match authorization.map(decode_basic) {
+            None => Some((StatusCode::UNAUTHORIZED, "metrics need a password")),
+            Some(Some(login)) if are_equal(&login, expected) => None,
+            Some(_) => Some((StatusCode::UNAUTHORIZED, "the user name or the password is wrong")),
+        }
+    }
+}
+
+fn decode_basic(header_value: &[u8]) -> Option<Vec<u8>> {
+    let (scheme, login) = str::from_utf8(header_value).ok()?.trim().split_once(' ')?;
+    STANDARD.decode(login.trim_start()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_setting_needs_its_proof() {
+        use ClientAuth::{Requested, Required};
+        use ScraperProof::{Certificate, Tls};
+        let [right, wrong] = ["metrics:a:b", "metrics:a:"].map(|login| format!("basic {}", STANDARD.encode(login)));
+        for (client_auth, has_password, proof, header, expected) in [
+            (None, false, ScraperProof::None, Some(wrong.as_str()), 200),
+            (None, true, ScraperProof::None, Some(&right), 200),
+            (None, true, ScraperProof::None, Some(&wrong), 401),
+            (None, true, ScraperProof::None, Some("Basic !"), 401),
+            (None, true, ScraperProof::None, None, 401),
+            (Some(ClientAuth::None), true, ScraperProof::None, Some(&right), 403),
+            (Some(ClientAuth::None), false, Tls, None, 200),
+            (Some(Requested), true, Certificate, None, 200),
+            (Some(Requested), true, Tls, None, 401),
+            (Some(Requested), true, Tls, Some(&right), 200),
+            (Some(Required), true, Tls, Some(&right), 403),
+            (Some(Required), true, Certificate, None, 401),
+            (Some(Required), false, Certificate, None, 200),
+        ] {
+            let rule = ScrapeRule { client_auth, login: has_password.then(|| Secret::new("metrics:a:b")) };
+            let status = rule.refusal(proof, header.map(str::as_bytes)).map_or(200, |(status, _)| status.as_u16());
+            assert_eq!(status, expected, "{client_auth:?} {has_password} {proof:?} {header:?}");
+        }
+    }
+}
