@@ -12,7 +12,7 @@ use crate::status::{is_transient, outcome_unknown, status};
 
 /// See the module.
 pub trait RelayedChange: AdminCall {
-    /// Predicts the response, and changes nothing.
+    /// Predicts the response, and changes nothing. Checks the operator's permission for each item.
     fn plan(&self, relay: &Relay) -> impl Future<Output = Result<Self::Response, ApiError>> + Send;
 
     /// Carries out the plan's items that have no error, and enters their outcomes.

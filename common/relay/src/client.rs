@@ -5,21 +5,28 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, join_all};
-use odradek_common::config::SecurityProtocol;
+use odradek_common::security::{NodeKind, Operation, Resource};
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode};
 use odradek_controller_core::ApiError;
-use odradek_metadata::Image;
+use odradek_metadata::{BrokerRegistration, Image};
+use odradek_node::security::sasl::{DialRefusal, Dialer};
 use odradek_node::{Connection, World};
 use odradek_proto::admin::BrokerFailure;
-use odradek_wire::{ApiVersionsRequest, ApiVersionsResponse, ListPartitionReassignmentsRequest, Request};
+use odradek_wire::{ApiVersionsRequest, ApiVersionsResponse, ListPartitionReassignmentsRequest, Request, own};
+
+use crate::{BrokerRoute, CallRights};
 
 const CLIENT_ID: &str = "odradek-admin";
+/// The first version of ApiVersions with tagged fields.
+const TAGGED_API_VERSIONS: i16 = 3;
 /// The longest waits for a connection to a broker, and for its response.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -83,14 +90,60 @@ pub struct Relay {
     image: Box<dyn Fn() -> Image + Send + Sync>,
     deadline: Instant,
     awaits_metadata: bool,
+    route: Option<Arc<BrokerRoute>>,
+    /// `None`: the relay acts with the world's own credentials.
+    operator: Option<CallRights>,
+    /// The operator was granted an operation that changes something.
+    is_authorized: AtomicBool,
+    /// A broker has refused the relay itself, which no retry overcomes.
+    is_refused: AtomicBool,
     peers: Mutex<BTreeMap<BrokerId, PeerState>>,
 }
 
 impl Relay {
     /// `image` returns the present metadata. Retries end after `patience`; brokers that respond are still served then.
     pub fn new(world: &World, image: impl Fn() -> Image + Send + Sync + 'static, patience: Duration) -> Self {
-        let deadline = world.instant() + patience;
-        Self { world: world.clone(), image: Box::new(image), deadline, awaits_metadata: false, peers: Mutex::default() }
+        Self {
+            world: world.clone(),
+            image: Box::new(image),
+            deadline: world.instant() + patience,
+            awaits_metadata: false,
+            route: None,
+            operator: None,
+            is_authorized: AtomicBool::new(false),
+            is_refused: AtomicBool::new(false),
+            peers: Mutex::default(),
+        }
+    }
+
+    /// Makes a controller's relay act with an operator's rights.
+    pub fn acting_for(self, operator: CallRights, route: Arc<BrokerRoute>) -> Self {
+        Self { operator: Some(operator), route: Some(route), ..self }
+    }
+
+    /// Starts the time for retries again, and keeps the connections.
+    pub fn renew(&mut self, patience: Duration) {
+        self.deadline = self.world.instant() + patience;
+        *self.is_refused.get_mut() = false;
+        self.peers().values_mut().for_each(|state| state.silence = None);
+    }
+
+    /// Checks the operator's permission on a resource that the request names.
+    pub(crate) fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
+        self.operator.as_ref().map_or(Ok(()), |operator| operator.authorize(&self.image(), operation, resource))?;
+        self.is_authorized.fetch_or(operation != Operation::Describe, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// As [`Self::authorize`], without a line in the audit log.
+    pub(crate) fn permits(&self, image: &Image, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
+        let denied = self.operator.as_ref().filter(|operator| !operator.allows(image, operation, resource));
+        denied.map_or(Ok(()), |operator| Err(operator.denial(operation, resource)))
+    }
+
+    /// Whether a plan has found anything that the operator may change.
+    pub fn is_authorized(&self) -> bool {
+        self.is_authorized.load(Ordering::Relaxed)
     }
 
     /// Makes each broker catch up with the active controller before its first request.
@@ -109,7 +162,7 @@ impl Relay {
 
     /// Whether there is time for another attempt.
     pub fn has_time(&self) -> bool {
-        !self.left().is_zero()
+        !self.left().is_zero() && !self.is_refused.load(Ordering::Relaxed)
     }
 
     pub async fn pause(&self) {
@@ -122,17 +175,20 @@ impl Relay {
 
     /// The live brokers, ascending by id.
     pub fn brokers(&self) -> Vec<Peer> {
-        self.image().alive_brokers().filter_map(|broker| peer(broker)).collect()
+        self.image().alive_brokers().filter_map(|broker| self.peer(broker)).collect()
     }
 
     /// A registered broker, fenced or not.
     pub(crate) fn broker(&self, id: i32) -> Result<Peer, ApiError> {
-        self.image().broker(BrokerId(id)).and_then(|broker| peer(broker)).ok_or_else(|| {
-            ApiError::new(
-                ErrorCode::BrokerIdNotRegistered,
-                format!("broker {id} is not registered with a plaintext listener"),
-            )
-        })
+        self.image()
+            .broker(BrokerId(id))
+            .and_then(|broker| self.peer(broker))
+            .ok_or_else(|| ApiError::new(ErrorCode::BrokerIdNotRegistered, format!("broker {id} is not registered")))
+    }
+
+    pub(crate) fn peer(&self, broker: &BrokerRegistration) -> Option<Peer> {
+        let endpoint = self.route.as_deref().unwrap_or(&BrokerRoute::default()).choose(&broker.endpoints)?;
+        Some(Peer { id: broker.id, host: endpoint.host.clone(), port: endpoint.port })
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<BrokerId, PeerState>> {
@@ -165,9 +221,14 @@ impl Relay {
             }
             Err(error) => {
                 let (broker, address) = (peer.id, peer.address());
-                let message = format!(
-                    "broker {broker} at {address} does not answer ({error}); is it running, and is its address reachable?"
-                );
+                let message = if is_refusal(&error) {
+                    self.is_refused.store(true, Ordering::Relaxed);
+                    format!("broker {broker} at {address} cannot be asked: {error}")
+                } else {
+                    format!(
+                        "broker {broker} at {address} does not answer ({error}); is it running, and is its address reachable?"
+                    )
+                };
                 state.idle.clear();
                 Err(state.silence.insert(SilentBroker { broker, message }).clone())
             }
@@ -178,16 +239,62 @@ impl Relay {
         if let Some(idle) = self.peers().get_mut(&peer.id).and_then(|state| state.idle.pop()) {
             return Ok(idle);
         }
-        let mut connection = Connection::open(&self.world, &peer.host, peer.port, CLIENT_ID, CONNECT_MAX).await?;
+        let mut connection = self.connect(peer).await?;
         let versions = connection.call(0, &ApiVersionsRequest::default()).await?;
         if self.awaits_metadata {
             // A broker responds to a forwarded request once it has applied the controller's offset. This request costs the least.
             let nothing = ListPartitionReassignmentsRequest { topics: Some(Vec::new()), ..Default::default() };
-            if connection.call(0, &nothing).await?.error_code != 0 {
-                return Err(io::Error::other("the broker reaches no active controller"));
+            match ErrorCode::from_code(connection.call(0, &nothing).await?.error_code) {
+                ErrorCode::None => {}
+                ErrorCode::ClusterAuthorizationFailed => return Err(no_super_user()),
+                _ => return Err(io::Error::other("the broker reaches no active controller")),
             }
         }
+        if let Some(operator) = self.operator.as_ref().filter(|operator| self.must_name(operator)) {
+            name_operator(&mut connection, operator).await?;
+        }
         Ok(PeerLink { connection, versions })
+    }
+
+    async fn connect(&self, peer: &Peer) -> io::Result<Connection> {
+        let (world, dialer, Peer { host, port, .. }) = (self.world.clone(), self.dialer(peer)?, peer.clone());
+        let is_plaintext = dialer.is_plaintext();
+        let opening = async move { Connection::open_with(&world, &dialer, &host, port, CLIENT_ID, CONNECT_MAX).await };
+        if is_plaintext {
+            return opening.await;
+        }
+        // A controller's calls share their thread with Raft, which must not wait for handshakes.
+        let (opened, connection) = oneshot::channel();
+        self.world.spawn("relay handshake", async move { drop(opened.send(opening.await)) });
+        connection.await.map_err(io::Error::other)?
+    }
+
+    /// The credentials for the listener at this address.
+    fn dialer(&self, peer: &Peer) -> io::Result<Dialer> {
+        let image = self.image();
+        let mut endpoints = image.broker(peer.id).into_iter().flat_map(|broker| &broker.endpoints);
+        match self
+            .route
+            .as_ref()
+            .zip(endpoints.find(|endpoint| endpoint.host == peer.host && endpoint.port == peer.port))
+        {
+            Some((route, endpoint)) if !route.reaches(endpoint) => Err(refusal(format!(
+                "its listener {} uses {}, and this controller has credentials only for {}; set inter.broker.listener.name, \
+                 listener.security.protocol.map and that listener's credentials in the controller's file",
+                endpoint.listener,
+                endpoint.security_protocol.name(),
+                route.protocol.name()
+            ))),
+            Some((route, endpoint)) if endpoint.security_protocol != route.protocol => Ok(Dialer::default()),
+            _ => Ok(self.world.dialers.brokers.clone()),
+        }
+    }
+
+    /// False where the operator has the same rights as this controller: in an open cluster, and for another controller.
+    fn must_name(&self, operator: &CallRights) -> bool {
+        let is_open = !operator.authorizer.is_enabled() && self.world.dialers.brokers.is_plaintext();
+        let is_controller = operator.identity.node.is_some_and(|node| node.kind == NodeKind::Controller);
+        !(is_controller || is_open && operator.identity.is_anonymous())
     }
 
     /// Sends a request to the brokers in turn, until one responds.
@@ -236,8 +343,34 @@ pub(crate) fn no_broker() -> ApiError {
     ApiError::new(ErrorCode::CoordinatorNotAvailable, "no broker serves; `odradek broker list` shows all")
 }
 
-/// The broker's plaintext endpoint: the relay is a client without credentials.
-pub(crate) fn peer(broker: &odradek_metadata::BrokerRegistration) -> Option<Peer> {
-    let plain = broker.endpoints.iter().find(|endpoint| endpoint.security_protocol == SecurityProtocol::Plaintext)?;
-    Some(Peer { id: broker.id, host: plain.host.clone(), port: plain.port })
+/// Makes the broker check all later requests of this connection against the operator's rights.
+async fn name_operator(connection: &mut Connection, operator: &CallRights) -> io::Result<()> {
+    let field = own::on_behalf_field(operator.address, &operator.identity.principal);
+    let request = ApiVersionsRequest {
+        client_software_name: CLIENT_ID.into(),
+        client_software_version: env!("CARGO_PKG_VERSION").into(),
+        unknown_tagged_fields: vec![field.clone()],
+        ..Default::default()
+    };
+    let response = connection.call(TAGGED_API_VERSIONS, &request).await?;
+    let is_confirmed = own::field(&response.unknown_tagged_fields, own::ON_BEHALF_OF) == Some(&field.data);
+    match ErrorCode::from_code(response.error_code) {
+        // An older broker ignores the field, and checks no rights.
+        ErrorCode::None if is_confirmed || operator.is_super_user() => Ok(()),
+        ErrorCode::None => Err(refusal("it cannot check an operator's rights; upgrade it".to_owned())),
+        ErrorCode::ClusterAuthorizationFailed => Err(no_super_user()),
+        code => Err(refusal(format!("it refuses to act for {} with {code}", operator.identity.principal))),
+    }
+}
+
+fn no_super_user() -> io::Error {
+    refusal("this controller is no super user there; add its principal to the broker's super.users".to_owned())
+}
+
+fn refusal(reason: String) -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, reason)
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == io::ErrorKind::PermissionDenied || DialRefusal::of(error).is_some()
 }

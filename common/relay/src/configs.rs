@@ -2,6 +2,7 @@
 
 use odradek_common::ErrorCode;
 use odradek_common::config::{broker_definition, client_metrics_definitions, group_definition, topic_definition};
+use odradek_common::security::{Operation, Resource};
 use odradek_controller_core::ApiError;
 use odradek_proto::admin::{self as proto, ConfigResourceType};
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
@@ -142,6 +143,7 @@ async fn set_levels(relay: &Relay, request: &proto::SetLogLevelsRequest, validat
 
 impl RelayedChange for proto::SetLogLevelsRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::SetLogLevelsResponse, ApiError> {
+        relay.authorize(Operation::AlterConfigs, Resource::Cluster)?;
         set_levels(relay, self, true).await.map(|()| Default::default())
     }
 

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::join_all;
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
 use odradek_metadata::Image;
 use odradek_proto::admin::TopicPartitions;
 use odradek_wire::{Request, Str};
 
-use crate::client::{Peer, Relay, SilentBroker, peer};
+use crate::client::{Peer, Relay, SilentBroker};
 use crate::status::{checked, omitted};
 
 /// One partition's part of a request.
@@ -46,7 +47,7 @@ impl Relay {
             let image = self.image();
             let mut by_leader = BTreeMap::<BrokerId, (Peer, BTreeMap<TopicPartition, Q>)>::new();
             for (at, query) in std::mem::take(&mut left) {
-                match leader(&image, &at) {
+                match self.leader(&image, &at) {
                     Ok(peer) => drop(by_leader.entry(peer.id).or_insert((peer, BTreeMap::new())).1.insert(at, query)),
                     // Not retried: the partition has no leader until a replica comes back.
                     Err(error) => drop(partitions.insert(at, Err(error))),
@@ -65,6 +66,14 @@ impl Relay {
             }
             self.pause().await;
         }
+    }
+
+    fn leader(&self, image: &Image, at: &TopicPartition) -> Result<Peer, ApiError> {
+        self.permits(image, Operation::Describe, Resource::Topic(&at.topic))?;
+        check_exists(image, at)?;
+        let partition = image.partition_by_name(&at.topic, at.partition);
+        let leader = partition.and_then(|partition| self.peer(image.broker(partition.leader)?));
+        leader.ok_or_else(|| ApiError::new(ErrorCode::LeaderNotAvailable, format!("{at} has no leader")))
     }
 
     async fn ask_leader<Q: LeaderQuery>(
@@ -98,10 +107,11 @@ pub(crate) fn by_topic<'a, T>(items: impl Iterator<Item = (&'a str, T)>) -> impl
     topics.into_iter().map(|(topic, items)| (Str::from(topic), items))
 }
 
-/// The named partitions of a topic, or all of them. An unknown topic has the partition -1.
-pub(crate) fn partitions(image: &Image, topic: &str, named: &[i32]) -> Vec<TopicPartition> {
+/// The named partitions of a topic, or all of them. A topic that is unknown, or hidden from the operator, has the partition -1.
+pub(crate) fn partitions(relay: &Relay, topic: &str, named: &[i32]) -> Vec<TopicPartition> {
     let at = |index| TopicPartition::new(topic, index);
-    match image.topic_by_name(topic) {
+    let is_visible = relay.authorize(Operation::Describe, Resource::Topic(topic)).is_ok();
+    match relay.image().topic_by_name(topic).filter(|_| is_visible) {
         None => vec![at(-1)],
         Some(found) if named.is_empty() => (0..found.partition_count()).map(at).collect(),
         Some(_) => named.iter().copied().map(at).collect(),
@@ -109,9 +119,9 @@ pub(crate) fn partitions(image: &Image, topic: &str, named: &[i32]) -> Vec<Topic
 }
 
 /// The [`partitions`] of several topics, each with this query.
-pub(crate) fn selected<Q: Copy>(image: &Image, topics: &[TopicPartitions], query: Q) -> BTreeMap<TopicPartition, Q> {
+pub(crate) fn selected<Q: Copy>(relay: &Relay, topics: &[TopicPartitions], query: Q) -> BTreeMap<TopicPartition, Q> {
     let distinct: BTreeSet<_> = topics.iter().map(|topic| (&topic.topic, &topic.partitions)).collect();
-    distinct.into_iter().flat_map(|(topic, named)| partitions(image, topic, named)).map(|at| (at, query)).collect()
+    distinct.into_iter().flat_map(|(topic, named)| partitions(relay, topic, named)).map(|at| (at, query)).collect()
 }
 
 pub(crate) fn check_exists(image: &Image, at: &TopicPartition) -> Result<(), ApiError> {
@@ -124,13 +134,6 @@ pub(crate) fn check_exists(image: &Image, at: &TopicPartition) -> Result<(), Api
         None => format!("there is no topic {topic}; `odradek topic list` shows all"),
     };
     Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message))
-}
-
-fn leader(image: &Image, at: &TopicPartition) -> Result<Peer, ApiError> {
-    check_exists(image, at)?;
-    let leader =
-        image.partition_by_name(&at.topic, at.partition).and_then(|partition| peer(image.broker(partition.leader)?));
-    leader.ok_or_else(|| ApiError::new(ErrorCode::LeaderNotAvailable, format!("{at} has no leader")))
 }
 
 /// Whether the leader is moving.

@@ -4,6 +4,9 @@
 //!
 //! A read is a function of a [`Relay`] and the request. A change implements [`RelayedChange`]. The caller checks the request's
 //! fields first: a missing one counts as zero here. [`status`] turns errors into gRPC statuses. The crate keeps no state.
+//!
+//! A controller's relay acts for an operator. Brokers then check that operator's rights. The relay checks them too, wherever it
+//! answers from the metadata or predicts an outcome.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -15,8 +18,12 @@ pub mod groups;
 mod leaders;
 pub mod log_dirs;
 pub mod records;
+mod rights;
+mod route;
 pub mod status;
 pub mod transactions;
 
 pub use change::{RelayedChange, carry_out, change};
 pub use client::{Peer, Relay, SilentBroker};
+pub use rights::CallRights;
+pub use route::BrokerRoute;

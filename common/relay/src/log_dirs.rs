@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
 use odradek_proto::admin as proto;
@@ -61,6 +62,7 @@ fn log_dir(broker: BrokerId, dir: &DescribeLogDirsResult, topics: &BTreeSet<Stri
 
 impl RelayedChange for proto::AlterReplicaLogDirsRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::AlterReplicaLogDirsResponse, ApiError> {
+        relay.authorize(Operation::Alter, Resource::Cluster)?;
         let broker = relay.broker(self.broker_id())?;
         let only_dirs = DescribeLogDirsRequest { topics: Some(Vec::new()), ..Default::default() };
         let dirs = relay.ask(&broker, DESCRIBE_LOG_DIRS, &only_dirs).await?.results;

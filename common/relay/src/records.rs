@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
 use odradek_metadata::Image;
@@ -99,7 +100,7 @@ pub async fn list_offsets(
         OffsetPosition::MaxTimestamp => OffsetQuery::MAX_TIMESTAMP,
         OffsetPosition::AtTime => OffsetQuery::at(request.timestamp_ms()),
     };
-    let found = relay.ask_leaders(selected(&relay.image(), &request.topics, query)).await;
+    let found = relay.ask_leaders(selected(relay, &request.topics, query)).await;
     let offsets = found.partitions.into_iter().map(|(at, result)| {
         let (error, message) = outcome(&result);
         let offset = result.ok().map(|found| found.offset).filter(|offset| *offset >= 0);
@@ -155,8 +156,23 @@ impl RelayedChange for proto::DeleteRecordsRequest {
         let checks = each(topics.iter().collect(), |topic| check_deletable(relay, topic)).await;
         let checks: BTreeMap<_, _> = topics.into_iter().zip(checks).collect();
         let partitions = wanted.iter().map(|(at, before)| {
+            let check = checks.get(at.topic.as_str()).cloned().transpose();
+            if let Some(denial) = check.as_ref().err().filter(|error| error.code == ErrorCode::TopicAuthorizationFailed)
+            {
+                let (error, message) = outcome(&Err::<(), _>(denial.clone()));
+                let (topic, partition, topic_id) = (at.topic.clone(), at.partition.0, String::new());
+                return proto::DeletedRecords {
+                    topic,
+                    partition,
+                    topic_id,
+                    old_log_start: -1,
+                    log_start: -1,
+                    error,
+                    message,
+                };
+            }
             let planned = starts.of(at).and_then(|start| {
-                checks.get(at.topic.as_str()).cloned().transpose()?;
+                check?;
                 match (*before, ends.of(at)?.offset) {
                     (-1, end) => Ok((start.offset, end)),
                     (before, end) if before <= end => Ok((start.offset, before.max(start.offset))),
@@ -210,10 +226,20 @@ fn topic_id(image: &Image, topic: &str) -> String {
 
 /// The broker's own checks, which Kafka's request cannot run alone.
 async fn check_deletable(relay: &Relay, topic: &str) -> Result<(), ApiError> {
-    if relay.image().topic_by_name(topic).is_some_and(|topic| topic.is_internal()) {
+    relay.authorize(Operation::Delete, Resource::Topic(topic))?;
+    let image = relay.image();
+    if image.topic_by_name(topic).is_some_and(|topic| topic.is_internal()) {
         return Err(ApiError::new(ErrorCode::InvalidTopicException, format!("{topic} is an internal topic")));
     }
-    if configs::topic_value(relay, topic, "cleanup.policy").await?.as_deref() == Some("compact") {
+    // A caller who may not read the policy learns of it from the deletion itself.
+    if relay.permits(&image, Operation::DescribeConfigs, Resource::Topic(topic)).is_err() {
+        return Ok(());
+    }
+    let policy = match configs::topic_value(relay, topic, "cleanup.policy").await {
+        Err(error) if error.code == ErrorCode::TopicAuthorizationFailed => None,
+        policy => policy?,
+    };
+    if policy.as_deref() == Some("compact") {
         let message = format!("topic {topic} is only compacted; add `delete` to its cleanup.policy first");
         return Err(ApiError::new(ErrorCode::PolicyViolation, message));
     }

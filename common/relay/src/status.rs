@@ -1,6 +1,7 @@
 //! Failures of the admin API as gRPC statuses. The code selects the caller's reaction; `google.rpc.ErrorInfo` has the reason.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use odradek_common::ErrorCode;
 use odradek_controller_core::ApiError;
@@ -88,6 +89,13 @@ fn grpc_code(code: ErrorCode) -> Code {
         | Kafka::InvalidProducerEpoch
         | Kafka::TransactionCoordinatorFenced
         | Kafka::KafkaStorageError => Code::FailedPrecondition,
+        Kafka::ClusterAuthorizationFailed
+        | Kafka::TopicAuthorizationFailed
+        | Kafka::GroupAuthorizationFailed
+        | Kafka::TransactionalIdAuthorizationFailed
+        | Kafka::DelegationTokenAuthorizationFailed => Code::PermissionDenied,
+        Kafka::SaslAuthenticationFailed => Code::Unauthenticated,
+        Kafka::ThrottlingQuotaExceeded => Code::ResourceExhausted,
         Kafka::UnknownServerError => Code::Internal,
         Kafka::NotController | Kafka::BrokerNotAvailable => Code::Unavailable,
         code if code.is_retriable() => Code::Unavailable,
@@ -121,6 +129,20 @@ pub fn status_with(code: Code, error: &ApiError, violations: Vec<FieldViolation>
     if !violations.is_empty() {
         details.set_bad_request(violations);
     }
+    with_details(code, error, details)
+}
+
+/// The refusal of a caller who has exceeded a quota, with the time until the quota allows the call.
+pub fn throttled(delay: Duration) -> Status {
+    let message =
+        format!("the quota controller_mutation_rate is exceeded; repeat the call in {} ms", delay.as_millis());
+    let error = ApiError::new(ErrorCode::ThrottlingQuotaExceeded, message);
+    let mut details = ErrorDetails::with_error_info(error.code.name(), DOMAIN, HashMap::new());
+    details.set_retry_info(Some(delay));
+    with_details(Code::ResourceExhausted, &error, details)
+}
+
+fn with_details(code: Code, error: &ApiError, details: ErrorDetails) -> Status {
     let mut status = Status::with_error_details(code, shortened(&error.message, MESSAGE_BYTES_MAX), details);
     status.metadata_mut().insert(ERROR_TRAILER, MetadataValue::from_static(error.code.name()));
     status

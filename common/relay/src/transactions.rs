@@ -1,5 +1,6 @@
 //! Producers and transactions: their state, the fencing of producers, and the abort of a hanging transaction (KIP-664).
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
 use odradek_proto::admin as proto;
@@ -59,7 +60,7 @@ pub async fn describe_producers(
     relay: &Relay,
     request: proto::DescribeProducersRequest,
 ) -> Result<proto::DescribeProducersResponse, ApiError> {
-    let found = relay.ask_leaders(selected(&relay.image(), &request.topics, ProducersQuery)).await;
+    let found = relay.ask_leaders(selected(relay, &request.topics, ProducersQuery)).await;
     let partitions = found.partitions.into_iter().map(|(at, result)| {
         let (error, message) = outcome(&result);
         proto::PartitionProducers {
@@ -109,13 +110,17 @@ pub async fn describe_transactions(
     relay: &Relay,
     request: proto::DescribeTransactionsRequest,
 ) -> Result<proto::DescribeTransactionsResponse, ApiError> {
-    let transactions = describe_all(relay, request.transactional_ids).await;
+    let transactions = describe_all(relay, request.transactional_ids, Operation::Describe).await;
     Ok(proto::DescribeTransactionsResponse { transactions, ..Default::default() })
 }
 
-async fn describe_all(relay: &Relay, ids: Vec<String>) -> Vec<proto::TransactionDescription> {
+/// `needed` is the operator's permission on each id.
+async fn describe_all(relay: &Relay, ids: Vec<String>, needed: Operation) -> Vec<proto::TransactionDescription> {
     let described = each(ids, |transactional_id| async move {
-        let result = describe(relay, &transactional_id).await;
+        let result = match relay.authorize(needed, Resource::TransactionalId(&transactional_id)) {
+            Ok(()) => describe(relay, &transactional_id).await,
+            Err(denial) => Err(denial),
+        };
         let (error, message) = outcome(&result);
         proto::TransactionDescription { transactional_id, error, message, ..result.unwrap_or_default() }
     });
@@ -149,7 +154,7 @@ async fn describe(relay: &Relay, id: &str) -> Result<proto::TransactionDescripti
 
 impl RelayedChange for proto::FenceProducersRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::FenceProducersResponse, ApiError> {
-        let transactions = describe_all(relay, self.transactional_ids.clone()).await;
+        let transactions = describe_all(relay, self.transactional_ids.clone(), Operation::Write).await;
         Ok(proto::FenceProducersResponse { transactions, ..Default::default() })
     }
 
@@ -213,6 +218,10 @@ impl LeaderQuery for AbortQuery {
 
 impl RelayedChange for proto::AbortTransactionRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::AbortTransactionResponse, ApiError> {
+        // Brokers accept a marker with either permission.
+        let for_marker = relay.permits(&relay.image(), Operation::ClusterAction, Resource::Cluster);
+        for_marker.or_else(|_| relay.authorize(Operation::Alter, Resource::Cluster))?;
+        relay.authorize(Operation::Read, Resource::Topic(&self.topic))?;
         let (at, offset) = (TopicPartition::new(&self.topic, self.partition()), self.start_offset());
         let producer = owner(relay, &at, offset).await?.ok_or_else(|| {
             let message =

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicPartition};
 use odradek_controller_core::ApiError;
-use odradek_metadata::Image;
 use odradek_proto::admin as proto;
 use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
@@ -36,7 +36,7 @@ impl Relay {
         resets: &[proto::OffsetReset],
     ) -> Result<Vec<proto::ResetOffset>, ApiError> {
         let committed = committed(self, group).await?;
-        let chosen = choose(&self.image(), committed.keys(), resets)?;
+        let chosen = choose(self, committed.keys(), resets)?;
         Ok(plan(self, chosen, &committed).await)
     }
 }
@@ -44,6 +44,10 @@ impl Relay {
 impl RelayedChange for proto::ResetOffsetsRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::ResetOffsetsResponse, ApiError> {
         let group = self.group();
+        relay.authorize(Operation::Read, Resource::Group(group))?;
+        if self.resets.iter().any(|reset| reset.kind() == proto::ResetKind::Uncommitted) {
+            relay.authorize(Operation::Delete, Resource::Group(group))?;
+        }
         let described = ask_description(relay, group, false).await?.response;
         let is_new = match described.code {
             ErrorCode::None if matches!(described.state.as_str(), "Empty" | "Dead") => false,
@@ -73,7 +77,7 @@ impl RelayedChange for proto::ResetOffsetsRequest {
 }
 
 fn choose<'a, 'b>(
-    image: &Image,
+    relay: &Relay,
     committed: impl Iterator<Item = &'a TopicPartition> + Clone,
     resets: &'b [proto::OffsetReset],
 ) -> Result<ChosenPartitions<'b>, ApiError> {
@@ -86,7 +90,7 @@ fn choose<'a, 'b>(
         let named = match reset.topic() {
             topic if !seen.insert((topic, &reset.partitions)) => continue,
             "" => committed.clone().cloned().collect(),
-            topic => partitions(image, topic, &reset.partitions),
+            topic => partitions(relay, topic, &reset.partitions),
         };
         for at in named {
             chosen.entry(at).or_insert((aim, reset.metadata.as_str()));
@@ -108,6 +112,7 @@ async fn plan(
         futures::join!(ask(|_| Some(OffsetQuery::EARLIEST)), ask(|_| Some(OffsetQuery::LATEST)), ask(at_time));
     let old_metadata = |at| committed.get(at).map_or("", |(_, metadata)| metadata.as_str());
     let keeps_metadata = chosen.keys().map(|at| old_metadata(at).len()).sum::<usize>() <= METADATA_BYTES_MAX;
+    let readable = readable(relay, chosen.keys());
     let planned = chosen.iter().map(|(at, (aim, metadata))| {
         let committed = committed.get(at).map(|(offset, _)| *offset);
         let row = proto::ResetOffset {
@@ -119,7 +124,7 @@ async fn plan(
             new_metadata: (*metadata).to_owned(),
             ..proto::ResetOffset::default()
         };
-        let planned = starts.of(at).and_then(|start| {
+        let planned = readable(at).and_then(|()| starts.of(at)).and_then(|start| {
             let known = PartitionOffsets {
                 committed,
                 log_start: start.offset,
@@ -137,6 +142,20 @@ async fn plan(
         }
     });
     planned.collect()
+}
+
+/// Checks the permission that a change of offsets needs, once for each topic.
+fn readable<'a, I: Iterator<Item = &'a TopicPartition>>(
+    relay: &Relay,
+    partitions: I,
+) -> impl Fn(&TopicPartition) -> Result<(), ApiError> + use<I> {
+    let topics = BTreeSet::from_iter(partitions.map(|at| at.topic.as_str())).into_iter();
+    let denials: BTreeMap<String, ApiError> = topics
+        .filter_map(|topic| {
+            relay.authorize(Operation::Read, Resource::Topic(topic)).err().map(|error| (topic.to_owned(), error))
+        })
+        .collect();
+    move |at| denials.get(&at.topic).cloned().map_or(Ok(()), Err)
 }
 
 async fn commit(relay: &Relay, group: &str, offsets: Vec<&mut proto::ResetOffset>) -> Result<(), ApiError> {
@@ -208,6 +227,7 @@ async fn uncommit(relay: &Relay, group: &str, offsets: Vec<&mut proto::ResetOffs
 impl RelayedChange for proto::DeleteOffsetsRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::DeleteOffsetsResponse, ApiError> {
         let group = self.group();
+        relay.authorize(Operation::Delete, Resource::Group(group))?;
         let described = ask_existing(relay, group, false).await?.response;
         if !described.members.is_empty() && described.protocol_type != CONSUMERS {
             return Err(group_error(group, ErrorCode::NonEmptyGroup));
@@ -215,11 +235,13 @@ impl RelayedChange for proto::DeleteOffsetsRequest {
         // The assignments reveal subscriptions by a regular expression.
         let assigned = described.members.iter().flat_map(|member| &member.assigned).map(|one| one.topic.as_str());
         let read: BTreeSet<&str> = described.subscribed.iter().map(Str::as_str).chain(assigned).collect();
-        let image = relay.image();
-        let partitions = selected(&image, &self.topics, ()).into_keys().map(|at| {
+        let (named, image) = (selected(relay, &self.topics, ()), relay.image());
+        let readable = readable(relay, named.keys());
+        let partitions = named.keys().cloned().map(|at| {
             let code =
                 if read.contains(at.topic.as_str()) { ErrorCode::GroupSubscribedToTopic } else { ErrorCode::None };
-            let (error, message) = outcome(&check_exists(&image, &at).and(deletion(group, &at, code.code())));
+            let (error, message) =
+                outcome(&readable(&at).and(check_exists(&image, &at)).and(deletion(group, &at, code.code())));
             proto::PartitionOutcome { topic: at.topic, partition: at.partition.0, error, message }
         });
         Ok(proto::DeleteOffsetsResponse { partitions: partitions.collect(), ..Default::default() })

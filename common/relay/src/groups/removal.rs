@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::ErrorCode;
+use odradek_common::security::{Operation, Resource};
 use odradek_controller_core::ApiError;
 use odradek_proto::admin as proto;
 use odradek_wire::leave_group_request::MemberIdentity;
@@ -21,10 +22,7 @@ impl RelayedChange for proto::DeleteGroupsRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::DeleteGroupsResponse, ApiError> {
         let names = BTreeSet::from_iter(self.groups.iter().cloned());
         let groups = each(names.into_iter().collect(), |group: String| async move {
-            let (error, message) = outcome(&match ask_existing(relay, &group, false).await {
-                Ok(found) if !found.response.members.is_empty() => Err(group_error(&group, ErrorCode::NonEmptyGroup)),
-                result => result,
-            });
+            let (error, message) = outcome(&check_deletable(relay, &group).await);
             proto::GroupOutcome { group, error, message }
         });
         Ok(proto::DeleteGroupsResponse { groups: groups.await, ..Default::default() })
@@ -37,6 +35,14 @@ impl RelayedChange for proto::DeleteGroupsRequest {
 
     fn summary(&self) -> String {
         format!("delete the groups {}", self.groups.join(", "))
+    }
+}
+
+async fn check_deletable(relay: &Relay, group: &str) -> Result<(), ApiError> {
+    relay.authorize(Operation::Delete, Resource::Group(group))?;
+    match ask_existing(relay, group, false).await?.response.members.is_empty() {
+        true => Ok(()),
+        false => Err(group_error(group, ErrorCode::NonEmptyGroup)),
     }
 }
 
@@ -54,6 +60,7 @@ async fn delete_group(relay: &Relay, row: &mut proto::GroupOutcome) -> Result<()
 
 impl RelayedChange for proto::RemoveGroupMembersRequest {
     async fn plan(&self, relay: &Relay) -> Result<proto::RemoveGroupMembersResponse, ApiError> {
+        relay.authorize(Operation::Read, Resource::Group(self.group()))?;
         let present = ask_existing(relay, self.group(), false).await?.response.members;
         let (mut ids, mut instances) = (BTreeSet::from_iter(&self.member_ids), BTreeSet::from_iter(&self.instance_ids));
         let mut members = Vec::new();
