@@ -8,10 +8,11 @@ pub mod decider;
 pub mod grpc;
 pub mod health;
 pub mod history;
-mod kafka_port;
 mod metrics;
+mod port;
 pub mod quorum;
 pub mod raft;
+pub mod security;
 pub mod server;
 
 pub use server::{ControllerOptions, run};

@@ -17,14 +17,18 @@ use odradek_node::diagnostics::NodeRole;
 use odradek_node::metrics::MetricsExporter;
 use odradek_node::{Shutdown, World, telemetry};
 use tokio::sync::oneshot;
+use tonic::service::Routes;
 use tonic::transport::Server;
 
 use crate::decider::{DeciderHandle, DeciderOptions, DeciderTask, decider};
 use crate::grpc::admin::AdminApi;
+use crate::grpc::gate::Gate;
 use crate::grpc::{broker_service, raft_service};
+use crate::port::ControllerPort;
 use crate::raft::majority::successor;
 use crate::raft::types::{NodeId, Peer, WatchReceiver};
 use crate::raft::{LogStoreKind, RaftNode, RaftOptions};
+use crate::security::{self, ControllerSecurity};
 
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = ".lock";
@@ -70,6 +74,7 @@ pub async fn run(
         })
         .await?;
     let raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.is_some())?;
+    let world = security::dialing(&world, &config.security).await?;
     let (ended, end) = oneshot::channel();
     let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shutdown };
     world.spawn_isolated("controller", async move {
@@ -88,6 +93,13 @@ fn open_dir(
 ) -> anyhow::Result<(String, Option<Image>, Box<dyn Send + Sync>)> {
     let properties = meta_properties::read_all(fs, &[dir.to_owned()], node_id)?;
     let cluster_id = properties.into_iter().next().map(|meta| meta.cluster_id).context("no directory is configured")?;
+    // Older versions made the directory readable for all. A volume may belong to another user, so a failure stops nothing.
+    if let Err(error) = fs.exclude_others(dir) {
+        tracing::warn!(
+            event = "storage.readable_by_others", dir = %dir.display(), %error,
+            "other users may read the credentials in this directory: run chmod o-rwx on it"
+        );
+    }
     match fs.lock(&dir.join(LOCK_FILE)) {
         Ok(lock) => Ok((cluster_id, bootstrap::read(fs, dir)?, lock)),
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
@@ -141,14 +153,20 @@ struct Front {
 
 impl Front {
     async fn run(self) -> anyhow::Result<()> {
+        let tls = ControllerSecurity::open_tls(&self.world, &self.config.security).await?;
         let address = &self.config.listener.address;
         let listener = self.world.net.bind(&address.host, address.port).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", self.config.listener))?;
+        let ControllerConfig { metrics_listener, security, otlp, .. } = &self.config;
         let mut exporter =
-            MetricsExporter::start(&self.world, self.config.metrics_listener.as_ref(), &self.config.otlp).await?;
+            MetricsExporter::start_secured(&self.world, metrics_listener.as_ref(), &security.metrics, otlp).await?;
         exporter.push_as(NodeRole::Controller, self.config.node_id.0, &self.options.cluster_id);
         let node = crate::raft::start(self.world.clone(), self.options.clone()).await?;
+        let security =
+            ControllerSecurity::start(&self.world, security, tls, node.view.clone(), self.bootstrap.clone()).await?;
         crate::metrics::register(&exporter, &self.world, &node, &self.config, &self.shutdown);
+        let (world, measured) = (self.world.clone(), security.clone());
+        exporter.metrics().register(move || measured.metrics(&world));
         let (handle, task) = self.decider(&node);
         let (failed, failure) = oneshot::channel();
         let stop_decider = Shutdown::new();
@@ -164,12 +182,16 @@ impl Front {
             "controller started"
         );
         let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
-        let listener = crate::kafka_port::share(listener, &self.world, &self.config, &self.options.cluster_id, &node);
-        let incoming = odradek_node::grpc::incoming(self.world.clone(), Arc::from(listener));
+        let port = ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, &node, security.clone());
+        let (accepting, incoming) = port.serve(listener);
         let admin = AdminApi::new(self.world.clone(), node.clone(), handle.clone(), &self.options);
-        let serving = self.router(&node, &handle, &admin)?.serve_with_incoming(incoming);
+        let serving = Server::builder()
+            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
+            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
+            .serve_with_incoming(Gate::new(self.routes(&node, &handle, &admin)?, security), incoming);
         let result = tokio::select! {
             biased;
+            () = accepting => Err(anyhow::anyhow!("the thread of handshakes ended")),
             served = serving => served.context("the gRPC server failed"),
             Ok(fatal) = failure => Err(fatal.into()),
             wrong = node.formation.refused() => Err(wrong.into()),
@@ -201,12 +223,7 @@ impl Front {
         decider(self.world.clone(), node.clone(), options)
     }
 
-    fn router(
-        &self,
-        node: &RaftNode,
-        handle: &DeciderHandle,
-        admin: &AdminApi,
-    ) -> anyhow::Result<tonic::transport::server::Router> {
+    fn routes(&self, node: &RaftNode, handle: &DeciderHandle, admin: &AdminApi) -> anyhow::Result<Routes> {
         let cluster_id = self.options.cluster_id.clone();
         let raft = raft_service::RaftApi::new(
             self.world.clone(),
@@ -214,18 +231,13 @@ impl Front {
             cluster_id.clone(),
             self.options.dir.join("snapshots"),
         );
-        Ok(Server::builder()
-            .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
-            .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .add_routes(admin.routes()?)
-            .add_service(raft)
-            .add_service(broker_service::BrokerApi::new(
-                self.world.clone(),
-                node.clone(),
-                handle.clone(),
-                cluster_id,
-                &self.config.listener.name,
-            )))
+        Ok(admin.routes()?.add_service(raft).add_service(broker_service::BrokerApi::new(
+            self.world.clone(),
+            node.clone(),
+            handle.clone(),
+            cluster_id,
+            &self.config.listener.name,
+        )))
     }
 
     /// Takes snapshots by size and by time, as Kafka's configs define it. Ends with Raft.

@@ -1,24 +1,32 @@
 //! The gRPC service for brokers: their registration, liveness and metadata, ISR changes, producer ids, and the requests that
 //! their clients send to the controller. It only translates; the decider decides.
+//!
+//! A broker with a certificate speaks only for its own id. It vouches for the clients of forwarded requests, as in Kafka.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use bytes::Bytes;
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, PartitionIndex, TopicIdPartition};
+use odradek_controller_core::access::Access;
 use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::losses::ReportLogs;
 use odradek_controller_core::quorum::answer as answer_describe_quorum;
-use odradek_controller_core::{ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
+use odradek_controller_core::{ApiError, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
 use odradek_node::World;
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_server::{BrokerService, BrokerServiceServer};
+use odradek_wire::{ApiKey, DescribeQuorumResponse, Encoder, Message};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use super::admin::lists::until;
 use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, uuid};
+use super::gate::CallGrant;
 use super::liveness_stream::LivenessStream;
 use super::metadata_stream;
 use super::port_probe::PortProbe;
@@ -55,13 +63,30 @@ impl BrokerApi {
     }
 }
 
+/// The response to DescribeQuorum for a client without the permission.
+fn quorum_denied(version: i16, denial: ApiError) -> Result<Bytes, Status> {
+    let error_message = (version >= 2).then(|| denial.message.into());
+    let mut body = Encoder::new();
+    DescribeQuorumResponse { error_code: denial.code.code(), error_message, ..Default::default() }
+        .encode(&mut body, version)
+        .map_err(|error| Status::internal(error.to_string()))?;
+    Ok(body.into_bytes().unwrap_or_default())
+}
+
+/// Unwraps a request, if its caller may speak for the broker that it names.
+fn from_broker<T>(request: Request<T>, broker_id: impl FnOnce(&T) -> i32) -> Result<(T, CallGrant), Status> {
+    let grant = CallGrant::of(request.extensions())?;
+    grant.check_broker(broker_id(request.get_ref()))?;
+    Ok((request.into_inner(), grant))
+}
+
 #[tonic::async_trait]
 impl BrokerService for BrokerApi {
     async fn register_broker(
         &self,
         request: Request<proto::RegisterBrokerRequest>,
     ) -> Result<Response<proto::RegisterBrokerResponse>, Status> {
-        let request = registration(request.into_inner())?;
+        let request = registration(from_broker(request, |request| request.broker_id)?.0)?;
         let epoch = self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?;
         Ok(Response::new(match epoch {
             Ok(epoch) => {
@@ -81,15 +106,16 @@ impl BrokerService for BrokerApi {
     ) -> Result<Response<BoxStream<proto::LivenessResponse>>, Status> {
         let id = self.next_stream_id.fetch_add(1, Ordering::Relaxed);
         let probe = PortProbe::new(self.world.clone(), self.node.view.clone());
-        let stream = LivenessStream::new(self.decider.clone(), request.into_inner(), id, probe);
-        Ok(Response::new(Box::pin(stream.responses())))
+        let grant = CallGrant::of(request.extensions())?;
+        let stream = LivenessStream::new(self.decider.clone(), request.into_inner(), id, probe, grant.clone());
+        Ok(Response::new(until(Box::pin(stream.responses()), grant.revoked())))
     }
 
     async fn metadata(
         &self,
         request: Request<proto::MetadataRequest>,
     ) -> Result<Response<BoxStream<proto::MetadataUpdate>>, Status> {
-        let request = request.into_inner();
+        let (request, grant) = from_broker(request, |request| request.broker_id)?;
         if *request.cluster_id != *self.cluster_id {
             let message = format!(
                 "this controller belongs to cluster {}, broker {} to cluster {}: check `controller.quorum.voters` and \
@@ -98,14 +124,15 @@ impl BrokerService for BrokerApi {
             );
             return Err(Status::invalid_argument(message));
         }
-        Ok(Response::new(Box::pin(metadata_stream::follow(self.world.clone(), self.node.clone(), request.next_offset))))
+        let updates = metadata_stream::follow(self.world.clone(), self.node.clone(), request.next_offset);
+        Ok(Response::new(until(Box::pin(updates), grant.revoked())))
     }
 
     async fn alter_partition(
         &self,
         request: Request<proto::AlterPartitionRequest>,
     ) -> Result<Response<proto::AlterPartitionResponse>, Status> {
-        let request = request.into_inner();
+        let (request, _) = from_broker(request, |request| request.broker_id)?;
         let changes = request.partitions.into_iter().map(isr_change).collect::<Result<_, _>>()?;
         let wanted = AlterPartition {
             broker_id: BrokerId(request.broker_id),
@@ -128,7 +155,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::AssignDirectoriesRequest>,
     ) -> Result<Response<proto::AssignDirectoriesResponse>, Status> {
-        let request = request.into_inner();
+        let (request, _) = from_broker(request, |request| request.broker_id)?;
         let replica = |replica: &proto::ReplicaDirectory| {
             let topic_id = uuid(&replica.topic_id, "topic_id")?;
             let partition = PartitionIndex(replica.partition);
@@ -155,7 +182,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::ReportLogsRequest>,
     ) -> Result<Response<proto::ReportLogsResponse>, Status> {
-        let request = request.into_inner();
+        let (request, _) = from_broker(request, |request| request.broker_id)?;
         let wanted = ReportLogs {
             broker_id: BrokerId(request.broker_id),
             broker_epoch: BrokerEpoch(request.broker_epoch),
@@ -178,7 +205,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::AllocateProducerIdsRequest>,
     ) -> Result<Response<proto::AllocateProducerIdsResponse>, Status> {
-        let request = request.into_inner();
+        let (request, _) = from_broker(request, |request| request.broker_id)?;
         let (broker, epoch) = (BrokerId(request.broker_id), BrokerEpoch(request.broker_epoch));
         let block =
             self.decider.decide(move |decider, context| decider.allocate_producer_ids(context, broker, epoch)).await?;
@@ -200,25 +227,45 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardResponse>, Status> {
-        let request = request.into_inner();
+        let (request, grant) = from_broker(request, |request| request.broker_id)?;
+        let authorizer = &grant.rights.authorizer;
+        // A standby's question for the offset has no client.
+        let has_client = request.context.is_some();
+        let access = match has_client {
+            true => Access::forwarded(authorizer.policy().cloned(), request.context.as_ref()),
+            false => grant.access(),
+        };
         let unsupported =
             || Status::invalid_argument(format!("no API {} version {}", request.api_key, request.api_version));
         let api_key = i16::try_from(request.api_key).map_err(|_| unsupported())?;
         let version = i16::try_from(request.api_version).map_err(|_| unsupported())?;
         let attempt = attempt(&request)?;
         let body = request.body;
+        let audit = |access: &Access| {
+            if let Some((caller, api)) = access.caller().filter(|_| has_client).zip(ApiKey::from_code(api_key)) {
+                authorizer.audit(caller, api.name(), access.denials());
+            }
+        };
         let (body, metadata_offset) = if let Some(ForwardedApi::QuorumState) = forwarded_api(api_key) {
             // Only the active controller knows how far the others are.
             let (brokers, offset) = self.decider.decide_at(|decider, _| decider.broker_progress()).await?;
             let known = quorum::describe(&self.world, &self.node, brokers);
-            (answer_describe_quorum(&known, &self.listener, version, body), offset)
+            let mut access = access;
+            let allowed = access.authorize(&self.node.view.image(), Operation::Describe, Resource::Cluster);
+            audit(&access);
+            match allowed {
+                Ok(()) => (answer_describe_quorum(&known, &self.listener, version, body), offset),
+                Err(denial) => (Ok(quorum_denied(version, denial)?), offset),
+            }
         } else {
             let author = request.context.map(|sender| {
                 history::author(&sender.principal, &sender.client_id, &sender.client_address, &sender.software)
             });
             let notes = BatchNotes { author, ..BatchNotes::default() };
             let request = ForwardedRequest { api_key, version, body, attempt };
-            self.decider.decide_noted(move |decider, context| (decider.forward(context, request), notes)).await?
+            let ((body, access), offset) = self.decider.forward(request, access, notes).await?;
+            audit(&access);
+            (body, offset)
         };
         if let Err(ForwardError::OutcomeUnknown) = body {
             let response = proto::ForwardResponse { outcome_unknown: true, metadata_offset, ..Default::default() };

@@ -12,6 +12,7 @@ use odradek_proto::broker as proto;
 use tonic::{Status, Streaming};
 
 use super::broker_messages::{heartbeat, liveness_response};
+use super::gate::CallGrant;
 use super::port_probe::PortProbe;
 use crate::decider::DeciderHandle;
 
@@ -23,6 +24,7 @@ pub(super) struct LivenessStream {
     /// Known from the first message on.
     broker: Option<BrokerId>,
     probe: PortProbe,
+    grant: CallGrant,
 }
 
 impl LivenessStream {
@@ -31,8 +33,9 @@ impl LivenessStream {
         requests: Streaming<proto::LivenessRequest>,
         id: StreamId,
         probe: PortProbe,
+        grant: CallGrant,
     ) -> Self {
-        Self { decider, requests, id, broker: None, probe }
+        Self { decider, requests, id, broker: None, probe, grant }
     }
 
     /// A response to each message, until one is refused or the broker ends the stream.
@@ -51,6 +54,7 @@ impl LivenessStream {
     /// The response to the next message, and whether the stream continues. `None` at its end.
     async fn next(&mut self) -> Result<Option<(proto::LivenessResponse, bool)>, Status> {
         let Some(request) = self.requests.message().await? else { return Ok(None) };
+        self.grant.check_broker(request.broker_id)?;
         let message = heartbeat(&request)?;
         if self.broker.is_some_and(|broker| broker != message.broker_id) {
             return Err(Status::invalid_argument("a liveness stream belongs to one broker"));

@@ -3,6 +3,7 @@
 //! It runs with Raft's tasks on a thread and a runtime of its own and touches no disk: it reaches Raft and the decider through
 //! their channels.
 //!
+//! - [`gate`]: authenticates every call, and checks it against the table in `permissions`
 //! - [`raft_service`]: the other controllers
 //! - [`broker_service`]: brokers, with `liveness_stream`, `port_probe` and [`metadata_stream`]
 //! - [`admin`]: operators, with a module for each subject
@@ -10,7 +11,9 @@
 pub mod admin;
 mod broker_messages;
 pub mod broker_service;
+pub mod gate;
 mod liveness_stream;
 pub mod metadata_stream;
+mod permissions;
 mod port_probe;
 pub mod raft_service;

@@ -200,7 +200,13 @@ impl Formation {
                 Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
                     VoterResponse::Stranger(status.message().to_owned())
                 }
-                Ok(Err(_)) | Err(_) => VoterResponse::Silent,
+                Ok(Err(status)) => {
+                    if let Some((peer, reason)) = self.voters.get(id).zip(odradek_node::grpc::refusal(&status)) {
+                        super::network::log_refusal(*id, peer, &reason);
+                    }
+                    VoterResponse::Silent
+                }
+                Err(_) => VoterResponse::Silent,
             };
             (*id, answer)
         });

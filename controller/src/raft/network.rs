@@ -125,7 +125,9 @@ impl PeerConnection {
     }
 
     fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
-        if status.code() == Code::FailedPrecondition {
+        if let Some(reason) = odradek_node::grpc::refusal(status) {
+            log_refusal(self.target, &self.peer, &reason);
+        } else if status.code() == Code::FailedPrecondition {
             // One of the two configurations is wrong, so both controllers log the refusal.
             tracing::error!(
                 event = "quorum.refused", recurring = self.target, controller = self.target, peer = %self.peer,
@@ -145,6 +147,15 @@ impl PeerConnection {
             leadership_transfer: rpc.leadership_transfer,
         }
     }
+}
+
+/// Logs that this controller and another one do not accept each other's credentials.
+pub(super) fn log_refusal(controller: NodeId, peer: &Peer, reason: &str) {
+    tracing::error!(
+        event = "quorum.not_trusted", recurring = controller, controller, %peer, reason,
+        remedy = "compare the certificates, the logins and super.users of both controllers",
+        "the authentication or authorisation between two controllers failed"
+    );
 }
 
 fn malformed(error: Malformed) -> RPCError<TypeConfig> {

@@ -1,7 +1,10 @@
 //! Brokers for operators: their registrations, fencing and decommission. The requests have no field that a decision could find
 //! wrong, so every refusal concerns the cluster's state.
 
+use std::collections::BTreeMap;
+
 use odradek_common::BrokerId;
+use odradek_common::security::{Operation, Resource};
 use odradek_controller_core::decommission::{self, DecommissionProgress};
 use odradek_controller_core::{ApiError, guards, queries};
 use odradek_proto::admin as proto;
@@ -13,8 +16,17 @@ use super::Call;
 use super::lists::{self, PROGRESS_ITEMS_MAX, ids};
 
 pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::ListBrokersResponse, Status> {
+    // The leaders and replicas of each broker in the topics that the caller may not describe.
+    let mut hidden = BTreeMap::<BrokerId, (i32, i32)>::new();
+    let topics =
+        call.image.topics_by_name().filter(|topic| !call.allows(Operation::Describe, Resource::Topic(&topic.name)));
+    for (_, partition) in topics.flat_map(|topic| topic.partitions()) {
+        hidden.entry(partition.leader).or_default().0 += 1;
+        partition.replicas.iter().for_each(|replica| hidden.entry(*replica).or_default().1 += 1);
+    }
     let brokers = queries::brokers(&call.image).into_iter().map(|summary| {
         let broker = summary.broker;
+        let (hidden_leaders, hidden_replicas) = hidden.get(&broker.id).copied().unwrap_or_default();
         let endpoints = broker.endpoints.iter().map(ToString::to_string);
         proto::BrokerDescription {
             broker_id: broker.id.0,
@@ -24,8 +36,8 @@ pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::Lis
             rack: broker.rack.clone(),
             fenced: broker.fenced,
             in_controlled_shutdown: broker.in_controlled_shutdown,
-            leaders: summary.leaders,
-            replicas: summary.replicas,
+            leaders: summary.leaders - hidden_leaders,
+            replicas: summary.replicas - hidden_replicas,
             decommissioning: broker.decommissioning,
             fenced_by_operator: broker.fenced_by_operator,
         }

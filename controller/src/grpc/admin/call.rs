@@ -2,18 +2,18 @@
 //! metadata that the response must reflect.
 
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use odradek_common::ErrorCode;
+use odradek_common::security::{Operation, Resource};
 use odradek_common::time::Instant;
 use odradek_controller_core::ApiError;
 use odradek_metadata::Image;
 use odradek_metadata::proto::Author;
 use odradek_proto::call::{AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER};
 use odradek_relay::Relay;
-use odradek_relay::status::{DOMAIN, NOT_ACTIVE, status_of_state};
+use odradek_relay::status::{DOMAIN, NOT_ACTIVE, status, status_of_state};
 use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Response, Status};
@@ -22,10 +22,9 @@ use tonic_types::{ErrorDetails, StatusExt};
 use super::fields::{self, CheckedFields};
 use super::{AdminApi, lists, v1};
 use crate::decider::NotActive;
+use crate::grpc::gate::CallGrant;
 use crate::history;
 
-/// The user of a connection without authentication.
-const ANONYMOUS: &str = "User:ANONYMOUS";
 /// The call ends this long before its deadline. At the deadline itself, tonic would return CANCELLED.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(20);
 /// The longest wait for a metadata offset.
@@ -33,12 +32,13 @@ const OFFSET_PATIENCE: Duration = Duration::from_secs(3);
 /// The same wait for a call of version 1, which then reads the state that this controller has.
 const V1_OFFSET_PATIENCE: Duration = Duration::from_millis(500);
 /// The time for retries at brokers. The command line waits longer, and so receives the error that names the silent broker.
-const RELAY_PATIENCE: Duration = Duration::from_secs(4);
+pub(super) const RELAY_PATIENCE: Duration = Duration::from_secs(4);
 
 /// One call in progress.
 pub struct Call {
     pub api: AdminApi,
     pub version: AdminVersion,
+    pub grant: CallGrant,
     pub author: Author,
     pub deadline: Option<Instant>,
     /// The metadata that a read answers from.
@@ -76,9 +76,9 @@ impl AdminApi {
         let handler = |call: Call, mut request: R| async move {
             // Watch reads no image, and sets all of its offsets itself, 0 included.
             let offset = request.min_offset_mut().map_or(0, |_| call.image.offset());
-            let expiry = call.expiry();
+            let (expiry, revoked) = (call.expiry(), call.grant.clone().revoked());
             let stream = handler(call, request).await?.map_ok(move |response| with_offset::<R>(response, offset));
-            Ok(lists::until(Box::pin(stream), expiry))
+            Ok(lists::until(lists::until(Box::pin(stream), revoked), expiry))
         };
         self.run_call(request, handler).await
     }
@@ -102,6 +102,8 @@ impl AdminApi {
         let work = async {
             if let Some(min_offset) = request.min_offset_mut() {
                 call.catch_up(*min_offset).await?;
+                // The gate has decided by older ACLs.
+                call.grant.check(&call.image)?;
             }
             handler(call, request).await
         };
@@ -135,18 +137,34 @@ impl Call {
             );
             return Err(status_of_state(&ApiError::new(ErrorCode::InconsistentClusterId, message)));
         }
-        let address = extensions.get::<SocketAddr>().map(|peer| peer.ip().to_string()).unwrap_or_default();
+        let grant = CallGrant::of(extensions)?;
         let [client_id, tool] = [CLIENT_ID_HEADER, "user-agent"].map(|name| header(name).unwrap_or_default());
         let timeout = header("grpc-timeout").and_then(|text| timeout(&text));
         Ok(Self {
             api: api.clone(),
             version: extensions.get().copied().unwrap_or(AdminVersion::V2),
-            author: history::author(ANONYMOUS, &client_id, &address, &tool),
+            author: history::author(
+                &grant.rights.identity.principal,
+                &client_id,
+                &grant.rights.address.to_string(),
+                &tool,
+            ),
+            grant,
             deadline: timeout
                 .map(|timeout| api.world.instant() + timeout.saturating_sub(DEADLINE_MARGIN.min(timeout / 5))),
             image: api.node.view.image(),
             accepts_stale: true,
         })
+    }
+
+    /// Decides for a filter.
+    pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        self.grant.rights.allows(&self.image, operation, resource)
+    }
+
+    /// Checks a resource that the request names.
+    pub fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), Status> {
+        self.grant.rights.authorize(&self.image, operation, resource).map_err(|denial| status(&denial))
     }
 
     /// Completes at the deadline.
@@ -197,12 +215,14 @@ impl Call {
         }
     }
 
-    /// A client for brokers. Its retries end early enough for the caller to learn their cause.
+    /// A client for brokers with the caller's rights. Its retries end early enough for the caller to learn their cause.
     pub fn relay(&self) -> Relay {
         let left = self.deadline.map(|deadline| deadline.saturating_since(self.api.world.instant()));
         let patience = left.map_or(RELAY_PATIENCE, |left| RELAY_PATIENCE.min(left * 4 / 5));
         let view = self.api.node.view.clone();
-        Relay::new(&self.api.world, move || view.image(), patience).awaiting_metadata(!self.accepts_stale)
+        Relay::new(&self.api.world, move || view.image(), patience)
+            .awaiting_metadata(!self.accepts_stale)
+            .acting_for(self.grant.rights.clone(), self.grant.security.route.clone())
     }
 }
 

@@ -4,13 +4,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use odradek_node::World;
 use odradek_proto::admin::{self as proto, Change, ChangeKind, GroupListing, WatchResponse};
+use odradek_relay::Relay;
 use odradek_relay::groups::list_groups;
 use prost::Message;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
+use super::call::RELAY_PATIENCE;
 use super::lists::{chunks, while_in_quorum};
+use super::visibility::HistoryView;
 use super::{AdminApi, Call};
 use crate::history::{ChangeFilter, ChangePage, reversible};
 
@@ -22,8 +26,9 @@ const LOGGED_CHANGES_MAX: usize = 4;
 pub async fn list(call: Call, request: proto::ListChangesRequest) -> Result<proto::ListChangesResponse, Status> {
     let proto::ListChangesRequest { since_ms, after_offset, requested_only, .. } = request;
     let page = call.api.node.view.changes(ChangeFilter { after_offset, since_ms, requested_only });
+    let view = HistoryView { rights: &call.grant.rights, image: &call.api.node.view.image() };
     Ok(proto::ListChangesResponse {
-        changes: page.changes().collect(),
+        changes: page.changes().filter_map(|change| view.change(change)).collect(),
         more: page.more,
         complete_since_ms: page.dropped_timestamp_ms,
         metadata_offset: page.last_offset,
@@ -36,8 +41,13 @@ pub async fn list_reversible(
 ) -> Result<proto::ListReversibleChangesResponse, Status> {
     let filter = ChangeFilter { after_offset: request.after_offset, since_ms: request.since_ms, ..Default::default() };
     let (page, image) = call.api.node.view.reversible_changes(filter);
+    let view = HistoryView { rights: &call.grant.rights, image: &image };
     Ok(proto::ListReversibleChangesResponse {
-        changes: page.decoded().map(|change| reversible::compared(change, &image)).collect(),
+        changes: page
+            .decoded()
+            .filter_map(|change| view.reversible(change))
+            .map(|change| reversible::compared(change, &image))
+            .collect(),
         more: page.more,
         complete_since_ms: page.dropped_timestamp_ms,
         now_ms: call.api.world.timestamp().0,
@@ -98,23 +108,30 @@ pub async fn watch(mut call: Call, request: proto::WatchRequest) -> Result<BoxSt
         )));
     }
     let api = call.api.clone();
-    let changes = stream::try_unfold((api.clone(), start), move |(api, after_offset)| async move {
-        let page = next_page(&api, ChangeFilter { after_offset, ..Default::default() }).await;
-        if page.dropped_offset > after_offset {
-            let message = format!(
-                "changes up to offset {} are no longer kept; read the state, and watch from its offset",
-                page.dropped_offset
-            );
-            return Err(Status::out_of_range(message));
-        }
-        let changes = page.changes().filter(|change| is_selected(&request, change)).collect();
-        Ok(Some((
-            WatchResponse { changes, metadata_offset: page.last_offset, ..Default::default() },
-            (api, page.last_offset),
-        )))
-    });
+    let changes = stream::try_unfold(
+        (api.clone(), call.grant.rights.clone(), start),
+        move |(api, rights, after_offset)| async move {
+            let page = next_page(&api, ChangeFilter { after_offset, ..Default::default() }).await;
+            if page.dropped_offset > after_offset {
+                let message = format!(
+                    "changes up to offset {} are no longer kept; read the state, and watch from its offset",
+                    page.dropped_offset
+                );
+                return Err(Status::out_of_range(message));
+            }
+            // The present ACLs decide, so a revoked permission takes effect in a running stream.
+            let view = HistoryView { rights: &rights, image: &api.node.view.image() };
+            let changes = page.changes().filter(|change| is_selected(&request, change));
+            let changes = changes.filter_map(|change| view.change(change)).collect();
+            Ok(Some((
+                WatchResponse { changes, metadata_offset: page.last_offset, ..Default::default() },
+                (api, rights, page.last_offset),
+            )))
+        },
+    );
     let watcher = (request.groups || selects_all(&request)).then(|| GroupWatcher {
-        call,
+        world: api.world.clone(),
+        relay: call.relay(),
         known: BTreeMap::new(),
         is_synced: false,
         unsent: VecDeque::new(),
@@ -143,7 +160,9 @@ fn is_selected(request: &proto::WatchRequest, change: &Change) -> bool {
 
 /// Compares the groups that exist with those that a stream has reported.
 struct GroupWatcher {
-    call: Call,
+    world: World,
+    /// Keeps its connections, because each new one may cost a handshake and a login.
+    relay: Relay,
     known: BTreeMap<String, GroupListing>,
     is_synced: bool,
     unsent: VecDeque<WatchResponse>,
@@ -155,8 +174,9 @@ impl GroupWatcher {
             if let Some(response) = self.unsent.pop_front() {
                 return response;
             }
-            self.call.api.world.sleep(GROUPS_INTERVAL).await;
-            if let Ok(listed) = list_groups(&self.call.relay(), Default::default()).await {
+            self.world.sleep(GROUPS_INTERVAL).await;
+            self.relay.renew(RELAY_PATIENCE);
+            if let Ok(listed) = list_groups(&self.relay, Default::default()).await {
                 self.compare(listed);
             }
         }

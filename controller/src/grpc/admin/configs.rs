@@ -6,6 +6,7 @@
 
 use futures::future::join_all;
 use odradek_common::ErrorCode;
+use odradek_common::security::Operation;
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
 use odradek_controller_core::{ApiError, Context, Decider, Decision};
 use odradek_metadata::{ConfigResource, ResourceType};
@@ -17,6 +18,7 @@ use tonic::Status;
 
 use super::Call;
 use super::lists::{only, page};
+use super::visibility::owner_of_configs;
 use crate::history::shown_value;
 
 /// The configs that were set on each resource.
@@ -26,7 +28,10 @@ pub async fn list(call: Call, request: proto::ListConfigsRequest) -> Result<prot
         .image
         .configs()
         .filter(|(resource, _)| wanted == 0 || i32::from(resource.kind.code()) == wanted)
-        .filter(|(resource, _)| (i32::from(resource.kind.code()), &*resource.name) > (after.r#type, after.name()));
+        .filter(|(resource, _)| (i32::from(resource.kind.code()), &*resource.name) > (after.r#type, after.name()))
+        .filter(|(resource, _)| {
+            call.allows(Operation::DescribeConfigs, owner_of_configs(resource.kind, &resource.name))
+        });
     let resources = configured.map(|(resource, configs)| proto::ConfiguredResource {
         resource: Some(proto::ConfigResource {
             r#type: i32::from(resource.kind.code()),
@@ -78,6 +83,11 @@ fn decide(
 ) -> Decision<Vec<Result<(), ApiError>>> {
     let (mut accepted, mut refusals) = (Vec::new(), Vec::new());
     for (change, refusal) in changes {
+        let owner = owner_of_configs(change.resource.kind, &change.resource.name);
+        if let Err(denial) = context.access.authorize(decider.image(), Operation::AlterConfigs, owner) {
+            refusals.push(Some(denial));
+            continue;
+        }
         let Some(of_broker) = refusal else {
             accepted.push(change);
             refusals.push(None);
@@ -119,6 +129,10 @@ async fn checked(call: &Call, requests: &[proto::AlterConfigsRequest]) -> Result
     let (relay, mut changes) = (call.relay(), Vec::new());
     for request in requests {
         let change = config_change(request)?;
+        if !call.allows(Operation::AlterConfigs, owner_of_configs(change.resource.kind, &change.resource.name)) {
+            changes.push((change, None));
+            continue;
+        }
         // A broker may not have applied the change before this one yet, so only a repeated refusal counts.
         let mut refused = refusal(&relay, request).await;
         if refused.is_some() {

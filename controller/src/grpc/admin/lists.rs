@@ -49,7 +49,7 @@ pub(super) fn streamed<T: Send + 'static>(messages: impl Iterator<Item = T> + Se
 }
 
 /// Ends a stream with a failure when that failure occurs.
-pub(super) fn until<T: Send + 'static>(
+pub fn until<T: Send + 'static>(
     messages: BoxStream<T>,
     failure: impl Future<Output = Status> + Send + 'static,
 ) -> BoxStream<T> {

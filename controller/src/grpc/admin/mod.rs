@@ -3,6 +3,7 @@
 //! - `call`: the steps that all calls share: deadline, cluster id, the checks in `fields`, and the wait for a metadata offset
 //! - `once`: dry runs and request ids of changes
 //! - `lists`: pages and streams
+//! - `visibility`: the changes that a caller may see
 //! - `v1`: the first version of the API, served by the same functions
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
@@ -13,7 +14,7 @@ mod changes;
 mod configs;
 mod features;
 mod fields;
-mod lists;
+pub(super) mod lists;
 mod once;
 mod partitions;
 mod peers;
@@ -21,6 +22,7 @@ mod quorum_status;
 mod relayed;
 mod topics;
 mod v1;
+mod visibility;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,16 +3,20 @@
 //! The batch of a decision carries the call's id and outcome, so both are committed together, and every controller can answer a
 //! repetition. A change at brokers logs its plan first and its outcome afterwards. Attempts with the same id run one after the
 //! other: the second one finds the outcome of the first in the applied history.
+//!
+//! Each principal has its own ids. A call that is denied or throttled and changes nothing is not logged: a caller without rights
+//! must not fill the log, and the repetition may succeed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
+use odradek_common::security::ANONYMOUS;
 use odradek_controller_core::{ApiError, Context, Decider, Decision};
 use odradek_metadata::proto::CallOutcome;
 use odradek_metadata::proto::call_outcome::Result as LoggedResult;
 use odradek_proto::call::{AdminCall, ERROR_TRAILER};
-use odradek_relay::status::{outcome_unknown, status, status_at};
+use odradek_relay::status::{outcome_unknown, status, status_at, throttled};
 use odradek_relay::{RelayedChange, carry_out};
 use prost::Message;
 use siphasher::sip::SipHasher13;
@@ -102,6 +106,19 @@ impl<T> RequestStage<T> {
     }
 }
 
+/// The key of an outcome in the history. Anonymous callers keep the keys that older controllers gave them.
+fn outcome_key(principal: &str, request_id: String) -> String {
+    match principal == ANONYMOUS && !request_id.starts_with('\n') {
+        true => request_id,
+        false => format!("\n{}:{principal}{request_id}", principal.len()),
+    }
+}
+
+/// Whether a decision has changed nothing, and has refused items for the caller's rights or quota.
+fn is_turned_away<T>(decision: &Decision<T>, context: &Context<'_>) -> bool {
+    decision.records.is_empty() && (!context.access.denials().is_empty() || !context.access.throttle_time().is_zero())
+}
+
 fn wrong_id(problem: &str) -> Status {
     status_at("request_id", &ApiError::new(ErrorCode::InvalidRequest, format!("request_id {problem}")))
 }
@@ -125,6 +142,7 @@ impl Call {
         if id.is_empty() || request.is_dry_run() {
             return None;
         }
+        let id = outcome_key(&self.grant.rights.identity.principal, id);
         // The offset may differ between attempts.
         request.min_offset_mut().map(Option::take);
         let fingerprint = SipHasher13::new().hash(&[R::METHOD.as_bytes(), &request.encode_to_vec()].concat());
@@ -146,16 +164,28 @@ impl Call {
             return earlier.into_result();
         }
         let (deadline, is_logged) = (self.deadline, ticket.is_some());
+        let (grant, access) = (self.grant.clone(), self.grant.access().with_client_id(&self.author.client_id));
         let stage = self.advance(ticket, false, None, move |decider, context| {
+            context.access = access;
             let mut decision = if deadline.is_some_and(|deadline| context.now.instant >= deadline) {
                 decider.answer(Err(expired()))
+            } else if let Err(denial) = grant.check(decider.image()) {
+                decider.answer(Err(denial))
             } else if request.is_dry_run() {
                 decider.dry_run(|copy| decide(copy, context, request))
             } else {
                 decide(decider, context, request)
             };
-            if let Ok(response) = &mut decision.response {
-                *R::offset_mut(response) = if is_logged { context.next_offset } else { decision.offset };
+            grant.rights.authorizer.audit(grant.rights.caller(), R::METHOD, context.access.denials());
+            let is_logged = is_logged && !is_turned_away(&decision, context);
+            match &mut decision.response {
+                Ok(response) => {
+                    *R::offset_mut(response) = if is_logged { context.next_offset } else { decision.offset }
+                }
+                Err(refusal) if refusal.code() == Code::ResourceExhausted => {
+                    *refusal = throttled(context.access.throttle_time());
+                }
+                Err(_) => {}
             }
             decision.map(RequestStage::Done)
         });
@@ -180,6 +210,7 @@ impl Call {
             Some(planned) => planned,
             None => match request.plan(&relay).await {
                 Ok(plan) if request.is_dry_run() => return Ok(plan),
+                plan if !relay.is_authorized() => return plan.map_err(|error| status(&error)),
                 Ok(plan) if ticket.is_some() && plan.encoded_len() > LOGGED_BYTES_MAX => {
                     return Err(wrong_id("allows a response of at most 1 MiB; name fewer items in each call"));
                 }
@@ -234,7 +265,8 @@ impl Call {
                             (RequestStage::Done(Ok(response)), Some(note)) => note(response, context.next_offset),
                             _ => None,
                         };
-                        let call = ticket.as_ref().and_then(|ticket| ticket.logged(&decision.response));
+                        let ticket = ticket.as_ref().filter(|_| !is_turned_away(&decision, context));
+                        let call = ticket.and_then(|ticket| ticket.logged(&decision.response));
                         (decision, call, reset)
                     }
                 };
@@ -247,5 +279,19 @@ impl Call {
             }
             Err(refusal) => Err(not_active(refusal)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_caller_can_choose_the_key_of_another() {
+        let of_alice = outcome_key("User:alice", "1".to_owned());
+        for (principal, id) in [(ANONYMOUS, of_alice.as_str()), ("User:alic", "e1"), ("User:bob", "1")] {
+            assert_ne!(outcome_key(principal, id.to_owned()), of_alice, "{principal}");
+        }
+        assert_eq!(outcome_key(ANONYMOUS, "1".to_owned()), "1");
     }
 }

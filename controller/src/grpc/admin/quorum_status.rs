@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin as proto;
 use tonic::{Code, Status};
 
@@ -13,6 +14,18 @@ const DECIDER_PATIENCE: Duration = Duration::from_millis(400);
 
 /// Combines the views of all controllers that respond.
 pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result<proto::QuorumStatusResponse, Status> {
+    // The other controllers ask too, and may have only CLUSTER_ACTION.
+    if ![Operation::Describe, Operation::ClusterAction]
+        .iter()
+        .any(|operation| call.allows(*operation, Resource::Cluster))
+    {
+        if request.local {
+            // Kafka's Metadata gives the cluster's id to every client.
+            let cluster_id = call.image.cluster_id().to_owned();
+            return Ok(proto::QuorumStatusResponse { cluster_id, leader_id: -1, ..Default::default() });
+        }
+        call.authorize(Operation::Describe, Resource::Cluster)?;
+    }
     if request.local {
         return Ok(own_view(&call.api).await);
     }

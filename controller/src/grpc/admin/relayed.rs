@@ -4,6 +4,7 @@ use std::mem::take;
 
 use futures::{StreamExt, stream};
 use odradek_common::ErrorCode;
+use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin as proto;
 use odradek_relay::status::{status, status_at};
 use odradek_relay::{configs, groups, log_dirs, records, transactions};
@@ -32,6 +33,7 @@ pub async fn describe_group(
     call: Call,
     request: proto::DescribeGroupRequest,
 ) -> Result<proto::DescribeGroupResponse, Status> {
+    call.authorize(Operation::Describe, Resource::Group(request.group()))?;
     groups::describe_group(&call.relay(), request).await.map_err(|error| status(&error))
 }
 

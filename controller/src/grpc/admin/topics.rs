@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
+use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::topics::{NewTopic, TopicRef};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, guards, queries};
-use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
+use odradek_metadata::{ConfigResource, PartitionRegistration, Topic};
 use odradek_proto::admin as proto;
 use odradek_proto::call::AdminVersion;
 use odradek_relay::status::{outcome, status, status_at, status_of_state};
@@ -52,6 +53,7 @@ pub async fn create_all(call: Call, request: proto::BatchCreateTopicsRequest) ->
 
 pub async fn list(call: Call, request: proto::ListTopicsRequest) -> Result<proto::ListTopicsResponse, Status> {
     let topics = queries::topics(&call.image, request.include_internal, &request.after);
+    let topics = topics.filter(|summary| call.allows(Operation::Describe, Resource::Topic(&summary.topic.name)));
     let topics = topics.map(|summary| proto::TopicListing {
         name: summary.topic.name.to_string(),
         topic_id: summary.topic.id.to_string(),
@@ -69,22 +71,31 @@ pub async fn describe(
     call: Call,
     request: proto::DescribeTopicRequest,
 ) -> Result<proto::DescribeTopicResponse, Status> {
+    call.authorize(Operation::Describe, Resource::Topic(&request.name))?;
     let topic = call.image.topic_by_name(&request.name).ok_or_else(|| unknown_topic(&request.name))?;
-    Ok(description(&call.image, topic))
+    Ok(description(&call, topic))
 }
 
 pub async fn describe_all(
     call: Call,
     request: proto::DescribeTopicsRequest,
 ) -> Result<BoxStream<proto::DescribeTopicsResponse>, Status> {
-    let (image, mut unknown) = (call.image, BTreeSet::from_iter(request.names));
+    let mut unknown = BTreeSet::from_iter(request.names);
     let of_all = unknown.is_empty();
     let is_wanted = |topic: &&Arc<Topic>| {
-        if of_all { request.include_internal || !topic.is_internal() } else { unknown.remove(&*topic.name) }
+        let resource = Resource::Topic(&topic.name);
+        match of_all {
+            true => (request.include_internal || !topic.is_internal()) && call.allows(Operation::Describe, resource),
+            false => {
+                unknown.contains(&*topic.name)
+                    && call.authorize(Operation::Describe, resource).is_ok()
+                    && unknown.remove(&*topic.name)
+            }
+        }
     };
-    let topics: Vec<_> = image.topics_by_name().filter(is_wanted).cloned().collect();
+    let topics: Vec<_> = call.image.topics_by_name().filter(is_wanted).cloned().collect();
     let entries = topics.into_iter().flat_map(move |topic| {
-        let mut whole = description(&image, &topic);
+        let mut whole = description(&call, &topic);
         pieces(take(&mut whole.partitions), PARTITIONS_PER_ENTRY)
             .map(move |partitions| proto::DescribeTopicResponse { partitions, ..whole.clone() })
     });
@@ -96,8 +107,9 @@ pub async fn describe_all(
     })))
 }
 
-fn description(image: &Image, topic: &Topic) -> proto::DescribeTopicResponse {
-    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone()));
+fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
+    let configs_hidden = !call.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name));
+    let configs = call.image.resource_configs(&ConfigResource::topic(topic.name.clone())).filter(|_| !configs_hidden);
     proto::DescribeTopicResponse {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
@@ -108,8 +120,8 @@ fn description(image: &Image, topic: &Topic) -> proto::DescribeTopicResponse {
             .flat_map(|configs| configs.iter())
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect(),
-        configs_hidden: false,
-        metadata_offset: image.offset(),
+        configs_hidden,
+        metadata_offset: call.image.offset(),
     }
 }
 
@@ -137,7 +149,10 @@ fn delete_guarded(
     requests: &[proto::DeleteTopicRequest],
 ) -> Decision<TopicResults> {
     let refused = |request: &proto::DeleteTopicRequest| {
-        let topic = decider.image().topic_by_name(&request.name)?;
+        // A guard would reveal the topic to a caller whom the decision refuses.
+        let may_delete = context.access.allows(decider.image(), Operation::Delete, Resource::Topic(&request.name))
+            || context.access.allows(decider.image(), Operation::Delete, Resource::Cluster);
+        let topic = decider.image().topic_by_name(&request.name).filter(|_| may_delete)?;
         if !request.topic_id.is_empty() && request.topic_id != topic.id.to_string() {
             let message =
                 format!("topic {} has the id {}, not {}: it was created anew", topic.name, topic.id, request.topic_id);

@@ -1,26 +1,32 @@
 //! The Kafka requests that a controller serves: its versions, the list of controllers, diagnostics and log levels.
 //!
-//! Every client that reaches the port may send them, as it may call the gRPC admin API.
+//! They concern this process only, so they need no majority. Their permissions are those of Kafka's `ControllerApis`.
+
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use anyhow::bail;
 use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
+use odradek_common::security::{Identity, Operation, Resource};
 use odradek_node::World;
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_node::loggers::{self, LoggerRefusal};
+use odradek_relay::CallRights;
 use odradek_wire::describe_cluster_response::DescribeClusterBroker;
 use odradek_wire::describe_configs_response::DescribeConfigsResult;
 use odradek_wire::frame::{RequestFrame, encode_response};
 use odradek_wire::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use odradek_wire::{
     ApiKey, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest,
-    DescribeConfigsResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, MessagePart, Str,
-    api_versions_entries, unsupported_api_versions_version,
+    DescribeConfigsResponse, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, MessagePart,
+    SaslHandshakeResponse, Str, api_versions_entries, unsupported_api_versions_version,
 };
 
 use crate::raft::RaftNode;
 use crate::raft::types::WatchReceiver;
+use crate::security::ControllerSecurity;
 
 const APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 4] = [
     (ApiKey::ApiVersions, 0..=4),
@@ -29,8 +35,14 @@ const APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 4] = [
     (ApiKey::DescribeCluster, 0..=2),
 ];
 
+/// Listed where the listener offers SASL. The connection's session serves them.
+const SASL_APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 2] =
+    [(ApiKey::SaslHandshake, 0..=1), (ApiKey::SaslAuthenticate, 0..=2)];
+
 /// A request can name only one valid resource. The limit keeps its repetitions from occupying Raft's thread.
 const RESOURCES_MAX: usize = 16;
+
+type RequestCheck = Result<(), LoggerRefusal>;
 
 pub struct KafkaRequests {
     pub world: World,
@@ -38,33 +50,66 @@ pub struct KafkaRequests {
     pub node_id: i32,
     pub voters: Vec<Voter>,
     pub cluster_id: Str,
+    pub security: Arc<ControllerSecurity>,
 }
 
 impl KafkaRequests {
     /// Returns the response to a frame. After an error the connection is closed, as in Kafka.
-    pub async fn handle(&self, frame: Bytes) -> anyhow::Result<Vec<MessagePart>> {
+    pub async fn handle(&self, frame: Bytes, identity: &Identity, address: IpAddr) -> anyhow::Result<Vec<MessagePart>> {
         let frame = RequestFrame::parse(frame)?;
         let (key, version, id) = (frame.api_key, frame.api_version, frame.correlation_id);
-        let is_served = APIS.iter().any(|(served, versions)| *served == key && versions.contains(&version));
-        let api_keys = api_versions_entries(APIS);
-        let response = match (key, is_served) {
-            (ApiKey::ApiVersions, false) => encode_response(key, 0, id, &unsupported_api_versions_version(api_keys)),
-            (ApiKey::ApiVersions, true) => {
-                encode_response(key, version, id, &ApiVersionsResponse { api_keys, ..Default::default() })
-            }
+        let authorize = |operation| {
+            let authorizer = self.security.authorizer.clone();
+            let rights = CallRights { identity: identity.clone(), address, authorizer, method: key.name() };
+            let checked = rights.authorize(&self.security.image(), operation, Resource::Cluster);
+            checked.map_err(|denial| (denial.code, denial.message))
+        };
+        let response = match (key, is_served(&frame)) {
+            (ApiKey::ApiVersions, _) => return self.versions(&frame),
             (ApiKey::DescribeCluster, true) => {
-                encode_response(key, version, id, &self.describe_cluster(frame.decode()?).await)
+                let allowed = authorize(Operation::Alter);
+                encode_response(key, version, id, &self.describe_cluster(frame.decode()?, allowed).await)
             }
-            (ApiKey::DescribeConfigs, true) => encode_response(key, version, id, &self.describe(frame.decode()?)),
-            (ApiKey::IncrementalAlterConfigs, true) => encode_response(key, version, id, &self.alter(frame.decode()?)),
+            (ApiKey::DescribeConfigs, true) => encode_response(
+                key,
+                version,
+                id,
+                &self.describe(frame.decode()?, authorize(Operation::DescribeConfigs)),
+            ),
+            (ApiKey::IncrementalAlterConfigs, true) => {
+                encode_response(key, version, id, &self.alter(frame.decode()?, authorize(Operation::ClusterAction)))
+            }
+            // The listener has no SASL, or the connection has logged in already.
+            (ApiKey::SaslHandshake, _) => {
+                let error_code = ErrorCode::IllegalSaslState.code();
+                encode_response(key, version, id, &SaslHandshakeResponse { error_code, ..Default::default() })
+            }
             _ => bail!("{key} v{version} is not served by controllers"),
         };
         Ok(response?)
     }
 
-    async fn describe_cluster(&self, request: DescribeClusterRequest) -> DescribeClusterResponse {
-        if request.endpoint_type != NodeRole::Controller.endpoint_type() {
-            let (error_code, error_message) = error_fields(Some(wrong_endpoint(request.endpoint_type)));
+    /// The response to ApiVersions.
+    pub fn versions(&self, frame: &RequestFrame) -> anyhow::Result<Vec<MessagePart>> {
+        let of_sasl = SASL_APIS.into_iter().filter(|_| self.security.sasl.is_some());
+        let (api_keys, id) = (api_versions_entries(APIS.into_iter().chain(of_sasl)), frame.correlation_id);
+        let (version, response) = match is_served(frame) {
+            true => (frame.api_version, ApiVersionsResponse { api_keys, ..Default::default() }),
+            false => (0, unsupported_api_versions_version(api_keys)),
+        };
+        Ok(encode_response(ApiKey::ApiVersions, version, id, &response)?)
+    }
+
+    async fn describe_cluster(
+        &self,
+        request: DescribeClusterRequest,
+        allowed: RequestCheck,
+    ) -> DescribeClusterResponse {
+        let is_for_controller = request.endpoint_type == NodeRole::Controller.endpoint_type();
+        if let Some(refusal) =
+            allowed.err().or_else(|| (!is_for_controller).then(|| wrong_endpoint(request.endpoint_type)))
+        {
+            let (error_code, error_message) = error_fields(Some(refusal));
             return DescribeClusterResponse { error_code, error_message, ..Default::default() };
         }
         let controllers = self.voters.iter().map(|voter| DescribeClusterBroker {
@@ -99,12 +144,12 @@ impl KafkaRequests {
         peers.collect()
     }
 
-    fn describe(&self, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    fn describe(&self, request: DescribeConfigsRequest, allowed: RequestCheck) -> DescribeConfigsResponse {
         let results = request.resources.into_iter().enumerate().map(|(index, resource)| {
             let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
             let keys = resource.configuration_keys.unwrap_or_default();
             let is_selected = |logger: &str| keys.is_empty() || keys.iter().any(|key| key.as_str() == logger);
-            let refusal = self.check_resource(index, resource_type, &resource_name).err();
+            let refusal = allowed.clone().and(self.check_resource(index, resource_type, &resource_name)).err();
             let configs = if refusal.is_none() { loggers::describe(is_selected) } else { Vec::new() };
             let (error_code, error_message) = error_fields(refusal);
             DescribeConfigsResult {
@@ -119,11 +164,11 @@ impl KafkaRequests {
         DescribeConfigsResponse { results: results.collect(), ..Default::default() }
     }
 
-    fn alter(&self, request: IncrementalAlterConfigsRequest) -> IncrementalAlterConfigsResponse {
+    fn alter(&self, request: IncrementalAlterConfigsRequest, allowed: RequestCheck) -> IncrementalAlterConfigsResponse {
         let responses = request.resources.into_iter().enumerate().map(|(index, resource)| {
             let (resource_type, resource_name) = (resource.resource_type, resource.resource_name);
             let edits = resource.configs.iter().map(|edit| (&*edit.name, edit.config_operation, edit.value.as_deref()));
-            let checked = self.check_resource(index, resource_type, &resource_name);
+            let checked = allowed.clone().and(self.check_resource(index, resource_type, &resource_name));
             let altered = checked.and_then(|()| loggers::alter(edits, request.validate_only));
             let (error_code, error_message) = error_fields(altered.err());
             AlterConfigsResourceResponse {
@@ -137,7 +182,7 @@ impl KafkaRequests {
         IncrementalAlterConfigsResponse { responses: responses.collect(), ..Default::default() }
     }
 
-    fn check_resource(&self, index: usize, resource_type: i8, name: &str) -> Result<(), LoggerRefusal> {
+    fn check_resource(&self, index: usize, resource_type: i8, name: &str) -> RequestCheck {
         let problem = if resource_type != loggers::RESOURCE_TYPE {
             "Controllers serve only broker-loggers; use --bootstrap-server for other configs".to_owned()
         } else if index >= RESOURCES_MAX {
@@ -149,6 +194,10 @@ impl KafkaRequests {
         };
         Err((ErrorCode::InvalidRequest, problem))
     }
+}
+
+fn is_served(frame: &RequestFrame) -> bool {
+    APIS.iter().any(|(key, versions)| *key == frame.api_key && versions.contains(&frame.api_version))
 }
 
 fn wrong_endpoint(endpoint_type: i8) -> (ErrorCode, String) {

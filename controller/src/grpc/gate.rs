@@ -1,0 +1,255 @@
+//! Authenticates each gRPC call, and checks its entry in `permissions` before the handler runs.
+//!
+//! The caller is the connection's peer, unless the call carries a password in `authorization: Basic`. A handler takes the
+//! resulting [`CallGrant`] from its request, for the checks that depend on the request's content.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures::future::{BoxFuture, Either};
+use odradek_common::ErrorCode;
+use odradek_common::security::{Identity, NodeKind, NodeName, Operation, Resource};
+use odradek_controller_core::ApiError;
+use odradek_controller_core::access::Access;
+use odradek_metadata::Image;
+use odradek_node::security::sasl::PasswordRefusal;
+use odradek_relay::CallRights;
+use odradek_relay::status::status;
+use tonic::body::Body;
+use tonic::codegen::Service;
+use tonic::codegen::http::header::AUTHORIZATION;
+use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::service::Routes;
+use tonic::{Extensions, Status};
+
+use super::permissions::{self, Permission};
+use crate::security::{ControllerSecurity, PortConnection};
+
+/// The extension of each request: its connection, and the gate's decision.
+#[derive(Clone)]
+pub struct PortCaller {
+    connection: Arc<PortConnection>,
+    grant: Option<CallGrant>,
+}
+
+impl PortCaller {
+    pub fn of(connection: PortConnection) -> Self {
+        Self { connection: Arc::new(connection), grant: None }
+    }
+}
+
+/// A caller that the gate has admitted to one method. Cheap to clone.
+#[derive(Clone)]
+pub struct CallGrant {
+    pub rights: CallRights,
+    pub security: Arc<ControllerSecurity>,
+    permission: Permission,
+}
+
+impl CallGrant {
+    /// The grant of a request that has passed the gate.
+    pub fn of(extensions: &Extensions) -> Result<Self, Status> {
+        let grant = extensions.get::<PortCaller>().and_then(|caller| caller.grant.clone());
+        grant.ok_or_else(|| Status::internal("the call has not passed the check of its permission"))
+    }
+
+    /// The caller's rights for a decision.
+    pub fn access(&self) -> Access {
+        Access::new(self.rights.authorizer.policy().cloned(), self.rights.identity.clone(), self.rights.address)
+    }
+
+    /// The operation on the cluster that the method needs. `None` if no ACL has a say.
+    fn operation(&self) -> Option<Operation> {
+        let operation = match self.permission {
+            Permission::OnCluster(operation) => Some(operation),
+            Permission::Controller | Permission::Broker | Permission::Node => {
+                (!self.security.has_node_certificates).then_some(Operation::ClusterAction)
+            }
+            Permission::Anybody | Permission::Login | Permission::PerItem => None,
+        };
+        operation.filter(|_| !self.rights.is_super_user())
+    }
+
+    /// Checks the method's permission against these ACLs.
+    pub fn check(&self, image: &Image) -> Result<(), Status> {
+        let Some(operation) = self.operation() else { return Ok(()) };
+        self.rights.authorize(image, operation, Resource::Cluster).map_err(|denial| status(&denial))
+    }
+
+    /// Completes when the caller has lost the method's permission.
+    pub async fn revoked(self) -> Status {
+        if self.operation().is_none() {
+            return std::future::pending().await;
+        }
+        loop {
+            let image = self.security.image();
+            if let Err(denial) = self.check(&image) {
+                return denial;
+            }
+            self.security.acls_changed(&image).await;
+        }
+    }
+
+    /// Refuses a message for one broker from another broker's certificate.
+    pub fn check_broker(&self, claimed: i32) -> Result<(), Status> {
+        match self.rights.identity.node {
+            Some(NodeName { kind: NodeKind::Broker, id }) if id != claimed => {
+                Err(self.wrong_certificate(&format!("the certificate of broker {claimed}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_first(&self) -> Result<(), Status> {
+        let kind = self.rights.identity.node.map(|node| node.kind);
+        let needed = match self.permission {
+            _ if !self.security.has_node_certificates => None,
+            Permission::Controller if kind != Some(NodeKind::Controller) => Some("a controller's certificate"),
+            Permission::Broker if kind != Some(NodeKind::Broker) => Some("a broker's certificate"),
+            Permission::Node if kind.is_none() => Some("a node's certificate"),
+            _ => None,
+        };
+        if let Some(needed) = needed {
+            return Err(self.wrong_certificate(needed));
+        }
+        if self.operation().is_none() {
+            return Ok(());
+        }
+        match self.check(&self.security.image()) {
+            // Raft brings the metadata, so a controller that is refused here has to become a super user.
+            Err(_) if self.permission != Permission::Controller && !self.security.has_metadata() => Err(no_metadata()),
+            checked => checked,
+        }
+    }
+
+    fn wrong_certificate(&self, needed: &str) -> Status {
+        let CallRights { identity, address, method, .. } = &self.rights;
+        let found =
+            identity.node.map_or("no node's certificate".to_owned(), |node| format!("the certificate of {node}"));
+        let reason = format!("{method} needs {needed}, and the caller has {found}");
+        tracing::warn!(
+            event = "node.wrong_certificate", recurring = method, peer = %address, principal = %identity.principal, %reason,
+            remedy = "give each node its own certificate; if it has one, somebody else holds this key",
+            "a caller speaks for a node whose certificate it lacks"
+        );
+        status(&ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason))
+    }
+}
+
+fn no_metadata() -> Status {
+    Status::unavailable("this controller has no metadata yet, and so no users and ACLs; try another controller")
+}
+
+fn unauthenticated(message: &str) -> Status {
+    status(&ApiError::new(ErrorCode::SaslAuthenticationFailed, message))
+}
+
+/// The service in front of all others.
+#[derive(Clone)]
+pub struct Gate {
+    routes: Routes,
+    security: Arc<ControllerSecurity>,
+}
+
+type GateResponse = Result<Response<Body>, Infallible>;
+
+impl Gate {
+    pub fn new(routes: Routes, security: Arc<ControllerSecurity>) -> Self {
+        Self { routes: routes.prepare(), security }
+    }
+
+    /// Enters the grant into the request.
+    fn admit(&self, request: &mut Request<Body>, logged_in: Option<Identity>) -> Result<(), Status> {
+        let entry = permissions::of_path(request.uri().path());
+        let (method, permission) = entry.ok_or_else(|| Status::unimplemented(""))?;
+        let caller = request.extensions_mut().get_mut::<PortCaller>();
+        let caller = caller.ok_or_else(|| Status::internal("the call has no connection"))?;
+        let peer = caller.connection.peer;
+        let identity = match logged_in.or_else(|| caller.connection.identity.clone()) {
+            Some(identity) => identity,
+            None if permission == Permission::Anybody => return Ok(()),
+            None => {
+                let reason = match self.security.demands.needs_login {
+                    true => "this controller requires a login: SASL, or `authorization: Basic` over TLS",
+                    false => {
+                        "this controller requires a client certificate or a login: SASL, or `authorization: Basic`"
+                    }
+                };
+                tracing::warn!(
+                    event = "listener.unauthenticated", recurring = "call", %peer, method, reason,
+                    "the controller refused a call without an identity"
+                );
+                return Err(unauthenticated(reason));
+            }
+        };
+        let (address, authorizer) = (peer.ip(), self.security.authorizer.clone());
+        let rights = CallRights { identity, address, authorizer, method };
+        caller.grant.insert(CallGrant { rights, security: self.security.clone(), permission }).check_first()
+    }
+
+    async fn log_in(&self, connection: &PortConnection, header: &HeaderValue) -> Result<Identity, Status> {
+        if !connection.has_tls {
+            return Err(unauthenticated("a password is accepted only over TLS; this one has travelled in the clear"));
+        }
+        match self.security.passwords.check_basic(header.as_bytes(), connection.peer).await {
+            Ok(identity) => {
+                connection.probation.iter().for_each(|probation| probation.pass());
+                Ok(identity)
+            }
+            Err(busy @ PasswordRefusal::Busy) => Err(Status::unavailable(busy.to_string())),
+            Err(PasswordRefusal::Wrong) if !self.security.has_metadata() => Err(no_metadata()),
+            Err(refusal) => Err(unauthenticated(&refusal.to_string())),
+        }
+    }
+
+    async fn call_with_password(
+        mut self,
+        mut request: Request<Body>,
+        connection: Arc<PortConnection>,
+        header: HeaderValue,
+    ) -> GateResponse {
+        let is_for_anybody = matches!(permissions::of_path(request.uri().path()), Some((_, Permission::Anybody)));
+        let admitted = match self.log_in(&connection, &header).await {
+            Ok(identity) => self.admit(&mut request, Some(identity)),
+            // A client whose health check fails makes no call, and would never learn that its password is wrong.
+            Err(_) if is_for_anybody => self.admit(&mut request, None),
+            Err(refusal) => Err(refusal),
+        };
+        match admitted {
+            Ok(()) => self.routes.call(request).await,
+            Err(refusal) => Ok(refusal.into_http()),
+        }
+    }
+}
+
+impl Service<Request<Body>> for Gate {
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<<Routes as Service<Request<Body>>>::Future, BoxFuture<'static, GateResponse>>;
+
+    /// The routes are always ready.
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        let refuse = |refusal: Status| Either::Right(Box::pin(async { Ok(refusal.into_http()) }) as BoxFuture<_>);
+        // An open controller ignores the header, which may be meant for a proxy.
+        let is_secured = !self.security.is_listener_open() || self.security.authorizer.is_enabled();
+        if is_secured
+            && let Some(connection) = request.extensions().get::<PortCaller>().map(|one| one.connection.clone())
+        {
+            if connection.probation.as_ref().is_some_and(|probation| !probation.admits_call()) {
+                return refuse(Status::unavailable("this connection has made too many calls before its first login"));
+            }
+            if let Some(header) = request.headers_mut().remove(AUTHORIZATION) {
+                return Either::Right(Box::pin(self.clone().call_with_password(request, connection, header)));
+            }
+        }
+        match self.admit(&mut request, None) {
+            Ok(()) => Either::Left(self.routes.call(request)),
+            Err(refusal) => refuse(refusal),
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! The permission of every gRPC method. The gate serves no method that this table lacks.
+
+use odradek_common::security::Operation::{self, Alter, AlterConfigs, Describe};
+use odradek_proto::call::AdminVersion;
+
+use self::Permission::{Anybody, Broker, Controller, Login, Node, OnCluster, PerItem};
+
+/// The condition that a caller has to meet before the handler runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Permission {
+    /// No identity is needed.
+    Anybody,
+    /// Any identity that the listener accepts.
+    Login,
+    /// As `Login`. The handler checks each topic, group or other item, or has the brokers check it.
+    PerItem,
+    OnCluster(Operation),
+    /// A controller's certificate. Without node certificates: CLUSTER_ACTION on the cluster, as for the next two.
+    Controller,
+    /// A broker's certificate. The handler compares its id with that of each message.
+    Broker,
+    /// A controller's certificate, or as `Broker`.
+    Node,
+}
+
+type MethodTable = &'static [(&'static str, Permission)];
+
+const RAFT: MethodTable = &[
+    ("AppendEntries", Controller),
+    ("Vote", Controller),
+    ("PreVote", Controller),
+    ("InstallSnapshot", Controller),
+    ("TransferLeader", Controller),
+    ("DescribeFormation", Controller),
+    ("DescribeRecordLevel", Controller),
+];
+
+const BROKERS: MethodTable = &[
+    ("RegisterBroker", Broker),
+    ("Liveness", Broker),
+    ("AlterPartition", Broker),
+    ("AssignDirectories", Broker),
+    ("ReportLogs", Broker),
+    ("AllocateProducerIds", Broker),
+    // The metadata contains the users' credentials.
+    ("Metadata", Node),
+    // A standby learns the active controller's offset by this call.
+    ("Forward", Node),
+];
+
+/// Both versions. A call with a counterpart in Kafka's protocol has the permission of that request.
+const ADMIN: MethodTable = &[
+    ("CreateTopic", PerItem),
+    ("BatchCreateTopics", PerItem),
+    ("ListTopics", PerItem),
+    ("DescribeTopic", PerItem),
+    ("DescribeTopics", PerItem),
+    ("DeleteTopic", PerItem),
+    ("BatchDeleteTopics", PerItem),
+    ("CreatePartitions", PerItem),
+    ("BatchCreatePartitions", PerItem),
+    ("ListOffsets", PerItem),
+    ("DeleteRecords", PerItem),
+    ("ListBrokers", Login),
+    ("FenceBroker", OnCluster(Alter)),
+    ("UnfenceBroker", OnCluster(Alter)),
+    ("UnregisterBroker", OnCluster(Alter)),
+    ("DecommissionBroker", OnCluster(Alter)),
+    ("RecommissionBroker", OnCluster(Alter)),
+    ("DescribeDecommission", OnCluster(Describe)),
+    ("WatchDecommission", OnCluster(Describe)),
+    ("DescribeLogDirs", OnCluster(Describe)),
+    ("AlterReplicaLogDirs", OnCluster(Alter)),
+    ("ElectLeaders", OnCluster(Alter)),
+    ("PlanReassignment", OnCluster(Describe)),
+    ("AlterReassignments", OnCluster(Alter)),
+    ("ListReassignments", OnCluster(Describe)),
+    ("WatchReassignments", OnCluster(Describe)),
+    ("ListConfigs", PerItem),
+    ("DescribeConfigs", PerItem),
+    ("AlterConfigs", PerItem),
+    ("BatchAlterConfigs", PerItem),
+    ("SetLogLevels", OnCluster(AlterConfigs)),
+    ("QuorumStatus", PerItem),
+    ("DescribeFeatures", Login),
+    ("UpdateFeature", OnCluster(Alter)),
+    ("ListGroups", PerItem),
+    ("DescribeGroup", PerItem),
+    ("DescribeGroups", PerItem),
+    ("DeleteGroups", PerItem),
+    ("RemoveGroupMembers", PerItem),
+    ("ResetOffsets", PerItem),
+    ("DeleteOffsets", PerItem),
+    ("DescribeProducers", PerItem),
+    ("ListTransactions", PerItem),
+    ("DescribeTransactions", PerItem),
+    ("FenceProducers", PerItem),
+    ("AbortTransaction", PerItem),
+    ("ListChanges", PerItem),
+    ("ListReversibleChanges", PerItem),
+    ("Watch", PerItem),
+];
+
+/// Clients select a controller by these calls before they send a password.
+const HEALTH: MethodTable = &[("Check", Anybody), ("Watch", Anybody)];
+
+const REFLECTION: MethodTable = &[("ServerReflectionInfo", OnCluster(Describe))];
+
+const SERVICES: &[(&str, MethodTable)] = &[
+    ("odradek.raft.v1.RaftService", RAFT),
+    ("odradek.broker.v1.BrokerService", BROKERS),
+    (AdminVersion::V2.service(), ADMIN),
+    (AdminVersion::V1.service(), ADMIN),
+    ("grpc.health.v1.Health", HEALTH),
+    ("grpc.reflection.v1.ServerReflection", REFLECTION),
+    ("grpc.reflection.v1alpha.ServerReflection", REFLECTION),
+];
+
+/// The name and the permission of the method at `/SERVICE/METHOD`.
+pub fn of_path(path: &str) -> Option<(&'static str, Permission)> {
+    let (service, method) = path.strip_prefix('/')?.split_once('/')?;
+    let (_, methods) = SERVICES.iter().find(|(name, _)| *name == service)?;
+    methods.iter().find(|(name, _)| *name == method).copied()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use prost::Message;
+
+    use super::*;
+
+    /// The parts of `google.protobuf.FileDescriptorSet` that name methods.
+    #[derive(Message)]
+    struct Files {
+        #[prost(message, repeated, tag = "1")]
+        files: Vec<File>,
+    }
+
+    #[derive(Message)]
+    struct File {
+        #[prost(string, tag = "2")]
+        package: String,
+        #[prost(message, repeated, tag = "6")]
+        services: Vec<Service>,
+    }
+
+    #[derive(Message)]
+    struct Service {
+        #[prost(string, tag = "1")]
+        name: String,
+        #[prost(message, repeated, tag = "2")]
+        methods: Vec<Method>,
+    }
+
+    #[derive(Message)]
+    struct Method {
+        #[prost(string, tag = "1")]
+        name: String,
+    }
+
+    fn described_paths() -> BTreeSet<String> {
+        let sets = [
+            odradek_proto::DESCRIPTORS,
+            tonic_health::pb::FILE_DESCRIPTOR_SET,
+            tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
+            tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
+        ];
+        let mut paths = BTreeSet::new();
+        for File { package, services } in sets.iter().flat_map(|set| Files::decode(*set).expect("descriptors").files) {
+            for Service { name, methods } in services {
+                paths.extend(methods.iter().map(|method| format!("/{package}.{name}/{}", method.name)));
+            }
+        }
+        paths
+    }
+
+    #[test]
+    fn every_method_has_a_permission_and_every_permission_a_method() {
+        let described = described_paths();
+        let missing: Vec<_> = described.iter().filter(|path| of_path(path).is_none()).collect();
+        assert!(missing.is_empty(), "add these methods to the table of permissions: {missing:?}");
+        for (service, methods) in SERVICES.iter().filter(|(service, _)| *service != AdminVersion::V1.service()) {
+            for (method, _) in *methods {
+                assert!(described.contains(&format!("/{service}/{method}")), "{service} has no method {method}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_an_exact_path_has_a_permission() {
+        assert_eq!(of_path("/grpc.health.v1.Health/Check"), Some(("Check", Anybody)));
+        for path in ["", "/", "grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Check/", "/a.Service/Check"] {
+            assert_eq!(of_path(path), None, "{path}");
+        }
+    }
+}

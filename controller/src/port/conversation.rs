@@ -1,0 +1,224 @@
+//! One connection of the controller's port, until it ends or turns out to be gRPC.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_common::security::Identity;
+use odradek_node::connection::{receive_frame, send_parts};
+use odradek_node::grpc::ServerSocket;
+use odradek_node::security::sasl::{SaslServer, SaslSession, SaslStep};
+use odradek_node::security::tls::{HANDSHAKE_BYTE, HANDSHAKE_PATIENCE, HandshakeFailure, TlsAcceptor, TlsPeer};
+use odradek_node::world::Socket;
+use odradek_wire::{ApiKey, MessagePart};
+use tokio::io::AsyncReadExt;
+use tokio::sync::SemaphorePermit;
+
+use super::{ControllerPort, GrpcSocket};
+use crate::grpc::gate::PortCaller;
+use crate::security::PortConnection;
+use crate::security::probation::{LimitedReader, Probation};
+
+const HTTP2_BYTE: u8 = b'P';
+const FRAME_BYTE: u8 = 0;
+const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// Clients of all protocols send first.
+const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time for one request, and for the wait before it. Kafka's `connections.max.idle.ms` has the same default.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The interval of the check whether the client of a long request has left.
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Serves a Kafka connection to its end, and returns a gRPC connection.
+pub async fn lead(port: &ControllerPort, socket: Socket) -> Option<GrpcSocket> {
+    if port.security.is_listener_open() {
+        return PortConversation::lead(port, socket, None).await;
+    }
+    let probation = port.probations.enter(socket.peer, port.world.instant());
+    tokio::select! {
+        biased;
+        false = probation.outcome(&port.world) => None,
+        routed = PortConversation::lead(port, socket, Some(probation.clone())) => routed,
+    }
+}
+
+struct PortConversation<'a> {
+    port: &'a ControllerPort,
+    socket: Socket,
+    connection: PortConnection,
+    /// The identity that the peer's certificate gives it.
+    certified: Identity,
+    session: Option<Box<SaslSession>>,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl<'a> PortConversation<'a> {
+    async fn lead(
+        port: &'a ControllerPort,
+        mut socket: Socket,
+        probation: Option<Arc<Probation>>,
+    ) -> Option<GrpcSocket> {
+        let (security, mut tls_peer) = (&port.security, None);
+        let mut first = next_byte(port, &mut socket, FIRST_BYTE_TIMEOUT).await?;
+        if let Some(tls) = security.tls.as_ref().filter(|_| first == HANDSHAKE_BYTE || security.demands.needs_tls) {
+            let (secured, peer) = Box::pin(shake_hands(port, tls, socket.unread(vec![first]))).await?;
+            (socket, tls_peer) = (secured, Some(peer));
+        }
+        let has_tls = tls_peer.is_some();
+        let certified = tls_peer.unwrap_or_default().identity(security.has_node_certificates);
+        let identity = security.demands.without_login(certified.clone());
+        let connection = PortConnection { peer: socket.peer, has_tls, identity, probation };
+        let mut this = Self { port, socket, connection, certified, session: None, permit: None };
+        if has_tls {
+            if this.connection.identity.as_ref().is_some_and(|identity| !identity.is_anonymous()) {
+                this.pass();
+                security.counters().inspect(|counters| counters.successful.increment());
+            }
+            first = next_byte(port, &mut this.socket, EXCHANGE_TIMEOUT).await?;
+        }
+        while first == FRAME_BYTE {
+            this = port.world.timeout(EXCHANGE_TIMEOUT, this.exchange()).await.ok()??;
+            first = next_byte(port, &mut this.socket, EXCHANGE_TIMEOUT).await?;
+        }
+        if first != HTTP2_BYTE {
+            tracing::warn!(
+                event = "listener.wrong_protocol", recurring = "", peer = %this.socket.peer,
+                remedy = "correct the address in this client, or turn its TLS off",
+                "a client speaks TLS or another protocol that this controller does not serve"
+            );
+            return None;
+        }
+        Some(this.into_grpc())
+    }
+
+    fn pass(&self) {
+        self.connection.probation.iter().for_each(|probation| probation.pass());
+    }
+
+    /// Serves one frame, whose first byte has been read. Returns `None` when the connection ends.
+    async fn exchange(mut self) -> Option<Self> {
+        // The port of an open listener has no other bound for these connections.
+        if self.connection.probation.is_none() {
+            self.take_permit()?;
+        }
+        let mut reader = [FRAME_BYTE].as_slice().chain(&mut *self.socket.reader);
+        let frame = match receive_frame(&mut reader, REQUEST_BYTES_MAX).await {
+            Ok(frame) => frame,
+            Err(error) => {
+                tracing::debug!(peer = %self.socket.peer, %error, "closed a Kafka connection");
+                return None;
+            }
+        };
+        let is_of = |key: ApiKey| frame.starts_with(&key.code().to_be_bytes());
+        let response = match (&mut self.session, &self.port.security.sasl) {
+            (None, Some(sasl)) if is_of(ApiKey::SaslHandshake) => return self.log_in(sasl, &frame).await,
+            (Some(session), _) if session.intercepts(&frame) => match session.step(frame).await {
+                SaslStep::Respond(response) => response,
+                SaslStep::ApiVersions(request) => self.port.requests.versions(&request).ok()?,
+                SaslStep::Close(response) => {
+                    let _ = send_parts(&mut *self.socket.writer, &response).await;
+                    return None;
+                }
+            },
+            _ => self.respond(is_of(ApiKey::ApiVersions), frame).await?,
+        };
+        send_parts(&mut *self.socket.writer, &response).await.ok()?;
+        Some(self)
+    }
+
+    fn take_permit(&mut self) -> Option<()> {
+        if self.permit.is_none() {
+            self.permit = Some(self.port.kafka_permits.try_acquire().ok()?);
+        }
+        Some(())
+    }
+
+    async fn log_in(mut self, sasl: &Arc<SaslServer>, handshake: &[u8]) -> Option<Self> {
+        let length = u32::try_from(handshake.len()).ok()?.to_be_bytes();
+        let mut session = sasl.session(self.socket.peer);
+        self.socket = self.socket.unread([&length, handshake].concat());
+        let (Socket { reader, writer, .. }, requests) = (&mut self.socket, &self.port.requests);
+        let identity = session.log_in(&mut **reader, &mut **writer, |request| requests.versions(&request).ok()).await?;
+        self.connection.identity = Some(Identity { node: self.certified.node, ..identity });
+        self.session = Some(session);
+        self.pass();
+        Some(self)
+    }
+
+    /// Answers a request. Only ApiVersions needs no identity.
+    async fn respond(&mut self, is_api_versions: bool, frame: Bytes) -> Option<Vec<MessagePart>> {
+        let (port, peer) = (self.port, self.socket.peer);
+        if !is_api_versions {
+            if self.connection.identity.is_none() {
+                tracing::warn!(
+                    event = "listener.unauthenticated", recurring = "request", %peer,
+                    reason = "the peer sent a request without a login or a sufficient certificate",
+                    "the controller closed a connection without an identity"
+                );
+                return None;
+            }
+            self.take_permit()?;
+            self.pass();
+        }
+        let identity = self.connection.identity.as_ref().unwrap_or(&self.certified);
+        let disconnected = async {
+            while !self.socket.writer.is_closed_by_peer() {
+                port.world.sleep(DISCONNECT_CHECK_INTERVAL).await;
+            }
+        };
+        let response = tokio::select! {
+            biased;
+            response = port.requests.handle(frame, identity, peer.ip()) => response,
+            () = disconnected => return None,
+        };
+        if let Err(error) = &response {
+            tracing::warn!(
+                event = "listener.wrong_protocol", recurring = "Kafka", %peer, %error,
+                remedy = "give this client the address of a broker",
+                "a Kafka client sends requests that a controller does not serve"
+            );
+        }
+        response.ok()
+    }
+
+    fn into_grpc(self) -> GrpcSocket {
+        if self.connection.identity.is_some() {
+            self.pass();
+        }
+        let (mut socket, expires_at) =
+            (self.socket.unread(vec![HTTP2_BYTE]), self.session.and_then(|session| session.expires_at()));
+        if let Some(probation) =
+            self.connection.probation.clone().filter(|one| !one.has_passed() || expires_at.is_some())
+        {
+            // gRPC has no frame for a second login. The peer's channel connects again.
+            let (world, security) = (self.port.world.clone(), self.port.security.clone());
+            let expiry = async move {
+                let Some(expires_at) = expires_at else { return std::future::pending().await };
+                world.clock.sleep_until(expires_at).await;
+                security.counters().inspect(|counters| counters.expired_killed.increment());
+            };
+            socket.reader = Box::new(LimitedReader::new(&self.port.world, socket.reader, probation, Box::pin(expiry)));
+        }
+        ServerSocket::new(socket, PortCaller::of(self.connection))
+    }
+}
+
+async fn next_byte(port: &ControllerPort, socket: &mut Socket, patience: Duration) -> Option<u8> {
+    port.world.timeout(patience, socket.read_u8()).await.ok()?.ok()
+}
+
+async fn shake_hands(port: &ControllerPort, tls: &TlsAcceptor, socket: Socket) -> Option<(Socket, TlsPeer)> {
+    let peer = socket.peer;
+    let error = match tls.accept(&port.world, socket, HANDSHAKE_PATIENCE).await {
+        Ok(accepted) => return Some(accepted),
+        Err(error) => error,
+    };
+    if error.kind != HandshakeFailure::Closed {
+        port.security.counters().inspect(|counters| counters.failed.increment());
+        tracing::warn!(
+            event = "tls.handshake_failed", recurring = error.kind.name(), listener = %port.security.listener, %peer,
+            reason = %error, remedy = error.remedy(), "a TLS handshake failed"
+        );
+    }
+    None
+}

@@ -1,0 +1,246 @@
+//! A controller's means to authenticate and authorise its callers, and its own credentials for other nodes.
+//!
+//! `port` establishes the identity on a connection with these means, and `grpc::gate` decides on each call. `probation` bounds
+//! the connections that have no identity yet.
+
+pub mod probation;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use odradek_common::config::{
+    ListenerSecurity, MechanismSettings, SaslServerSettings, SaslVerifier, SecurityConfig, SecurityProtocol,
+};
+use odradek_common::security::{Identity, ScramMechanism};
+use odradek_metadata::Image;
+use odradek_node::World;
+use odradek_node::metrics::Metric;
+use odradek_node::security::authorizer::Authorizer;
+use odradek_node::security::sasl::{
+    AuthenticationCounters, Dialer, ImageSource, PasswordChecker, SaslServer, authentication_metrics,
+};
+use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
+use odradek_relay::BrokerRoute;
+
+use self::probation::Probation;
+use crate::raft::view::MetadataView;
+
+/// The limit of a SASL message on a listener without SASL settings. SCRAM needs some hundred bytes.
+const SCRAM_BYTES_MAX: usize = 16 * 1024;
+
+/// Returns a world that dials brokers and other controllers with this controller's credentials.
+pub async fn dialing(world: &World, config: &SecurityConfig) -> anyhow::Result<World> {
+    let controllers = Dialer::named(world, "to-controllers", &config.to_controllers).await;
+    let controllers = controllers.context("the credentials for other controllers cannot be used")?;
+    let brokers = match config.to_brokers == config.to_controllers {
+        true => controllers.clone(),
+        false => Dialer::named(world, "to-brokers", &config.to_brokers)
+            .await
+            .context("the credentials for brokers cannot be used")?,
+    };
+    let controllers = if config.has_node_certificates { controllers.requiring_controller() } else { controllers };
+    Ok(world.dialing(brokers, controllers))
+}
+
+/// The proofs that the listener demands of a peer.
+#[derive(Clone, Copy, Debug)]
+pub struct ListenerDemands {
+    pub needs_tls: bool,
+    /// A certificate alone is not enough.
+    pub needs_login: bool,
+    pub accepts_anonymous: bool,
+}
+
+impl ListenerDemands {
+    fn of(protocol: SecurityProtocol, config: &SecurityConfig) -> Self {
+        let is_strict = protocol != SecurityProtocol::Plaintext && !config.accepts_controller_plaintext;
+        let needs_login = is_strict && protocol.has_sasl();
+        let accepts_anonymous = !(needs_login || is_strict && config.has_node_certificates);
+        Self { needs_tls: is_strict && protocol.has_tls(), needs_login, accepts_anonymous }
+    }
+
+    /// The identity of a peer that has not logged in, if the listener accepts it.
+    pub fn without_login(self, of_certificate: Identity) -> Option<Identity> {
+        Some(of_certificate).filter(|identity| self.accepts_anonymous || !self.needs_login && !identity.is_anonymous())
+    }
+}
+
+/// See the module.
+pub struct ControllerSecurity {
+    pub listener: String,
+    pub demands: ListenerDemands,
+    pub has_node_certificates: bool,
+    pub tls: Option<TlsAcceptor>,
+    /// Present on every listener with TLS.
+    pub sasl: Option<Arc<SaslServer>>,
+    pub passwords: Arc<PasswordChecker>,
+    pub authorizer: Authorizer,
+    pub route: Arc<BrokerRoute>,
+    /// They differ from those for controllers.
+    has_credentials_for_brokers: bool,
+    view: Arc<MetadataView>,
+    images: ImageSource,
+}
+
+impl ControllerSecurity {
+    /// Loads the listener's certificates. Call this before anything else starts, so that a wrong store stops the start.
+    pub async fn open_tls(world: &World, config: &SecurityConfig) -> anyhow::Result<Option<TlsAcceptor>> {
+        let listener = own_listener(config)?;
+        let Some(settings) = &listener.tls else { return Ok(None) };
+        let mut settings = settings.clone();
+        if listener.protocol.has_sasl() {
+            // As in Kafka, the login names the principal there, and no rule may refuse a certificate.
+            "DEFAULT".clone_into(&mut settings.principal_mapping_rules);
+        }
+        Ok(Some(TlsAcceptor::open(world, &listener.name, &settings).await?.with_alpn("h2")))
+    }
+
+    /// `bootstrap` supplies the users and ACLs until this controller has metadata, so that a new quorum can form with them.
+    pub async fn start(
+        world: &World,
+        config: &SecurityConfig,
+        tls: Option<TlsAcceptor>,
+        view: Arc<MetadataView>,
+        bootstrap: Option<Image>,
+    ) -> anyhow::Result<Arc<Self>> {
+        let (listener, applied, bootstrap) =
+            (own_listener(config)?, view.clone(), Arc::new(bootstrap.unwrap_or_default()));
+        let images: ImageSource = Arc::new(move || match applied.image() {
+            image if image.cluster_id().is_empty() => bootstrap.clone(),
+            image => Arc::new(image),
+        });
+        let settings = listener.sasl.clone().or_else(|| tls.is_some().then(scram_settings));
+        let sasl = match &settings {
+            Some(settings) => Some(SaslServer::start(world, &listener.name, settings, config, images.clone()).await?),
+            None => None,
+        };
+        if config.accepts_controller_plaintext && listener.protocol != SecurityProtocol::Plaintext {
+            tracing::warn!(
+                event = "listener.plaintext_accepted", listener = %listener.name,
+                remedy = "remove odradek.controller.plaintext.enable once all nodes and operators have credentials",
+                "the controller's listener also serves peers without TLS and without a login"
+            );
+        }
+        Ok(Arc::new(Self {
+            listener: listener.name.clone(),
+            demands: ListenerDemands::of(listener.protocol, config),
+            has_node_certificates: config.has_node_certificates,
+            tls,
+            sasl,
+            passwords: password_checker(world, settings.as_ref(), &images),
+            authorizer: Authorizer::new(config.authorizer.as_ref()),
+            route: Arc::new(BrokerRoute {
+                listener: config.broker_listener.clone(),
+                protocol: config.to_brokers.protocol(),
+            }),
+            has_credentials_for_brokers: config.to_brokers != config.to_controllers,
+            view,
+            images,
+        }))
+    }
+
+    /// The listener offers neither TLS nor SASL.
+    pub fn is_listener_open(&self) -> bool {
+        self.sasl.is_none()
+    }
+
+    /// The present users and ACLs.
+    pub fn image(&self) -> Arc<Image> {
+        (self.images)()
+    }
+
+    /// False until the quorum has sent metadata. A refusal by a user or an ACL is then not final.
+    pub fn has_metadata(&self) -> bool {
+        !self.view.image().cluster_id().is_empty()
+    }
+
+    /// Completes when the ACLs differ from those of `known`.
+    pub async fn acls_changed(&self, known: &Image) {
+        let mut progress = self.view.subscribe();
+        // `self` keeps the sender alive.
+        while self.image().acls_version() == known.acls_version() && progress.changed().await.is_ok() {}
+    }
+
+    /// The counters of logins and handshakes. `None` on an open listener.
+    pub fn counters(&self) -> Option<&AuthenticationCounters> {
+        self.sasl.as_deref().map(SaslServer::counters)
+    }
+
+    pub fn metrics(&self, world: &World) -> Vec<Metric> {
+        let mut metrics = authentication_metrics(self.counters().map(|counters| (self.listener.as_str(), counters)));
+        let mut expiries = world.dialers.controllers.expiry();
+        if self.has_credentials_for_brokers {
+            expiries.extend(world.dialers.brokers.expiry());
+        }
+        expiries.extend(self.tls.iter().flat_map(TlsAcceptor::expiry));
+        metrics.push(expiry_metric(expiries, world.timestamp()));
+        metrics.extend(self.authorizer.metrics());
+        metrics
+    }
+}
+
+/// The facts of one accepted connection.
+pub struct PortConnection {
+    pub peer: SocketAddr,
+    pub has_tls: bool,
+    /// `None`: each call has to carry a password.
+    pub identity: Option<Identity>,
+    /// `None` on an open listener.
+    pub probation: Option<Arc<Probation>>,
+}
+
+fn own_listener(config: &SecurityConfig) -> anyhow::Result<&ListenerSecurity> {
+    config.listeners.first().context("the controller's listener has no security settings")
+}
+
+/// Operators use the cluster's SCRAM users on every listener with TLS, so that one file serves for brokers and controllers.
+fn scram_settings() -> SaslServerSettings {
+    let mechanisms = ScramMechanism::ALL
+        .map(|mechanism| MechanismSettings { verifier: SaslVerifier::Scram(mechanism), reauth_max: None });
+    SaslServerSettings { mechanisms: mechanisms.into(), receive_bytes_max: SCRAM_BYTES_MAX }
+}
+
+/// Accepts in a call's header only the users that the listener's mechanisms accept.
+fn password_checker(
+    world: &World,
+    settings: Option<&SaslServerSettings>,
+    images: &ImageSource,
+) -> Arc<PasswordChecker> {
+    let (mut plain_users, mut scram_users) = (Vec::new(), Arc::new(Arc::default) as ImageSource);
+    for mechanism in settings.iter().flat_map(|settings| &settings.mechanisms) {
+        match &mechanism.verifier {
+            SaslVerifier::Plain { users } => plain_users.extend(users.clone()),
+            SaslVerifier::Scram(_) => scram_users = images.clone(),
+            SaslVerifier::Jwt(_) | SaslVerifier::UnsecuredJwt(_) => {}
+        }
+    }
+    PasswordChecker::new(world, plain_users, scram_users)
+}
+
+#[cfg(test)]
+mod tests {
+    use SecurityProtocol::{Plaintext, SaslPlaintext, SaslSsl, Ssl};
+
+    use super::*;
+
+    #[test]
+    fn the_protocol_decides_who_needs_a_login() {
+        // The last three: TLS is needed; a peer without a certificate is served; a peer with one is served.
+        for (protocol, has_node_certificates, accepts_controller_plaintext, expected) in [
+            (Plaintext, false, false, (false, true, true)),
+            (Ssl, false, false, (true, true, true)),
+            (Ssl, true, false, (true, false, true)),
+            (Ssl, true, true, (false, true, true)),
+            (SaslPlaintext, false, false, (false, false, false)),
+            (SaslSsl, true, false, (true, false, false)),
+            (SaslSsl, false, true, (false, true, true)),
+        ] {
+            let config = SecurityConfig { has_node_certificates, accepts_controller_plaintext, ..Default::default() };
+            let demands = ListenerDemands::of(protocol, &config);
+            let [anonymous, named] = [Identity::anonymous(), Identity::of_user("CN=alice")]
+                .map(|peer| demands.without_login(peer).is_some());
+            assert_eq!((demands.needs_tls, anonymous, named), expected, "{protocol:?} {config:?}");
+        }
+    }
+}
