@@ -18,7 +18,7 @@ use odradek_proto::call::{
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, Denial, Exit};
 
 /// The longest wait for one controller, so that one that hangs does not use up the whole timeout.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
@@ -65,6 +65,8 @@ enum CallFailure {
     Later { reason: String, in_doubt: bool },
     /// An error that may pass. It is reported when the timeout is over.
     Passing(CliError),
+    /// TLS failed. It is the answer once it has happened as often as there are controllers.
+    Refused(CliError),
     /// An error that is the answer.
     Final(CliError),
 }
@@ -93,7 +95,7 @@ impl Admin {
         let patience = if is_reset { RESET_PATIENCE } else { ELECTION_PATIENCE };
         let impatient_from = self.world.instant() + patience.min(self.timeout / 2);
         self.in_doubt = false;
-        let (mut next, mut is_first) = (0, true);
+        let (mut next, mut refusals, mut is_first) = (0, 0, true);
         let mut reason = String::from("no controller was asked");
         let mut passing = None;
         loop {
@@ -129,6 +131,8 @@ impl Admin {
             };
             match outcome {
                 CallFailure::Final(error) => return Err(error),
+                CallFailure::Refused(error) if refusals + 1 >= self.controllers.len() => return Err(error),
+                CallFailure::Refused(_) => (refusals, next) = (refusals + 1, next + 1),
                 CallFailure::Passing(error) => {
                     passing = Some(error);
                     self.world.sleep(PAUSE).await;
@@ -239,7 +243,21 @@ fn trailer<'a>(status: &'a Status, name: &str) -> Option<&'a str> {
     status.metadata().get(name)?.to_str().ok()
 }
 
+/// The error for a controller that refuses the connection or the login.
+pub fn refused_connection(target: &HostPort, status: &Status) -> Option<CliError> {
+    match status.code() {
+        Code::Unauthenticated => Some(CliError::denied(Denial::Login, format!("{target}: {}", status.message()))),
+        _ => CliError::of_refused(status),
+    }
+}
+
 fn failure(target: &HostPort, subject: &str, status: &Status) -> CallFailure {
+    match refused_connection(target, status) {
+        // One controller may have a bad certificate while the others serve.
+        Some(error) if error.denial == Some(Denial::Connection) => return CallFailure::Refused(error),
+        Some(error) => return CallFailure::Final(error),
+        None => {}
+    }
     if let Some(leader) = trailer(status, LEADER_TRAILER).and_then(|text| text.parse::<Voter>().ok()) {
         return CallFailure::Elsewhere(leader.address);
     }

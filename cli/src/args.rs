@@ -1,10 +1,15 @@
 //! The command line. `--help` prints the comments of this module, so they address users.
 
+mod acl;
+mod cert;
 pub mod log;
 mod partitions;
 mod perf;
 mod profile;
+mod quota;
 pub mod records;
+mod token;
+mod user;
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -13,6 +18,10 @@ use std::time::Duration;
 use clap::{Args as ClapArgs, Parser, Subcommand, ValueEnum};
 use odradek_common::security::Secret;
 
+pub use self::acl::{
+    AclChangeArgs, AclCheckArgs, AclCommand, AclListArgs, AclPatternChoice, AclResources, AclRevokeArgs, AclRights,
+};
+pub use self::cert::{CertCommand, CertIssueArgs, CertRenewArgs, CertificateName};
 pub use self::log::{DecoderFlags, LogCommand, LogDumpArgs, LogVerifyArgs};
 pub use self::partitions::{
     DecommissionArgs, ElectCommand, ReassignCancelArgs, ReassignCommand, ReassignPlanArgs, ReassignRunArgs,
@@ -20,7 +29,10 @@ pub use self::partitions::{
 };
 pub use self::perf::{PerfCommand, PerfConsumeArgs, PerfE2eArgs, PerfProduceArgs};
 pub use self::profile::ProfileCommand;
+pub use self::quota::{QuotaCommand, QuotaHolder};
 pub use self::records::{Acks, CodecName, ConsumeArgs, ProduceArgs, ProduceFormat, StartPosition};
+pub use self::token::{TokenCommand, TokenCreateArgs};
+pub use self::user::{ClientFileFlags, ClientFileFormat, UserCommand, UserPasswordArgs};
 use crate::output::OutputFormat;
 
 pub mod adopt;
@@ -53,8 +65,11 @@ pub use undo::UndoArgs;
 The first of these chooses the cluster: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or ODRADEK_PROFILE in the
 environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above.
 
-Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group or
-broker does not exist; 5 the topic exists already.
+A secured cluster needs a client.properties: from --command-config or ODRADEK_COMMAND_CONFIG, or the one that the profile or
+.odradek/env names. Its bootstrap.servers names the cluster unless flags do.
+
+Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group,
+broker, user or token does not exist; 5 the topic, user or certificate exists already.
 
 Examples:
   odradek -b kafka1:9092 status
@@ -84,6 +99,9 @@ pub struct GlobalArgs {
     /// The cluster of this profile, instead of the one in use.
     #[arg(long, global = true, value_name = "PROFILE")]
     pub profile: Option<String>,
+    /// A client.properties with the settings for TLS and SASL, in Java's or librdkafka's names.
+    #[arg(long, global = true, aliases = ["producer.config", "consumer.config"], value_name = "FILE")]
+    pub command_config: Option<PathBuf>,
     /// The output format.
     #[arg(long, short, global = true, value_enum, default_value_t)]
     pub output: OutputFormat,
@@ -138,6 +156,21 @@ pub enum Command {
     /// Show the controllers and the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
+    /// Create, list and delete users with passwords (SCRAM).
+    #[command(subcommand, aliases = ["users"])]
+    User(UserCommand),
+    /// Grant, deny, revoke and explain permissions.
+    #[command(subcommand, aliases = ["acls"])]
+    Acl(AclCommand),
+    /// Limit the rates of users, client ids and addresses.
+    #[command(subcommand, aliases = ["quotas"])]
+    Quota(QuotaCommand),
+    /// Create, list, renew and expire delegation tokens.
+    #[command(subcommand, aliases = ["tokens", "delegation-token", "delegation-tokens"])]
+    Token(TokenCommand),
+    /// Create an authority, issue and renew certificates, and show their expiry.
+    #[command(subcommand, aliases = ["certs", "certificate", "certificates"])]
+    Cert(CertCommand),
     /// Name clusters, and switch between them.
     #[command(subcommand, aliases = ["profiles", "context"])]
     Profile(ProfileCommand),

@@ -3,13 +3,19 @@
 //! The sources are, in this order: flags, `ODRADEK_*` in the environment, `BOOTSTRAP` and `ADMIN` there, the profile in use, and the
 //! file that `deploy/cluster` writes. The first source with an address supplies all addresses. Brokers from one source are never
 //! combined with controllers from another, because they may belong to two clusters.
+//!
+//! Client settings that the user names apply to the chosen cluster, and their `bootstrap.servers` is the last source among the flags,
+//! or among the variables. Settings that belong to another source apply only if that source has all the chosen addresses, so a
+//! password never goes to another cluster.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use odradek_common::config::HostPort;
 use odradek_common::fs::Fs;
 
 use crate::args::GlobalArgs;
+use crate::credentials::ClientSettings;
 use crate::error::CliError;
 use crate::input::read_text;
 use crate::profiles::ProfileStore;
@@ -19,12 +25,16 @@ const ENV_FILE: &str = ".odradek/env";
 pub const FILE_BYTES_MAX: u64 = 64 * 1024;
 /// The names of the brokers' and the controllers' addresses in files.
 const SHORT_NAMES: [&str; 2] = ["BOOTSTRAP", "ADMIN"];
+/// The name of the path of the client settings in files.
+const SETTINGS_NAME: &str = "COMMAND_CONFIG";
 
 /// Invariant: at least one list has an address.
 #[derive(Clone, Debug)]
 pub struct ClusterAddresses {
     pub brokers: Vec<HostPort>,
     pub controllers: Vec<HostPort>,
+    /// The client settings that the source names.
+    pub command_config: Option<PathBuf>,
 }
 
 /// The chosen cluster.
@@ -34,6 +44,14 @@ pub struct ClusterTarget {
     pub profile: Option<String>,
     /// The origin of the addresses, for messages.
     pub source: String,
+    pub settings: Option<Arc<ClientSettings>>,
+}
+
+/// The sources besides the flags.
+struct ClusterSources<'a> {
+    environment: &'a dyn Fn(&str) -> Option<String>,
+    profiles: &'a ProfileStore<'a>,
+    from: &'a Path,
 }
 
 impl ClusterAddresses {
@@ -41,19 +59,31 @@ impl ClusterAddresses {
         Self::parse(["--bootstrap", "--admin"], [global.bootstrap.clone(), global.admin.clone()])
     }
 
+    /// The `bootstrap.servers` of client settings.
+    pub fn of_settings(settings: &ClientSettings) -> Result<Option<Self>, CliError> {
+        let source = format!("bootstrap.servers in {}", settings.path.display());
+        Self::parse([&source; 2].map(String::as_str), [settings.bootstrap.clone(), None])
+    }
+
     pub fn read(fs: &dyn Fs, path: &Path) -> Result<Self, CliError> {
         let text = read_text(fs, path, FILE_BYTES_MAX)?;
         let value = |name| {
             let value = text.lines().find_map(|line| line.trim().strip_prefix(name)?.trim_start().strip_prefix('='))?;
-            Some(value.trim().trim_matches(['"', '\'']).to_owned()).filter(|value| !value.is_empty())
+            let quoted = value.trim().strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
+            let value = quoted.unwrap_or_else(|| value.trim().trim_matches(['"', '\''])).replace(r"'\''", "'");
+            Some(value).filter(|value| !value.is_empty())
         };
+        let command_config = value(SETTINGS_NAME).map(|name| path.with_file_name("").join(name));
         let path = path.display().to_string();
-        Self::parse([&path; 2].map(String::as_str), SHORT_NAMES.map(value))?
-            .ok_or_else(|| CliError::usage(format!("{path} has no address; add a line BOOTSTRAP=HOST:PORT")))
+        let addresses = Self::parse([&path; 2].map(String::as_str), SHORT_NAMES.map(value))?
+            .ok_or_else(|| CliError::usage(format!("{path} has no address; add a line BOOTSTRAP=HOST:PORT")))?;
+        Ok(Self { command_config, ..addresses })
     }
 
     pub fn file_text(&self) -> String {
-        format!("BOOTSTRAP={}\nADMIN={}\n", joined(&self.brokers), joined(&self.controllers))
+        let settings = self.command_config.as_ref().map(|path| crate::output::quote(&path.to_string_lossy()));
+        let settings = settings.map(|path| format!("{SETTINGS_NAME}={path}\n")).unwrap_or_default();
+        format!("BOOTSTRAP={}\nADMIN={}\n{settings}", joined(&self.brokers), joined(&self.controllers))
     }
 
     fn parse(sources: [&str; 2], [brokers, controllers]: [Option<String>; 2]) -> Result<Option<Self>, CliError> {
@@ -61,7 +91,112 @@ impl ClusterAddresses {
             return Ok(None);
         }
         let list = |text: Option<String>, source| text.map_or(Ok(Vec::new()), |text| parse(&text, source));
-        Ok(Some(Self { brokers: list(brokers, sources[0])?, controllers: list(controllers, sources[1])? }))
+        let (brokers, controllers) = (list(brokers, sources[0])?, list(controllers, sources[1])?);
+        Ok(Some(Self { brokers, controllers, command_config: None }))
+    }
+
+    fn includes(&self, other: &Self) -> bool {
+        other.brokers.iter().all(|address| self.brokers.contains(address))
+            && other.controllers.iter().all(|address| self.controllers.contains(address))
+    }
+}
+
+impl ClusterSources<'_> {
+    fn variable(&self, name: &str) -> Option<String> {
+        (self.environment)(name).filter(|text| !text.trim().is_empty())
+    }
+
+    fn settings(&self, path: &Path) -> Result<Arc<ClientSettings>, CliError> {
+        ClientSettings::read(self.profiles.fs, path, self.environment).map(Arc::new)
+    }
+
+    fn profile(&self, name: String) -> Result<ClusterTarget, CliError> {
+        let target = ClusterTarget::unnamed(self.profiles.read(&name)?, &format!("profile {name}"));
+        Ok(ClusterTarget { profile: Some(name), ..target })
+    }
+
+    fn of_flags(&self, global: &GlobalArgs) -> Result<Option<ClusterTarget>, CliError> {
+        match (ClusterAddresses::of_flags(global)?, global.profile.clone()) {
+            (Some(_), Some(_)) => {
+                Err(CliError::usage("--profile names a cluster already; leave out --bootstrap and --admin"))
+            }
+            (Some(addresses), None) => Ok(Some(ClusterTarget::unnamed(addresses, "the command line"))),
+            (None, name) => name.map(|name| self.profile(name)).transpose(),
+        }
+    }
+
+    fn of_variables(&self) -> Result<Option<ClusterTarget>, CliError> {
+        let names = ["ODRADEK_BOOTSTRAP", "ODRADEK_ADMIN"];
+        match (ClusterAddresses::parse(names, names.map(|name| self.variable(name)))?, self.variable("ODRADEK_PROFILE"))
+        {
+            (Some(_), Some(_)) => Err(CliError::usage(
+                "ODRADEK_PROFILE and ODRADEK_BOOTSTRAP or ODRADEK_ADMIN each name a cluster; unset one",
+            )),
+            (Some(addresses), None) => {
+                Ok(Some(ClusterTarget::unnamed(addresses, "ODRADEK_BOOTSTRAP or ODRADEK_ADMIN")))
+            }
+            (None, name) => name.map(|name| self.profile(name)).transpose(),
+        }
+    }
+
+    fn of_short_variables(&self) -> Result<Option<ClusterTarget>, CliError> {
+        let values = SHORT_NAMES.map(|name| self.variable(name).filter(|text| resembles_address(text)));
+        let command_config = self.variable(SETTINGS_NAME).map(PathBuf::from);
+        let addresses = ClusterAddresses::parse(SHORT_NAMES, values)?;
+        Ok(addresses
+            .map(|found| ClusterTarget::unnamed(ClusterAddresses { command_config, ..found }, "BOOTSTRAP or ADMIN")))
+    }
+
+    fn of_current_profile(&self) -> Result<Option<ClusterTarget>, CliError> {
+        self.profiles.current()?.map(|name| self.profile(name)).transpose()
+    }
+
+    fn of_directory(&self) -> Result<Option<ClusterTarget>, CliError> {
+        let mut files = self.from.ancestors().map(|dir| dir.join(ENV_FILE));
+        let Some(file) = files.find(|file| self.profiles.fs.exists(file).unwrap_or(false)) else { return Ok(None) };
+        Ok(Some(ClusterTarget::unnamed(ClusterAddresses::read(self.profiles.fs, &file)?, &file.display().to_string())))
+    }
+
+    /// The clusters that are known without flags and `ODRADEK_*`, in their order.
+    fn standing(&self) -> impl Iterator<Item = Result<ClusterTarget, CliError>> {
+        let sources = [Self::of_short_variables, Self::of_current_profile, Self::of_directory];
+        sources.into_iter().filter_map(move |source| source(self).transpose())
+    }
+
+    /// The cluster of the environment, with the settings that `ODRADEK_COMMAND_CONFIG` names.
+    fn of_environment(&self, settings: Option<Arc<ClientSettings>>) -> Result<Option<ClusterTarget>, CliError> {
+        let mut target = self.of_variables()?;
+        if let (None, Some(settings)) = (&target, &settings) {
+            target = ClusterTarget::of_settings(settings)?;
+        }
+        let target = target.map(Ok).or_else(|| self.standing().next()).transpose()?;
+        Ok(target.map(|target| ClusterTarget { settings, ..target }))
+    }
+
+    fn settings_of_variable(&self) -> Result<Option<Arc<ClientSettings>>, CliError> {
+        self.variable("ODRADEK_COMMAND_CONFIG").map(|path| self.settings(Path::new(&path))).transpose()
+    }
+
+    /// The settings of the environment, if they are meant for the addresses of flags. Settings without any cluster suit all.
+    fn settings_of_environment(&self, of: &ClusterAddresses) -> Result<Option<Arc<ClientSettings>>, CliError> {
+        let (settings, variables) = (self.settings_of_variable()?, self.of_variables().ok().flatten());
+        let Some(settings) = settings else {
+            let path =
+                variables.filter(|known| known.addresses.includes(of)).and_then(|known| known.addresses.command_config);
+            return path.map(|path| self.settings(&path)).transpose();
+        };
+        let own = ClusterAddresses::of_settings(&settings)?;
+        let clusters: Vec<_> = own.into_iter().chain(variables.map(|known| known.addresses)).collect();
+        Ok((clusters.is_empty() || clusters.iter().any(|known| known.includes(of))).then_some(settings))
+    }
+
+    /// The settings of the target's own source, or of another source with its addresses.
+    fn settings_for(&self, target: &ClusterTarget) -> Result<Option<Arc<ClientSettings>>, CliError> {
+        let same =
+            self.standing().flatten().map(|known| known.addresses).filter(|known| known.includes(&target.addresses));
+        let path =
+            target.addresses.command_config.clone().or_else(|| same.filter_map(|known| known.command_config).next());
+        path.map(|path| self.settings(&path)).transpose()
     }
 }
 
@@ -73,44 +208,37 @@ impl ClusterTarget {
         profiles: &ProfileStore<'_>,
         from: &Path,
     ) -> Result<Self, CliError> {
-        let variable = |name: &str| environment(name).filter(|text| !text.trim().is_empty());
-        let unnamed = |addresses, source: &str| Ok(Self { addresses, profile: None, source: source.to_owned() });
-        let named = |name: String| {
-            Ok(Self { addresses: profiles.read(&name)?, source: format!("profile {name}"), profile: Some(name) })
+        let sources = ClusterSources { environment: &environment, profiles, from };
+        let given = global.command_config.as_deref().map(|path| sources.settings(path)).transpose()?;
+        let target = match (sources.of_flags(global)?, given) {
+            (Some(target), None) if target.addresses.command_config.is_none() => {
+                Some(Self { settings: sources.settings_of_environment(&target.addresses)?, ..target })
+            }
+            (Some(target), settings) => Some(Self { settings, ..target }),
+            (None, Some(settings)) if settings.bootstrap.is_some() => Self::of_settings(&settings)?,
+            (None, Some(settings)) => sources.of_environment(Some(settings))?,
+            (None, None) => sources.of_environment(sources.settings_of_variable()?)?,
         };
-        match (ClusterAddresses::of_flags(global)?, global.profile.clone()) {
-            (Some(_), Some(_)) => {
-                return Err(CliError::usage("--profile names a cluster already; leave out --bootstrap and --admin"));
-            }
-            (Some(addresses), None) => return unnamed(addresses, "the command line"),
-            (None, Some(name)) => return named(name),
-            (None, None) => {}
-        }
-        let names = ["ODRADEK_BOOTSTRAP", "ODRADEK_ADMIN"];
-        match (ClusterAddresses::parse(names, names.map(variable))?, variable("ODRADEK_PROFILE")) {
-            (Some(_), Some(_)) => {
-                let problem = "ODRADEK_PROFILE and ODRADEK_BOOTSTRAP or ODRADEK_ADMIN each name a cluster; unset one";
-                return Err(CliError::usage(problem));
-            }
-            (Some(addresses), None) => return unnamed(addresses, "ODRADEK_BOOTSTRAP or ODRADEK_ADMIN"),
-            (None, Some(name)) => return named(name),
-            (None, None) => {}
-        }
-        let values = SHORT_NAMES.map(|name| variable(name).filter(|text| resembles_address(text)));
-        if let Some(addresses) = ClusterAddresses::parse(SHORT_NAMES, values)? {
-            return unnamed(addresses, "BOOTSTRAP or ADMIN");
-        }
-        if let Some(name) = profiles.current()? {
-            return named(name);
-        }
-        let mut files = from.ancestors().map(|dir| dir.join(ENV_FILE));
-        match files.find(|file| profiles.fs.exists(file).unwrap_or(false)) {
-            Some(file) => unnamed(ClusterAddresses::read(profiles.fs, &file)?, &file.display().to_string()),
-            None => Err(CliError::usage(
+        let target = target.ok_or_else(|| {
+            CliError::usage(
                 "which cluster? Give the address of a broker (-b 127.0.0.1:9092), set ODRADEK_BOOTSTRAP, choose a profile \
                  with `odradek profile use NAME`, or start a cluster with `deploy/cluster up`",
-            )),
+            )
+        })?;
+        match target.settings {
+            Some(_) => Ok(target),
+            None => Ok(Self { settings: sources.settings_for(&target)?, ..target }),
         }
+    }
+
+    fn unnamed(addresses: ClusterAddresses, source: &str) -> Self {
+        Self { addresses, profile: None, source: source.to_owned(), settings: None }
+    }
+
+    fn of_settings(settings: &Arc<ClientSettings>) -> Result<Option<Self>, CliError> {
+        let target = ClusterAddresses::of_settings(settings)?
+            .map(|found| Self::unnamed(found, &settings.path.display().to_string()));
+        Ok(target.map(|target| Self { settings: Some(settings.clone()), ..target }))
     }
 
     /// `prod (kafka-1:9092)`, or the address alone without a profile.
@@ -135,10 +263,16 @@ pub fn joined(addresses: &[HostPort]) -> String {
     addresses.iter().map(HostPort::to_string).collect::<Vec<_>>().join(",")
 }
 
+/// Kafka's clients ignore a protocol before an address.
+fn without_protocol(address: &str) -> &str {
+    let is_protocol =
+        |name: &str| ["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"].contains(&&*name.to_ascii_uppercase());
+    address.split_once("://").filter(|(name, _)| is_protocol(name)).map_or(address, |(_, rest)| rest)
+}
+
 fn parse(text: &str, source: &str) -> Result<Vec<HostPort>, CliError> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
-    let parsed: Result<Vec<HostPort>, String> =
-        items.map(|item| item.trim_start_matches("PLAINTEXT://").parse()).collect();
+    let parsed: Result<Vec<HostPort>, String> = items.map(|item| without_protocol(item).parse()).collect();
     match parsed {
         Ok(addresses) if addresses.is_empty() => Err(CliError::usage(format!("{source}: no HOST:PORT is given"))),
         Ok(addresses) => match addresses.iter().find(|address| address.host.is_empty() || address.port == 0) {
@@ -177,7 +311,11 @@ mod tests {
         std::fs::create_dir(dir.path().join(".odradek")).expect("made");
         std::fs::write(dir.path().join(ENV_FILE), "\u{feff}BOOTSTRAP=x:1\r\nADMIN=c:1,d:2\r\n").expect("written");
         assert_eq!(chosen("", ""), "x:1|c:1,d:2");
-        let prod = ClusterAddresses { brokers: parse("p:1", "").expect("valid"), controllers: Vec::new() };
+        let prod = ClusterAddresses {
+            brokers: parse("p:1", "").expect("valid"),
+            controllers: Vec::new(),
+            command_config: None,
+        };
         profiles.write("prod", &prod).and_then(|()| profiles.set_current(Some("prod"))).expect("written");
         for (flags, variables, expected) in [
             ("", "", "p:1|"),
@@ -198,5 +336,53 @@ mod tests {
         }
         profiles.delete("prod").expect("deleted");
         assert_eq!(chosen("", ""), "x:1|c:1,d:2");
+    }
+
+    #[test]
+    fn credentials_go_only_to_their_own_cluster() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let profiles = ProfileStore { fs: &RealFs, dir: Some(dir.path().join("config")) };
+        std::fs::create_dir(dir.path().join(".odradek")).expect("made");
+        for (name, text) in [
+            (ENV_FILE, "BOOTSTRAP=x:1,x:2\nADMIN=c:1\nCOMMAND_CONFIG=local\n"),
+            (".odradek/local", "bootstrap.servers=x:1"),
+            ("it's prod", ""),
+            ("bound", "bootstrap.servers=SASL_SSL://b:1"),
+            ("free", ""),
+        ] {
+            std::fs::write(dir.path().join(name), text).expect("written");
+        }
+        let brokers = parse("p:1", "").expect("valid");
+        let prod =
+            ClusterAddresses { brokers, controllers: Vec::new(), command_config: Some(dir.path().join("it's prod")) };
+        profiles.write("prod", &prod).expect("written");
+        for (flags, variables, expected) in [
+            ("", "", "x:1,x:2 local"),
+            ("-b x:2", "", "x:2 local"),
+            ("-b x:2,y:1", "", "x:2,y:1 -"),
+            ("-b x:2 --admin y:1", "", "x:2 -"),
+            ("", "BOOTSTRAP=y:1", "y:1 -"),
+            ("", "BOOTSTRAP=y:1 COMMAND_CONFIG=~free", "y:1 free"),
+            ("--profile prod", "ODRADEK_COMMAND_CONFIG=~free", "p:1 it's prod"),
+            ("-b y:1", "ODRADEK_PROFILE=prod", "y:1 -"),
+            ("-b p:1", "ODRADEK_PROFILE=prod", "p:1 it's prod"),
+            ("--command-config ~free", "", "x:1,x:2 free"),
+            ("--command-config ~bound", "ODRADEK_BOOTSTRAP=y:1", "b:1 bound"),
+            ("--command-config ~bound -b y:1", "", "y:1 bound"),
+            ("", "ODRADEK_COMMAND_CONFIG=~bound", "b:1 bound"),
+            ("-b y:1", "ODRADEK_COMMAND_CONFIG=~bound", "y:1 -"),
+            ("-b y:1", "ODRADEK_COMMAND_CONFIG=~free", "y:1 free"),
+            ("-b y:1", "ODRADEK_COMMAND_CONFIG=~free ODRADEK_BOOTSTRAP=z:1", "y:1 -"),
+        ] {
+            let placed = |word: &str| word.replace('~', &format!("{}/", dir.path().display()));
+            let args = Args::parse_from(format!("odradek topic list {flags}").split_whitespace().map(placed));
+            let variable = |name: &str| {
+                variables.split(' ').find_map(|pair| Some(placed(pair.strip_prefix(name)?.strip_prefix('=')?)))
+            };
+            let target = ClusterTarget::choose(&args.global, variable, &profiles, dir.path()).expect(flags);
+            let file = target.settings.as_ref().and_then(|settings| settings.path.file_name()?.to_str());
+            let chosen = format!("{} {}", joined(&target.addresses.brokers), file.unwrap_or("-"));
+            assert_eq!(chosen, expected, "{variables} {flags}");
+        }
     }
 }

@@ -5,6 +5,7 @@ use std::io;
 use std::process::ExitCode;
 
 use odradek_common::ErrorCode;
+use odradek_node::security::sasl::{DialRefusal, RefusalKind};
 
 use crate::output;
 
@@ -17,9 +18,9 @@ pub enum Exit {
     Usage = 2,
     /// No broker or controller responds.
     Unreachable = 3,
-    /// The topic, partition, group or broker does not exist.
+    /// The topic, partition, group, broker, user or token does not exist.
     NotFound = 4,
-    /// The topic exists already.
+    /// The topic, user or certificate exists already.
     Exists = 5,
 }
 
@@ -35,7 +36,24 @@ pub struct CliError {
     pub exit: Exit,
     pub message: String,
     pub missing: Option<MissingName>,
+    pub denial: Option<Denial>,
     broken_pipe: bool,
+}
+
+/// A refusal for reasons of security. Another attempt would be refused too.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Denial {
+    /// A certificate is not trusted, or the listener has another protocol.
+    Connection,
+    Login,
+    Permission,
+}
+
+impl Denial {
+    /// Whether a message reports a missing permission. Every path of an error keeps Kafka's name for it, and some keep only text.
+    pub fn is_permission(message: &str) -> bool {
+        message.contains("_AUTHORIZATION_FAILED")
+    }
 }
 
 /// A name that the cluster does not know, and that may be a near miss.
@@ -47,7 +65,18 @@ pub enum MissingName {
 
 impl CliError {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), missing: None, broken_pipe: false }
+        let message = message.into();
+        let denial = Denial::is_permission(&message).then_some(Denial::Permission);
+        Self { exit, message, missing: None, denial, broken_pipe: false }
+    }
+
+    pub fn denied(denial: Denial, message: impl Into<String>) -> Self {
+        Self { denial: Some(denial), ..Self::failed(message) }
+    }
+
+    /// The error for a connection that TLS or SASL has refused. `None` for any other failure.
+    pub fn of_refused(error: &(dyn std::error::Error + 'static)) -> Option<Self> {
+        DialRefusal::of(error).map(Self::from)
     }
 
     pub fn failed(message: impl Into<String>) -> Self {
@@ -151,6 +180,13 @@ impl fmt::Display for CliError {
 }
 
 impl std::error::Error for CliError {}
+
+impl From<&DialRefusal> for CliError {
+    fn from(refusal: &DialRefusal) -> Self {
+        let denial = if matches!(refusal.kind, RefusalKind::Login) { Denial::Login } else { Denial::Connection };
+        Self::denied(denial, refusal.to_string())
+    }
+}
 
 /// Errors of standard input and output.
 impl From<io::Error> for CliError {

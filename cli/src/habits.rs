@@ -122,6 +122,20 @@ fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
     Some(match word {
         _ if !flag.starts_with('-') => return None,
         "brokers" | "zookeeper" | "server" => "give the cluster as -b HOST:PORT".to_owned(),
+        "password" | "sasl-password" | "pass" if takes("password_file") => {
+            "a password is never an argument; use --password-file, --generate or the prompt".to_owned()
+        }
+        "password" | "sasl-password" | "username" | "sasl-mechanism" | "security-protocol" | "tls" | "config-file" => {
+            "put the login and the settings for TLS into a file, and give it with --command-config".to_owned()
+        }
+        "add" if name == "odradek acl" => "use `odradek acl grant USER`".to_owned(),
+        "allow-principal" | "principal" => "the principal needs no flag: `odradek acl grant USER`".to_owned(),
+        "deny-principal" => "use `odradek acl deny USER`".to_owned(),
+        "idempotent" => "--producer includes idempotence".to_owned(),
+        "hmac" => "give the id of the token, as `odradek token list` shows it".to_owned(),
+        "entity-type" | "entity-name" if name.starts_with("odradek quota") => {
+            "use --user, --client-id or --ip".to_owned()
+        }
         "json" => "use --output json".to_owned(),
         "yes" | "y" if takes("execute") => "use --execute".to_owned(),
         "config" if command.get_name() == "alter" => "use `odradek config set topic/NAME NAME=VALUE`".to_owned(),
@@ -192,6 +206,9 @@ mod tests {
             ("produce t --acks 2", "[possible values: all, 1, 0]; `odradek produce --help`"),
             ("topic describe t --wide", "'--wide' found; `odradek topic describe --help`"),
             ("topic create --topic t", "the topic needs no flag: `odradek topic create TOPIC`"),
+            ("user create alice --password secret", "never an argument"),
+            ("topic list --username alice", "--command-config"),
+            ("acl --add", "use `odradek acl grant USER`"),
             ("topic --list", "use `odradek topic list`"),
             ("topic list --brokers a:1", "-b HOST:PORT"),
         ] {

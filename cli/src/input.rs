@@ -21,6 +21,14 @@ pub fn read_text_or_stdin(fs: &dyn Fs, path: &Path, bytes_max: u64) -> Result<St
     }
 }
 
+/// Like [`read_text_or_stdin`], for a secret, which may come through a pipe such as `<(command)`.
+pub fn read_stream(path: &Path, bytes_max: u64) -> Result<String, CliError> {
+    match path == Path::new("-") {
+        true => decode(path, read_all(io::stdin().lock(), bytes_max)),
+        false => decode(path, std::fs::File::open(path).and_then(|file| read_all(file, bytes_max))),
+    }
+}
+
 fn read_all(input: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     // One byte more shows that the input is too long, instead of losing its end.

@@ -1,7 +1,8 @@
 //! `odradek`, the operators' command line. It manages a cluster of Odradek or Apache Kafka, produces and consumes, and formats
 //! and reads directories without a cluster.
 //!
-//! `args` defines the command line and its manual, and `commands` has a module for each noun. `endpoints` chooses the cluster.
+//! `args` defines the command line and its manual, and `commands` has a module for each noun. `endpoints` chooses the cluster,
+//! and `credentials` reads its client settings.
 //! `cluster` makes admin calls on it: through `admin`, the controllers' gRPC client, or in Kafka's protocol. `kafka` is a small
 //! client for records, and `format` converts them to text and back. [`insight`] explains health and lag without I/O. `output` prints
 //! for people and for programs. `error::Exit` lists the exit codes. `changes` caches the history, `undo` takes a change back, and
@@ -14,6 +15,7 @@ pub mod args;
 pub mod changes;
 pub mod cluster;
 pub mod commands;
+pub mod credentials;
 pub mod endpoints;
 pub mod error;
 pub mod format;
@@ -26,6 +28,7 @@ pub mod names;
 pub mod output;
 mod profiles;
 pub mod reset;
+mod secrets;
 pub mod time;
 pub mod undo;
 

@@ -4,13 +4,14 @@ use clap::Subcommand;
 
 #[derive(Debug, Subcommand)]
 pub enum ProfileCommand {
-    /// Save the addresses of a cluster under a name, or replace them.
+    /// Save the addresses of a cluster and the path of its client.properties under a name, or replace them.
     #[command(
         visible_alias = "add",
         alias = "create",
         after_help = "\
 Examples:
   odradek profile set prod -b kafka1:9092,kafka2:9092
+  odradek profile set secure --command-config ~/secure.properties
   odradek profile use prod
   odradek --profile staging topic list        another profile for one command
 

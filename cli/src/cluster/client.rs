@@ -6,7 +6,8 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures::future::select_ok;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
@@ -20,7 +21,7 @@ use odradek_wire::{ApiKey, ApiVersionsRequest, MetadataRequest, MetadataResponse
 use super::identity::FoundControllers;
 use crate::admin::error_of;
 use crate::endpoints::joined;
-use crate::error::CliError;
+use crate::error::{CliError, Denial};
 use crate::kafka::BrokerConnection;
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -30,7 +31,7 @@ const HEAD_START: Duration = Duration::from_millis(150);
 const IMAGE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The changes that a broker forwards to the active controller.
-const CHANGES: [ApiKey; 8] = [
+const CHANGES: [ApiKey; 15] = [
     ApiKey::CreateTopics,
     ApiKey::DeleteTopics,
     ApiKey::CreatePartitions,
@@ -39,6 +40,13 @@ const CHANGES: [ApiKey; 8] = [
     ApiKey::AlterPartitionReassignments,
     ApiKey::UpdateFeatures,
     ApiKey::UnregisterBroker,
+    ApiKey::CreateAcls,
+    ApiKey::DeleteAcls,
+    ApiKey::AlterUserScramCredentials,
+    ApiKey::AlterClientQuotas,
+    ApiKey::CreateDelegationToken,
+    ApiKey::RenewDelegationToken,
+    ApiKey::ExpireDelegationToken,
 ];
 
 pub struct BrokerClient {
@@ -90,7 +98,10 @@ impl BrokerClient {
                         return Err(CliError::failed(format!("{error}; this command needs a newer broker")));
                     }
                     Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(error.into()),
-                    Err(error) => reason = error.to_string(),
+                    Err(error) => match CliError::of_refused(&error) {
+                        Some(refusal) => return Err(refusal),
+                        None => reason = error.to_string(),
+                    },
                 }
                 world.sleep(PAUSE).await;
             }
@@ -138,7 +149,19 @@ impl BrokerClient {
                 }
             })
         });
-        Ok(select_ok(attempts).await?.0)
+        let mut attempts: FuturesUnordered<_> = attempts.collect();
+        let mut failure = io::Error::other("no address");
+        while let Some(attempt) = attempts.next().await {
+            let Err(error) = attempt else { return attempt };
+            // All brokers know the same users, but each has its own certificate.
+            if CliError::of_refused(&error).is_some_and(|refusal| refusal.denial == Some(Denial::Login)) {
+                return Err(error);
+            }
+            if CliError::of_refused(&failure).is_none() {
+                failure = error;
+            }
+        }
+        Err(failure)
     }
 
     pub(super) async fn serves(&mut self, key: ApiKey, version: i16) -> Result<bool, CliError> {

@@ -1,9 +1,11 @@
 //! Identifies the nodes behind addresses: their role and their cluster. Also finds the controllers of a broker.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
 use odradek_node::{World, grpc};
 use odradek_proto::admin::{ConfigResourceType, QuorumStatusRequest};
@@ -12,7 +14,7 @@ use odradek_wire::MetadataRequest;
 
 use super::BrokerClient;
 use crate::admin::Admin;
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, Denial, Exit};
 use crate::kafka::BrokerConnection;
 
 /// The wait for further nodes after the first has responded.
@@ -45,49 +47,78 @@ pub struct FoundControllers {
 
 /// Asks each address once, in the protocol of `role`. Addresses that do not respond are left out.
 pub async fn identify(world: &World, role: NodeRole, addresses: &[HostPort], limit: Duration) -> Vec<NodeIdentity> {
+    probe(world, role, addresses, limit).await.0
+}
+
+/// Like [`identify`], and also returns the error of a node that refuses the connection or the login.
+pub async fn probe(
+    world: &World,
+    role: NodeRole,
+    addresses: &[HostPort],
+    limit: Duration,
+) -> (Vec<NodeIdentity>, Option<CliError>) {
     let ask = async |address: &HostPort| {
         let cluster_id = match role {
             NodeRole::Broker => cluster_of_broker(world, address, limit).await?,
             NodeRole::Controller => cluster_of_controller(world, address).await?,
         };
-        Some(NodeIdentity { address: address.clone(), cluster_id })
+        Ok::<_, Option<CliError>>(NodeIdentity { address: address.clone(), cluster_id })
     };
     let pending: FuturesUnordered<_> = addresses.iter().map(|address| Box::pin(ask(address))).collect();
-    let (mut answers, mut found) = (pending.filter_map(std::future::ready), Vec::new());
-    while let Ok(Some(node)) = world.timeout(if found.is_empty() { limit } else { GRACE }, answers.next()).await {
-        found.push(node);
+    let mut answers = pending
+        .filter_map(|answer| std::future::ready(answer.map_or_else(|refusal| refusal.map(Err), |node| Some(Ok(node)))));
+    let (mut found, mut refusal) = (Vec::new(), None);
+    while let Ok(Some(answer)) = world.timeout(if found.is_empty() { limit } else { GRACE }, answers.next()).await {
+        match answer {
+            Ok(node) => found.push(node),
+            Err(error) => refusal = Some(error),
+        }
     }
-    found
+    (found, refusal)
 }
 
-async fn cluster_of_broker(world: &World, address: &HostPort, limit: Duration) -> Option<String> {
+/// The error is `None` for a node that does not respond.
+async fn cluster_of_broker(world: &World, address: &HostPort, limit: Duration) -> Result<String, Option<CliError>> {
     let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
-    let mut connection = BrokerConnection::open(world, address).await.ok()?;
-    connection.call(world, limit, 4, 12, &request).await.ok()?.cluster_id.map(String::from)
+    let mut connection = BrokerConnection::open(world, address).await.map_err(|error| CliError::of_refused(&error))?;
+    connection.call(world, limit, 4, 12, &request).await.map_err(|_| None)?.cluster_id.map(String::from).ok_or(None)
 }
 
-async fn cluster_of_controller(world: &World, address: &HostPort) -> Option<String> {
+async fn cluster_of_controller(world: &World, address: &HostPort) -> Result<String, Option<CliError>> {
     let channel = grpc::channel(world, &address.host, address.port);
     let ask = |version| send(channel.clone(), version, tonic::Request::new(QuorumStatusRequest { local: true }));
     let status = match ask(AdminVersion::V2).await {
         Err(status) if status.code() == tonic::Code::Unimplemented => ask(AdminVersion::V1).await,
         answer => answer,
     };
-    Some(status.ok()?.cluster_id)
+    Ok(status.map_err(|status| crate::admin::refused_connection(address, &status))?.cluster_id)
 }
 
-/// Completes only if the addresses belong to nodes of the other role. A command races against this, and so need not wait for its
-/// timeout.
+/// The reason why these nodes close connections without a response, if that is their security protocol.
+pub async fn wrong_protocol(world: &World, addresses: &[HostPort]) -> Option<CliError> {
+    let ask = |address: &HostPort| {
+        let address = address.clone();
+        Box::pin(async move { world.dialers.brokers.diagnose(world, &address.host, address.port).await })
+    };
+    let mut answers = addresses.iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(std::future::ready);
+    world.timeout(PROBE_MAX, answers.next()).await.ok()?.as_ref().map(CliError::from)
+}
+
+/// Completes only if the addresses belong to nodes of the other role, or to listeners with another security protocol. A command races
+/// against this, and so need not wait for its timeout.
 pub async fn wrong_port(world: &World, role: NodeRole, addresses: &[HostPort]) -> CliError {
     let (other, problem, flag) = match role {
         NodeRole::Broker => (NodeRole::Controller, "a controller's port, not a broker's", "--admin"),
         NodeRole::Controller => (NodeRole::Broker, "a broker's port, not a controller's", "--bootstrap"),
     };
     world.sleep(SUSPICION_DELAY).await;
-    if identify(world, role, addresses, PROBE_MAX).await.is_empty()
-        && let Some(NodeIdentity { address, .. }) = identify(world, other, addresses, PROBE_MAX).await.first()
-    {
-        return CliError::unreachable(format!("{address} is {problem}; use `{flag} {address}` instead"));
+    if identify(world, role, addresses, PROBE_MAX).await.is_empty() {
+        if let Some(NodeIdentity { address, .. }) = identify(world, other, addresses, PROBE_MAX).await.first() {
+            return CliError::unreachable(format!("{address} is {problem}; use `{flag} {address}` instead"));
+        }
+        if let Some(error) = wrong_protocol(world, addresses).await {
+            return error;
+        }
     }
     std::future::pending().await
 }
@@ -95,16 +126,28 @@ pub async fn wrong_port(world: &World, role: NodeRole, addresses: &[HostPort]) -
 impl BrokerClient {
     /// The controllers in the broker's configuration, which it can report even without a majority. `None` for Apache Kafka.
     pub async fn configured_controllers(&mut self) -> Result<Option<FoundControllers>, CliError> {
-        let metadata = self.metadata(Some(&[])).await?;
-        let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));
-        // The connected broker's id is unknown. It describes itself and refuses the other ids.
-        let names = [&CONTROLLER_CONFIGS[..], &[OWN_CONFIG]].concat();
-        let configs = super::configs::effective(self, ids.collect(), &names).await?;
-        let Some(own) = configs.into_values().find(|configs| configs.contains_key(OWN_CONFIG)) else { return Ok(None) };
+        let (cluster_id, own) = self.own_configs(&[&CONTROLLER_CONFIGS[..], &[OWN_CONFIG]].concat()).await?;
+        if !own.contains_key(OWN_CONFIG) {
+            return Ok(None);
+        }
         let items = CONTROLLER_CONFIGS.iter().filter_map(|name| own.get(*name)).flat_map(|list| list.split(','));
         let address = |item: &str| item.trim().parse().map(|voter: Voter| voter.address).or_else(|_| item.parse()).ok();
-        let cluster_id = metadata.cluster_id.map(String::from).unwrap_or_default();
         Ok(Some(FoundControllers { addresses: items.filter_map(address).collect(), cluster_id }))
+    }
+
+    /// The cluster's id, and those of these configs that the connected broker reveals.
+    pub async fn own_configs(&mut self, names: &[&str]) -> Result<(String, BTreeMap<String, String>), CliError> {
+        let metadata = self.metadata(Some(&[])).await?;
+        // The connected broker's id is unknown. It describes itself and refuses the other ids.
+        let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));
+        let mut configs = BTreeMap::new();
+        for result in super::configs::describe(self, &ids.collect::<Vec<_>>(), names).await? {
+            if ErrorCode::from_code(result.error_code) == ErrorCode::ClusterAuthorizationFailed {
+                super::client::check("the brokers' configs", result.error_code, None)?;
+            }
+            configs.extend(result.configs.into_iter().filter_map(|one| Some((one.name.into(), one.value?.into()))));
+        }
+        Ok((metadata.cluster_id.map(String::from).unwrap_or_default(), configs))
     }
 
     /// A client for the controllers that respond within `limit` and prove to be of the broker's cluster. From this machine, an
@@ -113,6 +156,7 @@ impl BrokerClient {
         if self.controllers.is_none() {
             let mut found = match self.configured_controllers().await {
                 Err(error) if error.exit == Exit::Unreachable => return Err(error),
+                Err(error) if matches!(error.denial, Some(Denial::Connection | Denial::Login)) => return Err(error),
                 found => found.ok().flatten(),
             };
             if let Some(FoundControllers { addresses, cluster_id }) = &mut found {

@@ -3,6 +3,7 @@
 //! A call goes to the controllers if the user named them. Otherwise it becomes requests of Kafka's protocol, which work on Apache
 //! Kafka too, and behind a firewall that admits only the brokers' ports.
 
+pub mod acls;
 mod client;
 pub mod configs;
 pub mod facts;
@@ -12,9 +13,12 @@ mod image;
 pub mod lag;
 mod nodes;
 pub mod partitions;
+pub mod quotas;
+pub mod tokens;
 pub mod topics;
 pub mod transactions;
 pub mod usage;
+pub mod users;
 
 use std::time::Duration;
 

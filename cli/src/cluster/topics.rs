@@ -151,13 +151,17 @@ impl ClusterCall for proto::DescribeTopicRequest {
                 (partition.adding_replicas, partition.removing_replicas) = (one.adding, one.removing);
             }
         }
-        let mut own = super::configs::own(brokers, vec![(ConfigResourceType::Topic, self.name.clone())]).await?;
+        let own = match super::configs::own(brokers, vec![(ConfigResourceType::Topic, self.name.clone())]).await {
+            Err(error) if error.denial == Some(crate::error::Denial::Permission) => None,
+            own => Some(own?),
+        };
         Ok(proto::DescribeTopicResponse {
             name: self.name,
             topic_id: topic.topic_id.to_string(),
             internal: topic.is_internal,
             partitions: partitions.into_values().collect(),
-            configs: own.pop().map(|own| own.configs).unwrap_or_default(),
+            configs_hidden: own.is_none(),
+            configs: own.and_then(|mut own| own.pop()).map(|own| own.configs).unwrap_or_default(),
             ..Default::default()
         })
     }

@@ -3,10 +3,12 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use odradek_common::ErrorCode;
+
 use super::{Context, selection};
 use crate::args::{
-    BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand, ReassignCommand, TopicCommand,
-    TxnCommand, UndoArgs,
+    AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand,
+    QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
 };
 use crate::cluster::identity::{NodeRole, wrong_port};
 use crate::error::{CliError, MissingName};
@@ -21,7 +23,7 @@ enum CommandEffect {
     /// Reads, or appends records.
     Harmless,
     Changes,
-    /// Can lose records, offsets or a broker.
+    /// Can lose records, offsets, a broker or access.
     Destroys,
 }
 
@@ -39,7 +41,8 @@ impl ClusterAccess {
             Profile(_) | Storage(_) | Adopt(_) | Log(_) | Completions { .. } | Complete { .. } | Report(_) => {
                 return None;
             }
-            Console { .. } => return None,
+            Console { .. } | Cert(_) => return None,
+            User(_) | Acl(_) | Quota(_) | Token(_) => true,
             Produce(_) | Consume(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,
             Topic(TopicCommand::Offsets { .. } | TopicCommand::Producers { .. } | TopicCommand::Copy(_)) => true,
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
@@ -105,14 +108,27 @@ fn effect(command: &Command) -> CommandEffect {
         | Elect(ElectCommand::Unclean(_))
         | Txn(TxnCommand::Abort(_) | TxnCommand::Fence { .. })
         | Undo(UndoArgs { execute: true, .. })
+        | User(UserCommand::Delete { .. })
+        | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_))
         | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Throttle { .. })
         | Group(GroupCommand::RemoveMembers { .. })
+        | User(UserCommand::Create { .. } | UserCommand::Password(_))
+        | Acl(AclCommand::Grant(_) | AclCommand::Deny(_))
+        | Quota(QuotaCommand::Set { .. } | QuotaCommand::Remove { .. })
+        | Token(TokenCommand::Create(_) | TokenCommand::Renew { .. } | TokenCommand::Expire { .. })
         | Elect(_) => CommandEffect::Changes,
         _ => CommandEffect::Harmless,
     }
+}
+
+/// Lists leave out the topics that the caller may not describe. Only a request for the name reveals the missing permission.
+async fn hidden_topic(context: &Context, name: &str) -> Option<CliError> {
+    let metadata = context.brokers().await.ok()?.metadata(Some(&[name])).await.ok()?;
+    let code = ErrorCode::from_code(metadata.topics.first()?.error_code);
+    (code == ErrorCode::TopicAuthorizationFailed).then(|| CliError::kafka(code, name, None))
 }
 
 /// The error for a missing topic or group, with the names that are near it.
@@ -120,6 +136,9 @@ async fn with_suggestion(context: &Context, error: &CliError) -> Option<CliError
     let mut admin = context.admin().ok()?;
     let (noun, name, names) = match error.missing.as_ref()? {
         MissingName::Topic(name) => {
+            if let Some(denied) = hidden_topic(context, name).await {
+                return Some(denied);
+            }
             let topics = selection::all_topics(&mut admin, name.starts_with('_')).await.ok()?;
             ("topic", name, topics.into_iter().map(|topic| topic.name).collect())
         }

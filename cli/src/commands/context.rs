@@ -4,16 +4,19 @@ use std::path::PathBuf;
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, SaslMechanism};
+use odradek_common::security::{ScramMechanism, Secret};
 use odradek_node::World;
+use odradek_node::security::sasl::Dialer;
 use odradek_proto::admin::{BrokerDescription, ListBrokersRequest, QuorumStatusRequest};
 
 use crate::admin::Admin;
 use crate::args::GlobalArgs;
-use crate::cluster::identity::{NodeIdentity, NodeRole, identify};
+use crate::cluster::identity::{NodeIdentity, NodeRole, identify, probe};
 use crate::cluster::{BrokerClient, ClusterAdmin};
+use crate::credentials::ClientSettings;
 use crate::endpoints::{ClusterTarget, joined};
-use crate::error::CliError;
+use crate::error::{CliError, Denial};
 use crate::insight::ReaderClock;
 use crate::kafka::Cluster;
 use crate::profiles::ProfileStore;
@@ -31,9 +34,12 @@ pub struct Context {
     /// The brokers that the controllers listed, if the user named none.
     listed_brokers: OnceLock<Vec<HostPort>>,
     cluster_id: OnceLock<String>,
+    /// Set by [`Self::as_user`].
+    user: Option<String>,
 }
 
 impl Context {
+    /// A context without credentials.
     pub fn new(global: GlobalArgs) -> Self {
         Self {
             world: World::real(),
@@ -41,7 +47,64 @@ impl Context {
             target: OnceLock::new(),
             listed_brokers: OnceLock::new(),
             cluster_id: OnceLock::new(),
+            user: None,
         }
+    }
+
+    /// Chooses the cluster, and returns a context that connects with its client settings. Contacts no node.
+    pub async fn with_credentials(self) -> Result<Self, CliError> {
+        let Some(settings) = self.target()?.settings else { return Ok(self) };
+        let dialer = Dialer::new(&self.world, &settings.security).await;
+        let dialer = dialer.map_err(|error| CliError::usage(format!("{}: {error:#}", settings.path.display())))?;
+        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), ..self })
+    }
+
+    /// A context for a second cluster. The environment describes the first one, so only the flags choose this one.
+    pub async fn other_cluster(global: GlobalArgs) -> Result<Self, CliError> {
+        let context = Self::new(global);
+        let own = ["ODRADEK_BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"];
+        let target = context.choose(|name| std::env::var(name).ok().filter(|_| !own.contains(&name)))?;
+        let has_addresses = context.global.bootstrap.is_some() || context.global.profile.is_some();
+        if !has_addresses && target.settings.as_ref().is_none_or(|settings| settings.bootstrap.is_none()) {
+            return Err(CliError::usage("--to-command-config has no bootstrap.servers; add --to-bootstrap HOST:PORT"));
+        }
+        Self { target: target.into(), ..context }.with_credentials().await
+    }
+
+    /// The same cluster and trust for another user, without this context's certificate or login. Contacts no node.
+    pub fn as_user(&self, user: &str, password: &Secret) -> Result<Self, CliError> {
+        if self.login_mechanism().is_none() {
+            return Err(CliError::usage("a login needs a --command-config with SASL_SSL or SASL_PLAINTEXT"));
+        }
+        let dialer = self.world.dialers.brokers.for_user(user, password.clone());
+        Ok(Self { world: self.world.dialing(dialer.clone(), dialer), user: Some(user.to_owned()), ..self.clone() })
+    }
+
+    /// Logs in at one node. Needs no permission.
+    pub async fn check_login(&self) -> Result<(), CliError> {
+        let result = match (self.bootstrap(), self.named_controllers()?) {
+            (Err(_), Some(mut admin)) => admin.call("quorum", QuorumStatusRequest { local: true }).await.map(drop),
+            _ => self.brokers().await?.metadata(Some(&[])).await.map(drop),
+        };
+        result.or_else(|error| if error.denial == Some(Denial::Permission) { Ok(()) } else { Err(error) })
+    }
+
+    /// `None` for an open cluster, and before the cluster is chosen.
+    pub fn client_settings(&self) -> Option<&ClientSettings> {
+        self.target.get()?.settings.as_deref()
+    }
+
+    /// The mechanism of [`Self::as_user`]. `None` without SASL.
+    pub fn login_mechanism(&self) -> Option<&'static str> {
+        Some(match self.client_settings()?.security.sasl.as_ref()?.mechanism() {
+            SaslMechanism::OAuthBearer => ScramMechanism::Sha512.name(),
+            mechanism => mechanism.name(),
+        })
+    }
+
+    /// The name with which this context logs in.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref().or_else(|| self.client_settings()?.user())
     }
 
     /// The same cluster with a timeout of at most `limit`, for facts that a command can do without.
@@ -57,10 +120,13 @@ impl Context {
         if let Some(target) = self.target.get() {
             return Ok(target.clone());
         }
-        let from = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
-        let profiles = ProfileStore::of_user(&*self.world.fs);
-        let target = ClusterTarget::choose(&self.global, |name| std::env::var(name).ok(), &profiles, &from)?;
+        let target = self.choose(|name| std::env::var(name).ok())?;
         Ok(self.target.get_or_init(|| target).clone())
+    }
+
+    fn choose(&self, environment: impl Fn(&str) -> Option<String>) -> Result<ClusterTarget, CliError> {
+        let from = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("."));
+        ClusterTarget::choose(&self.global, environment, &ProfileStore::of_user(&*self.world.fs), &from)
     }
 
     /// The brokers that the user named, or that [`Self::brokers`] has found.
@@ -104,6 +170,13 @@ impl Context {
         Cluster::open_brokers(&self.world, self.bootstrap()?, self.global.timeout).await
     }
 
+    /// Open connections to those brokers that respond now.
+    pub async fn connected_brokers(&self) -> Cluster {
+        let mut cluster = Cluster::new(&self.world, self.bootstrap().unwrap_or_default(), self.global.timeout);
+        cluster.connect_all().await;
+        cluster
+    }
+
     /// A client for a command that only Odradek's controllers answer.
     pub async fn controllers(&self, command: &str) -> Result<Admin, CliError> {
         if let Some(admin) = self.named_controllers()? {
@@ -114,11 +187,16 @@ impl Context {
             return Ok(admin);
         }
         Err(match brokers.configured_controllers().await? {
-            Some(found) => CliError::unreachable(format!(
-                "`{command}` needs a controller, and none of this cluster responds at {}; if they have other addresses from \
-                 here, give one with --admin",
-                joined(&found.addresses)
-            )),
+            Some(found) => match probe(&self.world, NodeRole::Controller, &found.addresses, READ_PROBE_MAX).await.1 {
+                Some(refusal) => {
+                    CliError::denied(Denial::Connection, format!("`{command}` needs a controller: {refusal}"))
+                }
+                None => CliError::unreachable(format!(
+                    "`{command}` needs a controller, and none of this cluster responds at {}; if they have other addresses \
+                     from here, give one with --admin",
+                    joined(&found.addresses)
+                )),
+            },
             None => CliError::failed(format!(
                 "`{command}` works only on Odradek, and {} is another kind of Kafka cluster",
                 self.target()?.label()
@@ -143,10 +221,13 @@ impl Context {
             return Ok(());
         }
         let limit = self.global.timeout.min(if is_change { CHANGE_PROBE_MAX } else { READ_PROBE_MAX });
-        let (brokers, controllers) = tokio::join!(
-            identify(&self.world, NodeRole::Broker, &addresses.brokers, limit),
-            identify(&self.world, NodeRole::Controller, &addresses.controllers, limit)
+        let ((brokers, of_brokers), (controllers, of_controllers)) = tokio::join!(
+            probe(&self.world, NodeRole::Broker, &addresses.brokers, limit),
+            probe(&self.world, NodeRole::Controller, &addresses.controllers, limit)
         );
+        if let Some(refusal) = of_brokers.or(of_controllers).filter(|_| brokers.is_empty() && controllers.is_empty()) {
+            return Err(refusal);
+        }
         let mut nodes = brokers.iter().chain(&controllers);
         if let Some(first) = nodes.next() {
             if let Some(other) = nodes.find(|node| node.cluster_id != first.cluster_id) {

@@ -12,9 +12,10 @@ use serde::Serialize;
 use super::consume::interrupt::Interrupt;
 use super::consume::reader::TopicReader;
 use super::consume::window::ReadWindow;
-use super::{Context, produce};
+use super::{Context, denials, produce};
 use crate::args::records::{CopyRate, TopicCopyArgs};
 use crate::args::{Acks, GlobalArgs, StartPosition};
+use crate::cluster::identity::{NodeRole, wrong_port};
 use crate::error::{CliError, Exit};
 use crate::format::units;
 use crate::kafka::Cluster;
@@ -44,9 +45,23 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), CliErr
     let from = command.selection.start().unwrap_or(StartPosition::Earliest);
     let window = ReadWindow { from, until: command.selection.until, follows: command.follow };
     let mut reader = TopicReader::open(context, &command.source, &command.selection, window).await?;
-    let target_context = target_context(context, &command);
-    let target_context = target_context.as_ref().unwrap_or(context);
-    let existing = find_target(target_context, &command.target, &reader.consumer.cluster).await?;
+    let target_context = &target_context(context, &command).await?;
+    let of_target = |error: CliError| {
+        let grant = format!("--operation create,write,describe-configs {}", denials::topics([&command.target]));
+        let mut error = denials::explain(target_context, error, &grant);
+        if command.to_bootstrap.is_some() || command.to_profile.is_some() || command.to_command_config.is_some() {
+            error.message = error.message.replace("--command-config", "--to-command-config");
+            // The remedy is complete, and the source's settings are no part of it.
+            error.denial = None;
+        }
+        error
+    };
+    let bootstrap = target_context.bootstrap()?;
+    let existing = tokio::select! {
+        found = find_target(target_context, &command.target, &reader.consumer.cluster) => found,
+        error = wrong_port(&target_context.world, NodeRole::Broker, &bootstrap) => Err(error),
+    };
+    let existing = existing.map_err(of_target)?;
     let mut summary = CopySummary {
         source: command.source.clone(),
         target: command.target.clone(),
@@ -60,13 +75,18 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), CliErr
     } else {
         let target = match existing {
             Some(target) => target,
-            None => create_target(target_context, &command.target, &mut reader.consumer.cluster).await?,
+            None => {
+                create_target(target_context, &command.target, &mut reader.consumer.cluster).await.map_err(of_target)?
+            }
         };
-        let mut writer = CopyWriter::new(context, &command, target, &mut summary).await?;
+        let mut writer = CopyWriter::new(context, &command, target, &mut summary).await.map_err(of_target)?;
         interrupt = Interrupt::catch()?;
         let copied = interrupt.or(writer.copy(&mut reader)).await;
         reader.progress.clear();
-        writer.finish(copied.unwrap_or(Ok(()))).await?;
+        // The producer's errors begin with the topic's name and the partition.
+        let is_of_target = |error: &CliError| error.message.starts_with(&command.target);
+        let outcome = writer.finish(copied.unwrap_or(Ok(()))).await;
+        outcome.map_err(|error| if is_of_target(&error) { of_target(error) } else { error })?;
     }
     reader.progress.clear();
     reader.explain_missing_key();
@@ -75,11 +95,14 @@ pub async fn run(context: &Context, command: TopicCopyArgs) -> Result<(), CliErr
     Ok(())
 }
 
-/// `None` if the target is in the source's cluster.
-fn target_context(context: &Context, command: &TopicCopyArgs) -> Option<Context> {
+async fn target_context(context: &Context, command: &TopicCopyArgs) -> Result<Context, CliError> {
     let (bootstrap, profile) = (command.to_bootstrap.clone(), command.to_profile.clone());
-    let is_elsewhere = bootstrap.is_some() || profile.is_some();
-    is_elsewhere.then(|| Context::new(GlobalArgs { bootstrap, profile, admin: None, ..context.global.clone() }))
+    let command_config = command.to_command_config.clone();
+    if bootstrap.is_none() && profile.is_none() && command_config.is_none() {
+        return Ok(context.clone());
+    }
+    Context::other_cluster(GlobalArgs { bootstrap, profile, command_config, admin: None, ..context.global.clone() })
+        .await
 }
 
 async fn find_target(context: &Context, name: &str, source: &Cluster) -> Result<Option<Cluster>, CliError> {

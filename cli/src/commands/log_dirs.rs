@@ -74,6 +74,7 @@ pub async fn execute(context: &Context, ids: &[i32], topics: &[String]) -> Resul
     for id in serving.into_iter().filter(|id| ids.is_empty() || ids.contains(id)) {
         let results = log_dirs::describe(&mut cluster, id).await.map_err(|failure| match failure {
             AttemptFailure::Refused(code) => CliError::failed(format!("broker {id}: {}", code.name())),
+            AttemptFailure::Denied(denial, message) => CliError::denied(denial, message),
             AttemptFailure::NoResponse(reason) => CliError::unreachable(reason),
         })?;
         directories.extend(results.into_iter().map(|result| DirectoryEntry::new(id, result)));

@@ -1,9 +1,12 @@
 //! One module for each noun of the command line.
 
 mod access;
+mod acl;
 mod adopt;
 mod broker;
+mod cert;
 mod changes;
+mod client_file;
 mod completions;
 mod config;
 pub(crate) mod console;
@@ -11,6 +14,7 @@ mod consume;
 mod context;
 mod copy;
 mod decommission;
+mod denials;
 mod elect;
 mod group;
 mod log;
@@ -20,16 +24,19 @@ mod perf;
 mod produce;
 mod profile;
 mod quorum;
+mod quota;
 mod reassign;
 mod records;
 pub mod report;
 mod selection;
 mod status;
 mod storage;
+mod token;
 mod top;
 mod topic;
 mod txn;
 mod undo;
+mod user;
 
 use self::access::ClusterAccess;
 pub use self::context::Context;
@@ -37,12 +44,18 @@ use crate::args::{Args, Command};
 use crate::error::CliError;
 
 pub async fn execute(Args { global, command }: Args) -> Result<(), CliError> {
-    let (context, access) = (Context::new(global), ClusterAccess::of(&command));
+    let (access, grant) = (ClusterAccess::of(&command), denials::needed_grant(&command));
+    let context = match (&access, &command) {
+        (None, Command::Report(command)) => report::context(global, command).await?,
+        (None, _) => return Box::pin(dispatch(&Context::new(global), command)).await,
+        (Some(_), _) => Context::new(global).with_credentials().await?,
+    };
     let work = Box::pin(dispatch(&context, command));
-    match access {
+    let result = match access {
         Some(access) => access.run(&context, work).await,
         None => work.await,
-    }
+    };
+    result.map_err(|error| denials::explain(&context, error, &grant))
 }
 
 async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
@@ -60,6 +73,11 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Reassign(command) => reassign::execute(context, command).await,
         Command::Records(command) => records::execute(context, command).await,
         Command::Quorum(command) => quorum::execute(context, command).await,
+        Command::User(command) => user::execute(context, command).await,
+        Command::Acl(command) => acl::execute(context, command).await,
+        Command::Quota(command) => quota::execute(context, command).await,
+        Command::Token(command) => token::execute(context, command).await,
+        Command::Cert(command) => cert::execute(context, command).await,
         Command::Profile(command) => profile::execute(context, command),
         Command::Storage(command) => storage::execute(context, command),
         Command::Adopt(command) => adopt::execute(context, &command),

@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::Context;
 use crate::args::ProfileCommand;
+use crate::credentials::ClientSettings;
 use crate::endpoints::{ClusterAddresses, joined};
 use crate::error::CliError;
 use crate::output::{self, Page, Table, dash};
@@ -20,11 +21,19 @@ struct ProfileEntry {
     in_use: bool,
     bootstrap: String,
     admin: String,
+    command_config: Option<String>,
 }
 
 impl ProfileEntry {
     fn new(profile: Option<String>, in_use: bool, addresses: &ClusterAddresses) -> Self {
-        Self { profile, in_use, bootstrap: joined(&addresses.brokers), admin: joined(&addresses.controllers) }
+        let command_config = addresses.command_config.as_ref().map(|path| path.display().to_string());
+        Self {
+            profile,
+            in_use,
+            bootstrap: joined(&addresses.brokers),
+            admin: joined(&addresses.controllers),
+            command_config,
+        }
     }
 }
 
@@ -40,8 +49,7 @@ pub fn execute(context: &Context, command: ProfileCommand) -> Result<(), CliErro
     };
     match command {
         ProfileCommand::Set { name } => {
-            let missing = || CliError::usage(format!("give an address: `odradek profile set {name} -b HOST:PORT`"));
-            store.write(&name, &ClusterAddresses::of_flags(&context.global)?.ok_or_else(missing)?)?;
+            store.write(&name, &given_addresses(context, &name)?)?;
             done(Some(&name), format!("profile {name} is saved; `odradek profile use {name}` sends commands to it"))
         }
         ProfileCommand::Use { name: Some(name), .. } => {
@@ -64,13 +72,36 @@ pub fn execute(context: &Context, command: ProfileCommand) -> Result<(), CliErro
         ProfileCommand::List => list(context, &store),
         ProfileCommand::Current => {
             let target = context.target()?;
-            let entry = ProfileEntry::new(target.profile.clone(), true, &target.addresses);
+            let command_config = target.settings.as_ref().map(|settings| settings.path.clone());
+            let entry = ProfileEntry::new(
+                target.profile.clone(),
+                true,
+                &ClusterAddresses { command_config, ..target.addresses },
+            );
             output::print(context.global.output, &entry, |entry| {
                 let addresses = [("brokers", dash(&entry.bootstrap)), ("controllers", dash(&entry.admin))];
-                Page::default().fields(addresses).fields([("from", target.source.clone())])
+                Page::default()
+                    .fields(addresses)
+                    .fields([("from", target.source.clone())])
+                    .fields(entry.command_config.clone().map(|path| ("settings", path)))
             })
         }
     }
+}
+
+/// A profile has the path of the client settings, never their secrets.
+fn given_addresses(context: &Context, name: &str) -> Result<ClusterAddresses, CliError> {
+    let (mut addresses, mut command_config) = (ClusterAddresses::of_flags(&context.global)?, None);
+    if let Some(path) = &context.global.command_config {
+        let settings = ClientSettings::read(&*context.world.fs, path, &|name| std::env::var(name).ok())?;
+        if !path.is_file() || path.to_str().is_none_or(|text| output::escape(text) != text) {
+            return Err(CliError::usage("--command-config: a profile needs a regular file whose name is plain text"));
+        }
+        command_config = Some(std::path::absolute(path)?);
+        addresses = addresses.or(ClusterAddresses::of_settings(&settings)?);
+    }
+    let missing = || CliError::usage(format!("give an address: `odradek profile set {name} -b HOST:PORT`"));
+    Ok(ClusterAddresses { command_config, ..addresses.ok_or_else(missing)? })
 }
 
 fn list(context: &Context, store: &ProfileStore<'_>) -> Result<(), CliError> {

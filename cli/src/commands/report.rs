@@ -18,6 +18,7 @@ use odradek_node::diagnostics::STACK_SECONDS_MAX;
 
 use self::log_level::LevelEdit;
 use super::Context;
+use crate::args::GlobalArgs;
 use crate::error::CliError;
 
 #[derive(Debug, clap::Subcommand)]
@@ -47,9 +48,14 @@ A level holds until the node stops. Without --node, a change applies to every no
     #[command(after_help = "\
 Examples:
   odradek wait --bootstrap kafka1:9092,kafka2:9092,kafka3:9092 --timeout 60
+  odradek wait --in-sync                           before the next broker of a rolling restart
 
 The command writes no record. It prints the last obstacle if the time runs out.")]
-    Wait,
+    Wait {
+        /// Also wait until all replicas are in sync.
+        #[arg(long)]
+        in_sync: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -81,10 +87,28 @@ pub struct LogLevelArgs {
     all: bool,
 }
 
+/// The context with the credentials. `--dir` names a cluster, so only its own settings apply to it.
+pub async fn context(mut global: GlobalArgs, command: &ReportCommand) -> Result<Context, CliError> {
+    if let ReportCommand::Report(ReportArgs { dir: Some(dir), .. }) = command
+        && !names_cluster(&global)
+    {
+        let own = Some(dir.join("client.properties")).filter(|path| path.exists());
+        global.command_config = global.command_config.or(own);
+        if global.command_config.is_none() {
+            return Ok(Context::new(global));
+        }
+    }
+    Context::new(global).with_credentials().await
+}
+
+fn names_cluster(global: &GlobalArgs) -> bool {
+    global.admin.is_some() || global.bootstrap.is_some() || global.profile.is_some()
+}
+
 pub async fn execute(context: &Context, command: ReportCommand) -> Result<(), CliError> {
     match command {
         ReportCommand::Report(arguments) => collection::execute(context, &arguments).await,
         ReportCommand::LogLevel(arguments) => log_level::execute(context, &arguments).await,
-        ReportCommand::Wait => wait::execute(context).await,
+        ReportCommand::Wait { in_sync } => wait::execute(context, in_sync).await,
     }
 }

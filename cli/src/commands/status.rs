@@ -8,13 +8,13 @@ use odradek_metadata::Image;
 use odradek_proto::admin::{ConfigResourceType, ListBrokersRequest};
 use serde::Serialize;
 
-use super::Context;
+use super::{Context, denials};
 use crate::args::StatusArgs;
 use crate::cluster::facts::{self, MIN_ISR};
 use crate::cluster::lag::LagSurvey;
 use crate::cluster::usage::{DiskUsage, byte_rates};
 use crate::cluster::{BrokerClient, configs, partitions};
-use crate::error::CliError;
+use crate::error::{CliError, Denial};
 use crate::insight::disks::DirectoryFacts;
 use crate::insight::health::{ClusterFacts, DataSafety, HealthFinding, TopicFacts};
 use crate::insight::quorum::QuorumHealth;
@@ -37,6 +37,8 @@ struct StatusReport {
     bytes_in_per_second: Option<u64>,
     bytes_out_per_second: Option<u64>,
     findings: Vec<HealthFinding>,
+    /// The user lacks the permission for some checks, which are left out.
+    is_partial: bool,
 }
 
 pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), CliError> {
@@ -45,13 +47,15 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), CliEr
     let (quorum, facts, rates) = tokio::join!(super::quorum::read(context), from_brokers(context), rates);
     let mut facts = match facts {
         Ok(facts) => facts,
-        Err(error) if quorum.is_err() => return Err(error),
+        Err(error) if quorum.is_err() || error.denial.is_some() => return Err(error),
         Err(error) => without_brokers(context, error).await?,
     };
     match &quorum {
         Ok(status) => facts.quorum = Some(QuorumHealth::of(status)),
         Err(error) => facts.gaps.push(error.to_string()),
     }
+    let is_partial = facts.gaps.iter().any(|gap| Denial::is_permission(gap));
+    facts.gaps.retain(|gap| !Denial::is_permission(gap));
     facts.gaps.sort();
     facts.gaps.dedup();
     let findings = facts.findings(i64::try_from(command.late.as_millis()).unwrap_or(i64::MAX), context.clock());
@@ -67,8 +71,15 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), CliEr
         bytes_in_per_second: rates.map(|[produced, _]| produced),
         bytes_out_per_second: rates.map(|[_, fetched]| fetched),
         findings,
+        is_partial,
     };
-    output::print_verdict(context.global.output, &report, page)?;
+    let omitted = is_partial.then(|| {
+        format!(
+            "Only the permitted topics, groups and checks count; `{}` allows all.",
+            denials::command(context, denials::OBSERVER)
+        )
+    });
+    output::print_verdict(context.global.output, &report, |report| page(report).lines(omitted))?;
     if report.healthy { Ok(()) } else { Err(CliError::reported()) }
 }
 

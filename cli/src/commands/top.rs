@@ -12,7 +12,7 @@ use clap::ValueEnum;
 
 use self::rates::{RateReport, RateRow};
 use self::sample::ClusterSample;
-use super::Context;
+use super::{Context, denials};
 use crate::args::records::{TopArgs, TopView};
 use crate::error::CliError;
 use crate::format::units;
@@ -35,6 +35,12 @@ pub async fn watch(context: &Context, command: TopArgs) -> Result<(), CliError> 
     let is_live = iterations.is_none() && format == OutputFormat::Text && terminal_height().is_some();
     let mut earlier = ClusterSample::take(&mut cluster, &command.topic).await?;
     let interval = command.interval.unwrap_or(if earlier.is_estimate() { ESTIMATE_INTERVAL } else { INTERVAL });
+    if earlier.is_estimate() && context.client_settings().is_some() && format == OutputFormat::Text {
+        let grant = denials::command(context, denials::OBSERVER);
+        output::note(&format!(
+            "only permitted topics and groups are shown; on Odradek, `{grant}` adds the clients' rates"
+        ));
+    }
     if is_live {
         output::note(&format!("measuring for {} (Ctrl-C ends)", units::span(interval)));
     }

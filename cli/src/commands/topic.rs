@@ -94,6 +94,9 @@ struct TopicReport {
     topic_id: String,
     internal: bool,
     configs: BTreeMap<String, String>,
+    /// The user lacks the permission to read them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    configs_hidden: bool,
     partitions: Vec<PartitionEntry>,
 }
 
@@ -133,6 +136,7 @@ impl From<DescribeTopicResponse> for TopicReport {
             topic_id: answer.topic_id,
             internal: answer.internal,
             configs: answer.configs.into_iter().collect(),
+            configs_hidden: answer.configs_hidden,
             partitions,
         }
     }
@@ -152,7 +156,8 @@ async fn describe(context: &Context, typed: Vec<String>) -> Result<(), CliError>
 
 fn page(description: &TopicReport, format: output::OutputFormat) -> Page {
     let configs: Vec<String> = description.configs.iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let configs = if configs.is_empty() { "none set".to_owned() } else { configs.join(" ") };
+    let absent = if description.configs_hidden { "hidden without DESCRIBE_CONFIGS" } else { "none set" };
+    let configs = if configs.is_empty() { absent.to_owned() } else { configs.join(" ") };
     let row = |partition: &PartitionEntry| {
         vec![
             partition.partition.to_string(),

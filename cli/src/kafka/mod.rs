@@ -12,6 +12,7 @@ pub mod log_dirs;
 pub mod member;
 pub mod partitioner;
 pub mod producer;
+mod propagation;
 mod topics;
 pub mod traffic;
 pub mod transactions;
@@ -30,7 +31,7 @@ use odradek_wire::metadata_request::{MetadataRequest, MetadataRequestTopic};
 use odradek_wire::metadata_response::{MetadataResponse, MetadataResponseBroker};
 use odradek_wire::{ApiKey, Request, Str, Uuid};
 
-use crate::error::{CliError, Exit};
+use crate::error::{CliError, Denial, Exit};
 
 const CLIENT_ID: &str = "odradek-cli";
 /// The longest wait for a connection to a broker.
@@ -154,7 +155,9 @@ impl Cluster {
                     return Err(CliError::kafka(code, topic, None));
                 }
                 Ok(()) => return Ok(cluster),
-                Err(failure) if world.instant() >= deadline => return Err(cluster.error_for(&failure)),
+                Err(failure) if failure.is_denial() || world.instant() >= deadline => {
+                    return Err(cluster.error_for(&failure));
+                }
                 Err(_) => world.sleep(PAUSE).await,
             }
         }
@@ -167,7 +170,9 @@ impl Cluster {
         loop {
             match cluster.refresh_brokers().await {
                 Ok(()) => return Ok(cluster),
-                Err(failure) if world.instant() >= deadline => return Err(cluster.error_for(&failure)),
+                Err(failure) if failure.is_denial() || world.instant() >= deadline => {
+                    return Err(cluster.error_for(&failure));
+                }
                 Err(_) => world.sleep(PAUSE).await,
             }
         }
@@ -265,7 +270,12 @@ impl Cluster {
                     self.any = Some(broker);
                     return Ok(answer);
                 }
-                Err(error) => reason = AttemptFailure::NoResponse(format!("{address}: {error}")),
+                Err(error) => match AttemptFailure::of_connection(&address, &error) {
+                    // All brokers know the same users, but each has its own certificate.
+                    failure @ AttemptFailure::Denied(Denial::Login, _) => return Err(failure),
+                    _ if reason.is_denial() => {}
+                    failure => reason = failure,
+                },
             }
         }
         Err(reason)
@@ -279,7 +289,7 @@ impl Cluster {
         let address = self.addresses.get(&id).ok_or(AttemptFailure::Refused(ErrorCode::LeaderNotAvailable))?;
         BrokerConnection::open(&self.world, address)
             .await
-            .map_err(|error| AttemptFailure::NoResponse(format!("{address}: {error}")))
+            .map_err(|error| AttemptFailure::of_connection(address, &error))
     }
 
     pub fn put_back(&mut self, id: i32, broker: BrokerConnection) {
@@ -335,6 +345,7 @@ impl Cluster {
     pub fn error_for(&self, failure: &AttemptFailure) -> CliError {
         match failure {
             AttemptFailure::Refused(code) => CliError::kafka(*code, &self.topic, None),
+            AttemptFailure::Denied(denial, message) => CliError::denied(*denial, message),
             AttemptFailure::NoResponse(reason) => {
                 let asked: Vec<String> = self.bootstrap.iter().map(HostPort::to_string).collect();
                 CliError::unreachable(format!(
@@ -355,6 +366,21 @@ pub enum AttemptFailure {
     Refused(ErrorCode),
     /// No broker returned a response.
     NoResponse(String),
+    /// A broker refused the connection or the login.
+    Denied(Denial, String),
+}
+
+impl AttemptFailure {
+    fn of_connection(address: &HostPort, error: &io::Error) -> Self {
+        match CliError::of_refused(error) {
+            Some(CliError { denial: Some(denial), message, .. }) => Self::Denied(denial, message),
+            _ => Self::NoResponse(format!("{address}: {error}")),
+        }
+    }
+
+    pub fn is_denial(&self) -> bool {
+        matches!(self, Self::Denied(..))
+    }
 }
 
 /// The topic exists, but this partition does not.

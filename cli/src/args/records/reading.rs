@@ -82,6 +82,12 @@ pub struct ConsumeArgs {
 }
 
 impl ConsumeArgs {
+    /// The topic, for messages. A word with a % is a template.
+    pub fn topic(&self) -> Option<&str> {
+        let words = [&self.topic_flag, &self.topic, &self.second_word].into_iter().flatten();
+        words.map(String::as_str).find(|word| !word.contains('%'))
+    }
+
     /// Returns the topic, and turns `-f` into `follow` or `format`.
     pub fn take_topic(&mut self) -> Result<String, CliError> {
         let words = [self.topic_flag.take(), self.topic.take(), self.second_word.take()].into_iter().flatten();
@@ -136,6 +142,9 @@ pub struct TopicCopyArgs {
     /// Write to the cluster of these brokers.
     #[arg(long, value_name = "HOST:PORT,...")]
     pub to_bootstrap: Option<String>,
+    /// The client.properties for the cluster to write to. The settings of the source are never used for another cluster.
+    #[arg(long, value_name = "FILE")]
+    pub to_command_config: Option<std::path::PathBuf>,
     /// Write to the cluster of this profile.
     #[arg(long, value_name = "PROFILE", conflicts_with = "to_bootstrap")]
     pub to_profile: Option<String>,

@@ -1,4 +1,4 @@
-//! The names that complete an argument: topics, groups and brokers of the cluster on the command line, profiles, and configs.
+//! The names that complete an argument: topics, groups, brokers and users of the cluster on the command line, profiles, and configs.
 
 use std::time::Duration;
 
@@ -7,6 +7,7 @@ use odradek_common::config::{self, ConfigDefinition, ConfigType, UpdateMode};
 use odradek_common::fs::RealFs;
 
 use crate::args::GlobalArgs;
+use crate::cluster::users;
 use crate::commands::Context;
 use crate::kafka::Cluster;
 
@@ -18,6 +19,7 @@ pub enum NameKind {
     Topic,
     Group,
     Broker,
+    User,
     Profile,
     Position,
     /// `topic/NAME` and the like.
@@ -39,6 +41,7 @@ impl NameKind {
             _ if placeholder.contains("TOPIC") => Self::Topic,
             _ if placeholder.contains("GROUP") => Self::Group,
             "ID" | "ID,..." if is_broker => Self::Broker,
+            "USER" => Self::User,
             "PROFILE" => Self::Profile,
             "WHERE" | "WHEN" => Self::Position,
             "WHAT" => Self::ConfigOwner,
@@ -53,7 +56,7 @@ impl NameKind {
 pub async fn list(kind: NameKind, typed: &str, earlier: &[String]) -> Vec<String> {
     let fixed = |names: &[&str]| names.iter().copied().map(str::to_owned).collect();
     let mut names = match kind {
-        NameKind::Topic | NameKind::Group | NameKind::Broker => of_cluster(kind, typed, earlier).await,
+        NameKind::Topic | NameKind::Group | NameKind::Broker | NameKind::User => of_cluster(kind, typed, earlier).await,
         NameKind::Profile => crate::profiles::names(&RealFs),
         NameKind::Position => fixed(&["earliest", "latest", "today", "yesterday"]),
         NameKind::ConfigOwner => match typed.split_once('/') {
@@ -111,10 +114,16 @@ fn assignments(typed: &str, earlier: &[String]) -> Vec<String> {
 
 async fn of_cluster(kind: NameKind, typed: &str, earlier: &[String]) -> Vec<String> {
     let Some(context) = typed_addresses(earlier).map(Context::new) else { return Vec::new() };
-    context.world.timeout(WITHIN, query(&context, kind, typed)).await.ok().flatten().unwrap_or_default()
+    let world = context.world.clone();
+    let names = async { query(&context.with_credentials().await.ok()?, kind, typed).await };
+    world.timeout(WITHIN, names).await.ok().flatten().unwrap_or_default()
 }
 
 async fn query(context: &Context, kind: NameKind, typed: &str) -> Option<Vec<String>> {
+    if kind == NameKind::User {
+        let users = users::list(&mut context.within(WITHIN).brokers().await.ok()?).await.ok()?;
+        return Some(users.into_keys().collect());
+    }
     let mut cluster = Cluster::new(&context.world, context.bootstrap().ok()?, WITHIN);
     let metadata = cluster.metadata(if kind == NameKind::Topic { None } else { Some(&[]) }).await.ok()?;
     Some(match kind {
@@ -133,7 +142,8 @@ async fn query(context: &Context, kind: NameKind, typed: &str) -> Option<Vec<Str
 fn typed_addresses(words: &[String]) -> Option<GlobalArgs> {
     let (mut kept, mut words) = (vec!["odradek".to_owned()], words.iter());
     while let Some(word) = words.next() {
-        if ["-b", "--bootstrap", "--broker-list", "--admin", "--profile"].iter().any(|flag| word.starts_with(flag)) {
+        let flags = ["-b", "--bootstrap", "--broker-list", "--admin", "--profile", "--command-config"];
+        if flags.iter().any(|flag| word.starts_with(flag)) {
             kept.push(word.clone());
             if word == "-b" || word.starts_with("--") && !word.contains('=') {
                 kept.push(expanded(words.next()?));
@@ -144,8 +154,11 @@ fn typed_addresses(words: &[String]) -> Option<GlobalArgs> {
     GlobalArgs::from_arg_matches(&matches).ok()
 }
 
-/// Shells pass `$BROKERS` to a completion as it was typed.
+/// Shells pass `$BROKERS` and `~/FILE` to a completion as they were typed.
 fn expanded(word: &str) -> String {
+    if let (Some(rest), Ok(home)) = (word.strip_prefix("~/"), std::env::var("HOME")) {
+        return format!("{home}/{rest}");
+    }
     let value = word.strip_prefix('$').and_then(|name| std::env::var(name.trim_matches(['{', '}'])).ok());
     value.unwrap_or_else(|| word.to_owned())
 }

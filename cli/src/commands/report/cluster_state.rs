@@ -12,6 +12,7 @@ use odradek_wire::{ListGroupsRequest, MetadataRequest};
 
 use super::archive::ReportPart;
 use super::nodes::{FoundCluster, FoundNode, NodeClient, check};
+use crate::credentials::ClientSettings;
 use crate::output::{Table, id, ids};
 
 /// Each file with the command that prints it.
@@ -28,8 +29,15 @@ const COMMANDS: &[(&str, &str)] = &[
     ("changes", "changes --since=-24h"),
 ];
 
-pub async fn collect(client: &NodeClient, cluster: &FoundCluster) -> Vec<ReportPart> {
-    let flags = &address_flags(cluster);
+pub async fn collect(
+    client: &NodeClient,
+    cluster: &FoundCluster,
+    settings: Option<&ClientSettings>,
+) -> Vec<ReportPart> {
+    let mut flags = address_flags(cluster);
+    let settings = settings.filter(|_| !flags.is_empty());
+    flags.extend(settings.map(|settings| format!("--command-config={}", settings.path.display())));
+    let flags = &flags;
     let outputs = join_all(COMMANDS.iter().map(|(file, command)| async move {
         ReportPart::new(format!("cluster/{file}.txt"), run(client, command, flags).await)
     }));

@@ -14,8 +14,8 @@ use super::local::LocalNode;
 use super::node_files::{self, LogWindow};
 use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use super::{ReportArgs, cluster_state};
-use crate::commands::Context;
-use crate::error::CliError;
+use crate::commands::{Context, denials};
+use crate::error::{CliError, Denial};
 use crate::output::{self, Table};
 
 const LOG_AGE_MAX: SignedDuration = SignedDuration::from_hours(24);
@@ -44,7 +44,7 @@ pub async fn execute(context: &Context, arguments: &ReportArgs) -> Result<(), Cl
     let window = LogWindow { since: time - LOG_AGE_MAX, bytes_max: LOG_BYTES_MAX / cluster.nodes.len().max(1) };
     let (of_nodes, state, stacks) = futures::join!(
         node_parts(&client, &cluster, &locals, window),
-        cluster_state::collect(&client, &cluster),
+        cluster_state::collect(&client, &cluster, context.client_settings()),
         stacks(&context.world, &cluster, arguments.stack_seconds, client.remaining(), interrupt),
     );
     let parts: Vec<ReportPart> = [of_nodes, state, stacks].into_iter().flatten().collect();
@@ -56,6 +56,12 @@ pub async fn execute(context: &Context, arguments: &ReportArgs) -> Result<(), Cl
         }
     }
     archive.add("README.txt", readme(&cluster, time, &missing).as_bytes())?;
+    if missing.iter().any(|part| Denial::is_permission(&part.reason)) {
+        let grant = denials::command(context, &format!("{} --operation alter", denials::OBSERVER));
+        output::note(&format!(
+            "parts are missing for lack of permissions; `{grant}` allows all, and also lets the user change ACLs"
+        ));
+    }
     let summary = ReportSummary { file: archive.path.display().to_string(), bytes: archive.finish()?, missing };
     output::print(context.global.output, &summary, |summary| {
         format!("wrote {} ({})\n{}", summary.file, output::bytes(summary.bytes), missing_text(&summary.missing))
@@ -69,15 +75,16 @@ async fn find_nodes(
 ) -> Result<(FoundCluster, Vec<LocalNode>), CliError> {
     let given = arguments.dir.as_deref().map(LocalNode::all_in).transpose()?;
     let mut seeds: Vec<NodeAddress> = given.iter().flatten().filter_map(LocalNode::address).collect();
-    let global = &context.global;
     // `--dir` names a cluster, as the other flags do, and so overrides the environment.
-    if given.is_none() || global.admin.is_some() || global.bootstrap.is_some() || global.profile.is_some() {
+    if given.is_none() || super::names_cluster(&context.global) {
         seeds.extend(nodes::seeds(context)?);
     }
     let mut cluster = nodes::discover(&context.world, seeds, limit).await;
     let locals = given.or_else(|| LocalNode::nearest(&cluster)).unwrap_or_default();
     if cluster.id.is_none() && locals.is_empty() {
-        return Err(cluster.unreachable("check the address, or name the cluster's directory with --dir"));
+        return Err(cluster
+            .unreachable(&context.world, "check the address, or name the cluster's directory with --dir")
+            .await);
     }
     for local in locals.iter().filter_map(LocalNode::address) {
         let unnamed = cluster.nodes.iter_mut().filter(|node| node.at.id.is_none() && node.at.address == local.address);
@@ -104,6 +111,9 @@ async fn node_parts(
     let absent = cluster.nodes.iter().filter_map(|node| {
         let problem = match &node.version {
             Ok(Some(_)) => return None,
+            Ok(None) if !client.world.dialers.brokers.is_plaintext() => {
+                "returns no diagnostics: the user lacks ALTER on the cluster, or it runs an older version or Apache Kafka"
+            }
             Ok(None) => "has no diagnostics: it runs an older version, or Apache Kafka",
             Err(problem) => problem,
         };

@@ -60,6 +60,9 @@ struct LevelEntry {
 pub async fn execute(context: &Context, arguments: &LogLevelArgs) -> Result<(), CliError> {
     let client = &NodeClient::new(&context.world, context.global.timeout);
     let cluster = nodes::discover(&context.world, nodes::seeds(context)?, context.global.timeout / 4).await;
+    if cluster.id.is_none() {
+        return Err(cluster.unreachable(&context.world, "check the address").await);
+    }
     let nodes = select(&cluster, &arguments.node)?;
     let before = join_all(nodes.iter().map(|node| async move {
         node.version.clone().map_err(io::Error::other)?;
@@ -85,9 +88,6 @@ pub async fn execute(context: &Context, arguments: &LogLevelArgs) -> Result<(), 
 }
 
 fn select<'a>(cluster: &'a FoundCluster, ids: &[i32]) -> Result<Vec<&'a FoundNode>, CliError> {
-    if cluster.id.is_none() {
-        return Err(cluster.unreachable("check the address"));
-    }
     let known: Vec<i32> = cluster.nodes.iter().filter_map(|node| node.at.id).collect();
     if let Some(id) = ids.iter().find(|id| !known.contains(id)) {
         return Err(CliError::new(

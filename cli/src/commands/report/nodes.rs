@@ -16,11 +16,14 @@ use odradek_node::diagnostics::{NodeIdentity, NodeQuery, NodeRole};
 use odradek_node::{Connection, World};
 use odradek_wire::{ApiKey, ApiVersionsRequest, DescribeClusterRequest, DescribeClusterResponse, Request, own};
 
+use crate::cluster::identity::wrong_protocol;
 use crate::commands::Context;
-use crate::error::CliError;
+use crate::error::{CliError, Denial};
 
 /// The first version of DescribeCluster that lists fenced brokers.
 const WITH_FENCED: i16 = 2;
+/// The longest delay of an error for the sake of its cause.
+const DIAGNOSIS_MAX: Duration = Duration::from_secs(1);
 
 /// An address at which a node is expected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -49,6 +52,8 @@ pub struct FoundCluster {
     pub id: Option<String>,
     /// Controllers first, by id.
     pub nodes: Vec<FoundNode>,
+    /// The error of a node that refused the connection or the login.
+    refusal: Option<(Denial, String)>,
 }
 
 /// The addresses of the flags, the environment or the profile.
@@ -63,13 +68,15 @@ pub fn seeds(context: &Context) -> Result<Vec<NodeAddress>, CliError> {
 pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -> FoundCluster {
     let client = NodeClient::new(world, limit);
     let (mut expected, mut asked, mut answers) = (BTreeSet::from_iter(seeds), BTreeSet::new(), BTreeMap::new());
-    let (mut pending, mut cluster_id) = (FuturesUnordered::new(), None);
+    let (mut pending, mut cluster_id, mut refusal) = (FuturesUnordered::new(), None, None);
     loop {
         for node in expected.iter().filter(|node| asked.insert((node.role, node.address.clone()))) {
             let (node, client) = (node.clone(), &client);
             pending.push(async move { (client.introduce(&node).await, node) });
         }
         let Some((response, node)) = pending.next().await else { break };
+        let refused = response.as_ref().err().and_then(|error| CliError::of_refused(error));
+        refusal = refusal.or(refused.and_then(|error| Some((error.denial?, error.message))));
         let answer = response.map_err(|error| format!("does not respond at {}: {error}", node.address));
         let answer = answer.and_then(|response| {
             if *cluster_id.get_or_insert_with(|| response.cluster_id.to_string()) != *response.cluster_id {
@@ -82,7 +89,7 @@ pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -
         });
         answers.insert((node.role, node.address), answer);
     }
-    FoundCluster { id: cluster_id, nodes: merge(&expected, &answers) }
+    FoundCluster { id: cluster_id, nodes: merge(&expected, &answers), refusal }
 }
 
 fn named_nodes(
@@ -151,7 +158,7 @@ impl NodeClient {
     }
 
     pub async fn query(&self, node: &NodeAddress, query: NodeQuery) -> io::Result<Bytes> {
-        let response = self.describe_cluster(node, WITH_FENCED, query).await?;
+        let response = self.describe_cluster(node, WITH_FENCED, Some(query)).await?;
         let answer = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
         answer.cloned().ok_or_else(|| io::Error::other("the node's version has no diagnostics"))
     }
@@ -168,19 +175,23 @@ impl NodeClient {
         })?;
         let served = versions.api_keys.iter().find(|api| api.api_key == ApiKey::DescribeCluster.code());
         let served = served.ok_or_else(|| io::Error::other("DescribeCluster is not served"))?;
-        self.describe_cluster(node, served.max_version.min(WITH_FENCED), NodeQuery::Identity).await
+        let version = served.max_version.min(WITH_FENCED);
+        match self.describe_cluster(node, version, Some(NodeQuery::Identity)).await {
+            Err(error) if Denial::is_permission(&error.to_string()) => self.describe_cluster(node, version, None).await,
+            response => response,
+        }
     }
 
     async fn describe_cluster(
         &self,
         node: &NodeAddress,
         version: i16,
-        query: NodeQuery,
+        query: Option<NodeQuery>,
     ) -> io::Result<DescribeClusterResponse> {
         let request = DescribeClusterRequest {
             endpoint_type: node.role.endpoint_type(),
             include_fenced_brokers: version >= WITH_FENCED && node.role == NodeRole::Broker,
-            unknown_tagged_fields: vec![query.field()],
+            unknown_tagged_fields: query.into_iter().map(|query| query.field()).collect(),
             ..Default::default()
         };
         let response = self.call(&node.address, version, &request).await?;
@@ -194,12 +205,21 @@ pub fn check(error_code: i16, message: Option<&str>) -> io::Result<()> {
     if error_code == 0 {
         return Ok(());
     }
-    Err(io::Error::other(message.unwrap_or(ErrorCode::from_code(error_code).name()).replace(char::is_control, " ")))
+    let name = ErrorCode::from_code(error_code).name();
+    let message = message.filter(|_| !Denial::is_permission(name)).unwrap_or(name);
+    Err(io::Error::other(message.replace(char::is_control, " ")))
 }
 
 impl FoundCluster {
     /// The error for a cluster of which no node responds.
-    pub fn unreachable(&self, remedy: &str) -> CliError {
+    pub async fn unreachable(&self, world: &World, remedy: &str) -> CliError {
+        if let Some((denial, message)) = &self.refusal {
+            return CliError::denied(*denial, message);
+        }
+        let addresses: Vec<_> = self.nodes.iter().map(|node| node.at.address.clone()).collect();
+        if let Ok(Some(error)) = world.timeout(DIAGNOSIS_MAX, wrong_protocol(world, &addresses)).await {
+            return error;
+        }
         let problem =
             self.nodes.iter().find_map(|node| Some(format!("a {} {}", node.at.role, node.version.as_ref().err()?)));
         CliError::unreachable(format!("no node responds ({}); {remedy}", problem.unwrap_or_default()))

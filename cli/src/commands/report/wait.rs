@@ -8,6 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_node::diagnostics::{NodeIdentity, NodeQuery, NodeRole};
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
@@ -16,6 +17,7 @@ use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataRespons
 use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataRequest, MetadataResponse};
 
 use super::nodes::{NodeAddress, NodeClient, check};
+use crate::cluster::identity::wrong_protocol;
 use crate::commands::Context;
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -26,14 +28,30 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Kafka's `ConfigResource.Type`.
 const TOPIC_RESOURCE: i8 = 2;
 
-pub async fn execute(context: &Context) -> Result<(), CliError> {
-    let (brokers, timeout) = (BTreeSet::from_iter(context.target()?.addresses.brokers), context.global.timeout);
+pub async fn execute(context: &Context, in_sync: bool) -> Result<(), CliError> {
+    let brokers = context.target()?.addresses.brokers;
     if brokers.is_empty() {
         return Err(CliError::usage("name the brokers to wait for with --bootstrap HOST:PORT,..."));
     }
+    let mismatch = async {
+        context.world.sleep(PAUSE_MAX).await;
+        wrong_protocol(&context.world, &brokers).await
+    };
+    tokio::select! {
+        biased;
+        result = wait(context, brokers.iter().cloned().collect(), in_sync) => result,
+        Some(error) = mismatch => Err(error),
+    }
+}
+
+async fn wait(context: &Context, brokers: BTreeSet<HostPort>, in_sync: bool) -> Result<(), CliError> {
+    let timeout = context.global.timeout;
     let client = NodeClient::new(&context.world, timeout);
     let mut obstacle = None;
-    while let Err(error) = check_cluster(&client, &brokers).await {
+    while let Err(error) = check_cluster(&client, &brokers, in_sync).await {
+        if error.denial.is_some() {
+            return Err(error);
+        }
         if client.remaining().is_zero() {
             // The deadline has cut the last attempt short, so the one before it names the cause.
             let CliError { exit, message, .. } = obstacle.unwrap_or(error);
@@ -49,11 +67,13 @@ pub async fn execute(context: &Context) -> Result<(), CliError> {
     output::print(context.global.output, &serde_json::json!({ "ready": true }), |_| String::new())
 }
 
-async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>) -> Result<(), CliError> {
+async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>, in_sync: bool) -> Result<(), CliError> {
     let request = &MetadataRequest { topics: None, ..Default::default() };
     let views = try_join_all(brokers.iter().map(|address| async move {
-        let silent =
-            |error| CliError::new(Exit::Unreachable, format!("the broker at {address} does not respond: {error}"));
+        let silent = |error: io::Error| {
+            let message = format!("the broker at {address} does not respond: {error}");
+            CliError::of_refused(&error).unwrap_or_else(|| CliError::new(Exit::Unreachable, message))
+        };
         client.call(address, 9, request).await.map_err(silent)
     }));
     let views = views.await?;
@@ -68,7 +88,7 @@ async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>) -> Res
         if let Some(problem) = problem {
             return Err(CliError::failed(problem));
         }
-        check_partitions(client, address, view).await.map_err(|error| CliError::failed(error.to_string()))?;
+        check_partitions(client, address, view, in_sync).await.map_err(|error| CliError::failed(error.to_string()))?;
     }
     let quorum = try_join_all(brokers.iter().map(|address| check_quorum(client, address))).await;
     quorum.map(drop).map_err(|error| CliError::failed(format!("a broker reaches no active controller: {error}")))
@@ -81,10 +101,18 @@ async fn broker_id(client: &NodeClient, address: &HostPort) -> Option<i32> {
     serde_json::from_slice(&answer).ok().map(|identity: NodeIdentity| identity.node_id)
 }
 
-async fn check_partitions(client: &NodeClient, broker: &HostPort, view: &MetadataResponse) -> io::Result<()> {
+async fn check_partitions(
+    client: &NodeClient,
+    broker: &HostPort,
+    view: &MetadataResponse,
+    in_sync: bool,
+) -> io::Result<()> {
     let leaderless = view.topics.iter().flat_map(|topic| names(topic, |partition| partition.leader_id < 0));
     refuse_any(leaderless, "no leader")?;
     let is_short = |partition: &MetadataResponsePartition| partition.isr_nodes.len() < partition.replica_nodes.len();
+    if in_sync {
+        return refuse_any(view.topics.iter().flat_map(|topic| names(topic, is_short)), "replicas out of sync");
+    }
     let short: Vec<_> = view.topics.iter().filter(|topic| topic.partitions.iter().any(is_short)).collect();
     let resources = short.iter().map(|topic| DescribeConfigsResource {
         resource_type: TOPIC_RESOURCE,
@@ -108,7 +136,9 @@ async fn check_quorum(client: &NodeClient, broker: &HostPort) -> io::Result<()> 
     let response = client.call(broker, 0, &DescribeQuorumRequest { topics: vec![topic], ..Default::default() }).await?;
     let of_partitions =
         response.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.error_code);
-    of_partitions.chain([response.error_code]).try_for_each(|code| check(code, None))
+    // A user without the permission cannot check the quorum, and still needs the rest of the answer.
+    let is_known = |code: &i16| ErrorCode::from_code(*code) != ErrorCode::ClusterAuthorizationFailed;
+    of_partitions.chain([response.error_code]).filter(is_known).try_for_each(|code| check(code, None))
 }
 
 fn names(

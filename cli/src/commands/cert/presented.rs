@@ -1,0 +1,86 @@
+//! Reads the certificates that running nodes present, by a handshake with each.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::config::{HostPort, StoreFormat, TlsSettings, TrustStoreSettings};
+use odradek_node::World;
+use odradek_node::security::tls::{HandshakeError, HandshakeFailure, TlsConnector};
+use odradek_tls::Certificate;
+
+use super::directory::CertificateDirectory;
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::kafka::Cluster;
+
+/// The longest wait for one node.
+const NODE_MAX: Duration = Duration::from_secs(5);
+
+pub struct PresentedCertificate {
+    pub address: HostPort,
+    pub certificate: Result<Arc<Certificate>, io::Error>,
+}
+
+impl PresentedCertificate {
+    /// Whether the node has a certificate that clients refuse, such as an expired one.
+    pub fn is_untrusted(&self) -> bool {
+        let failure = self.certificate.as_ref().err().and_then(HandshakeError::of);
+        failure.is_some_and(|failure| failure.kind == HandshakeFailure::Certificate)
+    }
+}
+
+pub struct CertificateProbe {
+    world: World,
+    connector: TlsConnector,
+    addresses: BTreeSet<HostPort>,
+}
+
+impl CertificateProbe {
+    /// `None` if no cluster is chosen, or if its settings use no TLS.
+    pub async fn new(context: &Context, directory: Option<&CertificateDirectory>) -> Result<Option<Self>, CliError> {
+        let global = &context.global;
+        let is_named = [&global.bootstrap, &global.admin, &global.profile].iter().any(|flag| flag.is_some());
+        if !is_named && global.command_config.is_none() && context.target().is_err() {
+            return Ok(None);
+        }
+        let context = context.within(NODE_MAX).with_credentials().await?;
+        let of_directory = directory.filter(|_| is_named).map(|directory| {
+            let trust_store =
+                TrustStoreSettings::File { path: directory.authority_path(), format: StoreFormat::Pem, password: None };
+            TlsSettings { trust_store, ..Default::default() }
+        });
+        let own = context.client_settings().and_then(|settings| settings.security.tls.clone());
+        let has_own = own.is_some();
+        let Some(settings) = own.or(of_directory) else { return Ok(None) };
+        let connector = TlsConnector::load(&context.world, "cert", &settings)
+            .map_err(|error| CliError::failed(error.to_string()))?;
+        let named = context.target()?.addresses;
+        let mut addresses = BTreeSet::from_iter(named.brokers.iter().chain(&named.controllers).cloned());
+        // An expired certificate prevents the search, and the named addresses then show that.
+        let mut cluster = Cluster::new(&context.world, named.brokers.clone(), NODE_MAX);
+        if has_own && cluster.refresh_brokers().await.is_ok() {
+            addresses.extend(cluster.addresses.into_values());
+            if named.controllers.is_empty() {
+                let controllers = context.brokers().await?.configured_controllers().await.ok().flatten();
+                addresses.extend(controllers.into_iter().flat_map(|found| found.addresses));
+            }
+        }
+        Ok(Some(Self { world: context.world, connector, addresses }))
+    }
+
+    pub async fn read(&self) -> Vec<PresentedCertificate> {
+        join_all(self.addresses.iter().map(|address| async move {
+            PresentedCertificate { address: address.clone(), certificate: self.read_one(address).await }
+        }))
+        .await
+    }
+
+    async fn read_one(&self, HostPort { host, port }: &HostPort) -> io::Result<Arc<Certificate>> {
+        let socket = self.world.timeout(NODE_MAX, self.world.net.connect(host, *port)).await??;
+        let (_, peer) = self.connector.connect(&self.world, socket, host, NODE_MAX).await?;
+        peer.certificate.ok_or_else(|| io::Error::other("the node presents no certificate"))
+    }
+}

@@ -1,0 +1,188 @@
+//! Completes the error of a refused connection, login or permission with its remedy.
+//!
+//! A broker's error names only a kind of resource. The command line has the names, so the suggested grant follows from it.
+
+use super::Context;
+use super::report::ReportCommand;
+use crate::args::{
+    AclCommand, BrokerCommand, Command, ConfigCommand, ConfigOwner, ConfigOwnerKind, GroupCommand, PerfCommand,
+    QuorumCommand, QuotaCommand, RecordsCommand, TokenCommand, TopicCommand, TxnCommand, UserCommand,
+};
+use crate::error::{CliError, Denial};
+use crate::output::quote;
+
+/// The rights of the commands that survey a whole cluster.
+pub const OBSERVER: &str = "--observer --cluster --topic '*' --group '*' --transactional-id '*'";
+const GRANT: &str = "odradek acl grant";
+
+/// `grant` has the flags of `odradek acl grant`. An error with a remedy stays as it is.
+pub fn explain(context: &Context, mut error: CliError, grant: &str) -> CliError {
+    let path = context.client_settings().map(|settings| settings.path.display());
+    let remedy = match (error.denial, path) {
+        _ if error.message.contains(GRANT) || error.message.contains("--command-config") => return error,
+        (None, _) => return error,
+        (Some(Denial::Permission), _) => format!("an administrator can allow it: `{}`", command(context, grant)),
+        (Some(_), Some(path)) => format!("the settings are in {path} (--command-config)"),
+        (Some(_), None) => "give the cluster's client.properties with --command-config FILE".to_owned(),
+    };
+    error.message = format!("{}; {remedy}", error.message.trim_end_matches('.'));
+    error
+}
+
+/// The command that grants these rights to the user of the context.
+pub fn command(context: &Context, grant: &str) -> String {
+    let is_anonymous = context.client_settings().is_none_or(|settings| {
+        settings.security.sasl.is_none() && settings.security.tls.as_ref().is_none_or(|tls| tls.key_store.is_none())
+    });
+    let user = match context.user() {
+        Some(user) => super::acl::word_for(&format!("User:{user}")),
+        None if is_anonymous => "ANONYMOUS".to_owned(),
+        None => "USER".to_owned(),
+    };
+    format!("{GRANT} {user} {grant}")
+}
+
+/// The flags of `odradek acl grant` that allow a command.
+pub fn needed_grant(command: &Command) -> String {
+    let cluster = |operations: &str| format!("--operation {operations} --cluster");
+    match command {
+        Command::Produce(produce) => format!("--producer {}", topics([produce.topic()])),
+        Command::Perf(PerfCommand::Produce(perf)) => format!("--producer {}", topics([&perf.topic])),
+        Command::Perf(PerfCommand::Consume(perf)) => format!("--operation read {}", topics([&perf.topic])),
+        Command::Perf(PerfCommand::E2e(perf)) => format!("--operation read,write {}", topics([&perf.topic])),
+        Command::Consume(consume) => match &consume.group {
+            Some(group) => format!("--consumer {} {}", topics(consume.topic()), named("group", [group])),
+            None => format!("--operation read {}", topics(consume.topic())),
+        },
+        Command::Records(RecordsCommand::Delete(delete)) => format!("--operation delete {}", topics([&delete.topic])),
+        Command::Topic(command) => of_topic(command),
+        Command::Group(command) => of_group(command),
+        Command::Config(ConfigCommand::Get { of, .. }) => format!("--observer {}", owner(of)),
+        Command::Config(ConfigCommand::Set { of, .. } | ConfigCommand::Unset { of, .. }) => {
+            format!("--operation describe,alter-configs {}", owner(of))
+        }
+        Command::Txn(TxnCommand::Describe { ids }) => {
+            format!("--operation describe {}", named("transactional-id", ids))
+        }
+        Command::Txn(TxnCommand::Fence { ids, .. }) => format!("--transactional {}", named("transactional-id", ids)),
+        Command::Txn(TxnCommand::FindHanging(find)) => {
+            format!("--operation read {} --transactional-id '*' --operation describe", topics(&find.topic))
+        }
+        Command::Txn(TxnCommand::Abort(abort)) => {
+            format!("--operation alter,read --cluster {}", topics([&abort.topic]))
+        }
+        Command::Undo(_) => "--operation describe,alter-configs,read --cluster --topic TOPIC --group GROUP".to_owned(),
+        Command::Broker(BrokerCommand::List | BrokerCommand::Describe { .. } | BrokerCommand::LogDirs { .. })
+        | Command::Broker(BrokerCommand::Wait { .. })
+        | Command::Quorum(QuorumCommand::Status | QuorumCommand::Features { set: None, .. })
+        | Command::Acl(AclCommand::List(_) | AclCommand::Check(_))
+        | Command::User(UserCommand::List | UserCommand::Describe { .. })
+        | Command::Quota(QuotaCommand::List | QuotaCommand::Check { .. })
+        | Command::Report(ReportCommand::Wait { .. }) => "--observer --cluster".to_owned(),
+        Command::Acl(_) | Command::User(_) | Command::Quorum(_) => cluster("alter"),
+        Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
+        Command::Quota(_) => cluster("alter-configs"),
+        Command::Report(ReportCommand::LogLevel(_)) => cluster("describe,alter-configs"),
+        Command::Broker(_) | Command::Elect(_) | Command::Reassign(_) => {
+            "--operation alter,alter-configs --cluster --topic '*'".to_owned()
+        }
+        Command::Token(TokenCommand::Create(create)) => {
+            format!("--operation create-tokens {}", named("user-principal", &create.owner))
+        }
+        _ => OBSERVER.to_owned(),
+    }
+}
+
+fn of_topic(command: &TopicCommand) -> String {
+    let (operations, names) = match command {
+        TopicCommand::Create(create) => ("create,describe", topics([&create.topic])),
+        TopicCommand::Alter(alter) if alter.replication_factor.is_some() => {
+            ("alter", format!("--cluster {}", topics([&alter.topic])))
+        }
+        TopicCommand::Alter(alter) => ("alter", topics([&alter.topic])),
+        TopicCommand::Delete(delete) => ("delete", topics(&delete.topics)),
+        TopicCommand::Describe { topics: names } => ("describe,describe-configs", topics(names)),
+        TopicCommand::List(list) => ("describe", format!("--cluster {}", topics(&list.topics))),
+        TopicCommand::Offsets { topic, .. } => ("describe", topics([topic])),
+        TopicCommand::Producers { topic, .. } => ("read", topics([topic])),
+        TopicCommand::Copy(copy) => ("read,describe-configs", topics([&copy.source])),
+    };
+    format!("--operation {operations} {names}")
+}
+
+fn of_group(command: &GroupCommand) -> String {
+    let (operations, groups, of_topics) = match command {
+        GroupCommand::List(list) => ("describe", named("group", &list.pattern), None),
+        GroupCommand::Lag(lag) => ("describe", named("group", &lag.groups), Some(Vec::new())),
+        GroupCommand::Describe(describe) => ("describe", named("group", &describe.groups.groups), Some(Vec::new())),
+        GroupCommand::Why { group, .. } => ("describe", named("group", [group]), Some(Vec::new())),
+        GroupCommand::Members { group } => ("describe", named("group", [group]), None),
+        GroupCommand::RemoveMembers { group, .. } => ("read", named("group", [group]), None),
+        GroupCommand::ResetOffsets(reset) => ("read", named("group", &reset.groups.groups), Some(reset.topic.clone())),
+        GroupCommand::Delete { groups, .. } => ("delete", named("group", groups), None),
+        GroupCommand::DeleteOffsets { group, topic } => ("delete,read", named("group", [group]), Some(topic.clone())),
+    };
+    let of_topics = of_topics.map(|all| format!(" {}", topics(all.iter().map(|one| &one.topic))));
+    format!("--operation {operations} {groups}{}", of_topics.unwrap_or_default())
+}
+
+fn owner(owner: &ConfigOwner) -> String {
+    match owner.kind {
+        ConfigOwnerKind::Topic => topics([&owner.name]),
+        ConfigOwnerKind::Group => named("group", [&owner.name]),
+        ConfigOwnerKind::Broker | ConfigOwnerKind::ClientMetrics => "--cluster".to_owned(),
+    }
+}
+
+pub fn topics(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    named("topic", names)
+}
+
+/// A flag for each name, and for all resources without names. An ACL knows only prefixes, so a pattern ends at its first wildcard.
+fn named(flag: &str, names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+    let word = |name: &str| name.split_once(['*', '?']).map_or(name.to_owned(), |(prefix, _)| format!("{prefix}*"));
+    let flags: Vec<_> = names.into_iter().map(|name| format!("--{flag} {}", quote(&word(name.as_ref())))).collect();
+    if flags.is_empty() { format!("--{flag} '*'") } else { flags.join(" ") }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+    use crate::args::Args;
+
+    fn grant_for(line: &str) -> String {
+        needed_grant(&Args::parse_from(format!("odradek {line}").split(' ')).command)
+    }
+
+    #[test]
+    fn a_grant_names_the_resources_of_the_command() {
+        for (line, expected) in [
+            ("produce orders", "--producer --topic orders"),
+            ("consume orders --group billing", "--consumer --topic orders --group billing"),
+            ("consume -f %s orders", "--operation read --topic orders"),
+            ("topic delete a test-?-*", "--operation delete --topic a --topic 'test-*'"),
+            ("config set broker/1 a=b", "--operation describe,alter-configs --cluster"),
+            ("group lag", "--operation describe --group '*' --topic '*'"),
+        ] {
+            assert_eq!(grant_for(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn every_suggested_grant_is_a_valid_command() {
+        let lines = "status|undo|produce t|consume t|consume t --group g|perf e2e t|records delete t --before 5|topic list|\
+            topic create t|topic alter t -r 2|topic describe t|topic copy a b|group list|group delete g|group why g|\
+            group delete-offsets g --topic t|config get topic/t|config get brokers|config unset group/g a|txn list|\
+            txn describe x|txn fence x|txn find-hanging|broker fence 1|quorum status|elect preferred --all|log-level|\
+            user delete a|acl list|quota remove --user a|token create --owner a";
+        for line in lines.split('|') {
+            let grant = format!("odradek acl grant alice {}", grant_for(line).replace('\'', ""));
+            let Command::Acl(AclCommand::Grant(grant)) = Args::parse_from(grant.split(' ')).command else {
+                panic!("{grant} is no grant")
+            };
+            super::super::acl::rights::expand(&grant.rights, &grant.resources).expect(line);
+        }
+    }
+}

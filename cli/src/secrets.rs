@@ -1,0 +1,158 @@
+//! Passwords from a prompt, a file or the generator, and files that only their owner can read.
+//!
+//! No password is an argument of a command: every user of a machine can read those.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use odradek_common::security::Secret;
+use rustix::termios::{self, LocalModes, OptionalActions};
+
+use crate::error::CliError;
+use crate::input::read_stream;
+
+const PASSWORD_BYTES_MAX: u64 = 4096;
+
+/// 160 random bits in 32 letters and digits, which need no escapes in any format.
+pub fn generate_password() -> Secret {
+    const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
+    let letters = odradek_sasl::random_bytes::<32>().map(|byte| char::from(LETTERS[usize::from(byte) % LETTERS.len()]));
+    Secret::new(String::from_iter(letters))
+}
+
+/// Reads a password from a file with one line. The path `-` stands for standard input.
+pub fn read_password(path: &Path) -> Result<Secret, CliError> {
+    if path == Path::new("-") && io::stdin().is_terminal() {
+        return ask_for_password();
+    }
+    password_of(&read_stream(path, PASSWORD_BYTES_MAX)?)
+}
+
+/// Asks twice at the terminal, without echo.
+pub fn ask_for_password() -> Result<Secret, CliError> {
+    let stdin = io::stdin();
+    let usual = termios::tcgetattr(&stdin).map_err(io::Error::from)?;
+    let mut silent = usual.clone();
+    silent.local_modes.remove(LocalModes::ECHO);
+    silent.local_modes.insert(LocalModes::ECHONL);
+    termios::tcsetattr(&stdin, OptionalActions::Now, &silent).map_err(io::Error::from)?;
+    let ask = |prompt: &str| {
+        write!(io::stderr(), "{prompt}")?;
+        let mut line = String::new();
+        stdin.lock().take(PASSWORD_BYTES_MAX).read_line(&mut line)?;
+        password_of(&line)
+    };
+    let answers = ask("New password: ").and_then(|first| Ok((first, ask("Repeat it: ")?)));
+    termios::tcsetattr(&stdin, OptionalActions::Now, &usual).map_err(io::Error::from)?;
+    match answers? {
+        (first, second) if first == second => Ok(first),
+        _ => Err(CliError::usage("the two passwords differ; nothing is changed")),
+    }
+}
+
+fn password_of(text: &str) -> Result<Secret, CliError> {
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(CliError::usage("the password is empty; --generate makes one")),
+        line if line.contains(char::is_control) => {
+            Err(CliError::usage("a password is one line, without tabs or other control characters"))
+        }
+        line => Ok(Secret::new(line)),
+    }
+}
+
+/// A complete file under a temporary name, with mode 0600. It is removed unless it is published.
+pub struct StagedFile {
+    file: File,
+    temporary: PathBuf,
+    path: PathBuf,
+}
+
+impl StagedFile {
+    pub fn write(path: &Path, text: &str) -> Result<Self, CliError> {
+        // A symbolic link stays, and its target is replaced.
+        let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+        if fs::metadata(&path).is_ok_and(|old| !old.is_file()) {
+            return Err(CliError::usage(format!("{} is not a regular file; name one", path.display())));
+        }
+        let mut temporary = path.clone().into_os_string();
+        temporary.push(format!(".{:08x}.tmp", u32::from_le_bytes(odradek_sasl::random_bytes())));
+        let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
+        let file = file.map_err(|error| file_error(&path, &error))?;
+        let mut staged = Self { file, temporary: temporary.into(), path };
+        let written = staged.file.write_all(text.as_bytes()).and_then(|()| staged.file.sync_all());
+        written.map_err(|error| file_error(&staged.path, &error))?;
+        Ok(staged)
+    }
+
+    /// Lets everybody read the file.
+    pub fn public(self) -> Result<Self, CliError> {
+        let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
+        self.file.set_permissions(mode).map_err(|error| file_error(&self.path, &error))?;
+        Ok(self)
+    }
+
+    /// Copies the owner and the mode of the file that this one replaces, so that its reader can read the new one.
+    pub fn like_predecessor(self) -> Result<Self, CliError> {
+        if let Ok(old) = fs::metadata(&self.path) {
+            std::os::unix::fs::fchown(&self.file, Some(old.uid()), Some(old.gid()))
+                .and_then(|()| self.file.set_permissions(old.permissions()))
+                .map_err(|error| file_error(&self.path, &error))?;
+        }
+        Ok(self)
+    }
+
+    /// Replaces the file at its path in one step.
+    pub fn publish(self) -> Result<(), CliError> {
+        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::rename(&self.temporary, &self.path)
+            .and_then(|()| File::open(dir)?.sync_all())
+            .map_err(|error| file_error(&self.path, &error))
+    }
+
+    /// Leaves the file under its temporary name, and returns that.
+    pub fn keep(mut self) -> PathBuf {
+        std::mem::take(&mut self.temporary)
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+fn file_error(path: &Path, error: &io::Error) -> CliError {
+    CliError::failed(format!("{} cannot be written: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_is_one_line_with_its_blanks() {
+        assert_eq!(password_of(" a b \r\n").expect("valid").expose(), " a b ");
+        for text in ["", "\n", "a\nb\n", "a\tb"] {
+            assert!(password_of(text).is_err(), "{text:?}");
+        }
+        assert_ne!(generate_password(), generate_password());
+    }
+
+    #[test]
+    fn a_file_appears_whole_and_private_or_not_at_all() {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let path = dir.path().join("secret");
+        drop(StagedFile::write(&path, "one").expect("staged"));
+        assert_eq!(fs::read_dir(&dir).expect("listed").count(), 0);
+        StagedFile::write(&path, "two").and_then(StagedFile::publish).expect("published");
+        assert_eq!(fs::metadata(&path).expect("a file").mode() & 0o777, 0o600);
+        fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o640)).expect("changed");
+        let staged = StagedFile::write(&path, "three").and_then(StagedFile::like_predecessor).expect("staged");
+        assert_eq!(fs::read_to_string(&path).expect("read"), "two");
+        staged.publish().expect("published");
+        assert_eq!(fs::read_to_string(&path).expect("read"), "three");
+        assert_eq!(fs::metadata(&path).expect("a file").mode() & 0o777, 0o640);
+    }
+}
