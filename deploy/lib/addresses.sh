@@ -1,12 +1,15 @@
 # shellcheck shell=bash
 # Reads the nodes' addresses from their server.properties, and checks their ports. Part of deploy/cluster.
 
-declare dir port pid
+declare dir port pid secure internal_port_offset
 
 host=127.0.0.1
 
 # By node: HOST:PORT of the first listener, HOST:PORT of the metrics, and odradek.logging.file. The last two may be empty.
+# The address of a secure cluster's broker is that of its listener CLIENTS.
 declare -A address_of metrics_of log_file_of
+# By node: HOST:PORT of the listener CLIENTS, of all listeners with blanks, and the hosts for its certificate, each after a comma.
+declare -A clients_of listeners_of hosts_of
 
 default_port() { # NODE
     case $1 in
@@ -34,23 +37,45 @@ set_property() { # FILE NAME=VALUE: replaces the file's lines for NAME
     printf '%s\n' "${kept[@]}" "$2" >"$file"
 }
 
-# Fills the three tables for a node. A node without a file gets the defaults.
+# Fills the tables for a node. A node without a file gets the defaults.
 read_addresses() { # NODE
-    local file=$dir/$1/server.properties line value default
+    local file=$dir/$1/server.properties line value default listeners='' advertised='' items item
     default=$(default_port "$1")
     address_of[$1]=$host:$default metrics_of[$1]=$host:$((default + 200)) log_file_of[$1]=
-    [[ -r $file ]] || return 0
+    clients_of[$1]='' listeners_of[$1]='' hosts_of[$1]=''
+    if [[ ! -r $file ]]; then
+        [[ $secure != 1 || $1 != broker-* ]] || listeners_of[$1]=$host:$((default + internal_port_offset))
+        return 0
+    fi
     metrics_of[$1]=
     # shellcheck disable=SC2162 # As in a .properties file, a backslash escapes a character or continues the line.
     while read line || [[ -n $line ]]; do
         [[ $line =~ ^([a-z.]+)[[:blank:]]*[=:]?[[:blank:]]*(.*)$ ]] || continue
         value=${BASH_REMATCH[2]}
         case ${BASH_REMATCH[1]} in
-        listeners) address_of[$1]=$(reachable "${value#*://}") ;;
+        listeners) listeners=$value address_of[$1]=$(reachable "${value#*://}") ;;
+        advertised.listeners) advertised=$value ;;
         odradek.metrics.listener) metrics_of[$1]=$(reachable "$value") ;;
         odradek.logging.file) log_file_of[$1]=$value ;;
         esac
     done < <(plain_text "$file")
+    if [[ $listeners == *,* ]]; then
+        IFS=', ' read -r -a items <<<"$listeners"
+        for item in "${items[@]}"; do
+            value=$(reachable "${item#*://}")
+            listeners_of[$1]+=" $value"
+            [[ ${item^^} != CLIENTS://* ]] || clients_of[$1]=$value
+        done
+    fi
+    ((secure)) || return 0
+    address_of[$1]=${clients_of[$1]:-${address_of[$1]}}
+    IFS=', ' read -r -a items <<<"$listeners${advertised:+,$advertised}"
+    for item in "${items[@]#*://}"; do
+        case ${item%:*} in
+        '' | 0.0.0.0 | '[::]') hosts_of[$1]+=,$HOSTNAME ;;
+        *) hosts_of[$1]+=,${item%:*} ;;
+        esac
+    done
 }
 
 # Prints the first address of a list, with the loopback address in place of "all interfaces".
@@ -64,8 +89,9 @@ reachable() { # HOST:PORT,...
 
 # The process `pid` keeps the address of its start, even if its file has changed since.
 use_started_address() { # NODE
-    local started address
-    { read -r started address <"$dir/$1/address"; } 2>/dev/null || return 0
+    local started address clients
+    { read -r started address clients <"$dir/$1/address"; } 2>/dev/null || return 0
+    ((!secure)) || address=${clients:-$address}
     if [[ $started == "$pid" ]]; then address_of[$1]=$address; fi
 }
 
@@ -97,10 +123,13 @@ listens() { # HOST:PORT SOCKETS
 }
 
 check_ports() { # NODE...
-    local node busy='' sockets
+    local node busy='' sockets other
     sockets=$(listening_sockets)
     for node in "$@"; do
         if listens "${address_of[$node]}" "$sockets"; then busy+=", ${address_of[$node]##*:} (for $node)"; fi
+        for other in ${listeners_of[$node]}; do
+            if [[ $other != "${address_of[$node]}" ]] && listens "$other" "$sockets"; then busy+=", ${other##*:} (for $node)"; fi
+        done
         if listens "${metrics_of[$node]}" "$sockets"; then busy+=", ${metrics_of[$node]##*:} (for the metrics of $node)"; fi
     done
     [[ -z $busy ]] || fail "another program listens on port ${busy#, }; end it, or choose another port \

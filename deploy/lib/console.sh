@@ -3,7 +3,7 @@
 #
 # The console is found, stopped and locked like a node. It is only a client, so `up` and `status` succeed without it.
 
-declare dir bin port host
+declare dir bin port host secure
 declare -a broker_nodes controller_nodes
 declare -A address_of metrics_of log_file_of
 
@@ -23,6 +23,7 @@ locate_console() {
     done < <([[ ! -r $dir/console/flags ]] || plain_text "$dir/console/flags")
     console_flags+=("--listen=$listener" "--bootstrap=$(addresses "${broker_nodes[@]}")"
         "--admin=$(addresses "${controller_nodes[@]}")")
+    ((!secure)) || console_flags+=("$(settings_flag)")
     address_of[console]=$(reachable "$listener") metrics_of[console]='' log_file_of[console]=''
     console_url=''
     if running console; then

@@ -6,7 +6,7 @@
 # recognised by its config file. Files are compared by inode, never by path, and the pid file is only a hint.
 
 declare dir bin
-declare -A address_of
+declare -A address_of clients_of
 
 stop_seconds_max=45
 
@@ -146,7 +146,7 @@ launch() { # NODE [ARGUMENT...]; sets `pid`
     } 8<"$at"
     pid=$!
     printf '%s\n' "$pid" >"$at/pid"
-    printf '%s %s\n' "$pid" "${address_of[$1]}" >"$at/address"
+    printf '%s %s%s\n' "$pid" "${address_of[$1]}" "${clients_of[$1]:+ ${clients_of[$1]}}" >"$at/address"
 }
 
 # Takes the lock on the cluster's directory as descriptor 9. Fails if the directory is missing, or was deleted meanwhile.

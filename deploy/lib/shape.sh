@@ -1,0 +1,93 @@
+# shellcheck shell=bash
+# Reads the shape of the cluster in `dir`, and writes its env and its nodes' configs. Part of deploy/cluster.
+
+declare dir console_url
+declare -A address_of metrics_of
+
+node_id() { # NODE
+    case $1 in
+    controller-*) printf '%s' $((100 + ${1#controller-})) ;;
+    *) printf '%s' "${1#broker-}" ;;
+    esac
+}
+
+load() { # reads DIR/cluster
+    [[ -f $dir/cluster ]] || fail "there is no cluster in $dir; deploy/cluster up makes one"
+    cluster_id='' controllers=0 brokers=0 port=0 secure=0
+    local name value
+    while IFS='=' read -r name value; do
+        case $name in
+        cluster.id) cluster_id=$value ;;
+        controllers) controllers=$value ;;
+        brokers) brokers=$value ;;
+        port) port=$value ;;
+        secure) [[ $value == false ]] || secure=1 ;;
+        esac
+    done <"$dir/cluster"
+    [[ -n $cluster_id && $controllers =~ ^[1-9][0-9]*$ && $brokers =~ ^[1-9][0-9]*$ && $port =~ ^[1-9][0-9]*$ ]] ||
+        fail "$dir/cluster is damaged: it takes cluster.id, controllers, brokers and port"
+    name_nodes
+}
+
+name_nodes() {
+    controller_nodes=() broker_nodes=()
+    local n
+    for ((n = 1; n <= controllers; n++)); do controller_nodes+=("controller-$n"); done
+    for ((n = 1; n <= brokers; n++)); do broker_nodes+=("broker-$n"); done
+    nodes=("${controller_nodes[@]}" "${broker_nodes[@]}")
+}
+
+# Finds the address that each node has now, or gets at its next start.
+locate_nodes() {
+    local node
+    for node in "${nodes[@]}"; do
+        read_addresses "$node"
+        if [[ -f $dir/$node/address ]] && running "$node"; then use_started_address "$node"; fi
+    done
+    locate_console
+}
+
+write_env() {
+    printf 'BOOTSTRAP=%s\nADMIN=%s\n' "$(addresses "${broker_nodes[@]}")" "$(addresses "${controller_nodes[@]}")" \
+        >"$dir/env.new"
+    if ((secure)); then
+        local file=$dir/client.properties
+        [[ $file =~ ^[[:alnum:]/._-]+$ ]] || file=${file@Q}
+        printf 'COMMAND_CONFIG=%s\n' "$file" >>"$dir/env.new"
+    fi
+    [[ -z $console_url ]] || printf 'CONSOLE=%q\n' "$console_url" >>"$dir/env.new"
+    mv -f "$dir/env.new" "$dir/env"
+}
+
+voters() {
+    local node all=() IFS=,
+    for node in "${controller_nodes[@]}"; do all+=("$(node_id "$node")@${address_of[$node]}"); done
+    printf '%s' "${all[*]}"
+}
+
+write_properties() { # NODE
+    local at=$dir/$1 role=${1%-*} replicas=$((brokers < 3 ? brokers : 3))
+    (
+        ((!secure)) || umask 077
+        exec >"$at/server.properties.new"
+        printf '# %s of the cluster in %s. Edit, then: deploy/cluster stop %s, deploy/cluster start %s\n' \
+            "$1" "$dir" "$1" "$1"
+        printf 'process.roles=%s\nnode.id=%s\n' "$role" "$(node_id "$1")"
+        printf 'controller.quorum.voters=%s\ncontroller.listener.names=CONTROLLER\n' "$(voters)"
+        if [[ $role == controller ]]; then
+            printf 'listeners=CONTROLLER://%s\nmetadata.log.dir=%s/data\n' "${address_of[$1]}" "$at"
+        else
+            ((secure)) || printf 'listeners=PLAINTEXT://%s\n' "${address_of[$1]}"
+            printf 'log.dirs=%s/data\n' "$at"
+        fi
+        printf 'odradek.metrics.listener=%s\n' "${metrics_of[$1]}"
+        printf 'default.replication.factor=%s\nmin.insync.replicas=%s\n' "$replicas" $((replicas > 1 ? replicas - 1 : 1))
+        # What Kafka's defaults ask of three brokers must fit the brokers that there are.
+        ((replicas == 3)) || printf 'offsets.topic.replication.factor=%s\n' "$replicas"
+        ((replicas == 3)) || printf 'transaction.state.log.replication.factor=%s\ntransaction.state.log.min.isr=%s\n' \
+            "$replicas" $((replicas > 1 ? replicas - 1 : 1))
+        ((!secure)) || security_lines "$1"
+    )
+    # A file without its last lines would start a node without an authorizer.
+    mv -f "$at/server.properties.new" "$at/server.properties"
+}
