@@ -18,11 +18,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
+use odradek_common::security::{NodeKind, NodeName};
 use rustix::process::{Pid, Signal};
 
 use crate::client::{Client, Connection};
 use crate::faults::Network;
 use crate::process::{self, Process};
+use crate::secure::{Secured, Security};
 use crate::{append_line, wait_for};
 
 /// The longest start of a cluster, on a machine that compiles something at the same time.
@@ -132,11 +134,19 @@ pub struct Spec {
     properties: Vec<(String, String)>,
     broker_properties: Vec<(i32, String, String)>,
     proxied: bool,
+    security: Option<Security>,
 }
 
 impl Spec {
     pub fn new(controllers: u16, brokers: u16) -> Self {
-        Self { controllers, brokers, properties: Vec::new(), broker_properties: Vec::new(), proxied: false }
+        Self {
+            controllers,
+            brokers,
+            properties: Vec::new(),
+            broker_properties: Vec::new(),
+            proxied: false,
+            security: None,
+        }
     }
 
     /// A property of every node.
@@ -155,6 +165,11 @@ impl Spec {
     pub fn proxied(mut self) -> Self {
         self.proxied = true;
         self
+    }
+
+    /// Gives the cluster TLS, users and an authorizer. The properties of `set` and `set_broker` override these.
+    pub fn secured(self, security: Security) -> Self {
+        Self { security: Some(security), ..self }
     }
 
     /// Starts the cluster, runs `body`, checks that no node panicked, and stops it all.
@@ -230,6 +245,13 @@ pub struct Node {
 impl Node {
     fn process(&self) -> MutexGuard<'_, Option<Process>> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn kind(&self) -> NodeKind {
+        match self.role {
+            Role::Controller => NodeKind::Controller,
+            Role::Broker => NodeKind::Broker,
+        }
     }
 
     /// Where others reach it.
@@ -382,6 +404,7 @@ pub struct Cluster {
     pub cluster_id: String,
     dir: Option<tempfile::TempDir>,
     spec: Spec,
+    secured: Option<Secured>,
     _permit: Permit,
 }
 
@@ -407,6 +430,7 @@ impl Cluster {
             cluster_id: random_uuid()?,
             dir: Some(dir),
             spec: spec.clone(),
+            secured: None,
             _permit: permit,
         };
         if spec.proxied {
@@ -419,6 +443,18 @@ impl Cluster {
         }
         let advertised: Vec<String> = cluster.brokers().map(|broker| broker.advertised().to_owned()).collect();
         cluster.bootstrap = advertised.join(",");
+        if let Some(security) = &spec.security {
+            let mut secured = Secured::create(security.clone(), &cluster.scratch("security")?)?;
+            for node in &cluster.nodes {
+                secured.add(
+                    &node.name,
+                    NodeName { kind: node.kind(), id: node.id },
+                    &node.address,
+                    node.advertised(),
+                )?;
+            }
+            cluster.secured = Some(secured);
+        }
         for node in &cluster.nodes {
             fs::create_dir_all(&node.dir)?;
             fs::write(node.config(), cluster.properties(spec, node))?;
@@ -442,6 +478,7 @@ impl Cluster {
             cluster_id: String::new(),
             dir: None,
             spec: spec.clone(),
+            secured: None,
             _permit: permit,
         })
     }
@@ -460,15 +497,17 @@ impl Cluster {
     fn properties(&self, spec: &Spec, node: &Node) -> String {
         let mut out = format!("node.id={}\ncontroller.quorum.voters={}\n", node.id, self.voters());
         out += "controller.listener.names=CONTROLLER\n";
-        out += "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n";
+        out += &match &self.secured {
+            Some(secured) => secured.properties(&node.name, node.kind()),
+            None => "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n".to_owned(),
+        };
         let _ = match node.role {
             Role::Controller => write!(out, "process.roles=controller\nlisteners=CONTROLLER://{}\n", node.address),
-            Role::Broker => write!(
-                out,
-                "process.roles=broker\nlisteners=PLAINTEXT://{}\nadvertised.listeners=PLAINTEXT://{}\n",
-                node.address,
-                node.advertised()
-            ),
+            Role::Broker => {
+                let open = || [&node.address, node.advertised()].map(|address| format!("PLAINTEXT://{address}"));
+                let [bound, advertised] = self.secured.as_ref().map_or_else(open, |secured| secured.listeners(node.id));
+                write!(out, "process.roles=broker\nlisteners={bound}\nadvertised.listeners={advertised}\n")
+            }
         };
         let _ = writeln!(out, "log.dirs={}", node.data().display());
         let own = spec.broker_properties.iter().filter(|(id, ..)| *id == node.id).map(|(_, name, value)| (name, value));
@@ -478,9 +517,11 @@ impl Cluster {
         out
     }
 
-    fn format(&self) -> anyhow::Result<()> {
+    /// Formats the storage of all nodes, with the users of a secured cluster. For `Spec::run_prepared`.
+    pub fn format(&self) -> anyhow::Result<()> {
         for node in &self.nodes {
-            format_storage(&self.cluster_id, &node.config())?;
+            let users = self.secured.as_ref().filter(|_| node.role == Role::Controller).map(Secured::format_arguments);
+            format_storage_with(&bin_dir(), &self.cluster_id, &node.config(), &users.unwrap_or_default())?;
         }
         Ok(())
     }
@@ -508,15 +549,30 @@ impl Cluster {
                         bail!("{} ended by itself: {status}", node.name);
                     }
                 }
-                let known: Vec<i32> =
-                    Connection::open(&broker.address)?.metadata(Some(&[]), false)?.brokers.into_keys().collect();
-                ensure!(known == expected, "it knows the brokers {known:?}");
-                let unfenced = crate::real::unfenced_brokers(&broker.address)?;
+                let unfenced = match self.closed_to(NodeKind::Broker) {
+                    Some(secured) => secured.unfenced_brokers(broker.id)?,
+                    None => {
+                        let known = Connection::open(&broker.address)?.metadata(Some(&[]), false)?.brokers;
+                        let known: Vec<i32> = known.into_keys().collect();
+                        ensure!(known == expected, "it knows the brokers {known:?}");
+                        crate::real::unfenced_brokers(&broker.address)?
+                    }
+                };
                 ensure!(unfenced == expected, "it knows the unfenced brokers {unfenced:?}");
                 Ok(Some(()))
             })?;
         }
         Ok(())
+    }
+
+    /// # Panics
+    /// If the cluster was not made with `Spec::secured`.
+    pub fn secured(&self) -> &Secured {
+        self.secured.as_ref().expect("the cluster was made with Spec::secured")
+    }
+
+    fn closed_to(&self, kind: NodeKind) -> Option<&Secured> {
+        self.secured.as_ref().filter(|secured| secured.is_closed_to(kind))
     }
 
     pub fn bootstrap(&self) -> &str {
@@ -551,7 +607,11 @@ impl Cluster {
     pub fn active_controller(&self) -> anyhow::Result<&Node> {
         let id = wait_for("an active controller", START_LIMIT, || {
             for controller in self.controllers().filter(|controller| controller.is_running()) {
-                if let Ok(status) = crate::real::quorum_status(&controller.address)
+                let status = match self.closed_to(NodeKind::Controller) {
+                    Some(secured) => secured.quorum_status(&controller.address),
+                    None => crate::real::quorum_status(&controller.address),
+                };
+                if let Ok(status) = status
                     && status.leader_id >= 0
                     && self.controllers().any(|c| c.id == status.leader_id && c.is_running())
                 {
@@ -633,8 +693,12 @@ pub fn format_storage(cluster_id: &str, config: &Path) -> anyhow::Result<()> {
 
 /// By the command of another directory than `bin_dir()`.
 pub fn format_storage_by(bin: Option<&Path>, cluster_id: &str, config: &Path) -> anyhow::Result<()> {
-    let mut command = program_in(bin.unwrap_or(&bin_dir()), "odradek");
-    command.args(["storage", "format", "--cluster-id", cluster_id, "--config"]).arg(config);
+    format_storage_with(bin.unwrap_or(&bin_dir()), cluster_id, config, &[])
+}
+
+fn format_storage_with(bin: &Path, cluster_id: &str, config: &Path, arguments: &[String]) -> anyhow::Result<()> {
+    let mut command = program_in(bin, "odradek");
+    command.args(["storage", "format", "--cluster-id", cluster_id, "--config"]).arg(config).args(arguments);
     process::run_ok(command, Duration::from_secs(10))?;
     Ok(())
 }

@@ -6,17 +6,22 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use odradek_common::security::{NodeKind, NodeName};
 use rustix::process::Signal;
 
 use crate::cluster::{format_storage, free_port, random_uuid};
 use crate::java::{class_path, java};
 use crate::process::{Process, ProcessOutput, run, run_ok};
+use crate::secure::{Secured, Security};
 use crate::{Client, wait_for};
 
 /// How long a tool may take. It is a Java program that starts cold.
 const TOOL_LIMIT: Duration = Duration::from_secs(60);
 const START_LIMIT: Duration = Duration::from_secs(60);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
+
+/// The Java property with the URLs from which Kafka may read the keys and tokens of OAUTHBEARER.
+pub const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
 
 /// Kafka's tools, run as its scripts run them.
 #[derive(Debug)]
@@ -65,6 +70,7 @@ pub struct KafkaNode {
     dir: tempfile::TempDir,
     cluster_id: String,
     controller: u16,
+    secured: Option<Secured>,
 }
 
 impl KafkaNode {
@@ -73,6 +79,24 @@ impl KafkaNode {
     /// # Errors
     /// When it does not serve within a minute; its log is in the text.
     pub fn start(tools: &KafkaTools, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
+        Self::start_with(tools, None, properties)
+    }
+
+    /// As [`Self::start`], with the listeners and users of a `Security::beside_plaintext`.
+    ///
+    /// # Errors
+    /// When it does not serve within a minute; its log is in the text.
+    pub fn start_secured(tools: &KafkaTools, security: Security, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
+        Self::start_with(tools, Some(security), properties)
+    }
+
+    /// # Panics
+    /// If the node was not started by [`Self::start_secured`].
+    pub fn secured(&self) -> &Secured {
+        self.secured.as_ref().expect("the node was started with KafkaNode::start_secured")
+    }
+
+    fn start_with(tools: &KafkaTools, security: Option<Security>, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("apache-kafka-").tempdir()?;
         let (port, controller) = (free_port(), free_port());
         let mut text = format!(
@@ -86,6 +110,16 @@ impl KafkaNode {
              share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n",
             dir.path().join("data").display()
         );
+        let bootstrap = format!("127.0.0.1:{port}");
+        let mut secured =
+            security.map(|security| Secured::create(security, &dir.path().join("security"))).transpose()?;
+        if let Some(secured) = &mut secured {
+            secured.add("broker-1", NodeName { kind: NodeKind::Broker, id: 1 }, &bootstrap, &bootstrap)?;
+            let [bound, advertised] = secured.listeners(1);
+            text +=
+                &format!("listeners={bound},CONTROLLER://127.0.0.1:{controller}\nadvertised.listeners={advertised}\n");
+            text += &secured.properties("broker-1", NodeKind::Broker);
+        }
         for (name, value) in properties {
             text.push_str(&format!("{name}={value}\n"));
         }
@@ -93,18 +127,23 @@ impl KafkaNode {
         fs::write(&config, text)?;
         let config = config.to_str().context("a path of UTF-8")?;
         let cluster_id = random_uuid()?;
-        tools.ok("kafka.tools.StorageTool", &["format", "-t", &cluster_id, "-c", config])?;
+        let users = secured.as_ref().map(Secured::format_arguments).unwrap_or_default();
+        let mut arguments = vec!["format", "-t", &cluster_id, "-c", config];
+        arguments.extend(users.iter().map(String::as_str));
+        tools.ok("kafka.tools.StorageTool", &arguments)?;
         let mut command = tools.command("kafka.Kafka", &[config]);
+        if let Some(secured) = &secured {
+            command.env("JAVA_TOOL_OPTIONS", format!("-D{ALLOWED_URLS}={}", secured.jwks_url()));
+        }
         command.stdin(Stdio::null());
         let mut process = Process::start(command, &dir.path().join("log"))?;
-        let bootstrap = format!("127.0.0.1:{port}");
         let served = wait_for("Apache Kafka serves", START_LIMIT, || {
             ensure!(process.exited().is_none(), "it has ended");
             let known = Client::new(&bootstrap).metadata(None);
             Ok(known.is_ok_and(|known| !known.brokers.is_empty()).then_some(()))
         });
         served.with_context(|| fs::read_to_string(dir.path().join("log")).unwrap_or_default())?;
-        Ok(Self { process, bootstrap, dir, cluster_id, controller })
+        Ok(Self { process, bootstrap, dir, cluster_id, controller, secured })
     }
 
     /// Starts a further broker of this node's cluster, with an id of its own, and does not wait for it.
@@ -130,7 +169,7 @@ impl KafkaNode {
         command.stdin(Stdio::null());
         let process = Process::start(command, &dir.path().join("log"))?;
         let bootstrap = format!("127.0.0.1:{port}");
-        Ok(Self { process, bootstrap, dir, cluster_id: self.cluster_id.clone(), controller })
+        Ok(Self { process, bootstrap, dir, cluster_id: self.cluster_id.clone(), controller, secured: None })
     }
 
     /// Stops it in an orderly way: its leaderships go to others first.
