@@ -20,11 +20,11 @@ use odradek_wire::incremental_alter_configs_request::IncrementalAlterConfigsRequ
 use odradek_wire::incremental_alter_configs_response::{
     AlterConfigsResourceResponse as AlteredResource, IncrementalAlterConfigsResponse,
 };
-use odradek_wire::{Decoder, Encoder, Message, Request, Str};
+use odradek_wire::{ApiKey, Decoder, Encoder, Message, Request, Str};
 
 use super::config_resource::{BROKER, BROKER_LOGGER, CLIENT_METRICS, ConfigRefusal, GROUP, TOPIC};
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
+use super::{Api, HandlerOutcome, Operation, RequestContext};
 use crate::metadata::overrides;
 
 /// Kafka's `AlterConfigOp.OpType`.
@@ -175,14 +175,17 @@ impl Api {
     {
         let ClientRequest { context, version, body: mut request, permit } = client_request;
         let changes = request.changes();
-        let own_results = self.preprocess(&context, &changes, request.validate_only());
-        let is_open = |position: usize| own_results.get(position).is_some_and(Option::is_none);
-        request.retain(is_open);
-        let has_open = own_results.iter().any(Option::is_none);
+        let mut own_results = self.preprocess(&context, &changes, request.validate_only());
         let api = self.clone();
         HandlerOutcome::waiting(async move {
             let _permit = permit;
-            let decided = match has_open {
+            for (change, result) in changes.iter().zip(&mut own_results) {
+                if change.kind == BROKER && result.is_none() {
+                    *result = api.check_broker_change(change).await.err().map(Err);
+                }
+            }
+            request.retain(|position| own_results.get(position).is_some_and(Option::is_none));
+            let decided = match own_results.iter().any(Option::is_none) {
                 true => api.alter_at_controller::<R>(&context, version, &request).await.map(R::results),
                 false => Ok(Vec::new()),
             };
@@ -247,27 +250,15 @@ impl Api {
                 self.check_own_loggers(&change.name)?;
                 alter_levels(change, validate_only).map(|()| true)
             }
-            BROKER => {
-                if !change.name.is_empty() {
-                    self.check_own(&change.name)?;
-                }
-                self.check_broker_change(change).map(|()| false)
-            }
-            TOPIC | CLIENT_METRICS | GROUP => Ok(false),
+            BROKER if !change.name.is_empty() => self.check_own(&change.name).map(|()| false),
+            BROKER | TOPIC | CLIENT_METRICS | GROUP => Ok(false),
             other => Err((ErrorCode::InvalidRequest, format!("Unknown resource type {other}"))),
         }
     }
 
     fn authorize_alter(&self, context: &RequestContext, change: &ResourceChange) -> Result<(), ConfigRefusal> {
-        let (resource, refusal) = match change.kind {
-            TOPIC => (Resource::Topic(&change.name), ErrorCode::TopicAuthorizationFailed),
-            _ => (Resource::Cluster, ErrorCode::ClusterAuthorizationFailed),
-        };
-        if self.allows(context, Operation::AlterConfigs, resource) {
-            Ok(())
-        } else {
-            Err((refusal, "Altering these configs is not allowed.".to_owned()))
-        }
+        let api = if change.is_incremental { ApiKey::IncrementalAlterConfigs } else { ApiKey::AlterConfigs };
+        self.authorize_configs(context, api, Operation::AlterConfigs, (change.kind, &change.name))
     }
 
     fn check_own(&self, name: &str) -> Result<(), ConfigRefusal> {
@@ -290,7 +281,7 @@ impl Api {
     }
 
     /// Checks the configs that this broker would have after the change.
-    fn check_broker_change(&self, change: &ResourceChange) -> Result<(), ConfigRefusal> {
+    async fn check_broker_change(&self, change: &ResourceChange) -> Result<(), ConfigRefusal> {
         let image = self.cache.image();
         let before = DynamicConfigs {
             cluster: overrides(&image, &ConfigResource::cluster()),
@@ -325,7 +316,7 @@ impl Api {
         }
         let mut changed = change.configs.iter().filter_map(|(name, ..)| proposed.get(name.as_str()));
         changed.try_for_each(|value| check_value_size(value)).map_err(invalid_config)?;
-        let checked = self.live.file().check_change(&proposed, &before, is_cluster, &self.live.current());
+        let checked = self.live.check_change(&self.world, &proposed, &before, is_cluster).await;
         checked.map_err(|problem| (ErrorCode::InvalidRequest, problem))
     }
 }

@@ -12,15 +12,15 @@ use odradek_common::ErrorCode;
 use odradek_common::config::{
     ConfigDefinition, ConfigOwner, ConfigType, Misfit, UpdateMode, VALUE_BYTES_MAX, broker_definition,
     broker_definitions, broker_synonym, client_metrics_definitions, documentation, dynamic_definition,
-    group_definitions, group_synonym, topic_definitions, unit_synonyms, update_mode,
+    group_definitions, group_synonym, is_secret_value, topic_definitions, unit_synonyms, update_mode,
 };
 use odradek_metadata::{ConfigResource, Image, ResourceType};
 use odradek_node::loggers;
-use odradek_wire::Str;
 use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use odradek_wire::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResponse, DescribeConfigsResult, DescribeConfigsSynonym,
 };
+use odradek_wire::{ApiKey, Str};
 
 use super::config_resource::{BROKER, BROKER_LOGGER, CLIENT_METRICS, ConfigRefusal, GROUP, TOPIC};
 use super::dispatch::ClientRequest;
@@ -73,8 +73,11 @@ impl ConfigSelection<'_> {
     }
 
     fn result(&self, entry: ConfigEntry<'_>) -> DescribeConfigsResourceResult {
-        // A plugin's config may hold a secret.
-        let is_sensitive = matches!(entry.kind, None | Some(ConfigType::Password));
+        // A plugin's config may hold a secret, and so may the query of a URL.
+        let has_credentials =
+            |synonym: &Synonym| entry.name.ends_with(".url") && is_secret_value(entry.name, &synonym.value);
+        let is_sensitive =
+            matches!(entry.kind, None | Some(ConfigType::Password)) || entry.synonyms.iter().any(has_credentials);
         // A file may hold a value that is too long for a response, and so may metadata of an older version.
         let is_shown = |value: &str| !is_sensitive && value.len() <= VALUE_BYTES_MAX;
         let shown = |value: &str| is_shown(value).then(|| Str::from(value));
@@ -146,7 +149,12 @@ impl Api {
     ) -> Result<Vec<DescribeConfigsResourceResult>, ConfigRefusal> {
         let name = resource.resource_name.as_str();
         let refuse = |message: &str| Err((ErrorCode::InvalidRequest, message.to_owned()));
-        self.authorize_describe(context, resource.resource_type, name)?;
+        self.authorize_configs(
+            context,
+            ApiKey::DescribeConfigs,
+            Operation::DescribeConfigs,
+            (resource.resource_type, name),
+        )?;
         match resource.resource_type {
             TOPIC => {
                 if let Some(problem) = topic_name::problem(name) {
@@ -205,16 +213,20 @@ impl Api {
         }
     }
 
-    fn authorize_describe(&self, context: &RequestContext, kind: i8, name: &str) -> Result<(), ConfigRefusal> {
+    /// Checks the right to describe or alter the configs of a resource, which is given by its type and name.
+    pub(super) fn authorize_configs(
+        &self,
+        context: &RequestContext,
+        api: ApiKey,
+        operation: Operation,
+        (kind, name): (i8, &str),
+    ) -> Result<(), ConfigRefusal> {
         let (resource, refusal, message) = match kind {
             TOPIC => (Resource::Topic(name), ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."),
+            GROUP => (Resource::Group(name), ErrorCode::GroupAuthorizationFailed, "Group authorization failed."),
             _ => (Resource::Cluster, ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed."),
         };
-        if self.allows(context, Operation::DescribeConfigs, resource) {
-            Ok(())
-        } else {
-            Err((refusal, message.to_owned()))
-        }
+        if self.authorize(context, api, operation, resource) { Ok(()) } else { Err((refusal, message.to_owned())) }
     }
 
     /// Refuses other brokers, whose configs this one does not know.
@@ -230,7 +242,9 @@ impl Api {
     /// All values of a broker's config, the strongest first. Those before the first value under the name itself are left out,
     /// because they are in another unit.
     fn broker_synonyms(&self, name: &str) -> Vec<Synonym> {
-        let names = unit_synonyms(name);
+        let mut names = unit_synonyms(name);
+        // A listener's config overrides the one without its prefix.
+        names.extend(dynamic_definition(name).map(|definition| definition.name).filter(|base| *base != name));
         let live = self.live.current();
         let values = |source: ConfigSource, value: &dyn Fn(&str) -> Option<String>| -> Vec<Synonym> {
             let synonyms =
@@ -282,7 +296,9 @@ impl Api {
     }
 
     fn broker_config<'a>(&self, name: &'a str) -> ConfigEntry<'a> {
-        let definition = dynamic_definition(name);
+        // Kafka's broker does not know the configs of its authorizer, so it hides their values.
+        let definition =
+            dynamic_definition(name).filter(|_| !matches!(name, "super.users" | "allow.everyone.if.no.acl.found"));
         let synonyms = self.broker_synonyms(name);
         // A value in a weaker unit has an entry of its own.
         let printed = |value: &str| definition.map_or_else(|| value.to_owned(), |definition| definition.printed(value));
@@ -293,7 +309,7 @@ impl Api {
             value,
             synonyms,
             read_only: is_read_only(name),
-            documentation: definition.map(|_| documentation(ConfigOwner::Broker, name)),
+            documentation: definition.map(|definition| documentation(ConfigOwner::Broker, definition.name)),
         }
     }
 

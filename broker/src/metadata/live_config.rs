@@ -3,21 +3,41 @@
 //! Only the publisher writes them. Code whose configs may change while the broker runs reads them at each use, or subscribes
 //! to changes.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::fmt;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 use odradek_common::BrokerId;
-use odradek_common::config::{BrokerConfig, Misfit, Overrides, without_effect};
+use odradek_common::config::{BrokerConfig, DynamicConfigs, Misfit, Overrides, SecurityConfig, without_effect};
 use odradek_metadata::{ConfigResource, Delta, Image};
+use odradek_node::world::BoxFuture;
+use odradek_node::{World, program};
 use tokio::sync::watch;
 
 const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 
+/// The time that config providers have for their files. The broker's metadata waits for them.
+const PROVIDER_PATIENCE: Duration = Duration::from_secs(5);
+
+/// Checks a change of the security settings, from those in force to the proposed ones, by loading their stores. The error is
+/// the message for the client.
+pub type SecurityCheck = Arc<dyn Fn(SecurityConfig, SecurityConfig) -> BoxFuture<Result<(), String>> + Send + Sync>;
+
 /// Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct LiveConfig {
     file: Arc<BrokerConfig>,
+    /// `file`, with the texts that config providers have returned for the dynamic values.
+    provided: Arc<Mutex<Arc<BrokerConfig>>>,
+    security_check: Arc<OnceLock<SecurityCheck>>,
     current: Arc<watch::Sender<Arc<BrokerConfig>>>,
     logged: Arc<Mutex<LoggedConfigs>>,
+}
+
+impl fmt::Debug for LiveConfig {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LiveConfig").field("current", &self.current()).finish_non_exhaustive()
+    }
 }
 
 /// The last warnings about the metadata's configs: only new ones are logged.
@@ -37,7 +57,13 @@ impl LiveConfig {
     /// Starts without dynamic configs.
     pub fn new(file: Arc<BrokerConfig>) -> Self {
         let current = Arc::new(watch::Sender::new(file.clone()));
-        Self { file, current, logged: Arc::default() }
+        let provided = Arc::new(Mutex::new(file.clone()));
+        Self { file, provided, security_check: Arc::default(), current, logged: Arc::default() }
+    }
+
+    /// Only the first call counts.
+    pub fn set_security_check(&self, check: SecurityCheck) {
+        self.security_check.get_or_init(|| check);
     }
 
     pub fn current(&self) -> Arc<BrokerConfig> {
@@ -63,11 +89,63 @@ impl LiveConfig {
         delta.configs.iter().any(|resource| *resource == own || *resource == ConfigResource::cluster())
     }
 
+    /// Fills the placeholders of the dynamic values that a delta changes. Call it before `publish`.
+    pub fn prepare(&self, world: &World, delta: &Delta) -> BoxFuture<()> {
+        let own = self.is_touched(delta).then(|| overrides(&delta.after, &ConfigResource::broker(self.broker_id())));
+        let (live, world) = (self.clone(), world.clone());
+        Box::pin(async move {
+            let Some(own) = own else { return };
+            let provided = live.provide(&world, own).await;
+            *live.provided.lock().unwrap_or_else(PoisonError::into_inner) = provided;
+        })
+    }
+
+    fn provided(&self) -> Arc<BrokerConfig> {
+        self.provided.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn provide(&self, world: &World, own: Overrides) -> Arc<BrokerConfig> {
+        if !self.file.has_placeholders(&own) {
+            return self.file.clone();
+        }
+        let (before, fs) = (self.provided(), world.fs.clone());
+        let read = world.on_disk(move || before.provide(&own, &program::config_sources(&*fs)));
+        let (provided, problems) = match world.timeout(PROVIDER_PATIENCE, read).await {
+            Ok((provided, problems)) => (Arc::new(provided), problems),
+            Err(elapsed) => (self.provided(), vec![format!("a config provider's file cannot be read: {elapsed}")]),
+        };
+        for problem in problems {
+            tracing::warn!(event = "config.not_provided", recurring = "", "a dynamic config lacks its text: {problem}");
+        }
+        provided
+    }
+
+    /// Checks a change before it is made. `proposed` is the complete new set of configs for this broker, or for all brokers.
+    ///
+    /// # Errors
+    /// The message for INVALID_REQUEST.
+    pub(crate) async fn check_change(
+        &self,
+        world: &World,
+        proposed: &Overrides,
+        before: &DynamicConfigs,
+        is_cluster: bool,
+    ) -> Result<(), String> {
+        let (cluster, own) = if is_cluster { (proposed, &before.own) } else { (&before.cluster, proposed) };
+        let (file, current) = (self.provide(world, own.clone()).await, self.current());
+        file.check_change(proposed, before, is_cluster, &current)?;
+        let security = file.with_dynamic(cluster, own).0.security;
+        match self.security_check.get() {
+            Some(check) if security != current.security => check(current.security.clone(), security).await,
+            _ => Ok(()),
+        }
+    }
+
     /// Applies the configs of an image, and logs those that do not fit and are left out.
     pub(crate) fn publish(&self, image: &Image) -> Arc<BrokerConfig> {
         let cluster = overrides(image, &ConfigResource::cluster());
         let own = overrides(image, &ConfigResource::broker(self.broker_id()));
-        let (config, misfits) = self.file.with_dynamic(&cluster, &own);
+        let (config, misfits) = self.provided().with_dynamic(&cluster, &own);
         self.log_misfits(misfits, &own);
         self.log_warnings(&cluster, &own, &config);
         let config = Arc::new(config);

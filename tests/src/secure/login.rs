@@ -164,11 +164,11 @@ impl Secured {
 
     /// The quorum as the controller at `address` sees it.
     pub(crate) fn quorum_status(&self, address: &str) -> anyhow::Result<QuorumStatusResponse> {
-        let address = address.parse().map_err(anyhow::Error::msg)?;
+        let (host, port) = address.rsplit_once(':').context("HOST:PORT")?;
         block_on(async {
             let world = self.world(&Login::certificate("admin")).await?;
             let request = tonic::Request::new(QuorumStatusRequest { local: true });
-            let response = call::send(grpc::channel(&world, &address), AdminVersion::V1, request);
+            let response = call::send(grpc::channel(&world, host, port.parse()?), AdminVersion::V1, request);
             Ok(world.timeout(Duration::from_secs(2), response).await??)
         })
     }
