@@ -100,14 +100,19 @@ fn check_placeholders(name: &str, value: &str, kind: ConfigType) -> Result<(), S
     if !name.ends_with("sasl.jaas.config") || first.text == value.trim() {
         return Ok(());
     }
-    let entry = jaas::parse_entry(value).map_err(|problem| format!("{name}: {problem}"))?;
+    // Each placeholder becomes a mark that the value cannot contain or spell by escapes, and must reappear as a password.
+    const MARK: &str = "\u{fffc}";
+    let (mut marked, mut from, mut count) = (String::new(), 0, 0);
+    for (start, placeholder) in placeholders(value) {
+        marked.extend([value.get(from..start).unwrap_or_default(), MARK]);
+        (from, count) = (start + placeholder.text.len(), count + 1);
+    }
+    marked += value.get(from..).unwrap_or_default();
+    let entry = jaas::parse_entry(&marked).map_err(|problem| format!("{name}: {problem}"))?;
     let is_password =
         |option: &str| option.starts_with("user_") || option.ends_with("password") || option == "clientSecret";
-    let passwords = entry.options.iter().filter(|(option, _)| is_password(option));
-    // Each password is one whole placeholder, or has none.
-    let is_whole =
-        |text: &str| placeholders(text).next().is_some_and(|(_, it)| it.text == text && value.contains(text));
-    if passwords.filter(|(_, text)| is_whole(text.expose())).count() == placeholders(value).count() {
+    let passwords = entry.options.iter().filter(|(option, text)| is_password(option) && text.expose() == MARK);
+    if passwords.count() == count && !value.contains(MARK) {
         return Ok(());
     }
     Err(format!(

@@ -13,6 +13,8 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use regex::Regex;
+
 use super::definition::items;
 use super::properties::Properties;
 use super::reader::{ConfigErrors, ConfigReader};
@@ -148,8 +150,8 @@ impl ConfigProvider {
             Self::File { allowed } | Self::Directory { allowed } if !allowed.iter().all(|path| path.is_absolute()) => {
                 reader.refuse(&parameter, "takes absolute paths");
             }
-            Self::Environment { pattern: Some(_) } => {
-                reader.refuse(&parameter, "is not supported");
+            Self::Environment { pattern: Some(pattern) } if whole_match(pattern).is_none() => {
+                reader.refuse(&parameter, "is not a regular expression, or has look-around or back-references");
             }
             _ => {}
         }
@@ -161,7 +163,7 @@ impl ConfigProvider {
         match self {
             Self::Environment { .. } if !path.is_empty() => Err(format!("write ${{{provider}:VARIABLE}}")),
             Self::Environment { pattern } => {
-                if pattern.is_some() {
+                if pattern.as_deref().is_some_and(|pattern| whole_match(pattern).is_none_or(|it| !it.is_match(key))) {
                     return Err("the variable does not match allowlist.pattern".to_owned());
                 }
                 (sources.variable)(key).ok_or_else(|| "the variable is not set".to_owned())
@@ -180,6 +182,10 @@ impl ConfigProvider {
             }
         }
     }
+}
+
+fn whole_match(pattern: &str) -> Option<Regex> {
+    Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$"))).ok()
 }
 
 /// Returns the path to read. It lies within an allowed path both as written and with its symbolic links resolved.
@@ -261,3 +267,6 @@ impl Properties {
         Ok(self)
     }
 }
+
+#[cfg(test)]
+mod tests;

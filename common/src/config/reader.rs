@@ -293,7 +293,7 @@ fn without_word(text: &str, word: &str, instead: &str) -> String {
 /// Warns about a security config that nothing has read.
 fn unused(entry: &Property, definition: &ConfigDefinition) -> Option<ConfigWarning> {
     let problem = match definition.name {
-        name if broker_support(name) != Support::Honoured && broker_definition(name).is_some() => return None,
+        name if broker_support(name) != Support::Honoured => return None,
         _ if definition.default == Some(entry.value.trim()) => return None,
         "super.users" | "allow.everyone.if.no.acl.found" => "authorizer.class.name is not set",
         "ssl.client.auth" if entry.name == definition.name => {

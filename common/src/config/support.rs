@@ -7,6 +7,7 @@
 use super::definition::{
     ConfigDefinition, client_metrics_definitions, group_definition, topic_definition, topic_definitions,
 };
+use super::security::purposes;
 use super::topic::broker_synonym;
 use super::update_mode::dynamic_definition;
 
@@ -203,6 +204,8 @@ const BROKER: &[SupportRow] = &[
     ("connections.max.reauth.ms", Honoured, "The time after which a client has to log in again; 0: no limit."),
     ("connection.failed.authentication.delay.ms", Honoured, "The delay of the response to a failed login."),
     ("authorizer.class.name", Honoured, "Kafka's StandardAuthorizer, or empty to allow every request."),
+    ("super.users", Honoured, "The principals that may do everything, separated by semicolons."),
+    ("allow.everyone.if.no.acl.found", Honoured, "Whether a resource without ACLs is open to everybody."),
     ("early.start.listeners", Honoured, "The listeners that serve super users before the ACLs are loaded."),
     (
         "config.providers",
@@ -435,7 +438,9 @@ pub fn documentation(owner: ConfigOwner, name: &str) -> String {
     let (_, support, purpose) = find(table, name).copied().unwrap_or(("", UNKNOWN, ""));
     let own_purpose = definition.and_then(|definition| definition.about).unwrap_or(purpose);
     let purpose = match own_purpose {
-        "" if owner == ConfigOwner::Broker => topic_default_purpose(name),
+        "" if owner == ConfigOwner::Broker => {
+            purposes::purpose(name).map(str::to_owned).or_else(|| topic_default_purpose(name))
+        }
         "" => None,
         purpose => Some(purpose.to_owned()),
     };
@@ -465,9 +470,10 @@ mod tests {
     #[test]
     fn every_config_has_a_row_and_every_row_a_config() {
         let dynamic_only = ["follower.replication.throttled.rate", "leader.replication.throttled.rate"];
+        let of_authorizer = ["allow.everyone.if.no.acl.found", "super.users"];
         let names = |definitions: &'static [ConfigDefinition]| definitions.iter().map(|definition| definition.name);
         for (table, names) in [
-            (BROKER, names(broker_definitions()).chain(dynamic_only).collect::<Vec<_>>()),
+            (BROKER, names(broker_definitions()).chain(dynamic_only).chain(of_authorizer).collect::<Vec<_>>()),
             (TOPIC, names(topic_definitions()).collect()),
             (GROUP, names(group_definitions()).collect()),
             (CLIENT_METRICS, names(client_metrics_definitions()).collect()),

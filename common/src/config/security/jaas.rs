@@ -239,7 +239,7 @@ mod tests {
             ("a.B s3cret;", "control flag"),
             ("a.B required password=\"s3cret\"", "does not end with a semicolon"),
             ("a.B required password=\"s3cret;", "no closing quote"),
-            ("a.B required username=\"a password=\"s3cret\" b=\"1\";", "no closing quote"),
+            ("a.B required username=\"a password=\"s3cret\" b=\"1\";", "option 2 of"),
             ("a.B required a=1 password=my s3cret;", "option 3 of"),
             ("a.B required /* s3cret", "no closing */"),
             ("a.B required; s3cret.C required;", "one login module only"),

@@ -8,9 +8,13 @@ pub(super) mod jaas;
 pub(super) mod names;
 pub(super) mod oauth;
 mod oauth_login;
+pub(super) mod purposes;
 mod sasl;
 mod scope;
 mod tls;
+
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
