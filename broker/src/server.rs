@@ -27,7 +27,7 @@ use self::publisher::Publisher;
 use self::readiness::BrokerProgress;
 use self::replica_requests::ReplicaRequests;
 use self::running::RunningBroker;
-use crate::api::{AllowAll, Api, ApiParts};
+use crate::api::{Api, ApiParts, authorizer};
 use crate::coordinators::{
     GroupCoordinators, LagBoard, LagWatch, MarkerSender, MarkerWriter, Peers, ProducerIds, TransactionCoordinators,
 };
@@ -180,7 +180,7 @@ async fn join(
         markers,
         peers,
         producer_ids,
-        authorizer: Arc::new(AllowAll),
+        authorizer: authorizer(config, cache.clone()),
     });
     let (world, config) = (world.clone(), config.clone());
     let running = RunningBroker {

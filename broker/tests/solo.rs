@@ -133,7 +133,8 @@ impl Service {
     fn decide<R>(&self, decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<R>) -> R {
         let mut state = self.state();
         let SoloState { decider, log, rng, .. } = &mut *state;
-        let mut context = Context { now: self.0.world.now(), next_offset: log.len() as i64, rng };
+        let mut context =
+            Context { now: self.0.world.now(), next_offset: log.len() as i64, rng, access: Default::default() };
         let decision = decide(decider, &mut context);
         if !decision.records.is_empty() {
             log.push(decision.records);

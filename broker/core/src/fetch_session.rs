@@ -10,6 +10,7 @@
 //! the shell keeps a *set* for each session, which knows the partitions with something new. This module adds the
 //! partitions that are read in any case: those that the request names, those whose last read failed (they have to be
 //! looked up again), and all of them after a request without a response, which may have taken changes from the set.
+//! All of them are read, too, when the permissions of the client may have changed, because the shell authorises only those.
 //! [`ReadQueue`] is the order in which a set's partitions are read.
 
 mod client;
@@ -17,6 +18,7 @@ mod read_queue;
 mod session;
 
 use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -94,8 +96,19 @@ pub struct SessionRequest {
     pub is_follower: bool,
     /// Names the connection that the request came by.
     pub connection: u64,
+    pub reader: SessionReader,
     pub partitions: Vec<RequestedPartition>,
     pub forgotten: Vec<PartitionKey>,
+}
+
+/// The facts on which the permissions of a request depend.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SessionReader {
+    /// A session does not exist for other principals.
+    pub principal: Arc<str>,
+    pub address: IpAddr,
+    /// Differs after each change of the ACLs.
+    pub acl_changes: u64,
 }
 
 /// The facts that decide whether an incremental response includes a partition.
@@ -117,6 +130,7 @@ enum FetchKind {
         uses_topic_ids: bool,
         is_follower: bool,
         connection: u64,
+        reader: SessionReader,
     },
     Incremental {
         session_id: i32,
@@ -200,6 +214,11 @@ impl<S: Clone + Default> FetchSessionCache<S> {
         self.sessions.get(&session_id).map(|session| session.set.clone())
     }
 
+    /// Whether the session exists, and belongs to this principal.
+    pub fn is_of(&self, session_id: i32, principal: &str) -> bool {
+        self.sessions.get(&session_id).is_some_and(|session| *session.reader.principal == *principal)
+    }
+
     /// A connection is closed. A follower opens a new session with its next connection, so the old one is removed; a
     /// client may come back to its session.
     pub fn on_disconnect(&mut self, connection: u64) {
@@ -223,22 +242,26 @@ impl<S: Clone + Default> FetchSessionCache<S> {
         if has_repeats(request.partitions.iter().map(|partition| &partition.key)) {
             request.partitions = keep_last(request.partitions);
         }
+        let is_own = self.is_of(request.session_id, &request.reader.principal);
         if request.session_epoch == EPOCH_INITIAL || request.session_epoch == EPOCH_FINAL {
             // A full request closes the session that it names.
-            self.remove(request.session_id);
+            if is_own {
+                self.remove(request.session_id);
+            }
             let kind = match request.session_epoch {
                 EPOCH_FINAL => FetchKind::Sessionless,
                 _ => FetchKind::Full {
                     uses_topic_ids: request.uses_topic_ids,
                     is_follower: request.is_follower,
                     connection: request.connection,
+                    reader: request.reader,
                 },
             };
             let partitions = (0..).map(SessionSlot).zip(request.partitions).collect();
             return Ok(FetchContext { kind, partitions, forgotten: Vec::new(), set: None });
         }
         let session_id = request.session_id;
-        let session = self.sessions.get_mut(&session_id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        let session = self.sessions.get_mut(&session_id).filter(|_| is_own).ok_or(ErrorCode::FetchSessionIdNotFound)?;
         if session.epoch != request.session_epoch {
             return Err(ErrorCode::InvalidFetchSessionEpoch);
         }
@@ -246,6 +269,10 @@ impl<S: Clone + Default> FetchSessionCache<S> {
             return Err(ErrorCode::FetchSessionTopicIdError);
         }
         session.connection = request.connection;
+        if session.reader != request.reader || session.is_privileged != request.is_follower {
+            session.reader = request.reader;
+            session.is_set_complete = false;
+        }
         self.deserted.remove(&session_id);
         let (named, forgotten) = session.update(request.partitions, &request.forgotten);
         if session.partitions.is_empty() {
@@ -273,8 +300,9 @@ impl<S: Clone + Default> FetchSessionCache<S> {
     ) -> SessionResponse {
         let session_id = match &context.kind {
             FetchKind::Sessionless => SESSION_NONE,
-            FetchKind::Full { uses_topic_ids, is_follower, connection } => {
-                self.create(context, facts, (*uses_topic_ids, *is_follower, *connection), rng, now)
+            FetchKind::Full { uses_topic_ids, is_follower, connection, reader } => {
+                let session = Session::new(*is_follower, *uses_topic_ids, *connection, reader.clone(), now);
+                self.create(session, context, facts, rng, now)
             }
             FetchKind::Incremental { session_id, epoch } => {
                 let session_id = *session_id;
@@ -294,20 +322,32 @@ impl<S: Clone + Default> FetchSessionCache<S> {
         SessionResponse { error: ErrorCode::None, session_id, include: all.take(facts.len()).collect() }
     }
 
+    /// The session part of a response that a quota has emptied. No session is created, and the next request of an existing one
+    /// reads all its partitions, as after a request without a response.
+    pub fn respond_throttled(&self, context: &FetchContext<S>) -> SessionResponse {
+        let (error, session_id) = match context.kind {
+            FetchKind::Sessionless | FetchKind::Full { .. } => (ErrorCode::None, SESSION_NONE),
+            FetchKind::Incremental { session_id, epoch } => match self.sessions.get(&session_id) {
+                Some(session) if session.epoch == epoch => (ErrorCode::None, session_id),
+                _ => (ErrorCode::InvalidFetchSessionEpoch, session_id),
+            },
+        };
+        SessionResponse { error, session_id, include: Vec::new() }
+    }
+
     fn create(
         &mut self,
+        mut session: Session<S>,
         context: &FetchContext<S>,
         facts: &[(SessionSlot, PartitionFacts)],
-        (uses_topic_ids, is_privileged, connection): (bool, bool, u64),
         rng: &mut dyn Rng,
         now: Instant,
     ) -> i32 {
         let size = context.partitions.len();
-        let has_room = self.sessions.len() < self.sessions_max || self.evict_for((is_privileged, size, 0), now);
+        let has_room = self.sessions.len() < self.sessions_max || self.evict_for((session.is_privileged, size, 0), now);
         if !has_room {
             return SESSION_NONE;
         }
-        let mut session = Session::new(is_privileged, uses_topic_ids, connection, now);
         for ((_, requested), (_, facts)) in context.partitions.iter().zip(facts) {
             // As in an incremental response: a partition with an error is included again when it has recovered.
             let high_watermark = if facts.error.is_error() { Offset::NONE } else { facts.high_watermark };

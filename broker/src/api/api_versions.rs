@@ -1,29 +1,58 @@
 //! ApiVersions (KIP-35, KIP-511, KIP-584): what this broker serves, and which features are finalized.
+//!
+//! A controller also names the operator of a relayed admin call here (`own::ON_BEHALF_OF`).
 
 use std::sync::Arc;
 
+use odradek_common::security::NodeKind;
 use odradek_common::{BrokerId, ErrorCode};
-use odradek_metadata::Image;
-use odradek_proto::metadata::FeatureRange;
+use odradek_metadata::{Image, features};
 use odradek_wire::api_versions_request::ApiVersionsRequest;
 use odradek_wire::api_versions_response::ApiVersion;
 use odradek_wire::api_versions_response::{ApiVersionsResponse, FinalizedFeatureKey, SupportedFeatureKey};
-use odradek_wire::{Str, api_versions_entries, unsupported_api_versions_version};
+use odradek_wire::frame::{RequestFrame, encode_response};
+use odradek_wire::{
+    ApiKey, MessagePart, RawTaggedField, Str, api_versions_entries, own, unsupported_api_versions_version,
+};
 
 use super::dispatch::ClientRequest;
-use super::table::APIS;
+use super::table::{APIS, served_api};
 use super::{Api, Client};
-use crate::life::supported_features;
 
 impl Api {
-    /// A client names its software here, for all its later requests.
     pub(super) fn api_versions(
         &self,
         client: &mut Client,
         client_request: ClientRequest<ApiVersionsRequest>,
     ) -> ApiVersionsResponse {
-        let request = &client_request.body;
-        if client_request.version >= 3 {
+        let ClientRequest { version, body: request, .. } = client_request;
+        let mut response = self.versions_for(client, version, &request);
+        if response.error_code == ErrorCode::None.code()
+            && let Some(field) = own::field(&request.unknown_tagged_fields, own::ON_BEHALF_OF)
+        {
+            match self.act_for_operator(client, field) {
+                Ok(()) => {
+                    response.unknown_tagged_fields.push(RawTaggedField { tag: own::ON_BEHALF_OF, data: field.clone() })
+                }
+                Err(refusal) => return error(refusal),
+            }
+        }
+        response
+    }
+
+    /// The response on a connection that has yet to log in, which cannot act for an operator. `None`: the request is invalid.
+    pub fn api_versions_before_login(&self, client: &mut Client, frame: RequestFrame) -> Option<Vec<MessagePart>> {
+        let (key, version, correlation_id) = (ApiKey::ApiVersions, frame.api_version, frame.correlation_id);
+        if !served_api(key).is_some_and(|api| api.versions.contains(&version)) {
+            return encode_response(key, 0, correlation_id, &self.unsupported_version()).ok();
+        }
+        let response = self.versions_for(client, version, &frame.decode().ok()?);
+        encode_response(key, version, correlation_id, &response).ok()
+    }
+
+    /// A client names its software here, for all its later requests.
+    fn versions_for(&self, client: &mut Client, version: i16, request: &ApiVersionsRequest) -> ApiVersionsResponse {
+        if version >= 3 {
             if !is_software_name(&request.client_software_name) || !is_software_name(&request.client_software_version) {
                 return error(ErrorCode::InvalidRequest);
             }
@@ -32,9 +61,30 @@ impl Api {
             context.software_version = Some(request.client_software_version.detached());
         }
         match check_addressee(request, &self.cluster_id, self.broker_id) {
-            Ok(()) => self.served(&self.cache.image(), client_request.version),
+            Ok(()) => self.served(&self.cache.image(), version),
             Err(refusal) => error(refusal),
         }
+    }
+
+    /// Gives the connection the rights of the operator whose admin call a controller relays. This cannot be undone.
+    fn act_for_operator(&self, client: &mut Client, field: &[u8]) -> Result<(), ErrorCode> {
+        let context = &client.context;
+        if context.is_for_operator || !self.authorizer.is_super_user(context) {
+            tracing::warn!(
+                event = "relay.refused", recurring = "", principal = %context.identity.principal, peer = %context.peer,
+                remedy = "add the principal of the controllers to this broker's super.users",
+                "a client asks to act for an operator, and is not a super user or does so already"
+            );
+            return Err(ErrorCode::ClusterAuthorizationFailed);
+        }
+        let (address, principal) = own::on_behalf(field).ok_or(ErrorCode::InvalidRequest)?;
+        // Without an authorizer, every client counts as a super user here. It must not choose the principal of its forwarded
+        // requests, which a controller with an authorizer would believe.
+        let is_controller = context.identity.node.is_some_and(|node| node.kind == NodeKind::Controller);
+        if self.config.security.authorizer.is_some() || is_controller {
+            client.act_for(principal, address);
+        }
+        Ok(())
     }
 
     /// To be encoded at version 0.
@@ -56,7 +106,7 @@ impl Api {
             });
         ApiVersionsResponse {
             api_keys: self.api_keys(),
-            supported_features: supported(supported_features(), version),
+            supported_features: supported(version),
             // Kafka's epoch is the metadata offset up to which the features are known.
             finalized_features_epoch: image.offset(),
             finalized_features: finalized.collect(),
@@ -79,12 +129,12 @@ fn check_addressee(request: &ApiVersionsRequest, cluster: &Str, node: BrokerId) 
 
 /// Clients up to version 3 take a lowest level of 0 for an error, so their response omits features that can be off
 /// (KAFKA-17011).
-fn supported(features: Vec<FeatureRange>, version: i16) -> Vec<SupportedFeatureKey> {
-    let features = features.into_iter().filter(|feature| version >= 4 || feature.min_level > 0);
+fn supported(version: i16) -> Vec<SupportedFeatureKey> {
+    let features = features::SUPPORTED.iter().filter(|feature| version >= 4 || feature.min_level > 0);
     let keys = features.map(|feature| SupportedFeatureKey {
-        min_version: feature.min_level as i16,
-        max_version: feature.max_level as i16,
-        name: feature.name.into(),
+        min_version: feature.min_level,
+        max_version: feature.max_level,
+        name: Str::from_static(feature.name),
         ..SupportedFeatureKey::default()
     });
     keys.collect()
@@ -128,11 +178,9 @@ mod tests {
 
     #[test]
     fn features_that_can_be_off_are_hidden_from_old_clients() {
-        let names = |version| -> Vec<String> {
-            supported(supported_features(), version).iter().map(|key| key.name.to_string()).collect()
-        };
+        let names = |version| -> Vec<String> { supported(version).iter().map(|key| key.name.to_string()).collect() };
         assert_eq!(names(3), ["metadata.version"]);
-        assert_eq!(names(4).len(), supported_features().len());
+        assert_eq!(names(4).len(), features::SUPPORTED.len());
     }
 
     #[test]

@@ -1,13 +1,20 @@
 //! The client of a connection, and the context that its requests carry.
 
+mod permitted_topics;
 mod refused_writes;
 
-use std::net::SocketAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll};
 
 use odradek_common::security::Identity;
-use odradek_wire::Str;
+use odradek_common::time::Instant;
+use odradek_wire::{ApiKey, Str};
+
+use self::permitted_topics::PermittedTopics;
+use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
+use super::{Api, RequestOutcome};
 
 /// The client of a request. Forwarded requests carry it along.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,6 +24,8 @@ pub struct RequestContext {
     pub identity: Identity,
     /// The client has logged in, or has shown a certificate.
     pub is_authenticated: bool,
+    /// A super user has named the operator that `identity` and the address of `peer` describe.
+    pub is_for_operator: bool,
     /// The name of the listener that received the request.
     pub listener: Arc<str>,
     pub peer: SocketAddr,
@@ -30,22 +39,50 @@ pub struct RequestContext {
 /// The client of one connection, as far as its requests describe it.
 pub struct Client {
     pub(crate) context: Arc<RequestContext>,
+    /// Both are boxed, so that the connections of a cluster without quotas and ACLs stay small.
+    quotas: Option<Box<ConnectionQuotas>>,
+    permitted: Option<Box<PermittedTopics>>,
 }
 
 impl Client {
     pub fn new(listener: Arc<str>, peer: SocketAddr) -> Self {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
+        static ANONYMOUS: LazyLock<Identity> = LazyLock::new(Identity::anonymous);
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
-            identity: Identity::anonymous(),
+            identity: ANONYMOUS.clone(),
             is_authenticated: false,
+            is_for_operator: false,
             listener,
             peer,
             client_id: Str::default(),
             software_name: None,
             software_version: None,
         };
-        Self { context: Arc::new(context) }
+        Self { context: Arc::new(context), quotas: None, permitted: None }
+    }
+
+    /// Sets the identity that a certificate or a login has proved. A connection that acts for an operator keeps the operator's.
+    pub fn authenticate(&mut self, identity: Identity) {
+        if !self.context.is_for_operator {
+            let context = self.change_caller();
+            (context.identity, context.is_authenticated) = (identity, true);
+        }
+    }
+
+    /// From now on, requests have the rights of this principal at this address.
+    pub(super) fn act_for(&mut self, principal: &str, address: IpAddr) {
+        let context = self.change_caller();
+        context.identity = Identity::of_principal(principal);
+        (context.is_authenticated, context.is_for_operator) = (false, true);
+        context.peer.set_ip(address);
+    }
+
+    /// Drops the decisions about the former caller.
+    fn change_caller(&mut self) -> &mut RequestContext {
+        self.permitted = None;
+        self.quotas.iter_mut().for_each(|quotas| quotas.on_client_changed());
+        Arc::make_mut(&mut self.context)
     }
 
     /// The context of a request with this client id. Requests share it until the id changes.
@@ -53,7 +90,47 @@ impl Client {
         let client_id = client_id.map_or("", |id| id.as_str());
         if self.context.client_id != *client_id {
             Arc::make_mut(&mut self.context).client_id = Str::from(client_id);
+            self.quotas.iter_mut().for_each(|quotas| quotas.on_client_changed());
         }
         self.context.clone()
+    }
+
+    /// Resolves the quotas for the next request, if they or the client have changed.
+    pub(super) fn refresh_quotas(&mut self, api: &Api) {
+        if self.quotas.is_some() || api.cache.quotas_version() != 0 {
+            self.quotas.get_or_insert_default().refresh(api, &self.context);
+        }
+    }
+
+    pub(super) fn limits(&self) -> Option<Arc<ClientLimits>> {
+        self.quotas.as_ref()?.limits().cloned()
+    }
+
+    /// Charges a request of `bytes` whose handler ran between these two times.
+    pub fn on_handled(&mut self, api: &Api, key: ApiKey, bytes: usize, times: (Instant, Instant)) {
+        if let Some(quotas) = &mut self.quotas {
+            quotas.on_handled(api, key, bytes, times);
+        }
+    }
+
+    /// Applies the quotas to the outcome of a request of this API and version.
+    pub fn on_ready(&mut self, api: &Api, request: (ApiKey, i16), outcome: &mut RequestOutcome, now: Instant) {
+        if let Some(quotas) = &mut self.quotas {
+            quotas.on_ready(api, &self.context, request, outcome, now);
+        }
+    }
+
+    /// The clock of the work for this client. `None`: no `request_percentage` applies.
+    pub fn busy_time(&self) -> Option<&BusyTime> {
+        self.quotas.as_ref()?.busy_time()
+    }
+
+    /// Whether a quota keeps the client's further requests unread.
+    pub fn is_muted(&self) -> bool {
+        self.quotas.as_ref().is_some_and(|quotas| quotas.is_muted())
+    }
+
+    pub fn poll_unmuted(&mut self, cx: &mut Context<'_>, api: &Api) -> Poll<()> {
+        self.quotas.as_mut().map_or(Poll::Ready(()), |quotas| quotas.poll_unmuted(cx, api, &self.context))
     }
 }

@@ -31,6 +31,8 @@ pub struct ListenerCounters {
     opened: Histogram,
     closed: Histogram,
     pub refused: Counter,
+    /// Connections above the quota of their address.
+    pub throttled: Counter,
 }
 
 /// Counts a connection as open until it is dropped.
@@ -66,7 +68,7 @@ impl ApiCounters {
         found.map(|(_, counters)| counters.clone()).unwrap_or_default()
     }
 
-    fn connection_metrics(&self, now: Instant) -> [Metric; 6] {
+    fn connection_metrics(&self, now: Instant) -> [Metric; 7] {
         let by_listener = |mut metric: Metric, value: &dyn Fn(&ListenerCounters) -> f64| {
             for (name, counters) in &self.listeners {
                 metric.push(vec![("listener", name.clone())], value(counters));
@@ -96,6 +98,13 @@ impl ApiCounters {
                 ),
                 &|of| of.refused.get() as f64,
             ),
+            by_listener(
+                Metric::counter(
+                    "odradek_connections_throttled_total",
+                    "Connections that were closed because of the connection_creation_rate of their address.",
+                ),
+                &|of| of.throttled.get() as f64,
+            ),
         ]
     }
 
@@ -124,6 +133,8 @@ impl Api {
         metrics.extend(counters.connection_metrics(now));
         metrics.extend(counters.verification_metrics(now));
         metrics.extend(self.fetch_session_metrics());
+        metrics.extend(self.quotas.metrics(now));
+        metrics.extend(self.authorizer.metrics());
         metrics
     }
 

@@ -36,6 +36,7 @@ impl Api {
         let (key, version) = (frame.api_key, frame.api_version);
         let envelope = Envelope { api_key: key, version, correlation_id: frame.correlation_id };
         let context = client.context(frame.client_id.as_ref());
+        client.refresh_quotas(self);
         let served = table::served_api(key).filter(|api| self.versions(api).contains(&version));
         let Some(served) = served else {
             if key == ApiKey::ApiVersions {
@@ -73,23 +74,25 @@ impl Call<'_> {
 
     pub fn run<R: Request, A: Into<ResponseBody<R::Response>> + Send + 'static>(
         self,
-        client: &Client,
+        client: &mut Client,
         handler: impl FnOnce(&Arc<Api>, ClientRequest<R>) -> HandlerOutcome<A>,
     ) -> HandlerOutcome<RequestOutcome> {
-        self.run_with(client, handler, |envelope, answer| encode(envelope, &answer.into()))
+        let encode = |envelope, answer: A| encode(envelope, &answer.into());
+        self.run_with(client, |api, _, client_request| handler(api, client_request), encode)
     }
 
+    /// For a handler that uses the connection's state, and has an encoding of its own.
     pub fn run_with<R: Request, A: Send + 'static>(
         self,
-        client: &Client,
-        handler: impl FnOnce(&Arc<Api>, ClientRequest<R>) -> HandlerOutcome<A>,
+        client: &mut Client,
+        handler: impl FnOnce(&Arc<Api>, &mut Client, ClientRequest<R>) -> HandlerOutcome<A>,
         encode: impl FnOnce(Envelope, A) -> RequestOutcome + Send + 'static,
     ) -> HandlerOutcome<RequestOutcome> {
         let api = self.api;
         let Some((client_request, envelope)) = self.decode(client) else {
             return HandlerOutcome::Done(RequestOutcome::Close);
         };
-        handler(api, client_request).map(move |answer| encode(envelope, answer))
+        handler(api, client, client_request).map(move |answer| encode(envelope, answer))
     }
 
     /// For handlers that also use the encoded body: controllers receive it, and it is a part of the key of shared responses.

@@ -4,19 +4,23 @@
 //! A request without a session, or one that opens a session, reads all partitions that it names. A request of a session
 //! reads the partitions that it names, those that failed last, and those with something new (`replica::fetch_set`). So
 //! it costs by these partitions, not by the size of the session.
+//!
+//! A consumer that exceeds a quota gets an empty response, and fetches the same records again after its pause.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+mod access;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::fetch_session::{
-    EPOCH_END_POLL, FetchContext, PartitionFacts, PartitionKey, RequestedPartition, SESSION_NONE, SessionRequest,
-    SessionSlot, TopicKey,
+    EPOCH_END_POLL, FetchContext, PartitionFacts, PartitionKey, RequestedPartition, SESSION_NONE, SessionReader,
+    SessionRequest, SessionSlot, TopicKey,
 };
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::config::ReplicaSelector;
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_wire::fetch_request::{FetchRequest, FetchTopic, ForgottenTopic};
 use odradek_wire::fetch_response::{
@@ -27,9 +31,10 @@ use odradek_wire::{Records, Str};
 
 use super::dispatch::ClientRequest;
 use super::leaders::Leaders;
-use super::response::ResponseBody;
+use super::quotas::ClientLimits;
+use super::response::{self, Envelope, ResponseBody};
 use super::traffic::{FlowDirection, TopicVolume};
-use super::{Api, FilePart, HandlerOutcome, Operation, RequestContext, Resource};
+use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
 use crate::replica::{ClientRack, FetchEntry, FetchParams, FetchResult, FetchSet, SessionResult};
 
 /// The first version that names topics by id.
@@ -49,6 +54,10 @@ const ANY_REPLICA: i16 = 11;
 /// The last version whose clients need not know KAFKA_STORAGE_ERROR.
 const WITHOUT_STORAGE_ERROR: i16 = 5;
 
+/// The size of a response without partitions, and of a partition without its records, as quotas count them.
+const RESPONSE_BYTES: usize = 16;
+const PARTITION_BYTES: usize = 40;
+
 /// A fetch whose partitions are being read.
 struct PendingFetch {
     version: i16,
@@ -58,6 +67,18 @@ struct PendingFetch {
     is_follower: bool,
     /// Partitions that were not found, or may not be read.
     failed: Vec<ReadPartition>,
+    /// The number of changes of ACLs before the partitions were authorised.
+    acl_changes: u64,
+    /// Followers have none.
+    limits: Option<Arc<ClientLimits>>,
+}
+
+pub fn encode(envelope: Envelope, body: ResponseBody<FetchResponse>) -> RequestOutcome {
+    let mut outcome = response::encode(envelope, &body);
+    if let RequestOutcome::Send(response) = &mut outcome {
+        response.throttle = Duration::from_millis(u64::try_from(body.message.throttle_time_ms).unwrap_or(0));
+    }
+    outcome
 }
 
 /// A partition of a fetch and the result of its read.
@@ -76,6 +97,7 @@ impl ReadPartition {
 impl Api {
     pub(super) fn fetch(
         self: &Arc<Self>,
+        client: &mut Client,
         client_request: ClientRequest<FetchRequest>,
     ) -> HandlerOutcome<ResponseBody<FetchResponse>> {
         let ClientRequest { context, version, body: request, .. } = client_request;
@@ -85,15 +107,16 @@ impl Api {
         };
         let replica = (replica_id >= 0).then_some((BrokerId(replica_id), BrokerEpoch(replica_epoch)));
         let done = |message| HandlerOutcome::Done(without_records(message, replica.is_some()));
-        if replica.is_some() && !self.allows(&context, Operation::ClusterAction, Resource::Cluster) {
-            return done(failed_as_a_whole(ErrorCode::ClusterAuthorizationFailed));
+        if replica.is_some() && !self.may_follow(&context, replica_id) {
+            return HandlerOutcome::Done(without_records(access::refused_follower(version, request), false));
         }
         if replica.is_some() && request.session_epoch == EPOCH_END_POLL {
-            return done(self.end_poll(request.session_id));
+            return done(self.end_poll(&context, request.session_id));
         }
-        let params = self.params(&context, version, &request, replica);
-        let image = self.cache.image();
-        let session = session_request(version, request, replica.is_some(), context.connection, &image);
+        let limits = client.limits().filter(|_| replica.is_none());
+        let params = self.params(&context, version, &request, replica, limits.as_deref());
+        let (acl_changes, image) = (self.cache.acl_changes(), self.cache.image());
+        let session = session_request(version, request, replica.is_some(), (&context, acl_changes), &image);
         let resolved = self.fetch_sessions().resolve(session, self.world.instant());
         let session = match resolved {
             Ok(session) => session,
@@ -102,7 +125,7 @@ impl Api {
         let mut entries = Vec::with_capacity(session.partitions.len());
         let mut failed = Vec::new();
         for (slot, requested) in &session.partitions {
-            match self.find_partition(&context, &image, requested, replica.is_some()) {
+            match self.find_partition(client, &image, requested, replica.is_some()) {
                 Ok(partition) => entries.push((*slot, FetchEntry::of(partition, requested))),
                 Err(error) => {
                     failed.push(ReadPartition { slot: *slot, partition: None, result: FetchResult::failed(error) });
@@ -119,15 +142,19 @@ impl Api {
             None if entries.is_empty() => HandlerOutcome::Done(Vec::new()),
             None => self.fetch_all(params, entries),
         };
-        let pending = PendingFetch { version, context, session, is_follower: replica.is_some(), failed };
+        let pending =
+            PendingFetch { version, context, session, is_follower: replica.is_some(), failed, acl_changes, limits };
         let api = self.clone();
         fetched.map(move |results| api.answer(pending, results))
     }
 
     /// Ends the session's open poll. The poll's response is sent before this one, as responses keep the order of their
     /// requests.
-    fn end_poll(&self, session_id: i32) -> FetchResponse {
-        let set = self.fetch_sessions().set(session_id);
+    fn end_poll(&self, context: &RequestContext, session_id: i32) -> FetchResponse {
+        let set = {
+            let sessions = self.fetch_sessions();
+            sessions.set(session_id).filter(|_| sessions.is_of(session_id, &context.identity.principal))
+        };
         match set {
             Some(set) => {
                 set.end_poll();
@@ -156,9 +183,11 @@ impl Api {
         version: i16,
         request: &FetchRequest,
         replica: Option<(BrokerId, BrokerEpoch)>,
+        limits: Option<&ClientLimits>,
     ) -> FetchParams {
         let bytes_max = request.max_bytes.min(i32::try_from(self.config.network.fetch_bytes_max).unwrap_or(i32::MAX));
-        let bytes_max = usize::try_from(bytes_max).unwrap_or(0);
+        let bytes_max =
+            usize::try_from(bytes_max).unwrap_or(0).min(limits.map_or(usize::MAX, ClientLimits::fetch_bytes_max));
         let reader = match replica {
             Some(_) => Reader::Follower,
             None if request.isolation_level == 0 => Reader::Client(Isolation::ReadUncommitted),
@@ -182,48 +211,47 @@ impl Api {
         }
     }
 
-    /// The partition behind a name or id, if this reader may read it.
-    fn find_partition(
+    /// The empty response for a consumer that exceeds a quota with these partitions.
+    fn throttled(
         &self,
         context: &RequestContext,
-        image: &Image,
-        requested: &RequestedPartition,
-        is_follower: bool,
-    ) -> Result<TopicIdPartition, ErrorCode> {
-        let key = &requested.key;
-        let may_read = |name: &str| is_follower || self.allows(context, Operation::Read, Resource::Topic(name));
-        let topic = match &key.topic {
-            TopicKey::Id(id) => {
-                let Some(topic) = image.topic(*id) else {
-                    return Err(deleted_topic_error(image, requested, may_read));
-                };
-                if !may_read(&topic.name) {
-                    return Err(ErrorCode::TopicAuthorizationFailed);
-                }
-                topic
-            }
-            TopicKey::Name(name) => {
-                if !may_read(name) {
-                    return Err(ErrorCode::TopicAuthorizationFailed);
-                }
-                image.topic_by_name(name).ok_or(ErrorCode::UnknownTopicOrPartition)?
-            }
-        };
-        let partition = PartitionIndex(key.partition);
-        match topic.partition(partition) {
-            None => Err(ErrorCode::UnknownTopicOrPartition),
-            Some(_) => Ok(TopicIdPartition { topic_id: topic.id, partition }),
+        limits: &ClientLimits,
+        session: &FetchContext<FetchSet>,
+        found: &[ReadPartition],
+    ) -> Option<FetchResponse> {
+        let sizes = found.iter().map(|found| found.result.len()).filter(|bytes| *bytes > 0);
+        let bytes = RESPONSE_BYTES + sizes.map(|bytes| PARTITION_BYTES + bytes).sum::<usize>();
+        let pause = limits.admit_fetch(bytes, self.world.instant()).err()?;
+        if limits.is_fetch_impossible(bytes) {
+            tracing::warn!(
+                event = "quota.too_small", recurring = "", principal = %context.identity.principal,
+                client_id = %context.client_id, bytes, remedy = "raise consumer_byte_rate above a tenth of this size",
+                "a consumer is stuck: one batch is larger than its quota allows in all windows"
+            );
         }
+        let answer = self.fetch_sessions().respond_throttled(session);
+        Some(FetchResponse {
+            throttle_time_ms: i32::try_from(pause.as_millis()).unwrap_or(i32::MAX),
+            error_code: answer.error.code(),
+            session_id: answer.session_id,
+            ..FetchResponse::default()
+        })
     }
 
     fn answer(&self, pending: PendingFetch, results: Vec<SessionResult>) -> ResponseBody<FetchResponse> {
-        let PendingFetch { version, context, session, is_follower, failed } = pending;
+        let PendingFetch { version, context, session, is_follower, failed, acl_changes, limits } = pending;
         let mut found = failed;
         found.extend(results.into_iter().map(|(slot, partition, result)| ReadPartition {
             slot,
             partition: Some(partition),
             result,
         }));
+        if acl_changes != self.cache.acl_changes() {
+            self.withhold_revoked(&context, is_follower, &mut found);
+        }
+        if let Some(empty) = limits.and_then(|limits| self.throttled(&context, &limits, &session, &found)) {
+            return without_records(empty, false);
+        }
         if session.set.is_none() {
             // A response without a session keeps the order of the request.
             found.sort_by_key(|found| found.slot);
@@ -286,20 +314,6 @@ impl Api {
     }
 }
 
-/// The error for a topic id that is not in the metadata. A session keeps the name of a topic that was deleted meanwhile;
-/// another topic may have the name by now.
-fn deleted_topic_error(image: &Image, requested: &RequestedPartition, may_read: impl Fn(&str) -> bool) -> ErrorCode {
-    let Some(name) = requested.topic_name.as_deref() else { return ErrorCode::UnknownTopicId };
-    if !may_read(name) {
-        return ErrorCode::TopicAuthorizationFailed;
-    }
-    let partition = PartitionIndex(requested.key.partition);
-    match image.topic_by_name(name).and_then(|topic| topic.partition(partition)) {
-        Some(_) => ErrorCode::InconsistentTopicId,
-        None => ErrorCode::UnknownTopicOrPartition,
-    }
-}
-
 fn without_records(message: FetchResponse, is_for_follower: bool) -> ResponseBody<FetchResponse> {
     ResponseBody { message, files: Vec::new(), is_for_follower }
 }
@@ -313,7 +327,7 @@ fn session_request(
     version: i16,
     request: FetchRequest,
     is_follower: bool,
-    connection: u64,
+    (context, acl_changes): (&RequestContext, u64),
     image: &Image,
 ) -> SessionRequest {
     let uses_topic_ids = version >= TOPIC_IDS;
@@ -343,7 +357,12 @@ fn session_request(
         session_epoch: request.session_epoch,
         uses_topic_ids,
         is_follower,
-        connection,
+        connection: context.connection,
+        reader: SessionReader {
+            principal: context.identity.principal.clone(),
+            address: context.peer.ip(),
+            acl_changes,
+        },
         partitions,
         forgotten,
     }

@@ -4,6 +4,7 @@
 //! handler runs on the connection's task: it does at once what needs no waiting (a Produce appends) and returns the rest as a
 //! future. It authorises first, reads the metadata from the cache, and reaches partitions through `replica`.
 
+mod acls;
 mod add_offsets_to_txn;
 mod add_partitions_to_txn;
 mod alter_configs;
@@ -11,6 +12,7 @@ mod alter_replica_log_dirs;
 mod api_versions;
 mod authorizer;
 mod client;
+mod client_quotas;
 mod config_resource;
 mod consumer_group_describe;
 mod consumer_group_heartbeat;
@@ -48,11 +50,15 @@ mod offset_fetch;
 mod offset_for_leader_epoch;
 mod outcome;
 mod produce;
+mod quotas;
 mod response;
+mod sasl;
+mod scram;
 mod shared_responses;
 mod sync_group;
 mod table;
 mod telemetry;
+mod tokens;
 mod topic_name;
 mod traffic;
 mod txn_offset_commit;
@@ -63,13 +69,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use odradek_broker_core::fetch_session::FetchSessionCache;
 use odradek_common::BrokerId;
 use odradek_common::config::BrokerConfig;
+use odradek_common::quota::QuotaWindows;
 use odradek_node::World;
 use odradek_wire::Str;
 
-pub use self::authorizer::{AllowAll, Authorizer, Operation, Resource};
+pub use self::authorizer::{Authorizer, Operation, Resource, authorizer};
 pub use self::client::{Client, RequestContext};
 use self::create_topics_automatically::TopicsInCreation;
 pub use self::outcome::HandlerOutcome;
+pub use self::quotas::BusyTime;
+use self::quotas::ClientQuotas;
 pub use self::response::{FilePart, Part, RequestOutcome, Response};
 use self::shared_responses::SharedResponses;
 use self::telemetry::ClientTelemetry;
@@ -98,6 +107,7 @@ pub struct Api {
     producer_ids: Arc<ProducerIds>,
     topics_in_creation: TopicsInCreation,
     shared_responses: SharedResponses,
+    quotas: ClientQuotas,
     traffic: traffic::TrafficCounters,
     pub counters: counters::ApiCounters,
 }
@@ -127,6 +137,7 @@ impl Api {
             telemetry: Arc::new(ClientTelemetry::new(&parts.config)),
             topics_in_creation: TopicsInCreation::default(),
             shared_responses: SharedResponses::default(),
+            quotas: ClientQuotas::new(quota_windows(&parts.config)),
             traffic: traffic::TrafficCounters::new(parts.world.now()),
             counters: counters::ApiCounters::new(&parts.config),
             cluster_id: parts.cluster_id.into(),
@@ -158,4 +169,9 @@ impl Api {
     fn allows(&self, context: &RequestContext, operation: Operation, resource: Resource<'_>) -> bool {
         self.authorizer.allows(context, operation, resource)
     }
+}
+
+/// The time over which this broker averages the usage of clients and addresses.
+pub fn quota_windows(config: &BrokerConfig) -> QuotaWindows {
+    QuotaWindows { count: config.quotas.windows, length: config.quotas.window }
 }

@@ -20,14 +20,14 @@ use odradek_wire::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, ProduceResponse,
     TopicProduceResponse,
 };
-use odradek_wire::{Str, Uuid};
+use odradek_wire::{ApiKey, Str, Uuid};
 
 use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
 use super::leaders::Leaders;
 use super::response::{self, Envelope};
 use super::traffic::{FlowDirection, TopicVolume};
-use super::{Api, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
+use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
 use crate::replica::{AppendEntry, AppendResult, UnverifiedBatch};
 
@@ -50,6 +50,9 @@ const ATTRIBUTES_LOW_BYTE: usize = 22;
 
 /// The bit of a batch that is part of a transaction.
 const TRANSACTIONAL: u8 = 0x10;
+
+const TRANSACTION_REFUSAL: &str =
+    "transactional records take a transactional id in the request, and leave to write under it";
 
 /// How a produce request ends.
 pub enum ProduceOutcome {
@@ -115,12 +118,13 @@ struct EntryPlace {
 impl Api {
     pub(super) fn produce(
         self: &Arc<Self>,
+        client: &mut Client,
         client_request: ClientRequest<ProduceRequest>,
     ) -> HandlerOutcome<ProduceOutcome> {
         let ClientRequest { context, version, body: request, permit } = client_request;
         let (acks, timeout_ms) = (request.acks, request.timeout_ms);
         let transactional_id = request.transactional_id.as_ref().map(Str::detached);
-        let (draft, entries) = self.check(&context, version, request);
+        let (draft, entries) = self.check(client, version, request);
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let mut appending = PendingProduce::new(draft, entries, context, acks, timeout);
         let Some(transactional_id) = transactional_id else { return self.append(appending, permit) };
@@ -240,7 +244,7 @@ impl Api {
     /// Splits the partitions of a request into batches to append and errors.
     fn check(
         &self,
-        context: &RequestContext,
+        client: &mut Client,
         version: i16,
         mut request: ProduceRequest,
     ) -> (ResponseDraft, Vec<AppendEntry>) {
@@ -248,16 +252,7 @@ impl Api {
             request.topic_data = merged(version, request.topic_data);
         }
         let image = self.cache.image();
-        let refused = match request.acks {
-            // Only a producer that names its transaction can be known to be allowed to.
-            _ if !self.may_write_transactionally(context, &request) => {
-                let message =
-                    "transactional records take a transactional id in the request, and leave to write under it";
-                Some((ErrorCode::TransactionalIdAuthorizationFailed, message))
-            }
-            -1..=1 => None,
-            _ => Some((ErrorCode::InvalidRequiredAcks, "acks must be -1 (all), 0 or 1")),
-        };
+        let may_write = self.may_write_transactionally(&client.context, &request);
         let mut draft = ResponseDraft {
             version,
             topics: Vec::with_capacity(request.topic_data.len()),
@@ -266,9 +261,9 @@ impl Api {
         };
         let mut entries = Vec::new();
         for topic_data in request.topic_data.into_iter().filter(|topic| !topic.partition_data.is_empty()) {
-            let found = match refused {
-                Some(refused) => Err(refused),
-                None => self.find(context, version, &topic_data, &image),
+            let found = match may_write {
+                true => self.find(client, version, request.acks, &topic_data, &image),
+                false => Err((ErrorCode::TransactionalIdAuthorizationFailed, TRANSACTION_REFUSAL)),
             };
             let topic_index = draft.topics.len();
             let mut partition_responses = Vec::with_capacity(topic_data.partition_data.len());
@@ -305,31 +300,34 @@ impl Api {
             return true;
         }
         let id = request.transactional_id.as_ref();
-        id.is_some_and(|id| self.allows(context, Operation::Write, Resource::TransactionalId(id)))
+        id.is_some_and(|id| self.authorize(context, ApiKey::Produce, Operation::Write, Resource::TransactionalId(id)))
     }
 
+    /// The topic, if the client may write to it. A client without the permission does not learn whether a name exists.
     fn find<'a>(
         &self,
-        context: &RequestContext,
+        client: &mut Client,
         version: i16,
+        acks: i16,
         data: &TopicProduceData,
         image: &'a Image,
     ) -> Result<&'a Topic, (ErrorCode, &'static str)> {
         let topic = match version {
-            13.. => image.topic(data.topic_id).ok_or((ErrorCode::UnknownTopicId, "no topic has this id"))?,
-            _ => {
-                let allowed = self.allows(context, Operation::Write, Resource::Topic(&data.name));
-                let topic = image.topic_by_name(&data.name);
-                if !allowed {
-                    return Err((ErrorCode::TopicAuthorizationFailed, "writing to this topic is not allowed"));
-                }
-                topic.ok_or((ErrorCode::UnknownTopicOrPartition, "no topic has this name"))?
-            }
+            13.. => Some(image.topic(data.topic_id).ok_or((ErrorCode::UnknownTopicId, "no topic has this id"))?),
+            _ => image.topic_by_name(&data.name),
         };
-        if version >= 13 && !self.allows(context, Operation::Write, Resource::Topic(&topic.name)) {
+        let is_allowed = match topic {
+            Some(topic) => client.may_use(self, ApiKey::Produce, Operation::Write, topic),
+            None => self.authorize(&client.context, ApiKey::Produce, Operation::Write, Resource::Topic(&data.name)),
+        };
+        if !is_allowed {
             return Err((ErrorCode::TopicAuthorizationFailed, "writing to this topic is not allowed"));
         }
-        if topic.is_internal() && context.client_id != ADMIN_CLIENT_ID {
+        let topic = topic.ok_or((ErrorCode::UnknownTopicOrPartition, "no topic has this name"))?;
+        if !(-1..=1).contains(&acks) {
+            return Err((ErrorCode::InvalidRequiredAcks, "acks must be -1 (all), 0 or 1"));
+        }
+        if topic.is_internal() && client.context.client_id != ADMIN_CLIENT_ID {
             return Err((ErrorCode::InvalidTopicException, "clients cannot write to an internal topic"));
         }
         Ok(topic)

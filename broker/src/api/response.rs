@@ -35,7 +35,7 @@ impl RequestOutcome {
 /// A whole frame, its length included.
 pub struct Response {
     pub parts: Vec<Part>,
-    /// How long the client's further requests stay unread (KIP-219).
+    /// The pause that the handler demands (KIP-219). The connection's quotas may lengthen it.
     pub throttle: Duration,
     pub errors: ErrorTally,
     /// Metrics count the fetches of followers apart from those of consumers.

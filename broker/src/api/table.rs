@@ -4,13 +4,14 @@
 use std::ops::RangeInclusive;
 
 use odradek_wire::{
-    AlterPartitionReassignmentsRequest, ApiKey, CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest,
-    DescribeQuorumRequest, ElectLeadersRequest, ListPartitionReassignmentsRequest, UnregisterBrokerRequest,
-    UpdateFeaturesRequest,
+    AlterClientQuotasRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
+    CreateAclsRequest, CreateDelegationTokenRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest,
+    DeleteTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, ExpireDelegationTokenRequest,
+    ListPartitionReassignmentsRequest, RenewDelegationTokenRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
 };
 
 use super::dispatch::Call;
-use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, produce};
+use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, fetch, produce};
 
 /// One API.
 pub struct ServedApi {
@@ -49,7 +50,7 @@ use Permission::{Anyone, AtController, InHandler, OnCluster};
 /// By key. Names of a row's last column are methods of [`Call`].
 pub const APIS: &[ServedApi] = apis! {
     Produce 3..=13, InHandler, run_with(Api::produce, produce::encode);
-    Fetch 4..=18, InHandler, run(Api::fetch);
+    Fetch 4..=18, InHandler, run_with(Api::fetch, fetch::encode);
     ListOffsets 1..=11, InHandler, run(Api::list_offsets);
     Metadata 0..=13, InHandler, run_with_body(Api::metadata);
     OffsetCommit 2..=10, InHandler, run(Api::offset_commit);
@@ -61,6 +62,7 @@ pub const APIS: &[ServedApi] = apis! {
     SyncGroup 0..=5, InHandler, run(Api::sync_group);
     DescribeGroups 0..=6, InHandler, run(Api::describe_groups);
     ListGroups 0..=5, InHandler, run(Api::list_groups);
+    SaslHandshake 0..=1, Anyone, run(Api::sasl_handshake);
     ApiVersions 0..=5, Anyone, run_for_client(Api::api_versions);
     CreateTopics 2..=7, AtController, run_with_body(Api::forward::<CreateTopicsRequest>);
     DeleteTopics 1..=6, AtController, run_with_body(Api::forward::<DeleteTopicsRequest>);
@@ -72,11 +74,19 @@ pub const APIS: &[ServedApi] = apis! {
     EndTxn 0..=5, InHandler, run(Api::end_txn);
     WriteTxnMarkers 1..=2, InHandler, run(Api::write_txn_markers);
     TxnOffsetCommit 0..=6, InHandler, run(Api::txn_offset_commit);
+    DescribeAcls 1..=3, InHandler, run(Api::describe_acls);
+    CreateAcls 1..=3, OnCluster(Operation::Alter), run_with_body(Api::forward::<CreateAclsRequest>);
+    DeleteAcls 1..=3, OnCluster(Operation::Alter), run_with_body(Api::forward::<DeleteAclsRequest>);
     DescribeConfigs 1..=4, InHandler, run(Api::describe_configs);
     AlterConfigs 0..=2, InHandler, run(Api::alter_configs);
     AlterReplicaLogDirs 1..=2, InHandler, run(Api::alter_replica_log_dirs);
     DescribeLogDirs 1..=5, InHandler, run(Api::describe_log_dirs);
+    SaslAuthenticate 0..=2, Anyone, run(Api::sasl_authenticate);
     CreatePartitions 0..=3, AtController, run_with_body(Api::forward::<CreatePartitionsRequest>);
+    CreateDelegationToken 1..=3, AtController, run_with_body(Api::forward::<CreateDelegationTokenRequest>);
+    RenewDelegationToken 1..=2, AtController, run_with_body(Api::forward::<RenewDelegationTokenRequest>);
+    ExpireDelegationToken 1..=2, AtController, run_with_body(Api::forward::<ExpireDelegationTokenRequest>);
+    DescribeDelegationToken 1..=3, InHandler, run(Api::describe_delegation_token);
     DeleteGroups 0..=3, InHandler, run(Api::delete_groups);
     ElectLeaders 0..=2, OnCluster(Operation::Alter), run_with_body(Api::forward::<ElectLeadersRequest>);
     IncrementalAlterConfigs 0..=1, InHandler, run(Api::incremental_alter_configs);
@@ -85,6 +95,12 @@ pub const APIS: &[ServedApi] = apis! {
     ListPartitionReassignments 0..=0, OnCluster(Operation::Describe),
         run_with_body(Api::forward::<ListPartitionReassignmentsRequest>);
     OffsetDelete 0..=0, InHandler, run(Api::offset_delete);
+    DescribeClientQuotas 0..=1, InHandler, run(Api::describe_client_quotas);
+    AlterClientQuotas 0..=1, OnCluster(Operation::AlterConfigs),
+        run_with_body(Api::forward::<AlterClientQuotasRequest>);
+    DescribeUserScramCredentials 0..=0, InHandler, run(Api::describe_user_scram_credentials);
+    AlterUserScramCredentials 0..=0, OnCluster(Operation::Alter),
+        run_with_body(Api::forward::<AlterUserScramCredentialsRequest>);
     DescribeQuorum 0..=2, OnCluster(Operation::Describe), run_with_body(Api::forward::<DescribeQuorumRequest>);
     UpdateFeatures 0..=2, OnCluster(Operation::Alter), run_with_body(Api::forward::<UpdateFeaturesRequest>);
     DescribeCluster 0..=2, InHandler, run(Api::describe_cluster);

@@ -38,10 +38,10 @@ impl CurrentBrokerEpoch {
 
 /// The feature levels that this broker registers with.
 pub fn supported_features() -> Vec<FeatureRange> {
-    let ranges = features::SUPPORTED.iter().map(|feature| FeatureRange {
-        name: feature.name.to_owned(),
-        min_level: i32::from(feature.min_level),
-        max_level: i32::from(feature.max_level),
+    let ranges = features::supported_ranges().into_iter().map(|range| FeatureRange {
+        name: range.name,
+        min_level: range.min_level.into(),
+        max_level: range.max_level.into(),
     });
     ranges.collect()
 }

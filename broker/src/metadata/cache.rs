@@ -1,6 +1,7 @@
 //! The metadata image that every part of the broker reads.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_metadata::Image;
@@ -14,19 +15,41 @@ pub struct MetadataCache {
     image: Arc<watch::Sender<Arc<Image>>>,
     /// The offset up to which every part of the broker has acted.
     published: Arc<watch::Sender<i64>>,
+    versions: Arc<SecurityVersions>,
+}
+
+/// Numbers by which a connection checks its former decisions without taking the image. Each changes after the image does.
+#[derive(Debug, Default)]
+struct SecurityVersions {
+    acl_changes: AtomicU64,
+    quotas: AtomicU64,
 }
 
 impl Default for MetadataCache {
     fn default() -> Self {
         let image = Arc::new(Image::new());
         let published = image.offset();
-        Self { image: Arc::new(watch::Sender::new(image)), published: Arc::new(watch::Sender::new(published)) }
+        Self {
+            image: Arc::new(watch::Sender::new(image)),
+            published: Arc::new(watch::Sender::new(published)),
+            versions: Arc::default(),
+        }
     }
 }
 
 impl MetadataCache {
     pub fn image(&self) -> Arc<Image> {
         self.image.borrow().clone()
+    }
+
+    /// Rises with each change of the ACLs. A decision holds as long as the number that was read before it.
+    pub fn acl_changes(&self) -> u64 {
+        self.versions.acl_changes.load(Ordering::Acquire)
+    }
+
+    /// [`Image::quotas_version`] of the current image.
+    pub fn quotas_version(&self) -> u64 {
+        self.versions.quotas.load(Ordering::Acquire)
     }
 
     /// Notifies of each new image.
@@ -56,7 +79,11 @@ impl MetadataCache {
 
     /// Only the publisher calls this, and tests.
     pub(crate) fn set_image(&self, image: Arc<Image>) {
-        self.image.send_replace(image);
+        let (acls, quotas) = (image.acls_version(), image.quotas_version());
+        if self.image.send_replace(image).acls_version() != acls {
+            self.versions.acl_changes.fetch_add(1, Ordering::Release);
+        }
+        self.versions.quotas.store(quotas, Ordering::Release);
     }
 
     /// Only the publisher calls this.

@@ -7,45 +7,27 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
-use odradek_common::fs::{Advice, File};
 use odradek_common::time::Instant;
-use odradek_node::World;
-use odradek_node::world::{BoxFuture, DiskWork, Lane, Socket, SocketReader, SocketWriter, send_file, send_vectored};
+use odradek_node::world::{BoxFuture, Socket, SocketReader, SocketWriter};
 use odradek_wire::ApiKey;
 
 use super::frame_reader::{Frame, FrameReader, ReadError};
 use super::limits::LastActivity;
-use super::meter::RequestMeter;
-use crate::api::{Api, Client, FilePart, HandlerOutcome, Part, RequestOutcome, Response};
+use super::meter::{RequestMeter, TimedRequest};
+use super::sending::{WritePatience, send_bytes, send_range};
+use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response};
 use crate::memory::{RequestMemory, ResponseMemory};
-use crate::replica::ColdStream;
 
 /// Requests of one connection that may be in progress. Further ones wait; librdkafka and the Java client send five by default.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
-/// waits for a disk, and other tasks of the thread run between two pieces.
-const PIECE_BYTES: usize = 1024 * 1024;
-
-/// The disk pool reads missing pages into the page cache in steps of this size. A connection that needs them is also sent no
-/// more at once: its reader is behind, and must not delay the other connections of this thread.
-const WARM_BYTES: usize = 256 * 1024;
-
-/// Pages this close to each other are read together.
-const READ_STEP_BYTES: usize = 64 * 1024;
-
 /// Time for a peer to receive a response if `connections.max.idle.ms` sets none.
 const WRITE_PATIENCE: Duration = Duration::from_secs(600);
-
-/// The same while responses hold more memory than they may.
-const PRESSED_PATIENCE: Duration = Duration::from_secs(2);
 
 /// After a large request, further ones that have arrived completely are handled before its response is sent, up to this many
 /// bytes of requests: responses sent together cost one call and wake their client once. Small requests are received together
@@ -60,7 +42,6 @@ const READY_BYTES_MAX: usize = 256 * 1024;
 const SLICE_MAX: Duration = Duration::from_micros(500);
 
 pub(super) struct Connection {
-    world: World,
     api: Arc<Api>,
     client: Client,
     reader: Box<dyn SocketReader>,
@@ -86,8 +67,6 @@ pub(super) struct Connection {
     slice_began: Option<Instant>,
     /// As `last_request`, for the limits of connections.
     activity: LastActivity,
-    /// Completes when a throttled client's requests are read again.
-    muted: Option<BoxFuture<()>>,
 }
 
 /// A request in progress.
@@ -119,7 +98,6 @@ enum ConnectionEvent {
 
 impl Connection {
     pub fn new(
-        world: World,
         api: Arc<Api>,
         (memory, response_memory): (RequestMemory, ResponseMemory),
         client: Client,
@@ -130,7 +108,7 @@ impl Connection {
         Self {
             frames: FrameReader::new(network.request_bytes_max),
             idle_max: network.connection_idle_max,
-            last_request: world.instant(),
+            last_request: api.world.instant(),
             slice_began: None,
             reader: socket.reader,
             writer: socket.writer,
@@ -144,9 +122,7 @@ impl Connection {
             relief: None,
             response_memory,
             idle_timer: None,
-            muted: None,
             activity,
-            world,
             api,
             client,
             memory,
@@ -206,7 +182,7 @@ impl Connection {
         let is_ordered = matches!(self.queue.back(), Some(QueueEntry::Ordered(_)));
         self.queue.len() < IN_FLIGHT_MAX
             && self.ready_bytes < READY_BYTES_MAX
-            && self.muted.is_none()
+            && !self.client.is_muted()
             && self.held_back.is_none()
             && self.ended.is_none()
             && !is_ordered
@@ -214,9 +190,16 @@ impl Connection {
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<ConnectionEvent, ConnectionEnd>> {
         for (index, entry) in self.queue.iter_mut().enumerate().filter(|(_, entry)| !entry.is_ready()) {
+            let began = self.client.busy_time().map(|busy| (busy, self.api.world.instant()));
             entry.poll(cx);
-            if entry.is_ready() {
-                self.meter.on_ready(index);
+            let QueueEntry::Ready(outcome) = entry else { continue };
+            let (request, now) = self.meter.on_ready(index);
+            if let Some((busy, began)) = began {
+                busy.start(began);
+                busy.stop(now);
+            }
+            if let Some(request) = request {
+                self.client.on_ready(&self.api, request, outcome, now);
             }
         }
         if matches!(self.queue.front(), Some(QueueEntry::Ready(_))) {
@@ -226,16 +209,12 @@ impl Connection {
         if let Some(ended) = self.ended.take() {
             return Poll::Ready(Err(ended.into()));
         }
-        if let Some(muted) = &mut self.muted
-            && muted.as_mut().poll(cx).is_ready()
-        {
-            self.muted = None;
-        }
-        if self.held_back.is_some() && self.poll_relief(cx).is_ready() {
+        let is_unmuted = self.client.poll_unmuted(cx, &self.api).is_ready();
+        if is_unmuted && self.held_back.is_some() && self.poll_relief(cx).is_ready() {
             return Poll::Ready(self.held_back.take().map(ConnectionEvent::Request).ok_or(ConnectionEnd::Refused));
         }
         if self.is_open_for_requests()
-            && let Poll::Ready(frame) = self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.world)
+            && let Poll::Ready(frame) = self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.api.world)
         {
             return Poll::Ready(Ok(ConnectionEvent::Request(frame?)));
         }
@@ -250,7 +229,7 @@ impl Connection {
         if !is_wanted || !self.is_open_for_requests() {
             return None;
         }
-        match self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.world) {
+        match self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.api.world) {
             Poll::Ready(Ok(frame)) => Some(frame),
             Poll::Ready(Err(ended)) => {
                 self.ended = Some(ended);
@@ -275,25 +254,26 @@ impl Connection {
         loop {
             // One timer serves many requests: when it fires, it is set again according to the last of them.
             let timer =
-                self.idle_timer.get_or_insert_with(|| self.world.clock.sleep_until(self.last_request + idle_max));
+                self.idle_timer.get_or_insert_with(|| self.api.world.clock.sleep_until(self.last_request + idle_max));
             std::task::ready!(timer.as_mut().poll(cx));
-            let now = self.world.instant();
+            let now = self.api.world.instant();
             let active_at = self.frames.received_at().map_or(self.last_request, |at| at.max(self.last_request));
             if self.queue.is_empty() && now >= active_at + idle_max {
                 return Poll::Ready(Err(ConnectionEnd::Idle));
             }
             let from = if self.queue.is_empty() { active_at } else { now };
-            self.idle_timer = Some(self.world.clock.sleep_until(from + idle_max));
+            self.idle_timer = Some(self.api.world.clock.sleep_until(from + idle_max));
         }
     }
 
     fn start(&mut self, frame: Frame) {
-        self.last_request = self.world.instant();
+        self.last_request = self.api.world.instant();
         self.slice_began.get_or_insert(self.last_request);
         self.activity.record(self.last_request);
         self.together_bytes += frame.bytes.len();
         let timed = self.meter.on_start(&frame.bytes, self.last_request);
-        let entry = match self.api.handle(&mut self.client, frame.bytes, frame.permit) {
+        let (request, bytes) = (timed.as_ref().map(TimedRequest::api), frame.bytes.len());
+        let mut entry = match self.api.handle(&mut self.client, frame.bytes, frame.permit) {
             HandlerOutcome::Done(reply) => {
                 self.ready_bytes += reply.bytes();
                 QueueEntry::Ready(reply)
@@ -302,6 +282,13 @@ impl Connection {
             HandlerOutcome::Ordered(future) => QueueEntry::Ordered(future),
         };
         self.meter.on_queued(timed, !entry.is_ready());
+        if let Some(request) = request {
+            let now = self.meter.last_reading();
+            self.client.on_handled(&self.api, request.0, bytes, (self.last_request, now));
+            if let QueueEntry::Ready(outcome) = &mut entry {
+                self.client.on_ready(&self.api, request, outcome, now);
+            }
+        }
         self.queue.push_back(entry);
     }
 
@@ -320,27 +307,33 @@ impl Connection {
                     refused = true;
                     break;
                 }
-                RequestOutcome::Send(Response { parts: more, throttle, .. }) => {
+                RequestOutcome::Send(Response { parts: more, .. }) => {
                     if parts.is_empty() {
                         parts = more;
                     } else {
                         parts.extend(more);
                     }
-                    if !throttle.is_zero() {
-                        self.muted = Some(self.world.clock.sleep_until(self.world.instant() + throttle));
-                    }
                 }
             }
         }
+        self.client.busy_time().inspect(|busy| busy.start(self.meter.last_reading()));
         self.send(&parts).await?;
         self.meter.on_sent();
+        self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
         if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }
     }
 
     async fn send(&mut self, mut parts: &[Part]) -> Result<(), ConnectionEnd> {
-        let Self { world, writer, response_memory, idle_max, .. } = self;
+        let Self { api, writer, response_memory, idle_max, client, .. } = self;
+        let world = &api.world;
         let held = parts.iter().map(Part::own_bytes).sum();
-        let patience = WritePatience { world, longest: idle_max.unwrap_or(WRITE_PATIENCE), response_memory, held };
+        let patience = WritePatience {
+            world,
+            longest: idle_max.unwrap_or(WRITE_PATIENCE),
+            response_memory,
+            held,
+            busy: client.busy_time(),
+        };
         // The kernel then cuts headers and file ranges into segments as one stream.
         let is_held = parts.iter().any(|part| matches!(part, Part::File(_)));
         if is_held {
@@ -411,141 +404,5 @@ impl QueueEntry {
         {
             *self = Self::Ready(reply);
         }
-    }
-}
-
-async fn send_bytes(writer: &mut dyn SocketWriter, parts: &[Part]) -> io::Result<()> {
-    let slices: Vec<&[u8]> = parts.iter().filter_map(Part::as_bytes).map(Bytes::as_ref).collect();
-    send_vectored(writer, &slices).await
-}
-
-async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePart) -> io::Result<()> {
-    // Reads from disk run on the disk pool, not on this task.
-    let is_cold = range.stream.as_ref().is_some_and(|stream| stream.is_cold());
-    let piece_max = if is_cold { WARM_BYTES } else { PIECE_BYTES };
-    let (mut offset, mut left) = (range.offset, range.len);
-    while left > 0 {
-        let mut piece = left.min(piece_max);
-        if is_cold || !range.file.is_cached(offset, piece) {
-            piece = piece.min(WARM_BYTES);
-            bring_in(world, range, offset, piece).await?;
-        }
-        if range.file.descriptor().is_some() {
-            send_file(writer, &*range.file, offset, piece).await?;
-        } else {
-            // A simulated file has no descriptor.
-            let mut buffer = vec![0; piece];
-            range.file.read_exact_at(&mut buffer, offset)?;
-            send_vectored(writer, &[&buffer]).await?;
-        }
-        offset += piece as u64;
-        left -= piece;
-        if left > 0 {
-            tokio::task::yield_now().await;
-        }
-    }
-    if let Some(work) = range.stream.as_ref().and_then(ColdStream::next_work) {
-        world.disk.execute(lane(range), Box::new(move || work.run()));
-    }
-    Ok(())
-}
-
-/// The lane of the disk pool on which a request waits for the range.
-fn lane(range: &FilePart) -> Lane {
-    Lane { work: DiskWork::Request, disk: range.file.disk() }
-}
-
-/// Reads a part of the range into the page cache on the disk pool, unless it is there.
-async fn bring_in(world: &World, range: &FilePart, offset: u64, len: usize) -> io::Result<()> {
-    let file = range.file.clone();
-    let brought = world.on_lane(lane(range), move || {
-        // The missing page may lie behind this part. Pages that are cached already belong to another reader.
-        let is_missing = !file.is_cached(offset, len);
-        if is_missing { warm(&*file, offset, len).map(|()| true) } else { Ok(false) }
-    });
-    if brought.await?
-        && let Some(stream) = &range.stream
-    {
-        stream.on_brought(&range.file, offset, len);
-    }
-    Ok(())
-}
-
-/// Reads a part of a file into the page cache and waits for it. To avoid copies, it requests the whole part and then reads one
-/// byte of each few pages.
-fn warm(file: &dyn File, offset: u64, len: usize) -> io::Result<()> {
-    let _ = file.advise(offset, len as u64, Advice::WillNeed);
-    let mut byte = [0u8; 1];
-    for at in (0..len).step_by(READ_STEP_BYTES).chain(len.checked_sub(1)) {
-        file.read_at(&mut byte, offset + at as u64)?;
-    }
-    // The kernel may ignore the advice.
-    if file.is_cached(offset, len) { Ok(()) } else { read_through(file, offset, len) }
-}
-
-fn read_through(file: &dyn File, mut offset: u64, mut left: usize) -> io::Result<()> {
-    let mut buffer = vec![0; left.min(READ_STEP_BYTES)];
-    while left > 0 {
-        let room = left.min(buffer.len());
-        let read = file.read_at(buffer.get_mut(..room).unwrap_or_default(), offset)?;
-        if read == 0 {
-            return Ok(());
-        }
-        offset += read as u64;
-        left = left.saturating_sub(read);
-    }
-    Ok(())
-}
-
-/// How long a response waits for its reader.
-struct WritePatience<'a> {
-    world: &'a World,
-    longest: Duration,
-    response_memory: &'a ResponseMemory,
-    /// Bytes of the response that are in memory.
-    held: usize,
-}
-
-impl WritePatience<'_> {
-    /// Fails if the write waits too long in all. The timer is created only for a write that waits.
-    async fn with(&self, write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-        let mut write = std::pin::pin!(write);
-        let mut timer: Option<BoxFuture<()>> = None;
-        std::future::poll_fn(|cx| {
-            if let Poll::Ready(result) = write.as_mut().poll(cx) {
-                return Poll::Ready(result);
-            }
-            let timer = timer.get_or_insert_with(|| self.end());
-            timer.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no bytes")))
-        })
-        .await
-    }
-
-    /// Counts the response in the memory of responses, and completes when patience ends.
-    fn end(&self) -> BoxFuture<()> {
-        let (world, began) = (self.world.clone(), self.world.instant());
-        let longest = world.clock.sleep_until(began + self.longest);
-        let Some(held) = self.response_memory.hold(self.held) else { return longest };
-        let mut pressure = self.response_memory.pressure();
-        Box::pin(async move {
-            let _held = held;
-            let pressed = async {
-                // The sender lives as long as `held`, so `wait_for` cannot fail.
-                loop {
-                    let _ = pressure.wait_for(|pressed| *pressed).await;
-                    let calm = pressure.wait_for(|pressed| !pressed);
-                    tokio::select! {
-                        biased;
-                        _ = calm => {}
-                        () = world.clock.sleep_until(began + PRESSED_PATIENCE) => return,
-                    }
-                }
-            };
-            tokio::select! {
-                biased;
-                () = longest => {}
-                () = pressed => {}
-            }
-        })
     }
 }

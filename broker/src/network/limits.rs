@@ -1,6 +1,6 @@
 //! Limits for the number of connections and for their rate: `max.connections` and `max.connection.creation.rate` for the
 //! broker and, with a prefix, for one listener; `max.connections.per.ip` and its overrides for one address. All may change
-//! while the broker runs.
+//! while the broker runs. `address_rates` has the quotas of addresses.
 //!
 //! If brokers have a listener of their own (Kafka's "protected" one), the limits of the whole broker do not apply to it. A
 //! connection there that exceeds `max.connections`, or a lowered limit, closes the connection of another listener that has

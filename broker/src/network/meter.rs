@@ -35,6 +35,11 @@ pub(super) struct TimedRequest {
 }
 
 impl TimedRequest {
+    /// The API and its version.
+    pub fn api(&self) -> (ApiKey, i16) {
+        (self.key, self.version)
+    }
+
     fn gauge(&self) -> Option<RequestGauge> {
         match (self.is_waiting, self.key) {
             (false, _) => Some(RequestGauge::Responses),
@@ -65,6 +70,11 @@ impl RequestMeter {
 
     fn read_clock(&mut self) -> Instant {
         self.last_reading = self.api.world.instant();
+        self.last_reading
+    }
+
+    /// The time after the last handler, wait or write.
+    pub fn last_reading(&self) -> Instant {
         self.last_reading
     }
 
@@ -108,14 +118,14 @@ impl RequestMeter {
         self.queue.push_back(request);
     }
 
-    /// The wait of the queue's entry at `index` is over.
-    pub fn on_ready(&mut self, index: usize) {
+    /// The wait of the queue's entry at `index` is over. Returns its API and version, and the time.
+    pub fn on_ready(&mut self, index: usize) -> (Option<(ApiKey, i16)>, Instant) {
         let now = self.read_clock();
-        if let Some(Some(request)) = self.queue.get_mut(index) {
-            request.change_gauge(&self.api, -1);
-            (request.phases.ready, request.is_waiting) = (now, false);
-            request.change_gauge(&self.api, 1);
-        }
+        let Some(Some(request)) = self.queue.get_mut(index) else { return (None, now) };
+        request.change_gauge(&self.api, -1);
+        (request.phases.ready, request.is_waiting) = (now, false);
+        request.change_gauge(&self.api, 1);
+        (Some(request.api()), now)
     }
 
     /// The queue's first entry goes into the next write.

@@ -3,29 +3,28 @@
 //! This module does not know what a request means: it hands a frame to `api::Api::handle` and sends the response. Received bytes
 //! may be anything; at worst they close their own connection.
 
+mod acceptor;
+mod address_rates;
 mod connection;
 mod frame_reader;
 mod health;
 mod limits;
 mod meter;
+mod sending;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
 
 use odradek_node::World;
-use odradek_node::telemetry::{self, LogWatch};
+use odradek_node::telemetry::LogWatch;
 use odradek_node::world::{Listener, TaskHandle};
 
-use self::connection::{Connection, ConnectionEnd};
-use self::frame_reader::ReadError;
+use self::acceptor::Acceptor;
+use self::address_rates::AddressRates;
 use self::limits::Connections;
 
-use crate::api::{Api, Client};
+use crate::api::{Api, quota_windows};
 use crate::memory::{RequestMemory, ResponseMemory};
-
-/// The pause after a failed accept, mostly for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
 
 /// A bound port. Its clients wait until `Network::serve` accepts them.
 pub struct BoundListener {
@@ -59,10 +58,16 @@ impl Network {
         let requests = RequestMemory::new(config.queued_request_bytes_max.unwrap_or(config.request_memory_bytes));
         api.counters.memory.get_or_init(|| requests.clone());
         let memory = (requests, ResponseMemory::new(config.request_memory_bytes));
+        let rates = Arc::new(AddressRates::new(world.clone(), api.cache.clone(), quota_windows(&api.config)));
         let acceptors = listeners.into_iter().map(|bound| {
-            let (world, api) = (world.clone(), api.clone());
-            let task = accept(world.clone(), api, memory.clone(), connections.clone(), bound);
-            world.spawn("acceptor", task)
+            let acceptor = Acceptor {
+                api: api.clone(),
+                memory: memory.clone(),
+                connections: connections.clone(),
+                rates: rates.clone(),
+                bound,
+            };
+            world.spawn("acceptor", acceptor.run())
         });
         let tasks = acceptors.chain([limits]).collect();
         Self { tasks, _health: health::watch(connections.clone(), names, memory), connections }
@@ -72,50 +77,5 @@ impl Network {
     pub fn stop(&self) {
         self.tasks.iter().for_each(TaskHandle::abort);
         self.connections.stop();
-    }
-}
-
-async fn accept(
-    world: World,
-    api: Arc<Api>,
-    memory: (RequestMemory, ResponseMemory),
-    connections: Arc<Connections>,
-    bound: BoundListener,
-) {
-    let counters = api.counters.listener(&bound.name);
-    loop {
-        connections.wait_for_room(&bound.name).await;
-        let socket = match bound.listener.accept().await {
-            Ok(socket) => socket,
-            Err(error) => {
-                telemetry::accept_failed(&bound.name, &error);
-                world.sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
-        let peer = socket.peer;
-        let Some(slot) = connections.open(peer.ip(), &bound.name) else {
-            counters.refused.increment();
-            tracing::warn!(
-                event = "connections.refused", recurring = "", %peer,
-                remedy = "find the client that leaks connections, or raise the limit",
-                "connections are closed: their address has reached max.connections.per.ip"
-            );
-            continue;
-        };
-        let client = Client::new(bound.name.clone(), peer);
-        let mut connection =
-            Connection::new(world.clone(), api.clone(), memory.clone(), client, slot.activity.clone(), socket);
-        let (id, listener, counted) = (slot.id, bound.name.clone(), counters.open());
-        let task = world.spawn("connection", async move {
-            let _held = (slot, counted);
-            let ended = connection.run().await;
-            drop(connection);
-            match ended {
-                ConnectionEnd::Read(ReadError::Frame(error)) => health::log_bad_frame(&listener, peer, &error),
-                ended => tracing::debug!(%peer, %ended, "a connection ended"),
-            }
-        });
-        connections.set_task(id, task);
     }
 }

@@ -1,7 +1,7 @@
 //! Hands new metadata to the broker's parts, one delta after another, in one fixed order: cache, configs, replicas,
 //! coordinators. Configs come before replicas because the log of a new partition starts with the defaults in force.
 //!
-//! No other code applies deltas. Quotas, credentials and ACLs will follow the coordinators here.
+//! No other code applies deltas. ACLs, credentials and quotas are read from the cache.
 
 use std::sync::Arc;
 

@@ -43,12 +43,12 @@ impl RunningBroker {
     ) -> anyhow::Result<()> {
         let mut status = self.liveness.status();
         let mut published = self.cache.subscribe_published();
-        // Without its own registration in the metadata, the broker's first responses would be empty.
-        tokio::select! {
+        // Before its own registration, the metadata may lack ACLs and credentials, and the first responses would be empty.
+        let listeners = tokio::select! {
             biased;
-            _ = published.wait_for(|offset| *offset >= self.epoch.0) => {}
-            () = shutdown.wait() => {}
-        }
+            _ = published.wait_for(|offset| *offset >= self.epoch.0) => listeners,
+            () = shutdown.wait() => Vec::new(),
+        };
         let network = Network::serve(&self.world, &self.api, listeners);
         progress.on_serving(self.liveness.status(), self.cache.clone());
         tracing::info!(event = "broker.serving", broker = %self.config.node_id, "serving");

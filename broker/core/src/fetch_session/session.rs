@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use odradek_common::Offset;
 use odradek_common::time::Instant;
 
-use super::{EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionSlot, next_epoch};
+use super::{EPOCH_INITIAL, PartitionFacts, PartitionKey, RequestedPartition, SessionReader, SessionSlot, next_epoch};
 
 #[derive(Clone, Debug)]
 pub(super) struct CachedPartition {
@@ -18,6 +18,8 @@ pub(super) struct CachedPartition {
 pub(super) struct Session<S> {
     /// The connection of its last request.
     pub connection: u64,
+    /// The reader of its last request.
+    pub reader: SessionReader,
     pub is_privileged: bool,
     pub uses_topic_ids: bool,
     pub created: Instant,
@@ -36,9 +38,16 @@ pub(super) struct Session<S> {
 }
 
 impl<S: Default> Session<S> {
-    pub fn new(is_privileged: bool, uses_topic_ids: bool, connection: u64, now: Instant) -> Self {
+    pub fn new(
+        is_privileged: bool,
+        uses_topic_ids: bool,
+        connection: u64,
+        reader: SessionReader,
+        now: Instant,
+    ) -> Self {
         Self {
             connection,
+            reader,
             is_privileged,
             uses_topic_ids,
             created: now,

@@ -23,6 +23,10 @@ fn wanted(partition: i32, offset: i64) -> RequestedPartition {
     }
 }
 
+fn reader(principal: &str, acl_changes: u64) -> SessionReader {
+    SessionReader { principal: principal.into(), address: [127, 0, 0, 1].into(), acl_changes }
+}
+
 fn request(session_id: i32, session_epoch: i32, partitions: Vec<RequestedPartition>) -> SessionRequest {
     SessionRequest {
         session_id,
@@ -30,6 +34,7 @@ fn request(session_id: i32, session_epoch: i32, partitions: Vec<RequestedPartiti
         uses_topic_ids: true,
         is_follower: false,
         connection: 1,
+        reader: reader("User:alice", 0),
         partitions,
         forgotten: Vec::new(),
     }
@@ -149,6 +154,38 @@ fn partitions_are_added_updated_and_forgotten() {
     assert_eq!(server.answer(&context, &[]).session_id, SESSION_NONE);
     assert!(server.cache.is_empty());
     assert_eq!(server.cache.partition_count(), 0);
+}
+
+#[test]
+fn another_principal_can_neither_use_nor_close_a_session() {
+    let mut server = Server::new(10);
+    let id = server.open(false, 1);
+    let of_bob = |epoch| SessionRequest { reader: reader("User:bob", 0), ..request(id, epoch, vec![]) };
+    assert_eq!(server.step(of_bob(1), &[]), Err(ErrorCode::FetchSessionIdNotFound));
+    server.step(of_bob(EPOCH_FINAL), &[]).expect("a fetch without a session");
+    assert_eq!(server.step(request(id, 1, vec![]), &[facts(0)]).map(|answer| answer.session_id), Ok(id));
+}
+
+#[test]
+fn all_partitions_are_read_after_a_change_of_permissions_and_after_a_throttled_response() {
+    let mut server = Server::new(10);
+    let id = server.open(false, 2);
+    server.step(request(id, 1, vec![]), &[facts(0), facts(0)]).expect("in turn");
+    let resolve = |server: &mut Server, epoch, acl_changes| {
+        let request = SessionRequest { reader: reader("User:alice", acl_changes), ..request(id, epoch, vec![]) };
+        server.cache.resolve(request, at(2)).expect("in turn")
+    };
+    for (epoch, acl_changes, expected) in [(2, 0, 0), (3, 1, 2), (4, 1, 0)] {
+        let context = resolve(&mut server, epoch, acl_changes);
+        assert_eq!(to_read(&context).len(), expected, "epoch {epoch}");
+        server.answer(&context, &[]);
+    }
+    let context = resolve(&mut server, 5, 1);
+    let throttled = server.cache.respond_throttled(&context);
+    assert_eq!((throttled.error, throttled.session_id, included(&throttled)), (ErrorCode::None, id, vec![]));
+    let context = resolve(&mut server, 6, 1);
+    assert_eq!(to_read(&context).len(), 2);
+    assert_eq!(included(&server.answer(&context, &[facts(0), facts(5)])), [1]);
 }
 
 #[test]

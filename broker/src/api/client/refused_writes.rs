@@ -33,6 +33,8 @@ impl RequestContext {
 fn grace_and_remedy(error: ErrorCode) -> Option<(u64, &'static str)> {
     Some(match error {
         ErrorCode::NotLeaderOrFollower | ErrorCode::ConcurrentTransactions => return None,
+        // The audit log has these.
+        ErrorCode::TopicAuthorizationFailed | ErrorCode::TransactionalIdAuthorizationFailed => return None,
         // A client may know a new topic before this broker does.
         ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
             (2_000, "create the topic or stop the client; the controllers log a deletion as metadata.changed")

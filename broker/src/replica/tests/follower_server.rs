@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_broker_core::fetch_session::{
-    EPOCH_END_POLL, EPOCH_INITIAL, FetchSessionCache, PartitionKey, RequestedPartition, SessionRequest, TopicKey,
+    EPOCH_END_POLL, EPOCH_INITIAL, FetchSessionCache, PartitionKey, RequestedPartition, SessionReader, SessionRequest,
+    TopicKey,
 };
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset};
 use odradek_node::World;
@@ -120,6 +121,7 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
         uses_topic_ids: true,
         is_follower: true,
         connection,
+        reader: SessionReader { principal: "User:broker".into(), address: [127, 0, 0, 1].into(), acl_changes: 0 },
         partitions: request
             .topics
             .iter()

@@ -1,0 +1,106 @@
+//! The permissions of a fetch: a consumer needs READ on each topic, and a follower CLUSTER_ACTION.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use odradek_broker_core::fetch_session::{EPOCH_FINAL, EPOCH_INITIAL, RequestedPartition, TopicKey};
+use odradek_common::security::{NodeKind, NodeName};
+use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_wire::ApiKey;
+use odradek_wire::fetch_request::FetchRequest;
+use odradek_wire::fetch_response::{FetchResponse, FetchableTopicResponse};
+
+use super::{ReadPartition, failed_as_a_whole, partition_data};
+use crate::api::leaders::Leaders;
+use crate::api::{Api, Client, Operation, RequestContext, Resource};
+use crate::replica::FetchResult;
+
+impl Api {
+    /// Whether the client may fetch as this replica. Its fetches move the high watermark, so with node certificates even a super
+    /// user may not.
+    pub(super) fn may_follow(&self, context: &RequestContext, replica_id: i32) -> bool {
+        let claimed = NodeName { kind: NodeKind::Broker, id: replica_id };
+        if self.config.security.has_node_certificates && context.identity.node != Some(claimed) {
+            tracing::warn!(
+                event = "fetch.impersonated", recurring = "", peer = %context.peer, %claimed,
+                principal = %context.identity.principal, certificate = context.identity.node.map(|node| node.to_string()),
+                listener = &*context.listener,
+                remedy = "give each broker its own certificate, and the same inter.broker.listener.name",
+                "a fetch is refused: its certificate does not name the broker that it claims to be"
+            );
+            return false;
+        }
+        self.authorize(context, ApiKey::Fetch, Operation::ClusterAction, Resource::Cluster)
+    }
+
+    /// The partition behind a name or id, if this reader may read it.
+    pub(super) fn find_partition(
+        &self,
+        client: &mut Client,
+        image: &Image,
+        requested: &RequestedPartition,
+        is_follower: bool,
+    ) -> Result<TopicIdPartition, ErrorCode> {
+        let partition = PartitionIndex(requested.key.partition);
+        // A session keeps the name of a topic that was deleted meanwhile.
+        let (topic, name) = match &requested.key.topic {
+            TopicKey::Id(id) => (image.topic(*id), requested.topic_name.as_deref()),
+            TopicKey::Name(name) => (image.topic_by_name(name), Some(&**name)),
+        };
+        let Some(topic) = topic else {
+            let name = name.ok_or(ErrorCode::UnknownTopicId)?;
+            if !is_follower && !self.authorize(&client.context, ApiKey::Fetch, Operation::Read, Resource::Topic(name)) {
+                return Err(ErrorCode::TopicAuthorizationFailed);
+            }
+            // Another topic may have the name by now.
+            return Err(match image.topic_by_name(name).and_then(|topic| topic.partition(partition)) {
+                Some(_) => ErrorCode::InconsistentTopicId,
+                None => ErrorCode::UnknownTopicOrPartition,
+            });
+        };
+        if !is_follower && !client.may_use(self, ApiKey::Fetch, Operation::Read, topic) {
+            return Err(ErrorCode::TopicAuthorizationFailed);
+        }
+        topic.partition(partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+        Ok(TopicIdPartition { topic_id: topic.id, partition })
+    }
+
+    /// Replaces the results that the client may no longer read. A client chooses how long its fetch waits, and would otherwise
+    /// receive records that were written long after it lost the permission.
+    pub(super) fn withhold_revoked(&self, context: &RequestContext, is_follower: bool, found: &mut [ReadPartition]) {
+        let image = self.cache.image();
+        for found in found {
+            let Some(partition) = found.partition else { continue };
+            let (operation, resource) = match image.topic(partition.topic_id) {
+                _ if is_follower => (Operation::ClusterAction, Resource::Cluster),
+                Some(topic) => (Operation::Read, Resource::Topic(&topic.name)),
+                None => {
+                    found.result = FetchResult::failed(ErrorCode::UnknownTopicOrPartition);
+                    continue;
+                }
+            };
+            if !self.authorize(context, ApiKey::Fetch, operation, resource) {
+                found.result = FetchResult::failed(ErrorCode::TopicAuthorizationFailed);
+            }
+        }
+    }
+}
+
+/// The response to a follower without the permission. As in Kafka, each partition has the error. No session is touched: a
+/// follower with one starts over, and then sees the error.
+pub(super) fn refused_follower(version: i16, request: FetchRequest) -> FetchResponse {
+    if ![EPOCH_INITIAL, EPOCH_FINAL].contains(&request.session_epoch) {
+        return failed_as_a_whole(ErrorCode::FetchSessionIdNotFound);
+    }
+    let image = Image::new();
+    let mut leaders = Leaders::new(&image, "");
+    let topics = request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()).map(|topic| {
+        let partitions = topic.partitions.iter().map(|asked| {
+            let result = FetchResult::failed(ErrorCode::TopicAuthorizationFailed);
+            partition_data(version, asked.partition, None, result, &mut leaders)
+        });
+        let partitions = partitions.collect();
+        FetchableTopicResponse { topic: topic.topic, topic_id: topic.topic_id, partitions, ..Default::default() }
+    });
+    FetchResponse { responses: topics.collect(), ..FetchResponse::default() }
+}

@@ -1,0 +1,88 @@
+//! Accepts the connections of one listener, within the limits, and starts a task for each. It never waits for a client.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_node::telemetry;
+use odradek_node::world::Socket;
+
+use super::address_rates::AddressRates;
+use super::connection::{Connection, ConnectionEnd};
+use super::frame_reader::ReadError;
+use super::limits::{ConnectionSlot, Connections};
+use super::{BoundListener, health};
+use crate::api::counters::{CountedConnection, ListenerCounters};
+use crate::api::{Api, Client};
+use crate::memory::{RequestMemory, ResponseMemory};
+
+/// The pause after a failed accept, mostly for lack of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(20);
+
+pub(super) struct Acceptor {
+    pub api: Arc<Api>,
+    pub memory: (RequestMemory, ResponseMemory),
+    pub connections: Arc<Connections>,
+    pub rates: Arc<AddressRates>,
+    pub bound: BoundListener,
+}
+
+impl Acceptor {
+    pub async fn run(self) {
+        let counters = self.api.counters.listener(&self.bound.name);
+        loop {
+            self.connections.wait_for_room(&self.bound.name).await;
+            match self.bound.listener.accept().await {
+                Ok(socket) => self.admit(socket, &counters),
+                Err(error) => {
+                    telemetry::accept_failed(&self.bound.name, &error);
+                    self.api.world.sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    }
+
+    fn admit(&self, socket: Socket, counters: &Arc<ListenerCounters>) {
+        let peer = socket.peer;
+        if let Err(throttle_time) = self.rates.admit(peer) {
+            counters.throttled.increment();
+            tracing::warn!(
+                event = "connections.over_quota", recurring = "", %peer,
+                remedy = "find the client that reconnects in a loop, or raise the quota",
+                "connections are closed: their address exceeds its connection_creation_rate"
+            );
+            return self.rates.close_later(socket, throttle_time);
+        }
+        let Some(slot) = self.connections.open(peer.ip(), &self.bound.name) else {
+            counters.refused.increment();
+            tracing::warn!(
+                event = "connections.refused", recurring = "", %peer,
+                remedy = "find the client that leaks connections, or raise the limit",
+                "connections are closed: their address has reached max.connections.per.ip"
+            );
+            return;
+        };
+        self.serve(socket, slot, counters.open());
+    }
+
+    fn serve(&self, socket: Socket, slot: ConnectionSlot, counted: CountedConnection) {
+        let (id, peer, listener) = (slot.id, socket.peer, self.bound.name.clone());
+        let client = Client::new(listener.clone(), peer);
+        let mut connection =
+            Connection::new(self.api.clone(), self.memory.clone(), client, slot.activity.clone(), socket);
+        let task = self.api.world.spawn("connection", async move {
+            let _held = (slot, counted);
+            let ended = connection.run().await;
+            drop(connection);
+            log_end(&listener, peer, ended);
+        });
+        self.connections.set_task(id, task);
+    }
+}
+
+fn log_end(listener: &str, peer: SocketAddr, ended: ConnectionEnd) {
+    match ended {
+        ConnectionEnd::Read(ReadError::Frame(error)) => health::log_bad_frame(listener, peer, &error),
+        ended => tracing::debug!(%peer, %ended, "a connection ended"),
+    }
+}

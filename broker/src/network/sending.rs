@@ -1,0 +1,171 @@
+//! Writes the parts of responses to a socket: bytes, and ranges of files from the page cache.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::future::Future;
+use std::io;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_common::fs::{Advice, File};
+use odradek_node::World;
+use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file, send_vectored};
+
+use crate::api::{BusyTime, FilePart, Part};
+use crate::memory::ResponseMemory;
+use crate::replica::ColdStream;
+
+/// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
+/// waits for a disk, and other tasks of the thread run between two pieces.
+const PIECE_BYTES: usize = 1024 * 1024;
+
+/// The disk pool reads missing pages into the page cache in steps of this size. A connection that needs them is also sent no
+/// more at once: its reader is behind, and must not delay the other connections of this thread.
+const WARM_BYTES: usize = 256 * 1024;
+
+/// Pages this close to each other are read together.
+const READ_STEP_BYTES: usize = 64 * 1024;
+
+/// Time for a peer to receive a response while responses hold more memory than they may.
+const PRESSED_PATIENCE: Duration = Duration::from_secs(2);
+
+pub(super) async fn send_bytes(writer: &mut dyn SocketWriter, parts: &[Part]) -> io::Result<()> {
+    let slices: Vec<&[u8]> = parts.iter().filter_map(Part::as_bytes).map(Bytes::as_ref).collect();
+    send_vectored(writer, &slices).await
+}
+
+pub(super) async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePart) -> io::Result<()> {
+    // Reads from disk run on the disk pool, not on this task.
+    let is_cold = range.stream.as_ref().is_some_and(|stream| stream.is_cold());
+    let piece_max = if is_cold { WARM_BYTES } else { PIECE_BYTES };
+    let (mut offset, mut left) = (range.offset, range.len);
+    while left > 0 {
+        let mut piece = left.min(piece_max);
+        if is_cold || !range.file.is_cached(offset, piece) {
+            piece = piece.min(WARM_BYTES);
+            bring_in(world, range, offset, piece).await?;
+        }
+        if range.file.descriptor().is_some() {
+            send_file(writer, &*range.file, offset, piece).await?;
+        } else {
+            // A simulated file has no descriptor.
+            let mut buffer = vec![0; piece];
+            range.file.read_exact_at(&mut buffer, offset)?;
+            send_vectored(writer, &[&buffer]).await?;
+        }
+        offset += piece as u64;
+        left -= piece;
+        if left > 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+    if let Some(work) = range.stream.as_ref().and_then(ColdStream::next_work) {
+        world.disk.execute(lane(range), Box::new(move || work.run()));
+    }
+    Ok(())
+}
+
+/// The lane of the disk pool on which a request waits for the range.
+fn lane(range: &FilePart) -> Lane {
+    Lane { work: DiskWork::Request, disk: range.file.disk() }
+}
+
+/// Reads a part of the range into the page cache on the disk pool, unless it is there.
+async fn bring_in(world: &World, range: &FilePart, offset: u64, len: usize) -> io::Result<()> {
+    let file = range.file.clone();
+    let brought = world.on_lane(lane(range), move || {
+        // The missing page may lie behind this part. Pages that are cached already belong to another reader.
+        let is_missing = !file.is_cached(offset, len);
+        if is_missing { warm(&*file, offset, len).map(|()| true) } else { Ok(false) }
+    });
+    if brought.await?
+        && let Some(stream) = &range.stream
+    {
+        stream.on_brought(&range.file, offset, len);
+    }
+    Ok(())
+}
+
+/// Reads a part of a file into the page cache and waits for it. To avoid copies, it requests the whole part and then reads one
+/// byte of each few pages.
+fn warm(file: &dyn File, offset: u64, len: usize) -> io::Result<()> {
+    let _ = file.advise(offset, len as u64, Advice::WillNeed);
+    let mut byte = [0u8; 1];
+    for at in (0..len).step_by(READ_STEP_BYTES).chain(len.checked_sub(1)) {
+        file.read_at(&mut byte, offset + at as u64)?;
+    }
+    // The kernel may ignore the advice.
+    if file.is_cached(offset, len) { Ok(()) } else { read_through(file, offset, len) }
+}
+
+fn read_through(file: &dyn File, mut offset: u64, mut left: usize) -> io::Result<()> {
+    let mut buffer = vec![0; left.min(READ_STEP_BYTES)];
+    while left > 0 {
+        let room = left.min(buffer.len());
+        let read = file.read_at(buffer.get_mut(..room).unwrap_or_default(), offset)?;
+        if read == 0 {
+            return Ok(());
+        }
+        offset += read as u64;
+        left = left.saturating_sub(read);
+    }
+    Ok(())
+}
+
+/// How long a response waits for its reader.
+pub(super) struct WritePatience<'a> {
+    pub world: &'a World,
+    pub longest: Duration,
+    pub response_memory: &'a ResponseMemory,
+    /// Bytes of the response that are in memory.
+    pub held: usize,
+    /// Runs during the write, and is stopped while the write waits.
+    pub busy: Option<&'a BusyTime>,
+}
+
+impl WritePatience<'_> {
+    /// Fails if the write waits too long in all. The timer is created only for a write that waits.
+    pub async fn with(&self, write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
+        let mut write = std::pin::pin!(write);
+        let mut timer: Option<BoxFuture<()>> = None;
+        std::future::poll_fn(|cx| {
+            self.busy.filter(|_| timer.is_some()).inspect(|busy| busy.start(self.world.instant()));
+            if let Poll::Ready(result) = write.as_mut().poll(cx) {
+                return Poll::Ready(result);
+            }
+            self.busy.inspect(|busy| busy.stop(self.world.instant()));
+            let timer = timer.get_or_insert_with(|| self.end());
+            timer.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no bytes")))
+        })
+        .await
+    }
+
+    /// Counts the response in the memory of responses, and completes when patience ends.
+    fn end(&self) -> BoxFuture<()> {
+        let (world, began) = (self.world.clone(), self.world.instant());
+        let longest = world.clock.sleep_until(began + self.longest);
+        let Some(held) = self.response_memory.hold(self.held) else { return longest };
+        let mut pressure = self.response_memory.pressure();
+        Box::pin(async move {
+            let _held = held;
+            let pressed = async {
+                // The sender lives as long as `held`, so `wait_for` cannot fail.
+                loop {
+                    let _ = pressure.wait_for(|pressed| *pressed).await;
+                    let calm = pressure.wait_for(|pressed| !pressed);
+                    tokio::select! {
+                        biased;
+                        _ = calm => {}
+                        () = world.clock.sleep_until(began + PRESSED_PATIENCE) => return,
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = longest => {}
+                () = pressed => {}
+            }
+        })
+    }
+}
