@@ -1,7 +1,7 @@
 //! Builds a broker from its config, runs it and stops it. The submodules connect the broker's other modules with each other.
 //!
-//! Start: log directories identified -> logs recovered -> ports bound -> registered -> metadata followed up to the
-//! registration -> serving. Stop: leaderships moved away -> connections closed -> logs flushed and marked clean.
+//! Start: key stores loaded -> log directories identified -> logs recovered -> ports bound -> registered -> metadata followed
+//! up to the registration -> serving. Stop: leaderships moved away -> connections closed -> logs flushed and marked clean.
 
 mod listeners;
 mod metrics;
@@ -10,6 +10,7 @@ mod publisher;
 mod readiness;
 mod replica_requests;
 mod running;
+mod security;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +28,7 @@ use self::publisher::Publisher;
 use self::readiness::BrokerProgress;
 use self::replica_requests::ReplicaRequests;
 use self::running::RunningBroker;
+use self::security::BrokerSecurity;
 use crate::api::{Api, ApiParts, authorizer};
 use crate::coordinators::{
     GroupCoordinators, LagBoard, LagWatch, MarkerSender, MarkerWriter, Peers, ProducerIds, TransactionCoordinators,
@@ -43,16 +45,26 @@ const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 /// Runs a broker until `shutdown` is triggered and it has stopped cleanly.
 ///
 /// # Errors
-/// The cause that keeps it from starting or going on: a log directory of another node or cluster, a port in use, an id that
-/// another live process has, controllers of another cluster.
+/// The cause that keeps it from starting or going on: a key store that cannot be read, a log directory of another node or
+/// cluster, a port in use, an id that another live process has, controllers of another cluster.
 pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyhow::Result<()> {
     telemetry::declare_loggers(include_str!(concat!(env!("OUT_DIR"), "/loggers.txt")));
     let config = Arc::new(config);
+    let cache = MetadataCache::default();
+    let security = BrokerSecurity::open(&world, &config, &cache).await?;
+    let world = security.world.clone();
     let broker_epoch = CurrentBrokerEpoch::default();
     let start = usize::try_from(config.node_id.0).unwrap_or(0);
     let active = ActiveController::new(config.controllers.clone(), &config.voters, start);
     let controller = ControllerClient::new(world.clone(), active);
-    let mut exporter = MetricsExporter::start(&world, config.metrics_listener.as_ref(), &config.otlp).await?;
+    let mut exporter = MetricsExporter::start_secured(
+        &world,
+        config.metrics_listener.as_ref(),
+        &config.security.metrics,
+        &config.otlp,
+    )
+    .await?;
+    metrics::register_security(exporter.metrics(), &security);
     let progress = BrokerProgress::start(&exporter, config.node_id, shutdown.clone());
     let opened = open_logs(&world, &config, &controller, &broker_epoch, &mut exporter).await?;
     progress.on_recovered();
@@ -62,7 +74,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
     let lag = config.has_metrics().then(LagBoard::default);
     metrics::register_logs(exporter.metrics(), &world, &replicas, lag.clone().unwrap_or_default());
     let previous_broker_epoch = opened.previous.epoch.filter(|_| !opened.previous.has_lost);
-    let joined = join(&world, &config, controller, opened, broker_epoch, lag, &shutdown).await;
+    let joined = join((security, cache), &config, controller, opened, broker_epoch, lag, &shutdown).await;
     let (epoch, ended) = match joined {
         Ok(Some((running, listeners))) => {
             progress.on_registered();
@@ -90,7 +102,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
 
 /// Registers the broker and builds its parts. `None`: the shutdown came first.
 async fn join(
-    world: &World,
+    (security, cache): (Arc<BrokerSecurity>, MetadataCache),
     config: &Arc<BrokerConfig>,
     controller: ControllerClient,
     opened: OpenedLogs,
@@ -99,7 +111,8 @@ async fn join(
     shutdown: &Shutdown,
 ) -> anyhow::Result<Option<(RunningBroker, Vec<BoundListener>)>> {
     let OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous } = opened;
-    let listeners = bind_all(world, config).await?;
+    let world = &security.world;
+    let listeners = bind_all(world, config, &security).await?;
     let endpoints = endpoints(world, config, &listeners)?;
     let incarnation = world.random_uuid();
     let request = life::request(config, &cluster_id, incarnation, endpoints, &directory_ids, previous);
@@ -113,7 +126,7 @@ async fn join(
     tracing::info!(event = "broker.registered", broker = %config.node_id, %epoch, cluster = cluster_id, "registered");
 
     let live = LiveConfig::new(config.clone());
-    let (cache, controller_state) = (MetadataCache::default(), ActiveControllerState::default());
+    let controller_state = ActiveControllerState::default();
     let groups = Arc::new(GroupCoordinators::new(world.clone(), config, replicas.clone()));
     let timeout = config.network.request_timeout;
     let markers = Arc::new(MarkerWriter::new(
@@ -196,6 +209,7 @@ async fn join(
         replicas,
         dirs,
         lag,
+        security,
     };
     Ok(Some((running, listeners)))
 }

@@ -21,7 +21,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::metadata::{ActiveController, ActiveControllerState, MetadataCache, log_reached, log_unreachable};
+use crate::metadata::{
+    ActiveController, ActiveControllerState, MetadataCache, log_if_refused, log_reached, log_unreachable,
+};
 
 /// The pause between two heartbeats, if `broker.heartbeat.interval.ms` is not shorter.
 const INTERVAL_MAX: Duration = Duration::from_millis(400);
@@ -198,6 +200,9 @@ impl LivenessStream {
                     false
                 }
             };
+            if let LivenessStreamEnd::Status(status) = &end {
+                log_if_refused(&controller, status);
+            }
             if matches!(end, LivenessStreamEnd::Silent) {
                 self.controller_state.fell_silent();
             }
@@ -221,7 +226,8 @@ impl LivenessStream {
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let _ = outbox.try_send(self.message());
         let mut client = BrokerServiceClient::new(channel);
-        let opened = self.world.timeout(OPEN_TIMEOUT, client.liveness(ReceiverStream::new(messages))).await;
+        let patience = OPEN_TIMEOUT + self.world.dialers.controllers.extra_time();
+        let opened = self.world.timeout(patience, client.liveness(ReceiverStream::new(messages))).await;
         let responses = opened.map_err(|_| LivenessStreamEnd::NotOpened)??.into_inner();
         self.exchange(controller, outbox, responses).await
     }

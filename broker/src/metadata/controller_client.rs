@@ -265,6 +265,11 @@ impl ControllerClient {
                     self.active.set(controller);
                     return Ok(response.into_inner());
                 }
+                // Another controller may accept this broker, such as during a rolling change.
+                Ok(Err(status)) if log_if_refused(&controller, &status) => {
+                    self.active.clear(&controller);
+                    (format!("{controller}: {}", grpc::cause(&status)), false)
+                }
                 Ok(Err(status)) => match status.code() {
                     Code::FailedPrecondition => {
                         (format!("{controller}: {}", status.message()), self.active.follow(&controller, &status))
@@ -305,6 +310,17 @@ pub fn log_unreachable(last_attempt: impl std::fmt::Display) {
         remedy = "start a majority of the controllers; check controller.quorum.voters and the network",
         "this broker reaches no active controller: its leaders, ISRs and topics cannot change"
     );
+}
+
+/// Logs a call that failed because of a certificate, a login or a permission. Returns whether it was such a call.
+pub fn log_if_refused(controller: &HostPort, status: &Status) -> bool {
+    let Some(cause) = grpc::refusal(status) else { return false };
+    tracing::error!(
+        event = "controller.refused", recurring = %controller, cause,
+        remedy = "check this broker's certificate, login and CLUSTER_ACTION for controller.listener.names",
+        "this broker and the controller {controller} do not accept each other"
+    );
+    true
 }
 
 /// Ends the condition of [`log_unreachable`].

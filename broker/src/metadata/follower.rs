@@ -19,8 +19,8 @@ use odradek_proto::broker::{MetadataRequest, MetadataUpdate};
 use odradek_proto::metadata::Record;
 use tonic::{Code, Status, Streaming};
 
-use super::ControllerClient;
 use super::stream_lag::{ActiveControllerState, StreamLag};
+use super::{ControllerClient, log_if_refused};
 
 /// Time for a controller to open the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -135,7 +135,7 @@ impl Follower {
                     remedy = "check controller.quorum.voters", %controller, %end,
                     "a controller refuses its metadata"
                 );
-            } else {
+            } else if !matches!(&end, MetadataStreamEnd::Status(status) if log_if_refused(&controller, status)) {
                 tracing::info!(
                     event = "metadata.stream_ended", recurring = "", %controller, %end,
                     "the metadata stream ended; trying the next controller"

@@ -11,7 +11,9 @@ mod live_config;
 mod stream_lag;
 
 pub use cache::MetadataCache;
-pub use controller_client::{ActiveController, ControllerClient, ControllerError, log_reached, log_unreachable};
+pub use controller_client::{
+    ActiveController, ControllerClient, ControllerError, log_if_refused, log_reached, log_unreachable,
+};
 pub use follower::{Follower, Publish};
 pub use live_config::{LiveConfig, overrides};
 pub use stream_lag::ActiveControllerState;

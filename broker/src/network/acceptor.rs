@@ -10,6 +10,7 @@ use odradek_node::world::Socket;
 use super::address_rates::AddressRates;
 use super::connection::{Connection, ConnectionEnd};
 use super::frame_reader::ReadError;
+use super::gate::AdmittedClient;
 use super::limits::{ConnectionSlot, Connections};
 use super::{BoundListener, health};
 use crate::api::counters::{CountedConnection, ListenerCounters};
@@ -67,15 +68,27 @@ impl Acceptor {
 
     fn serve(&self, socket: Socket, slot: ConnectionSlot, counted: CountedConnection) {
         let (id, peer, listener) = (slot.id, socket.peer, self.bound.name.clone());
-        let client = Client::new(listener.clone(), peer);
-        let mut connection =
-            Connection::new(self.api.clone(), self.memory.clone(), client, slot.activity.clone(), socket);
-        let task = self.api.world.spawn("connection", async move {
-            let _held = (slot, counted);
-            let ended = connection.run().await;
-            drop(connection);
-            log_end(&listener, peer, ended);
-        });
+        let (api, memory, world) = (self.api.clone(), self.memory.clone(), &self.api.world);
+        // Two kinds of tasks, so that a plaintext connection has no room for a handshake.
+        let task = match self.bound.gate.clone() {
+            None => {
+                let admitted = AdmittedClient { socket, client: Client::new(listener.clone(), peer), session: None };
+                let mut connection = Connection::new(api, memory, slot.activity.clone(), admitted);
+                world.spawn("connection", async move {
+                    let _held = (slot, counted);
+                    let ended = connection.run().await;
+                    drop(connection);
+                    log_end(&listener, peer, ended);
+                })
+            }
+            Some(gate) => world.spawn("connection", async move {
+                let _counted = counted;
+                let Some(admitted) = Box::pin(gate.admit(&api, socket)).await else { return };
+                let ended = Connection::new(api, memory, slot.activity.clone(), admitted).run().await;
+                drop(slot);
+                log_end(&listener, peer, ended);
+            }),
+        };
         self.connections.set_task(id, task);
     }
 }

@@ -13,12 +13,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_node::world::{BoxFuture, Socket, SocketReader, SocketWriter};
+use odradek_node::world::{BoxFuture, SocketReader, SocketWriter};
 use odradek_wire::ApiKey;
 
 use super::frame_reader::{Frame, FrameReader, ReadError};
+use super::gate::AdmittedClient;
 use super::limits::LastActivity;
 use super::meter::{RequestMeter, TimedRequest};
+use super::reauthentication::Reauthentication;
 use super::sending::{WritePatience, send_bytes, send_range};
 use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response};
 use crate::memory::{RequestMemory, ResponseMemory};
@@ -67,6 +69,8 @@ pub(super) struct Connection {
     slice_began: Option<Instant>,
     /// As `last_request`, for the limits of connections.
     activity: LastActivity,
+    /// Only if the connection's login expires.
+    reauthentication: Option<Box<Reauthentication>>,
 }
 
 /// A request in progress.
@@ -89,20 +93,23 @@ pub(super) enum ConnectionEnd {
     /// Kafka closes the connection, too.
     #[error("the last request can only be answered by closing the connection")]
     Refused,
+    #[error("the SASL session has expired, or could not be renewed")]
+    SessionEnded,
 }
 
 enum ConnectionEvent {
     Request(Frame),
     ResponseReady,
+    /// A frame of the SASL session waits, and all earlier requests are answered.
+    SessionFrame,
 }
 
 impl Connection {
     pub fn new(
         api: Arc<Api>,
         (memory, response_memory): (RequestMemory, ResponseMemory),
-        client: Client,
         activity: LastActivity,
-        socket: Socket,
+        AdmittedClient { socket, client, session }: AdmittedClient,
     ) -> Self {
         let network = &api.config.network;
         Self {
@@ -122,6 +129,7 @@ impl Connection {
             relief: None,
             response_memory,
             idle_timer: None,
+            reauthentication: session.map(Reauthentication::new),
             activity,
             api,
             client,
@@ -150,6 +158,8 @@ impl Connection {
     async fn turn(&mut self) -> Result<(), ConnectionEnd> {
         match std::future::poll_fn(|cx| self.poll_event(cx)).await? {
             ConnectionEvent::ResponseReady => return self.send_responses().await,
+            // Boxed, because the task of every connection would otherwise have room for it.
+            ConnectionEvent::SessionFrame => return Box::pin(self.reauthenticate()).await,
             ConnectionEvent::Request(frame) => self.start_or_hold_back(frame),
         }
         // Requests that were received together are handled together, so that their responses are sent together.
@@ -165,6 +175,11 @@ impl Connection {
 
     fn start_or_hold_back(&mut self, frame: Frame) {
         self.meter.on_frame(self.frames.take_has_received());
+        let frame = match &mut self.reauthentication {
+            Some(session) => session.intercept(frame),
+            None => Some(frame),
+        };
+        let Some(frame) = frame else { return };
         if is_fetch(&frame.bytes) && self.writer.is_closed_by_peer() {
             // A client that gave up this fetch repeats it on another connection, which work for this one would only delay.
             // Other requests are answered, because their client may have closed only its sending half.
@@ -178,6 +193,18 @@ impl Connection {
         }
     }
 
+    async fn reauthenticate(&mut self) -> Result<(), ConnectionEnd> {
+        let Some(session) = &mut self.reauthentication else { return Ok(()) };
+        let Some(response) = session.step(&mut self.client).await else { return Ok(()) };
+        self.last_request = self.api.world.instant();
+        self.send(&response.parts).await?;
+        if response.is_last { Err(ConnectionEnd::SessionEnded) } else { Ok(()) }
+    }
+
+    fn has_session_frame(&self) -> bool {
+        self.reauthentication.as_ref().is_some_and(|session| session.is_waiting())
+    }
+
     fn is_open_for_requests(&self) -> bool {
         let is_ordered = matches!(self.queue.back(), Some(QueueEntry::Ordered(_)));
         self.queue.len() < IN_FLIGHT_MAX
@@ -186,6 +213,7 @@ impl Connection {
             && self.held_back.is_none()
             && self.ended.is_none()
             && !is_ordered
+            && !self.has_session_frame()
     }
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<ConnectionEvent, ConnectionEnd>> {
@@ -208,6 +236,9 @@ impl Connection {
         }
         if let Some(ended) = self.ended.take() {
             return Poll::Ready(Err(ended.into()));
+        }
+        if self.queue.is_empty() && self.has_session_frame() {
+            return Poll::Ready(Ok(ConnectionEvent::SessionFrame));
         }
         let is_unmuted = self.client.poll_unmuted(cx, &self.api).is_ready();
         if is_unmuted && self.held_back.is_some() && self.poll_relief(cx).is_ready() {

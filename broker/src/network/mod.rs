@@ -1,4 +1,4 @@
-//! Sockets: listeners, connections and frames.
+//! Sockets: listeners, their TLS and SASL, connections and frames.
 //!
 //! This module does not know what a request means: it hands a frame to `api::Api::handle` and sends the response. Received bytes
 //! may be anything; at worst they close their own connection.
@@ -7,20 +7,24 @@ mod acceptor;
 mod address_rates;
 mod connection;
 mod frame_reader;
+mod gate;
 mod health;
 mod limits;
 mod meter;
+mod reauthentication;
 mod sending;
 
 use std::io;
 use std::sync::Arc;
 
+use odradek_common::config::HostPort;
 use odradek_node::World;
 use odradek_node::telemetry::LogWatch;
 use odradek_node::world::{Listener, TaskHandle};
 
 use self::acceptor::Acceptor;
 use self::address_rates::AddressRates;
+pub use self::gate::ListenerGate;
 use self::limits::Connections;
 
 use crate::api::{Api, quota_windows};
@@ -32,13 +36,21 @@ pub struct BoundListener {
     pub name: Arc<str>,
     pub port: u16,
     listener: Box<dyn Listener>,
+    /// `None` for PLAINTEXT.
+    gate: Option<Arc<ListenerGate>>,
 }
 
 /// Binds a port, so that clients wait rather than fail while the broker starts.
-pub async fn bind(world: &World, name: &str, host: &str, port: u16, backlog: u32) -> io::Result<BoundListener> {
-    let listener = world.net.bind_with_backlog(host, port, backlog).await?;
+pub async fn bind(
+    world: &World,
+    name: &str,
+    address: &HostPort,
+    backlog: u32,
+    gate: Option<Arc<ListenerGate>>,
+) -> io::Result<BoundListener> {
+    let listener = world.net.bind_with_backlog(&address.host, address.port, backlog).await?;
     let port = listener.local_addr()?.port();
-    Ok(BoundListener { name: name.into(), port, listener })
+    Ok(BoundListener { name: name.into(), port, listener, gate })
 }
 
 /// The open listeners and connections.

@@ -1,19 +1,28 @@
 //! The ports that a broker binds, and the addresses that it registers for them.
 
 use anyhow::Context as _;
-use odradek_common::config::{BrokerConfig, Listener};
+use odradek_common::config::{BrokerConfig, Listener, SecurityProtocol};
 use odradek_common::fs::OpenMode;
 use odradek_node::World;
 use odradek_proto::metadata::Endpoint;
 
+use super::security::BrokerSecurity;
 use crate::network::{self, BoundListener};
 
-pub async fn bind_all(world: &World, config: &BrokerConfig) -> anyhow::Result<Vec<BoundListener>> {
+pub async fn bind_all(
+    world: &World,
+    config: &BrokerConfig,
+    security: &BrokerSecurity,
+) -> anyhow::Result<Vec<BoundListener>> {
     let backlog = config.network.listen_backlog;
     let mut bound = Vec::with_capacity(config.listeners.len());
     for listener in &config.listeners {
-        let address = &listener.address;
-        let socket = network::bind(world, &listener.name, &address.host, address.port, backlog).await;
+        let gate = security.gate(&listener.name).cloned();
+        anyhow::ensure!(
+            gate.is_some() || listener.protocol == SecurityProtocol::Plaintext,
+            "{listener} has no security settings"
+        );
+        let socket = network::bind(world, &listener.name, &listener.address, backlog, gate).await;
         bound.push(socket.with_context(|| format!("cannot listen on {listener}"))?);
     }
     Ok(bound)

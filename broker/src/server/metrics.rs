@@ -15,6 +15,7 @@ use odradek_node::metrics::{Metric, Metrics};
 use tokio::runtime::{Handle, RuntimeMetrics};
 
 use super::running::RunningBroker;
+use super::security::BrokerSecurity;
 use crate::api::Api;
 use crate::coordinators::LagBoard;
 use crate::replica::ReplicaManager;
@@ -25,6 +26,10 @@ const IDLE_WINDOW: Duration = Duration::from_secs(30);
 fn register_weak<T: Send + Sync + 'static>(metrics: &Metrics, part: &Arc<T>, collect: fn(&T) -> Vec<Metric>) {
     let part = Arc::downgrade(part);
     metrics.register(move || part.upgrade().map_or_else(Vec::new, |part| collect(&part)));
+}
+
+pub fn register_security(metrics: &Metrics, security: &Arc<BrokerSecurity>) {
+    register_weak(metrics, security, BrokerSecurity::metrics);
 }
 
 /// Registers the metrics that exist while the logs are recovered.

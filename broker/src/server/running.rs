@@ -9,6 +9,7 @@ use odradek_node::world::TaskHandle;
 use odradek_node::{Shutdown, World};
 
 use super::readiness::BrokerProgress;
+use super::security::BrokerSecurity;
 use crate::api::Api;
 use crate::coordinators::{GroupCoordinators, TransactionCoordinators};
 use crate::life::Liveness;
@@ -31,6 +32,7 @@ pub struct RunningBroker {
     pub dirs: Arc<LogDirs>,
     /// The task that measures the lag of groups.
     pub lag: Option<TaskHandle>,
+    pub security: Arc<BrokerSecurity>,
 }
 
 impl RunningBroker {
@@ -41,7 +43,6 @@ impl RunningBroker {
         progress: &BrokerProgress,
         shutdown: &Shutdown,
     ) -> anyhow::Result<()> {
-        let mut status = self.liveness.status();
         let mut published = self.cache.subscribe_published();
         // Before its own registration, the metadata may lack ACLs and credentials, and the first responses would be empty.
         let listeners = tokio::select! {
@@ -49,6 +50,40 @@ impl RunningBroker {
             _ = published.wait_for(|offset| *offset >= self.epoch.0) => listeners,
             () = shutdown.wait() => Vec::new(),
         };
+        let config = self.api.live.current();
+        let failure = match self.security.apply(&self.config.security, &config.security).await {
+            Ok(()) => {
+                let follow = self.security.clone().follow(self.api.live.clone(), config);
+                let security = self.world.spawn("security configs", follow);
+                let failure = self.serve(listeners, progress, shutdown).await;
+                security.abort();
+                failure
+            }
+            // The file's stores may trust somebody whom the dynamic ones no longer do.
+            Err(error) => Some(format!(
+                "{error:#}; repair the file, or remove the config with `odradek config unset broker/{} NAME`",
+                self.config.node_id
+            )),
+        };
+        self.follower.abort();
+        self.lag.iter().for_each(TaskHandle::abort);
+        self.transactions.stop();
+        self.groups.stop();
+        self.liveness.stop();
+        match failure {
+            None => Ok(()),
+            Some(cause) => anyhow::bail!("broker {} cannot go on: {cause}", self.config.node_id),
+        }
+    }
+
+    /// Returns the cause if the broker cannot go on.
+    async fn serve(
+        &self,
+        listeners: Vec<BoundListener>,
+        progress: &BrokerProgress,
+        shutdown: &Shutdown,
+    ) -> Option<String> {
+        let mut status = self.liveness.status();
         let network = Network::serve(&self.world, &self.api, listeners);
         progress.on_serving(self.liveness.status(), self.cache.clone());
         tracing::info!(event = "broker.serving", broker = %self.config.node_id, "serving");
@@ -66,15 +101,7 @@ impl RunningBroker {
             self.move_leaders_away().await;
         }
         network.stop();
-        self.follower.abort();
-        self.lag.iter().for_each(TaskHandle::abort);
-        self.transactions.stop();
-        self.groups.stop();
-        self.liveness.stop();
-        match failure {
-            None => Ok(()),
-            Some(cause) => anyhow::bail!("broker {} cannot go on: {cause}", self.config.node_id),
-        }
+        failure
     }
 
     /// Reports failed log directories to the controller, which then moves their leaderships (KIP-858).

@@ -11,7 +11,7 @@ use odradek_node::world::DiskWork;
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 
 use super::requests::list_offset;
-use super::task::FetcherTask;
+use super::task::{FetcherTask, log_refusal};
 use crate::replica::followed::PAUSE_MIN;
 use crate::replica::partition::{
     Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects,
@@ -135,6 +135,9 @@ impl FetcherTask {
             }
             FetchStep::AskOffsets => return FollowUp::OutOfRange(partition, following),
             FetchStep::RetryLater => {
+                if error == ErrorCode::TopicAuthorizationFailed {
+                    log_refusal(self.fetcher.id.leader, error);
+                }
                 tracing::debug!(partition = %partition.name, leader = %self.fetcher.id.leader, %error, "fetching again soon");
                 self.pause_partition(id, following);
                 return FollowUp::Done;

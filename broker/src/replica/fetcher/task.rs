@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::BrokerEpoch;
 use odradek_common::time::Instant;
+use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_node::Connection;
+use odradek_node::security::sasl::DialRefusal;
 use odradek_wire::fetch_request::FetchRequest;
 use odradek_wire::fetch_response::FetchResponse;
 
@@ -27,6 +28,15 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
     loop {
         task.step().await;
     }
+}
+
+/// Logs a leader that refuses this broker's certificate, login or permission, or whose certificate this broker refuses.
+pub(super) fn log_refusal(leader: BrokerId, cause: impl std::fmt::Display) {
+    tracing::error!(
+        event = "leader.refused", recurring = %leader, %cause,
+        remedy = "check the certificates, the login and CLUSTER_ACTION of the brokers on inter.broker.listener.name",
+        "this broker may not fetch from broker {leader}: its replicas fall behind"
+    );
 }
 
 /// A fetcher with its connection and its pauses.
@@ -116,6 +126,11 @@ impl FetcherTask {
         let (leader, image) = (self.fetcher.id.leader, self.context.registry.image());
         let listener = &self.context.config.inter_broker_listener;
         let address = image.broker(leader).and_then(|broker| broker.endpoint(listener)).map(ToString::to_string);
+        if let PollError::Io(error) = error
+            && let Some(refusal) = DialRefusal::of(error)
+        {
+            return log_refusal(leader, refusal);
+        }
         // A dead leader is replaced within the grace time.
         tracing::warn!(
             event = "leader.unreachable", recurring = %leader, grace_ms = 3_000, address, %error,

@@ -1,0 +1,116 @@
+//! The stores and logins of a broker: those of its listeners, and those with which it dials other nodes.
+//!
+//! They are loaded before anything else starts, and follow the dynamic configs afterwards. A change applies to new connections
+//! and to re-authentications. `odradek_node::security::tls` notices replaced files by itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use odradek_common::config::{BrokerConfig, SecurityConfig, SecurityProtocol};
+use odradek_node::World;
+use odradek_node::metrics::Metric;
+use odradek_node::security::sasl::{Dialer, ImageSource, authentication_metrics};
+use odradek_node::security::tls::expiry_metric;
+
+use crate::metadata::{LiveConfig, MetadataCache};
+use crate::network::ListenerGate;
+
+/// The pause before configs that could not be applied are tried again.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+pub struct BrokerSecurity {
+    /// Dials with this broker's credentials.
+    pub world: World,
+    gates: Vec<Arc<ListenerGate>>,
+}
+
+impl BrokerSecurity {
+    pub async fn open(world: &World, config: &BrokerConfig, cache: &MetadataCache) -> anyhow::Result<Arc<Self>> {
+        let (security, cache) = (&config.security, cache.clone());
+        let images: ImageSource = Arc::new(move || cache.image());
+        let mut gates = Vec::new();
+        for listener in security.listeners.iter().filter(|listener| listener.protocol != SecurityProtocol::Plaintext) {
+            let is_of_brokers = listener.name == config.inter_broker_listener;
+            let gate = ListenerGate::open(world, listener, security, is_of_brokers, images.clone()).await;
+            gates.push(Arc::new(gate.with_context(|| format!("the listener {} cannot start", listener.name))?));
+        }
+        let brokers = Dialer::named(world, "to-brokers", &security.to_brokers).await;
+        let brokers = brokers.context("the credentials for other brokers cannot be used")?;
+        let controllers = Dialer::named(world, "to-controllers", &security.to_controllers).await;
+        let mut controllers = controllers.context("the credentials for the controllers cannot be used")?;
+        if security.has_node_certificates {
+            controllers = controllers.requiring_controller();
+        }
+        Ok(Arc::new(Self { world: world.dialing(brokers, controllers), gates }))
+    }
+
+    pub fn gate(&self, listener: &str) -> Option<&Arc<ListenerGate>> {
+        self.gates.iter().find(|gate| *gate.name == *listener)
+    }
+
+    /// Applies the differences between two configs. A failure of one part does not keep the others back.
+    pub async fn apply(&self, before: &SecurityConfig, after: &SecurityConfig) -> anyhow::Result<()> {
+        let (world, mut result) = (&self.world, Ok(()));
+        for gate in &self.gates {
+            let listener = after.listener(&gate.name).filter(|after| Some(*after) != before.listener(&gate.name));
+            let Some(listener) = listener else { continue };
+            let context = || format!("the listener {} cannot use its dynamic configs", gate.name);
+            if let (Some(tls), Some(settings)) = (&gate.tls, ListenerGate::tls_settings(listener)) {
+                result = result.and(tls.replace(world, &settings).await.with_context(context));
+            }
+            if let (Some(sasl), Some(settings)) = (&gate.sasl, &listener.sasl) {
+                result = result.and(sasl.replace(settings).await.with_context(context));
+            }
+        }
+        for (dialer, before, after) in [
+            (&world.dialers.brokers, &before.to_brokers, &after.to_brokers),
+            (&world.dialers.controllers, &before.to_controllers, &after.to_controllers),
+        ] {
+            if before != after {
+                let replaced = dialer.replace(world, after).await;
+                result = result.and(replaced.context("the credentials for other nodes cannot use the dynamic configs"));
+            }
+        }
+        result
+    }
+
+    /// Applies each change of the configs since `applied`. Never returns.
+    pub async fn follow(self: Arc<Self>, live: LiveConfig, applied: Arc<BrokerConfig>) {
+        let mut configs = live.subscribe();
+        // After a failure, the parts may have either of two states, so all are applied again.
+        let mut applied = Some(applied.security.clone());
+        loop {
+            let wanted = configs.borrow_and_update().security.clone();
+            match self.apply(&applied.unwrap_or_default(), &wanted).await {
+                Ok(()) => applied = Some(wanted),
+                Err(error) => {
+                    applied = None;
+                    tracing::error!(
+                        event = "security.not_applied",
+                        recurring = "",
+                        cause = format_args!("{error:#}"),
+                        remedy = "repair the file that the cause names, or change the config back",
+                        "changed security configs are not in force; the former ones stay"
+                    );
+                }
+            }
+            // `live` holds the sender.
+            tokio::select! {
+                biased;
+                _ = configs.changed() => {}
+                () = self.world.sleep(RETRY_PAUSE), if applied.is_none() => {}
+            }
+        }
+    }
+
+    /// The logins of each listener, and the expiry of each store.
+    pub fn metrics(&self) -> Vec<Metric> {
+        let mut metrics = authentication_metrics(self.gates.iter().map(|gate| (&*gate.name, gate.counters())));
+        let of_listeners = self.gates.iter().filter_map(|gate| gate.tls.as_ref()).flat_map(|tls| tls.expiry());
+        let dialers = [&self.world.dialers.brokers, &self.world.dialers.controllers];
+        let of_dialers = dialers.into_iter().flat_map(Dialer::expiry);
+        metrics.push(expiry_metric(of_listeners.chain(of_dialers), self.world.timestamp()));
+        metrics
+    }
+}
