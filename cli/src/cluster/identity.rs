@@ -98,10 +98,25 @@ async fn cluster_of_controller(world: &World, address: &HostPort) -> Result<Stri
 pub async fn wrong_protocol(world: &World, addresses: &[HostPort]) -> Option<CliError> {
     let ask = |address: &HostPort| {
         let address = address.clone();
-        Box::pin(async move { world.dialers.brokers.diagnose(world, &address.host, address.port).await })
+        Box::pin(async move {
+            match world.dialers.brokers.diagnose(world, &address.host, address.port).await {
+                Some(refusal) => Some(CliError::denied(Denial::Connection, format!("{address}: {refusal}"))),
+                None => lacks_tls(world, &address).await,
+            }
+        })
     };
     let mut answers = addresses.iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(std::future::ready);
-    world.timeout(PROBE_MAX, answers.next()).await.ok()?.as_ref().map(CliError::from)
+    world.timeout(PROBE_MAX, answers.next()).await.ok()?
+}
+
+/// A listener without TLS closes a handshake without a word. The probe for that sends no credentials.
+async fn lacks_tls(world: &World, address: &HostPort) -> Option<CliError> {
+    if !world.dialers.brokers.has_tls() || world.dialers.brokers.dial(world, &address.host, address.port).await.is_ok()
+    {
+        return None;
+    }
+    BrokerConnection::open(&world.dialing(Default::default(), Default::default()), address).await.ok()?;
+    Some(CliError::denied(Denial::Connection, format!("{address} has no TLS: correct the port or security.protocol")))
 }
 
 /// Completes only if the addresses belong to nodes of the other role, or to listeners with another security protocol. A command races
