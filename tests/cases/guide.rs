@@ -7,7 +7,10 @@
 //!   does not matter.
 //! - A command with the comment `# until` is repeated until it prints what is shown.
 //! - The page speaks of a cluster in `/home/you/odradek` with brokers at 9092, 9093, ... and controllers at 9192, 9193, ...;
-//!   the paths and ports of the test are translated into these. Commands may name 127.0.0.1:9092, and no other address.
+//!   the paths and ports of the test are translated into these. Commands may name ports of 127.0.0.1 from 9092 on, also as
+//!   `$((9091 + n))`, and no other address.
+
+mod securing;
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -31,6 +34,8 @@ const SHOWN_PORT: u16 = 9092;
 const SHOWN_DIR: &str = "/home/you/odradek";
 /// More brokers than any page has.
 const NODES_MAX: u16 = 9;
+/// The ports of brokers, the console, controllers and secured listeners lie within this distance from the first.
+const PORTS_SHOWN: u16 = 130;
 
 macro_rules! pages {
     ($($name:ident: $page:literal,)*) => {
@@ -62,8 +67,9 @@ pages! {
     alarms: "alarms.md",
 }
 
-/// The tests of the frameworks run the first page, those of the log check the second, and those of `cli/search` run the third.
-const RUN_ELSEWHERE: [&str; 3] = ["integrations.md", "troubleshooting.md", "searching.md"];
+/// The tests of the frameworks run the first page, those of the log check the second, those of `cli/search` run the third, and
+/// [`securing`] runs the fourth.
+const RUN_ELSEWHERE: [&str; 4] = ["integrations.md", "troubleshooting.md", "searching.md", "securing.md"];
 
 // ---------------------------------------------------------------- pages
 
@@ -263,15 +269,21 @@ impl GuideDirectory {
         Ok(place)
     }
 
-    /// The command with the test's address of the first broker.
+    /// The command with the test's ports.
     fn addressed(&self, command: &str) -> String {
-        command.replace(&format!("127.0.0.1:{SHOWN_PORT}"), &format!("127.0.0.1:{}", self.port))
+        let mut text = command.to_owned();
+        for shown in SHOWN_PORT - 1..SHOWN_PORT + PORTS_SHOWN {
+            for host in ["127.0.0.1:", "127.0.0.1:$(("] {
+                text = text.replace(&format!("{host}{shown}"), &format!("{host}{}", self.port + shown - SHOWN_PORT));
+            }
+        }
+        text
     }
 
     /// The output with the page's paths and ports.
     fn translated(&self, printed: &str) -> String {
         let mut text = printed.replace(&self.dir.path().display().to_string(), SHOWN_DIR);
-        for offset in (0..NODES_MAX).chain(99..100 + NODES_MAX) {
+        for offset in (0..NODES_MAX).chain(99..PORTS_SHOWN) {
             text = text.replace(&format!(":{}", self.port + offset), &format!(":{}", SHOWN_PORT + offset));
         }
         text
@@ -301,7 +313,9 @@ impl ReaderShell {
         let mut command = Command::new("bash");
         command.args(["--norc", "--noprofile"]).current_dir(dir).env("ODRADEK_BIN_DIR", fs::canonicalize(bin_dir())?);
         let files = tempfile::tempdir()?;
-        for name in ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE"] {
+        for name in
+            ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"]
+        {
             command.env_remove(name);
         }
         // The pages must not depend on the developer's profiles and time zone.
@@ -357,6 +371,11 @@ impl Drop for ReaderShell {
 }
 
 fn follow(page: &str) -> anyhow::Result<()> {
+    follow_with(page, |_, _| Ok(()))
+}
+
+/// Calls `before` with each command before it runs.
+fn follow_with(page: &str, mut before: impl FnMut(&GuideDirectory, &str) -> anyhow::Result<()>) -> anyhow::Result<()> {
     let text = fs::read_to_string(repository().join("docs/guide").join(page))?;
     let steps = steps(&text).context(page.to_owned())?;
     ensure!(
@@ -375,7 +394,8 @@ fn follow(page: &str) -> anyhow::Result<()> {
         shell.send(&format!(". '{}'", repository().join("target/interop/grpc/env").display()))?;
     }
     for step in &steps {
-        take(&place, &mut shell, step).with_context(|| format!("{page}:{}: {}", step.line, step.command))?;
+        let taken = before(&place, &step.command).and_then(|()| take(&place, &mut shell, step));
+        taken.with_context(|| format!("{page}:{}: {}", step.line, step.command))?;
     }
     Ok(())
 }
