@@ -12,7 +12,8 @@ use odradek_common::time::Timestamp;
 use rustls::client::{ResolvesClientCert, Resumption};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{ClientHello, NoClientAuth, NoServerSessionStorage, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, ServerConfig, SignatureScheme};
@@ -33,6 +34,8 @@ pub struct TlsEnvironment {
 #[derive(Clone, Debug)]
 pub struct ServerTls {
     config: Arc<ServerConfig>,
+    /// For a client that `config` cannot serve. It has all groups for the key exchange.
+    fallback: Arc<ServerConfig>,
     rules: Arc<PrincipalRules>,
 }
 
@@ -49,31 +52,40 @@ impl ServerTls {
         let (provider, versions) = suites::enabled(settings)?;
         check_server_keys(stores, &provider)?;
         let provider = Arc::new(provider);
-        let builder = ServerConfig::builder_with_details(provider.clone(), Arc::new(environment.clone()));
-        let builder = builder.with_protocol_versions(&versions).map_err(|error| TlsError::new(error.to_string()))?;
-        let builder = match settings.client_auth {
-            ClientAuth::None => builder.with_no_client_auth(),
-            auth => {
-                let verifier =
-                    PeerVerifier::new(trusted(stores, environment)?, &provider, auth == ClientAuth::Required);
-                builder.with_client_cert_verifier(Arc::new(verifier))
-            }
+        let verifier: Arc<dyn ClientCertVerifier> = match settings.client_auth {
+            ClientAuth::None => Arc::new(NoClientAuth),
+            auth => Arc::new(PeerVerifier::new(trusted(stores, environment)?, &provider, auth == ClientAuth::Required)),
         };
-        let mut config = builder.with_cert_resolver(Arc::new(KeyChooser(stores.keys.clone())));
-        config.ignore_client_order = true;
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        (config.send_tls13_tickets, config.max_tls13_tickets) = (0, 0);
-        config.enable_secret_extraction = true;
-        Ok(Self { config: Arc::new(config), rules })
+        let keys = Arc::new(KeyChooser(stores.keys.clone()));
+        let config_with = |provider| {
+            let builder = ServerConfig::builder_with_details(provider, Arc::new(environment.clone()));
+            let builder =
+                builder.with_protocol_versions(&versions).map_err(|error| TlsError::new(error.to_string()))?;
+            let mut config = builder.with_client_cert_verifier(verifier.clone()).with_cert_resolver(keys.clone());
+            config.ignore_client_order = true;
+            config.session_storage = Arc::new(NoServerSessionStorage {});
+            (config.send_tls13_tickets, config.max_tls13_tickets) = (0, 0);
+            config.enable_secret_extraction = true;
+            Ok(Arc::new(config))
+        };
+        Ok(Self {
+            config: config_with(Arc::new(suites::with_cheap_groups(&provider)))?,
+            fallback: config_with(provider)?,
+            rules,
+        })
     }
 
     /// With `alpn`, a client that offers only other protocols is refused. Without it, offers are ignored.
     pub fn handshake(&self, alpn: Option<&str>) -> Result<Handshake, HandshakeError> {
-        let mut config = self.config.clone();
-        if let Some(protocol) = alpn {
-            Arc::make_mut(&mut config).alpn_protocols = vec![protocol.into()];
-        }
-        Handshake::of_server(config, self.rules.clone())
+        let [config, fallback] = [&self.config, &self.fallback].map(|config| match alpn {
+            Some(protocol) => {
+                let mut config = ServerConfig::clone(config);
+                config.alpn_protocols = vec![protocol.into()];
+                Arc::new(config)
+            }
+            None => config.clone(),
+        });
+        Handshake::of_server(config, Some(fallback), self.rules.clone())
     }
 
     pub fn rustls_config(&self) -> Arc<ServerConfig> {

@@ -36,6 +36,8 @@ pub struct Handshake {
     seen_bytes: usize,
     outgoing: Vec<u8>,
     is_complete: bool,
+    /// Until a server has answered: the config for a second attempt, and all bytes so far.
+    fallback: Option<(Arc<ServerConfig>, Vec<u8>)>,
 }
 
 enum HandshakeConnection {
@@ -75,8 +77,13 @@ enum HandshakeStep {
 }
 
 impl Handshake {
-    pub(crate) fn of_server(config: Arc<ServerConfig>, rules: Arc<PrincipalRules>) -> Result<Self, HandshakeError> {
-        Self::start(HandshakeConnection::Server(Box::new(UnbufferedServerConnection::new(config)?), rules))
+    pub(crate) fn of_server(
+        config: Arc<ServerConfig>,
+        fallback: Option<Arc<ServerConfig>>,
+        rules: Arc<PrincipalRules>,
+    ) -> Result<Self, HandshakeError> {
+        let connection = HandshakeConnection::Server(Box::new(UnbufferedServerConnection::new(config)?), rules);
+        Ok(Self { fallback: fallback.map(|config| (config, Vec::new())), ..Self::start(connection)? })
     }
 
     pub(crate) fn of_client(config: Arc<ClientConfig>, host: ServerName<'static>) -> Result<Self, HandshakeError> {
@@ -91,6 +98,7 @@ impl Handshake {
             seen_bytes: 0,
             outgoing: Vec::new(),
             is_complete: false,
+            fallback: None,
         };
         handshake.advance()?;
         Ok(handshake)
@@ -103,6 +111,16 @@ impl Handshake {
             return Ok(());
         }
         let result = self.advance();
+        if let Some((config, mut received)) = self.fallback.take().filter(|_| self.outgoing.is_empty()) {
+            received.extend_from_slice(bytes);
+            match (&result, &self.connection) {
+                (Err(error), HandshakeConnection::Server(_, rules)) if error.kind == HandshakeFailure::Incompatible => {
+                    *self = Self::of_server(config, None, rules.clone())?;
+                    return self.receive(&received);
+                }
+                _ => self.fallback = Some((config, received)),
+            }
+        }
         if result.is_err() {
             self.collect_alert();
         }

@@ -22,6 +22,8 @@ mod principal;
 mod records;
 mod stores;
 mod suites;
+#[cfg(test)]
+mod tests;
 mod trust;
 
 pub use authority::{Authority, Holder, Issued, KeyKind, Validity, self_signed};

@@ -12,8 +12,14 @@ use crate::TlsError;
 pub fn ring_provider() -> CryptoProvider {
     #[allow(deprecated, reason = "ring lacks post-quantum key exchange, which Kafka's clients do not require")]
     let provider = rustls::crypto::ring::default_provider();
-    // The order of Java and OpenSSL. A key exchange on P-384 costs ten times as much.
+    // The order of Java and OpenSSL.
     CryptoProvider { kx_groups: vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1], ..provider }
+}
+
+/// The same without P-384. A server of rustls prefers that group to the one for which the client has sent its share, which adds a
+/// round trip and a millisecond to nearly every handshake.
+pub fn with_cheap_groups(provider: &CryptoProvider) -> CryptoProvider {
+    CryptoProvider { kx_groups: vec![kx_group::X25519, kx_group::SECP256R1], ..provider.clone() }
 }
 
 /// The enabled suites in their configured order, and the versions that have one.

@@ -6,6 +6,8 @@
 mod buffers;
 mod holder;
 mod reader;
+#[cfg(test)]
+mod tests;
 mod writer;
 
 use std::future::poll_fn;
