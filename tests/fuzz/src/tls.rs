@@ -1,0 +1,109 @@
+//! Key stores, certificates and mapping rules, and the bytes of a TLS peer.
+
+use std::sync::{Arc, LazyLock};
+
+use odradek_common::config::{ClientAuth, KeyStoreSettings, StoreFormat, TlsSettings, TrustStoreSettings};
+use odradek_common::security::Secret;
+use odradek_common::time::Timestamp;
+use odradek_tls::{
+    Certificate, ClientTls, OpenedRecord, PrincipalRules, ServerTls, StoreFiles, Stores, TlsEnvironment,
+};
+
+macro_rules! fixture {
+    ($name:literal) => {
+        &include_bytes!(concat!("../../../common/tls/fixtures/", $name))[..]
+    };
+}
+
+/// Settings whose stores are one file.
+fn settings(password: Option<&str>) -> TlsSettings {
+    let (path, format, password) = ("store", StoreFormat::Jks, password.map(Secret::new));
+    let key_password = Some(Secret::new("key-secret"));
+    TlsSettings {
+        trust_store: TrustStoreSettings::File { path: path.into(), format, password: password.clone() },
+        key_store: Some(KeyStoreSettings::File { path: path.into(), format, password, key_password }),
+        client_auth: ClientAuth::Required,
+        ..TlsSettings::default()
+    }
+}
+
+fn files(store: &[u8]) -> StoreFiles {
+    StoreFiles::of(vec![("store".into(), store.to_vec())])
+}
+
+pub fn stores(data: &[u8]) {
+    let _ = Certificate::parse(data).map(|certificate| (certificate.pem(), certificate.hosts()));
+    // Without a password, no checksum stops a changed store early.
+    for password in [Some("store-secret"), None] {
+        let _ = Stores::decode(&files(data), &TlsSettings { key_store: None, ..settings(password) });
+        let _ = Stores::decode(
+            &files(data),
+            &TlsSettings { trust_store: TrustStoreSettings::System, ..settings(password) },
+        );
+    }
+}
+
+/// The stores with many iterations are left out, because each input would take 50 ms.
+pub fn stores_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = [
+        fixture!("classic.jks"),
+        fixture!("trust.jks"),
+        fixture!("trust-open.p12"),
+        fixture!("openssl-legacy.p12"),
+        fixture!("ed25519.pem"),
+        fixture!("v1.pem"),
+        fixture!("ca.der"),
+    ]
+    .map(<[u8]>::to_vec)
+    .to_vec();
+    seeds.push([fixture!("pkcs8-3des.key"), fixture!("ec-chain.pem")].concat());
+    let pem =
+        String::from_utf8_lossy(&[fixture!("names.pem"), fixture!("below-constrained.pem")].concat()).into_owned();
+    seeds.extend(
+        Certificate::all_in_pem(&pem).expect("certificates").iter().map(|certificate| certificate.der.to_vec()),
+    );
+    seeds
+}
+
+/// Rules, a zero byte, and a subject.
+pub fn principal_rules(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let (rules, subject) = text.split_once('\0').unwrap_or((&text, "CN=alice"));
+    let _ = PrincipalRules::parse(rules).map(|rules| rules.apply(subject));
+}
+
+pub fn principal_rules_seeds() -> Vec<Vec<u8>> {
+    let rules =
+        "RULE:^CN=(.*?),OU=(?<unit>\\w+)\\/\\p{Alpha}\\Q.\\E$/$1@${unit}\\$$12/L, RULE:(.*)/$1/U,DEFAULT\0CN=ü,OU=b/c.";
+    vec![rules.as_bytes().to_vec()]
+}
+
+static SIDES: LazyLock<(ServerTls, ClientTls)> = LazyLock::new(|| {
+    let environment = TlsEnvironment { clock: Arc::new(|| Timestamp(1_900_000_000_000)), system_roots: Vec::new };
+    let stores = Stores::decode(&files(fixture!("ed25519.pem")), &settings(None)).expect("stores");
+    let server = ServerTls::new(&stores, &settings(None), &environment).expect("a server");
+    (server, ClientTls::new(&stores, &settings(None), &environment).expect("a client"))
+});
+
+/// The first bytes of a client or of a server, and the bytes behind a handshake.
+pub fn peer(data: &[u8]) {
+    let start = || (SIDES.0.handshake(Some("h2")).expect("started"), SIDES.1.handshake("localhost").expect("started"));
+    for mut handshake in <[_; 2]>::from(start()) {
+        let _ = data.chunks(100).try_for_each(|bytes| handshake.receive(bytes));
+        let _ = (handshake.take_outgoing(), handshake.on_end());
+    }
+    let (mut server, mut client) = start();
+    for _ in 0..2 {
+        server.receive(&client.take_outgoing()).expect("accepted");
+        client.receive(&server.take_outgoing()).expect("accepted");
+    }
+    let opened = server.finish().expect("a session").opener.open(&mut data.to_vec());
+    assert!(matches!(opened, Ok(OpenedRecord::Incomplete) | Err(_)), "a record without the key is never accepted");
+}
+
+pub fn peer_seeds() -> Vec<Vec<u8>> {
+    let hello = SIDES.1.handshake("localhost").expect("started").take_outgoing();
+    let mut server = SIDES.0.handshake(None).expect("started");
+    server.receive(&hello).expect("accepted");
+    vec![hello, server.take_outgoing(), [&[23, 3, 3, 0, 20][..], &[7; 20]].concat()]
+}
