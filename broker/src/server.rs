@@ -126,6 +126,7 @@ async fn join(
     tracing::info!(event = "broker.registered", broker = %config.node_id, %epoch, cluster = cluster_id, "registered");
 
     let live = LiveConfig::new(config.clone());
+    security.check_changes(&live);
     let controller_state = ActiveControllerState::default();
     let groups = Arc::new(GroupCoordinators::new(world.clone(), config, replicas.clone()));
     let timeout = config.network.request_timeout;

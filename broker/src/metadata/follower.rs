@@ -14,6 +14,7 @@ use odradek_common::rng::Rng;
 use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_metadata::{Delta, DeltaTracker, Image, ReplayError};
 use odradek_node::World;
+use odradek_node::world::BoxFuture;
 use odradek_proto::broker::metadata_update::Kind;
 use odradek_proto::broker::{MetadataRequest, MetadataUpdate};
 use odradek_proto::metadata::Record;
@@ -33,6 +34,9 @@ const COALESCE_MAX: usize = 1000;
 
 /// Receives the metadata, one delta after another.
 pub trait Publish: Send + Sync {
+    /// Reads the files that a delta refers to, before `publish`.
+    fn prepare(&self, world: &World, delta: &Delta) -> BoxFuture<()>;
+
     /// Returns when every part of the broker has acted on the delta.
     fn publish(&self, delta: Delta);
 }
@@ -179,7 +183,7 @@ impl Follower {
                     // The first publication covers the whole image anyway.
                     UpdateOutcome::StartedOver(_) if self.held_until.is_some() => replayed = true,
                     UpdateOutcome::StartedOver(delta) => {
-                        self.publisher.publish(*delta);
+                        self.publish(*delta).await;
                         replayed = false;
                     }
                 }
@@ -189,9 +193,14 @@ impl Follower {
                 };
             }
             if replayed && let Some(delta) = self.due() {
-                self.publisher.publish(delta);
+                self.publish(delta).await;
             }
         }
+    }
+
+    async fn publish(&self, delta: Delta) {
+        self.publisher.prepare(&self.world, &delta).await;
+        self.publisher.publish(delta);
     }
 
     /// The delta to publish; `None` while the metadata lacks this broker's registration.

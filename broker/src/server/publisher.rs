@@ -6,6 +6,8 @@
 use std::sync::Arc;
 
 use odradek_metadata::Delta;
+use odradek_node::World;
+use odradek_node::world::BoxFuture;
 
 use crate::coordinators::{GroupCoordinators, TransactionCoordinators};
 use crate::metadata::{LiveConfig, MetadataCache, Publish};
@@ -20,6 +22,10 @@ pub struct Publisher {
 }
 
 impl Publish for Publisher {
+    fn prepare(&self, world: &World, delta: &Delta) -> BoxFuture<()> {
+        self.config.prepare(world, delta)
+    }
+
     fn publish(&self, delta: Delta) {
         let offset = delta.after.offset();
         self.cache.set_image(Arc::new(delta.after.clone()));

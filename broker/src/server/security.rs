@@ -23,6 +23,7 @@ pub struct BrokerSecurity {
     /// Dials with this broker's credentials.
     pub world: World,
     gates: Vec<Arc<ListenerGate>>,
+    inter_broker_listener: String,
 }
 
 impl BrokerSecurity {
@@ -42,11 +43,36 @@ impl BrokerSecurity {
         if security.has_node_certificates {
             controllers = controllers.requiring_controller();
         }
-        Ok(Arc::new(Self { world: world.dialing(brokers, controllers), gates }))
+        let inter_broker_listener = config.inter_broker_listener.clone();
+        Ok(Arc::new(Self { world: world.dialing(brokers, controllers), gates, inter_broker_listener }))
     }
 
     pub fn gate(&self, listener: &str) -> Option<&Arc<ListenerGate>> {
         self.gates.iter().find(|gate| *gate.name == *listener)
+    }
+
+    /// Makes IncrementalAlterConfigs refuse stores that this broker cannot use.
+    pub fn check_changes(self: &Arc<Self>, live: &LiveConfig) {
+        let security = self.clone();
+        live.set_security_check(Arc::new(move |current, proposed| {
+            let (world, security) = (security.world.clone(), security.clone());
+            Box::pin(async move { world.on_disk(move || security.check(&current, &proposed)).await })
+        }));
+    }
+
+    /// Reads files.
+    fn check(&self, current: &SecurityConfig, proposed: &SecurityConfig) -> Result<(), String> {
+        for gate in &self.gates {
+            let settings = |of: &SecurityConfig| ListenerGate::tls_settings(of.listener(&gate.name)?);
+            let changed = settings(proposed).filter(|proposed| Some(proposed) != settings(current).as_ref());
+            let (Some(tls), Some(settings)) = (&gate.tls, changed) else { continue };
+            let checked = match *gate.name == *self.inter_broker_listener {
+                true => tls.check_between_nodes(&settings),
+                false => tls.check(&settings),
+            };
+            checked.map_err(|error| format!("the listener {} cannot use these configs: {error}", gate.name))?;
+        }
+        Ok(())
     }
 
     /// Applies the differences between two configs. A failure of one part does not keep the others back.
