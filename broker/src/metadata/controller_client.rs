@@ -40,6 +40,8 @@ pub enum ControllerError {
     TimedOut { within: Duration, last: String },
     #[error("the controller refused the call: {0}")]
     Refused(Status),
+    #[error("the active controller at {0} is too old for this request: upgrade all controllers")]
+    TooOld(HostPort),
     #[error(
         "the controllers changed leaders while they had the request, and its outcome is not known: check whether it took \
          effect before you repeat it"
@@ -53,6 +55,7 @@ impl ControllerError {
         match self {
             Self::TimedOut { .. } | Self::OutcomeUnknown => ErrorCode::RequestTimedOut,
             Self::Refused(_) => ErrorCode::UnknownServerError,
+            Self::TooOld(_) => ErrorCode::UnsupportedVersion,
         }
     }
 }
@@ -277,6 +280,10 @@ impl ControllerClient {
                     Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Unknown | Code::Aborted => {
                         self.active.clear(&controller);
                         (format!("{controller}: {}", grpc::cause(&status)), false)
+                    }
+                    // The words of released controllers for an API that they do not know.
+                    Code::InvalidArgument if status.message().ends_with("is not served by a controller") => {
+                        return Err(ControllerError::TooOld(controller));
                     }
                     _ => return Err(ControllerError::Refused(status)),
                 },
