@@ -9,10 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_proto::broker::{BrokerPolicy, ForwardRequest, ForwardResponse, RequestContext as ForwardedContext};
+use odradek_wire::alter_partition_reassignments_response::{ReassignablePartitionResponse, ReassignableTopicResponse};
 use odradek_wire::create_partitions_response::CreatePartitionsTopicResult;
 use odradek_wire::create_topics_response::CreatableTopicResult;
 use odradek_wire::delete_topics_response::DeletableTopicResult;
 use odradek_wire::elect_leaders_response::{PartitionResult, ReplicaElectionResult};
+use odradek_wire::list_partition_reassignments_response::{OngoingPartitionReassignment, OngoingTopicReassignment};
 use odradek_wire::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ApiKey, CreatePartitionsRequest,
     CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse, Decoder, DeleteTopicsRequest,
@@ -270,8 +272,21 @@ impl Forwarded for AlterPartitionReassignmentsRequest {
     }
 
     fn failed(&self, error_code: i16, message: Str) -> AlterPartitionReassignmentsResponse {
+        let topics = self.topics.iter().map(|topic| ReassignableTopicResponse {
+            name: topic.name.clone(),
+            partitions: (topic.partitions.iter())
+                .map(|partition| ReassignablePartitionResponse {
+                    partition_index: partition.partition_index,
+                    error_code,
+                    error_message: Some(message.clone()),
+                    ..ReassignablePartitionResponse::default()
+                })
+                .collect(),
+            ..ReassignableTopicResponse::default()
+        });
         AlterPartitionReassignmentsResponse {
             allow_replication_factor_change: self.allow_replication_factor_change,
+            responses: topics.collect(),
             error_code,
             error_message: Some(message),
             ..AlterPartitionReassignmentsResponse::default()
@@ -285,7 +300,14 @@ impl Forwarded for ListPartitionReassignmentsRequest {
     }
 
     fn failed(&self, error_code: i16, message: Str) -> ListPartitionReassignmentsResponse {
+        let partition = |index: &i32| OngoingPartitionReassignment { partition_index: *index, ..Default::default() };
+        let topics = self.topics.iter().flatten().map(|topic| OngoingTopicReassignment {
+            name: topic.name.clone(),
+            partitions: topic.partition_indexes.iter().map(partition).collect(),
+            ..OngoingTopicReassignment::default()
+        });
         ListPartitionReassignmentsResponse {
+            topics: topics.collect(),
             error_code,
             error_message: Some(message),
             ..ListPartitionReassignmentsResponse::default()
