@@ -19,12 +19,8 @@ impl Api {
         client_request: ClientRequest<AddOffsetsToTxnRequest>,
     ) -> HandlerOutcome<AddOffsetsToTxnResponse> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        if !self.authorize(
-            &context,
-            ApiKey::AddOffsetsToTxn,
-            Operation::Write,
-            Resource::TransactionalId(&request.transactional_id),
-        ) {
+        let id = Resource::TransactionalId(&request.transactional_id);
+        if !self.authorize(&context, ApiKey::AddOffsetsToTxn, Operation::Write, id) {
             return HandlerOutcome::Done(answer(ErrorCode::TransactionalIdAuthorizationFailed));
         }
         if !self.authorize(&context, ApiKey::AddOffsetsToTxn, Operation::Read, Resource::Group(&request.group_id)) {

@@ -126,14 +126,9 @@ impl Api {
             let found = image.topic_by_name(&topic.name);
             // Clients write to internal topics through AddOffsetsToTxn alone.
             let is_internal = metadata::is_internal(&topic.name);
-            let allowed = !is_client
-                || (!is_internal
-                    && self.authorize(
-                        context,
-                        ApiKey::AddPartitionsToTxn,
-                        Operation::Write,
-                        Resource::Topic(&topic.name),
-                    ));
+            let may_write =
+                || self.authorize(context, ApiKey::AddPartitionsToTxn, Operation::Write, Resource::Topic(&topic.name));
+            let allowed = !is_client || (!is_internal && may_write());
             let error_of = |index: &i32| match found {
                 _ if !allowed => ErrorCode::TopicAuthorizationFailed,
                 Some(found) if found.partition(PartitionIndex(*index)).is_some() => ErrorCode::None,

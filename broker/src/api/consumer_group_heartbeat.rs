@@ -32,12 +32,8 @@ impl Api {
         if !self.serves_consumer_groups() {
             return HandlerOutcome::Done(answer(ErrorCode::UnsupportedVersion));
         }
-        if !self.authorize(
-            &context,
-            ApiKey::ConsumerGroupHeartbeat,
-            Operation::Read,
-            Resource::Group(&request.group_id),
-        ) {
+        let group = Resource::Group(&request.group_id);
+        if !self.authorize(&context, ApiKey::ConsumerGroupHeartbeat, Operation::Read, group) {
             return HandlerOutcome::Done(answer(ErrorCode::GroupAuthorizationFailed));
         }
         let mut names = request.subscribed_topic_names.iter().flatten();

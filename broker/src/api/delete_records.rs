@@ -46,12 +46,8 @@ impl Api {
         // One result for each partition. Those of deletions are filled in when they are done.
         let (mut response, mut entries, mut places) = (DeleteRecordsResponse::default(), Vec::new(), Vec::new());
         for (topic_at, named) in once_each(request.topics).into_iter().enumerate() {
-            let topic = match self.authorize(
-                &context,
-                ApiKey::DeleteRecords,
-                Operation::Delete,
-                Resource::Topic(&named.name),
-            ) {
+            let resource = Resource::Topic(&named.name);
+            let topic = match self.authorize(&context, ApiKey::DeleteRecords, Operation::Delete, resource) {
                 true => image.topic_by_name(&named.name).ok_or(ErrorCode::UnknownTopicOrPartition),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };

@@ -21,12 +21,8 @@ impl Api {
         client_request: ClientRequest<EndTxnRequest>,
     ) -> HandlerOutcome<EndTxnResponse> {
         let ClientRequest { context, version, body: request, .. } = client_request;
-        if !self.authorize(
-            &context,
-            ApiKey::EndTxn,
-            Operation::Write,
-            Resource::TransactionalId(&request.transactional_id),
-        ) {
+        let id = Resource::TransactionalId(&request.transactional_id);
+        if !self.authorize(&context, ApiKey::EndTxn, Operation::Write, id) {
             return HandlerOutcome::Done(failed(ErrorCode::TransactionalIdAuthorizationFailed));
         }
         if request.transactional_id.is_empty() {

@@ -74,22 +74,16 @@ impl Api {
         key_type: i8,
         key: &str,
     ) -> Result<CoordinatorAddress, LookupError> {
+        let may_describe = |resource| self.authorize(context, ApiKey::FindCoordinator, Operation::Describe, resource);
         let (topic_name, partition) = match key_type {
-            GROUP if !self.authorize(context, ApiKey::FindCoordinator, Operation::Describe, Resource::Group(key)) => {
+            GROUP if !may_describe(Resource::Group(key)) => {
                 return Err((
                     ErrorCode::GroupAuthorizationFailed,
                     Str::from_static("describing this group is not allowed"),
                 ));
             }
             GROUP => (OFFSETS_TOPIC, self.groups.partition_for(key)),
-            TRANSACTION
-                if !self.authorize(
-                    context,
-                    ApiKey::FindCoordinator,
-                    Operation::Describe,
-                    Resource::TransactionalId(key),
-                ) =>
-            {
+            TRANSACTION if !may_describe(Resource::TransactionalId(key)) => {
                 let message = "describing this transactional id is not allowed";
                 return Err((ErrorCode::TransactionalIdAuthorizationFailed, Str::from_static(message)));
             }

@@ -72,12 +72,8 @@ impl Api {
         let mut unread_left = own::OLDEST_UNREAD_OFFSETS_MAX;
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
-            let topic = match self.authorize(
-                &context,
-                ApiKey::ListOffsets,
-                Operation::Describe,
-                Resource::Topic(&asked.name),
-            ) {
+            let resource = Resource::Topic(&asked.name);
+            let topic = match self.authorize(&context, ApiKey::ListOffsets, Operation::Describe, resource) {
                 false => Err(ErrorCode::TopicAuthorizationFailed),
                 true => image.topic_by_name(&asked.name).ok_or(ErrorCode::UnknownTopicOrPartition),
             };
