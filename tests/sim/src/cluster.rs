@@ -12,12 +12,14 @@ use odradek_common::rng::{Rng, SplitMix64};
 use odradek_node::{Shutdown, World};
 use odradek_test_disks::{Crash, MemFs};
 
+use self::security::ClusterAuthority;
 use crate::linux_fs::LinuxFs;
 use crate::slow_disk::SlowDisk;
 use crate::workload::History;
 use crate::world::NodeWorld;
 
 mod hands;
+pub mod security;
 
 const CONTROLLER_PORT: u16 = 9192;
 const BROKER_PORT: u16 = 9092;
@@ -103,6 +105,8 @@ pub struct Cluster<'a> {
     /// Config lines of all nodes.
     common: String,
     settings: Vec<String>,
+    /// `None` in an open cluster.
+    authority: Option<ClusterAuthority>,
     seed: u64,
 }
 
@@ -115,7 +119,17 @@ impl<'a> Cluster<'a> {
 
     /// As `start`, for any shape.
     pub fn of_shape(seed: u64, shape: Shape, settings: &[&str]) -> Self {
+        Self::build(seed, shape, settings, None)
+    }
+
+    /// As `of_shape`, with TLS, SASL and an authorizer. Clients are super users, unless they take other credentials.
+    pub fn secured(seed: u64, shape: Shape, settings: &[&str]) -> Self {
+        Self::build(seed, shape, settings, Some(ClusterAuthority::new()))
+    }
+
+    fn build(seed: u64, shape: Shape, settings: &[&str], authority: Option<ClusterAuthority>) -> Self {
         crate::stall::clear();
+        let security = if authority.is_some() { security::common_lines() } else { String::new() };
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(seed)
@@ -137,8 +151,9 @@ impl<'a> Cluster<'a> {
             clients: 0,
             twins: 0,
             shape,
-            common: format!("{}\n", voters(shape.controllers)),
+            common: format!("{}\n{security}", voters(shape.controllers)),
             settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
+            authority,
             seed,
         };
         for n in 1..=shape.controllers {
@@ -188,9 +203,12 @@ impl<'a> Cluster<'a> {
     fn add_broker(&mut self, name: &str, id: i32, fs: MemFs) {
         let dirs = self.log_dirs();
         let names: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
+        let listeners = match self.authority {
+            Some(_) => security::broker_lines(name),
+            None => format!("listeners=PLAINTEXT://{name}:{BROKER_PORT}\n"),
+        };
         let text = format!(
-            "{}process.roles=broker\nnode.id={id}\nlisteners=PLAINTEXT://{name}:{BROKER_PORT}\n\
-             controller.listener.names=CONTROLLER\nlog.dirs={}\n",
+            "{}process.roles=broker\nnode.id={id}\n{listeners}controller.listener.names=CONTROLLER\nlog.dirs={}\n",
             self.common,
             names.join(",")
         );
@@ -213,6 +231,9 @@ impl<'a> Cluster<'a> {
     ) where
         F: Future<Output = anyhow::Result<()>> + 'static,
     {
+        if let Some(authority) = &self.authority {
+            authority.install(name, id, &fs, self.sim.elapsed());
+        }
         let seed = self.rng.next_u64();
         let world = NodeWorld::new(|disk| Arc::new(LinuxFs { fs: fs.clone(), disk }), seed, self.failure.clone());
         let process = Arc::new(Process::default());
@@ -280,9 +301,14 @@ impl<'a> Cluster<'a> {
     {
         self.clients += 1;
         let node = NodeWorld::new(|_| Arc::new(MemFs::new()), self.seed ^ self.clients as u64, self.failure.clone());
+        let credentials = self.authority.as_ref().map(ClusterAuthority::operator);
         self.sim.client(format!("client-{}", self.clients), async move {
             // Called inside the host, so that the world uses the host's clock.
-            client(node.boot()).await;
+            let mut world = node.boot();
+            if let Some(credentials) = &credentials {
+                world = security::with_credentials(&world, credentials).await;
+            }
+            client(world).await;
             Ok(())
         });
     }
@@ -312,6 +338,7 @@ impl<'a> Cluster<'a> {
             self.fail(&format!("a host failed: {error}"));
         }
         self.end_stopped();
+        self.renew_certificates();
         let failure = self.failure.lock().expect("no holder panics").clone();
         let broken = self.history.broken.lock().expect("no holder panics").first().cloned();
         if let Some(text) = failure.or(broken) {

@@ -12,6 +12,7 @@ use odradek_common::rng::Rng;
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
 use crate::oracle::{liveness, metadata::Metadata, replicas};
+use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
 use crate::workload::aging::Aging;
 use crate::workload::consumers::Consumers;
@@ -76,6 +77,7 @@ const KEPT: Topic = topic(
     ],
 );
 const UNRELIABLE: Topic = topic("unreliable", 1, &[("unclean.leader.election.enable", "true")]);
+const LIMITED: Topic = Topic { partitions: 1, ..topic("limited", 1, TWO_IN_SYNC) };
 /// Topics that administrators create and delete.
 const CHANGING: &[&str] = &["changing-1", "changing-2", "changing-3"];
 
@@ -123,6 +125,12 @@ pub fn moves(cluster: &mut Cluster<'_>) {
 
 pub fn people(cluster: &mut Cluster<'_>) {
     play(cluster, mix_people);
+}
+
+pub fn secure(cluster: &mut Cluster<'_>) {
+    let done = ask(cluster, |context| vec![Box::pin(access::grant(context))]);
+    cluster.run_until("the users are there", Duration::from_secs(60), |_| done.load(Ordering::Relaxed));
+    play(cluster, mix_secure);
 }
 
 pub fn all(cluster: &mut Cluster<'_>) {
@@ -199,6 +207,27 @@ fn mix_people(mix: &mut Mix<'_, '_>) {
     mix.with(&[], Rc::new(Moves { topics, expendable: None, brokers, pace, controllers, retires: false }));
 }
 
+fn mix_secure(mix: &mut Mix<'_, '_>) {
+    mix.only = Some(&SECURE_FAULTS);
+    let produce = Rc::new(Produce { topic: SIMULATED, producers: 2, pace: Duration::from_millis(60) });
+    mix.with(&[SIMULATED], AsUser::allowed(mix.cluster, produce));
+    mix.with(&[WHOLE], AsUser::allowed(mix.cluster, Transactions::new(WHOLE, 1)));
+    mix.with(&[], AsUser::denied(mix.cluster, SIMULATED));
+    mix.with(&[LIMITED], AsUser::limited(mix.cluster, LIMITED));
+}
+
+/// Faults that leave the certificates and the clocks intact, in addition to [`Fault::BRIEF`].
+const SECURE_FAULTS: [Fault; 8] = [
+    Fault::KillAllBrokers,
+    Fault::KillAllNodes,
+    Fault::RestartAllInTurn,
+    Fault::LoseMajorityOfControllers,
+    Fault::LoseMessages,
+    Fault::IsolateNode,
+    Fault::PartHalves,
+    Fault::PauseController,
+];
+
 fn mix_all(mix: &mut Mix<'_, '_>) {
     mix.produce(2, 60);
     // Draws one workload of each pair: runs stay small, and many runs cover all combinations.
@@ -229,6 +258,8 @@ struct Mix<'m, 'c> {
     parts: Vec<Rc<dyn Workload>>,
     /// One of these faults is injected in half of the rounds.
     usual: &'static [Fault],
+    /// Replaces the faults of the other rounds.
+    only: Option<&'static [Fault]>,
 }
 
 impl Mix<'_, '_> {
@@ -272,9 +303,9 @@ impl Mix<'_, '_> {
 fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
     let controllers = cluster.node_names("controller-").len();
     let metadata = Metadata::new(controllers);
-    let mut mix = Mix { cluster, topics: Vec::new(), parts: vec![metadata.clone()], usual: &Fault::BRIEF };
+    let mut mix = Mix { cluster, topics: Vec::new(), parts: vec![metadata.clone()], usual: &Fault::BRIEF, only: None };
     draw(&mut mix);
-    let Mix { topics, parts, usual, .. } = mix;
+    let Mix { topics, parts, usual, only, .. } = mix;
     let made = topics.clone();
     let done = ask(cluster, move |context| {
         vec![Box::pin(async move {
@@ -290,7 +321,7 @@ fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
     cluster.run_until("50 records are acknowledged", Duration::from_secs(60), |history| {
         history.acknowledged_count() >= 50
     });
-    let faults = admissible(&topics);
+    let faults = only.map_or_else(|| admissible(&topics), <[Fault]>::to_vec);
     let mut recovered = Duration::MAX;
     for round in 1..=ROUNDS {
         match cluster.rng.below(4) {

@@ -14,6 +14,7 @@ pub struct Scenario {
     pub name: &'static str,
     pub about: &'static str,
     brokers: usize,
+    start: fn(u64, Shape, &[&str]) -> Cluster<'static>,
     run: fn(&mut Cluster<'_>),
 }
 
@@ -23,34 +24,70 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "produce",
         about: "producers of every acks, with and without identity",
         brokers: 3,
+        start: Cluster::of_shape,
         run: mixes::produce,
     },
     Scenario {
         name: "admin",
         about: "topics made, grown, configured, deleted, made again",
         brokers: 3,
+        start: Cluster::of_shape,
         run: mixes::admin,
     },
-    Scenario { name: "groups", about: "members of a group come, go and vanish", brokers: 3, run: mixes::groups },
+    Scenario {
+        name: "groups",
+        about: "members of a group come, go and vanish",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::groups,
+    },
     Scenario {
         name: "transactions",
         about: "transactional producers, and from topic to topic exactly once",
         brokers: 3,
+        start: Cluster::of_shape,
         run: mixes::transactions,
     },
-    Scenario { name: "storage", about: "compaction and retention of small segments", brokers: 3, run: mixes::storage },
-    Scenario { name: "moves", about: "reassignments, elections, a decommission", brokers: 4, run: mixes::moves },
+    Scenario {
+        name: "storage",
+        about: "compaction and retention of small segments",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::storage,
+    },
+    Scenario {
+        name: "moves",
+        about: "reassignments, elections, a decommission",
+        brokers: 4,
+        start: Cluster::of_shape,
+        run: mixes::moves,
+    },
     Scenario {
         name: "people",
         about: "operators at work: topics made again, configs of every level, logs moved, and files changed by hand",
         brokers: 3,
+        start: Cluster::of_shape,
         run: mixes::people,
     },
-    Scenario { name: "all", about: "some of everything, as the seed draws it", brokers: 4, run: mixes::all },
+    Scenario {
+        name: "secure",
+        about: "TLS, SASL, ACLs and a quota, while the certificates expire and are renewed",
+        brokers: 3,
+        start: Cluster::secured,
+        run: mixes::secure,
+    },
+    Scenario {
+        name: "all",
+        about: "some of everything, as the seed draws it",
+        brokers: 4,
+        start: Cluster::of_shape,
+        run: mixes::all,
+    },
     Scenario {
         name: "bad-days",
         about: "faults of all kinds, up to three at once, with and without a flush policy",
         brokers: 3,
+        start: Cluster::of_shape,
         run: bad_days::run,
     },
 ];
@@ -65,7 +102,7 @@ impl Scenario {
     /// or a failed node ends the run and is in the report.
     pub fn run(&'static self, seed: u64) -> (Report, Vec<String>) {
         let shape = Shape { brokers: self.brokers, ..Shape::drawn(seed) };
-        run(self.name, seed, move || Cluster::of_shape(seed, shape, mixes::SETTINGS), self.run)
+        run(self.name, seed, move || (self.start)(seed, shape, mixes::SETTINGS), self.run)
     }
 }
 

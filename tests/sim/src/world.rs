@@ -29,7 +29,7 @@ use turmoil::net::{TcpListener, TcpStream};
 use crate::slow_disk::SlowDisk;
 
 /// 2026-01-01T00:00:00Z, when every simulation begins.
-const EPOCH_MS: i64 = 1_767_225_600_000;
+pub(crate) const EPOCH_MS: i64 = 1_767_225_600_000;
 
 /// Holds back the tasks, disk work and sockets of a paused node.
 #[derive(Default)]

@@ -13,6 +13,7 @@
 //!   brokers with fetches.
 //! - `keyed`: compaction. `aging`: retention. `moves`: reassignments and elections. `relocations`: moves between log
 //!   directories.
+//! - `access`: an allowed user, a denied one, and one with a quota.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
@@ -26,6 +27,7 @@ use odradek_node::World;
 
 use crate::client::{Client, FetchPosition, FetchedRecord, Producer};
 
+pub mod access;
 pub mod admin;
 pub mod aging;
 pub mod consumers;
