@@ -7,6 +7,7 @@ use anyhow::{bail, ensure};
 use odradek_tests::client::{Connection, NewTopic};
 use odradek_tests::cluster::program;
 use odradek_tests::process::run;
+use odradek_tests::secure::Login;
 use odradek_tests::wire::error;
 use odradek_tests::{Client, Cluster, wait_for};
 use rand::seq::SliceRandom;
@@ -180,6 +181,7 @@ fn fill(client: &mut Client, name: &str, records: &mut [usize]) -> anyhow::Resul
 /// Assigns a partition to random replicas in random order. Returns a description, and whether the request was accepted.
 pub fn reassign(
     cluster: &Cluster,
+    history: &History,
     topic: &str,
     partitions: i32,
     random: &mut SmallRng,
@@ -190,7 +192,12 @@ pub fn reassign(
     let partition = random.random_range(0..partitions);
     let order = format!("{topic}:{partition}={}", brokers[..3].join(","));
     let mut command = program("odradek");
-    command.args(["--timeout", "5", "--admin", &admin.join(","), "--bootstrap", cluster.bootstrap()]);
+    command.args(["--timeout", "5", "--admin", &admin.join(",")]);
+    if crate::is_secured(history) {
+        command.arg("--command-config").arg(cluster.secured().client_properties(&Login::certificate("admin"))?);
+    } else {
+        command.args(["--bootstrap", cluster.bootstrap()]);
+    }
     command.args(["reassign", "run", &order]);
     // While controllers are down, the command fails or times out.
     let said = run(command, Duration::from_secs(30))?;
@@ -202,7 +209,7 @@ pub fn reassign(
 pub fn reassigns(cluster: &Cluster, history: &History, seed: u64) -> anyhow::Result<()> {
     let mut random = SmallRng::seed_from_u64(seed);
     while !history.stops() {
-        let (said, done) = reassign(cluster, ALL, ALL_PARTITIONS, &mut random)?;
+        let (said, done) = reassign(cluster, history, ALL, ALL_PARTITIONS, &mut random)?;
         history.note(format_args!("reassign {said}"));
         history.count("reassignments accepted", u64::from(done));
         let pause = Instant::now() + Duration::from_millis(random.random_range(2_000..8_000));

@@ -8,6 +8,8 @@
 //! Brokers are configured to delete records after seconds, and every topic overrides that. A topic that loses its configs
 //! therefore loses its records at once, and the checker finds it.
 //!
+//! The cluster is secured (`security`), unless `Security` is left out or a second version runs.
+//!
 //! `tests/chaos/run` has parameters; a test run does the same for some minutes. From the environment:
 //! `ODRADEK_CHAOS_SECONDS` (duration of the faults), `ODRADEK_CHAOS_SEED`, `ODRADEK_BIN_DIR`, `ODRADEK_OTHER_BIN_DIR` (the
 //! programs of a second version, which half of the nodes run), and `ODRADEK_CHAOS_WITHOUT` (names of faults and actions to
@@ -25,6 +27,7 @@ mod people;
 mod producers;
 mod remade;
 mod requests;
+mod security;
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -62,6 +65,11 @@ const LIVE_LIMIT: Duration = Duration::from_secs(90);
 
 /// Size of one broker's disk. The disk is in memory, and most of it stays unused.
 const DISK_MEBIBYTES: u32 = 1024;
+
+fn is_secured(history: &History) -> bool {
+    // The second version may have no TLS.
+    !history.is_left_out("Security") && std::env::var_os("ODRADEK_OTHER_BIN_DIR").is_none()
+}
 
 fn spec() -> Spec {
     Spec::new(3, 4)
@@ -106,6 +114,9 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
             let line = format!("log.dirs={},{}\n", first.display(), second.display());
             std::fs::write(broker.config(), std::fs::read_to_string(broker.config())? + &line)?;
         }
+        if is_secured(&history) {
+            security::prepare(cluster)?;
+        }
         // Formatted by the older of two versions, which cannot read the format of the newer one.
         for (place, node) in cluster.nodes().iter().enumerate() {
             if let Some(bin) = &other_bin
@@ -117,7 +128,8 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
         }
         Ok(())
     };
-    spec().run_prepared(prepare, |cluster| {
+    let spec = if is_secured(&history) { security::secure(spec()) } else { spec() };
+    spec.run_prepared(prepare, |cluster| {
         // Unmounted before its directory is removed.
         let disk = disk.get().and_then(|disk| disk.lock().ok()?.take());
         let outcome = run(
@@ -172,6 +184,9 @@ fn run(
     seed: u64,
     during: Duration,
 ) -> anyhow::Result<()> {
+    if is_secured(history) {
+        security::grant(cluster)?;
+    }
     let mut client = cluster.client();
     client.limit = LIVE_LIMIT;
     for (topic, partitions) in [(ALL, ALL_PARTITIONS), (ONE, ONE_PARTITIONS), (TRANSACTIONS, 2)] {
@@ -213,6 +228,11 @@ fn run(
             writer.run(&stop_writer)
         };
         writers.push(worker(scope, history, "librdkafka", work));
+        if is_secured(history) {
+            writers.push(worker(scope, history, "certificates", || security::renew(cluster, history)));
+            writers.push(worker(scope, history, "a denied user", || security::try_denied(cluster, history)));
+            writers.push(worker(scope, history, "a user with a quota", || security::exceed_quota(cluster, history)));
+        }
         for _ in 0..MEMBERS {
             worker(scope, history, "a member", || consumers::member(cluster, history, GROUP, &delivered));
         }

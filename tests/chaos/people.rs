@@ -72,7 +72,7 @@ pub fn administer(cluster: &Cluster, history: &History, seed: u64) -> anyhow::Re
         let action = *ACTIONS.choose(&mut random).context("some actions")?;
         if !history.is_left_out(&format!("{action:?}")) {
             // An action may fail while nodes are down. Operators try again later, too.
-            let outcome = act(action, &mut client, cluster, &mut random);
+            let outcome = act(action, &mut client, cluster, history, &mut random);
             let outcome = outcome.unwrap_or_else(|error| format!("no answer: {}", error.root_cause()));
             history.note(format_args!("{action:?} {outcome}"));
             history.count(&format!("action: {action:?}"), 1);
@@ -93,10 +93,11 @@ fn act(
     action: OperatorAction,
     client: &mut Client,
     cluster: &Cluster,
+    history: &History,
     random: &mut SmallRng,
 ) -> anyhow::Result<String> {
     match action {
-        OperatorAction::Shuffle => shuffle(client, cluster, random),
+        OperatorAction::Shuffle => shuffle(client, cluster, history, random),
         OperatorAction::MoveReplica => move_replica(client, cluster, random),
         OperatorAction::GrowInternal => {
             let topic = *INTERNAL.choose(random).context("two")?;
@@ -153,13 +154,13 @@ fn ask_at<T>(
 }
 
 /// Changes leaders so quickly that brokers receive several changes at once.
-fn shuffle(client: &mut Client, cluster: &Cluster, random: &mut SmallRng) -> anyhow::Result<String> {
+fn shuffle(client: &mut Client, cluster: &Cluster, history: &History, random: &mut SmallRng) -> anyhow::Result<String> {
     let (topic, partitions) = *[(ALL, ALL_PARTITIONS), (KEYED, KEYED_PARTITIONS)].choose(random).context("two")?;
     let count = random.random_range(2..6);
     let mut accepted = 0;
     for _ in 0..count {
         let done = if random.random_bool(0.5) {
-            admin::reassign(cluster, topic, partitions, random)?.1
+            admin::reassign(cluster, history, topic, partitions, random)?.1
         } else {
             let code = ask(client, cluster, random, |one| requests::elect(one, topic, (0..partitions).collect()))?;
             code == error::NONE

@@ -4,9 +4,9 @@
 //! A blocked link moves no byte and reports no error, as in a partitioned network: open connections stay open, and new ones
 //! reach no node. `Network::heal` lets the bytes flow again, or resets the connections that hung, as after a long partition.
 //!
-//! The first bytes identify the sender: a broker names itself in its Kafka requests, and the process behind a gRPC connection
-//! is found by the connection's port in `/proc`, which is slow. So the nodes need no configuration, and the tests no permission.
-//! Any other sender is a client.
+//! The first bytes identify the sender: a broker names itself in its Kafka requests, and the process behind a gRPC or TLS
+//! connection is found by the connection's port in `/proc`, which is slow. So the nodes need no configuration, and the tests
+//! no permission. Any other sender is a client.
 
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
@@ -14,10 +14,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
+use odradek_node::security::tls::HANDSHAKE_BYTE;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
 use tokio::sync::{OnceCell, watch};
+
+use crate::cluster::free_port;
 
 const CHUNK_BYTES: usize = 64 << 10;
 
@@ -58,7 +61,7 @@ pub struct Network {
     shared: Arc<NetworkState>,
     addresses: Vec<String>,
     /// Its end closes all connections.
-    _runtime: Runtime,
+    runtime: Runtime,
 }
 
 impl Network {
@@ -78,7 +81,15 @@ impl Network {
             addresses.push(listener.local_addr()?.to_string());
             runtime.spawn(accept(shared.clone(), listener, LinkEnd::Node(index), target.clone()));
         }
-        Ok(Self { shared, addresses, _runtime: runtime })
+        Ok(Self { shared, addresses, runtime })
+    }
+
+    /// Starts another proxy of a node, for a further listener at `target`. Returns its address.
+    pub fn add_proxy(&self, node: usize, target: String) -> anyhow::Result<String> {
+        let listener = self.runtime.block_on(TcpListener::bind(("127.0.0.1", free_port())))?;
+        let address = listener.local_addr()?.to_string();
+        self.runtime.spawn(accept(self.shared.clone(), listener, LinkEnd::Node(node), target));
+        Ok(address)
     }
 
     /// The address of a node's proxy.
@@ -256,7 +267,7 @@ async fn pump(
 
 impl NetworkState {
     fn who(&self, first: &[u8], peer: SocketAddr) -> LinkEnd {
-        if !first.starts_with(b"PRI * HTTP/2") {
+        if !first.starts_with(b"PRI * HTTP/2") && !first.starts_with(&[HANDSHAKE_BYTE]) {
             let client_id = client_id(first).unwrap_or_default();
             let found = self
                 .names
