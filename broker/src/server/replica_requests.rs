@@ -43,7 +43,7 @@ impl replica::ControllerChannel for ReplicaRequests {
                 );
                 match error {
                     ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
-                    ControllerError::Refused(_) => ErrorCode::UnknownServerError,
+                    ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
                 }
             })?;
             match error_code(response.error_code) {
@@ -73,7 +73,7 @@ impl replica::ControllerChannel for ReplicaRequests {
         Box::pin(async move {
             let response = client.assign_directories(request, PATIENCE).await.map_err(|error| match error {
                 ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
-                ControllerError::Refused(_) => ErrorCode::UnknownServerError,
+                ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
             })?;
             match error_code(response.error_code) {
                 ErrorCode::None => Ok(response.error_codes.into_iter().map(error_code).collect()),
@@ -98,7 +98,7 @@ impl replica::ControllerChannel for ReplicaRequests {
                 ControllerError::Refused(status) if status.code() == tonic::Code::Unimplemented => {
                     ErrorCode::UnsupportedVersion
                 }
-                ControllerError::Refused(_) => ErrorCode::UnknownServerError,
+                ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
             })?;
             let result = |result: proto::LogReportResult| match error_code(result.error_code) {
                 ErrorCode::None => Ok(PartitionEpoch(result.partition_epoch)),
