@@ -110,6 +110,11 @@ impl Console {
         locked(&self.headers).insert(name.to_ascii_lowercase(), value.to_owned());
     }
 
+    /// The value of the header `Cookie`.
+    pub fn cookies(&self) -> String {
+        locked(&self.cookies).iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("; ")
+    }
+
     /// Begins a new session.
     pub fn forget_cookies(&self) {
         locked(&self.cookies).clear();
@@ -194,8 +199,7 @@ impl Console {
 
     fn begin(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Result<http::HttpResponse> {
         let mut all = BTreeMap::from([("host".to_owned(), self.address.clone())]);
-        let cookies: Vec<_> = locked(&self.cookies).iter().map(|(name, value)| format!("{name}={value}")).collect();
-        all.extend((!cookies.is_empty()).then(|| ("cookie".to_owned(), cookies.join("; "))));
+        all.extend(Some(("cookie".to_owned(), self.cookies())).filter(|(_, cookies)| !cookies.is_empty()));
         all.extend(locked(&self.headers).clone());
         all.extend(headers.iter().map(|(name, value)| (name.to_ascii_lowercase(), (*value).to_owned())));
         let response = http::send(&self.address, method, path.split('#').next().unwrap_or_default(), &all, body)?;

@@ -11,6 +11,7 @@ use std::panic::AssertUnwindSafe;
 
 use futures::FutureExt;
 
+pub use self::audit::audit_login;
 pub use self::preview::{Done, Preview};
 pub use self::tickets::TicketStore;
 use self::tickets::{PendingPlan, Ticket, TicketState};

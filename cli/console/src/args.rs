@@ -9,7 +9,9 @@ use odradek_cli::args::GlobalArgs;
 use odradek_cli::commands::Context;
 use odradek_cli::endpoints::ClusterTarget;
 use odradek_cli::error::CliError;
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, KeyStoreSettings, StoreFormat, TlsSettings};
+use odradek_node::World;
+use odradek_node::security::tls::TlsAcceptor;
 
 /// Serves the web console of a cluster of Odradek or Apache Kafka.
 #[derive(Parser)]
@@ -18,7 +20,8 @@ use odradek_common::config::HostPort;
     version = odradek_node::version::text(),
     after_help = "\
 The cluster is chosen as by `odradek`: flags, the environment, the profile in use, or the cluster of `deploy/cluster up`.
-The console has no login. To share it, put it behind a proxy that authenticates.
+With a --command-config that has a password, readers log in with their own user of the cluster, and have its permissions.
+Otherwise the console has no login: to share it, put it behind a proxy that authenticates.
 
 Examples:
   odradek console -b kafka1:9092
@@ -77,9 +80,16 @@ pub struct WebArgs {
     /// The header in which a proxy names the user, for audit lines.
     #[arg(long, value_name = "HEADER")]
     pub user_header: Option<HeaderName>,
-    /// The address of a proxy that may name the user. Can be repeated. Default: this machine's loopback addresses.
-    #[arg(long, value_name = "IP", value_delimiter = ',', requires = "user_header")]
+    /// The address of a proxy that may name the user, and the reader's address in X-Forwarded-For. Can be repeated. Default:
+    /// this machine's loopback addresses may name the user.
+    #[arg(long, value_name = "IP", value_delimiter = ',')]
     pub trusted_proxy: Vec<IpAddr>,
+    /// Serve HTTPS with the key and the certificates in this PEM file. A changed file is read again.
+    #[arg(long, value_name = "FILE")]
+    tls_store: Option<PathBuf>,
+    /// Ask for no login: every reader has the permissions of --command-config.
+    #[arg(long)]
+    pub no_login: bool,
 }
 
 /// The console's address in front of a proxy.
@@ -95,7 +105,7 @@ impl ConsoleArgs {
     /// Parses the process's arguments, and exits after a mistake or `--help`.
     pub fn read() -> Self {
         let command = Self::command().mut_args(|arg| match arg.get_id().as_str() {
-            "bootstrap" | "admin" | "profile" | "timeout" => arg.help_heading("Cluster"),
+            "bootstrap" | "admin" | "profile" | "command_config" | "timeout" => arg.help_heading("Cluster"),
             "output" => arg.hide(true),
             _ => arg,
         });
@@ -117,6 +127,20 @@ impl ConsoleArgs {
 }
 
 impl WebArgs {
+    /// Whether readers use HTTPS, to the console or to its proxy.
+    pub fn is_https(&self) -> bool {
+        self.url.as_ref().map_or(self.tls_store.is_some(), |url| url.origin.starts_with("https:"))
+    }
+
+    pub async fn tls(&self, world: &World) -> Result<Option<TlsAcceptor>, CliError> {
+        let Some(path) = &self.tls_store else { return Ok(None) };
+        let store =
+            KeyStoreSettings::File { path: path.clone(), format: StoreFormat::Pem, password: None, key_password: None };
+        let settings = TlsSettings { key_store: Some(store), ..Default::default() };
+        let opened = TlsAcceptor::open(world, "console", &settings).await;
+        opened.map(Some).map_err(|error| CliError::usage(format!("--tls-store cannot be used: {error}")))
+    }
+
     /// Empty, or a path with a slash at its start and none at its end.
     pub fn base_path(&self) -> Result<String, CliError> {
         let of_url = self.url.as_ref().map(|url| &url.path).filter(|path| !path.is_empty());

@@ -2,13 +2,15 @@
 //!
 //! `watch` reads the cluster, `history` stores its series and `alarms` judges it; none of them depends on a page. `web` serves
 //! HTTP, and runs each request on a thread of its own. `pages` has a module for each entry of the navigation, built from the
-//! widgets of `ui` in the language and zone of a `reader`. Every change passes through `action`.
+//! widgets of `ui` in the language and zone of a `reader`. Every change passes through `action`. On a secured cluster, `login`
+//! gives each reader the rights of the reader's own user.
 
 mod action;
 mod alarms;
 mod args;
 mod history;
 mod links;
+mod login;
 mod pages;
 mod prelude;
 mod reader;
@@ -28,7 +30,6 @@ use odradek_cli::commands::Context;
 use odradek_cli::error::CliError;
 use odradek_node::world::{LogFile, LogFileLimits, Output};
 use odradek_node::{program, telemetry, version};
-use tokio::net::TcpListener;
 use tracing::Level;
 
 use crate::args::{ConsoleArgs, ConsoleCommand};
@@ -62,7 +63,7 @@ fn run(mut args: ConsoleArgs) -> anyhow::Result<ExitCode> {
     if let Some(ConsoleCommand::Alarm(command)) = args.command.take() {
         return Ok(alarms::run_command(&dir, command));
     }
-    context.target()?;
+    let context = runtime.block_on(context.with_credentials())?;
     links::set_base_path(args.web.base_path()?);
     let _lock = lock(&context, &dir)?;
     start_log(args.log_file.as_deref())?;
@@ -100,10 +101,18 @@ fn identity() -> String {
 async fn serve(args: ConsoleArgs, context: Context, dir: &Path) -> anyhow::Result<()> {
     let shutdown = program::handle_signals(&context.world).await?;
     let listen = &args.web.listen;
-    let listener = TcpListener::bind((listen.host.as_str(), listen.port))
-        .await
+    let needs_login = login::is_required(&context, &args.web)?;
+    let tls = args.web.tls(&context.world).await?;
+    let listener = (context.world.net.bind(&listen.host, listen.port).await)
         .map_err(|error| anyhow!("cannot listen on {listen} ({error}); choose another address with --listen"))?;
     let address = listener.local_addr()?;
+    if needs_login && !address.ip().is_loopback() && !args.web.is_https() {
+        return Err(CliError::usage(format!(
+            "readers' passwords would reach {address} unencrypted; give the console a certificate with --tls-store FILE, \
+             or name the HTTPS address of its proxy with --url"
+        ))
+        .into());
+    }
     context.within(FIRST_PROBE_MAX).check_one_cluster(false).await?;
 
     let site = Site::new(&args, context.clone(), dir, address, shutdown)?;
@@ -111,7 +120,7 @@ async fn serve(args: ConsoleArgs, context: Context, dir: &Path) -> anyhow::Resul
     let console = Arc::new(Console {
         history: history::ChartHistory::start(&context.world, &dir.join("history"), &args.history, &watcher)?,
         alarms: alarms::Alarms::start(&site, &watcher)?,
-        messages: pages::messages::MessagesState::new(args.messages, &site)?,
+        messages: Arc::new(pages::messages::MessagesState::new(args.messages, &site)?),
         changes: Default::default(),
         paces: Default::default(),
         tickets: Default::default(),
@@ -122,14 +131,15 @@ async fn serve(args: ConsoleArgs, context: Context, dir: &Path) -> anyhow::Resul
     let home = console.absolute(&links::overview());
     let _ = writeln!(io::stdout(), "The console of {} is at {home}", ui::plain(&console.name));
     tracing::info!(event = "console.listening", %address, dir = %dir.display(), "the console is at {home}");
-    if !address.ip().is_loopback() && !console.is_read_only {
+    if !address.ip().is_loopback() && !console.is_read_only && !needs_login {
         tracing::warn!(
             event = "console.exposed", %address,
             remedy = "listen on 127.0.0.1 behind a proxy that authenticates, or add --read-only",
             "the console has no login: everybody who reaches this address can change the cluster"
         );
     }
-    WebServer::new(console.clone(), AccessPolicy::new(&args.web)?, pages::routes()).serve(listener).await;
+    let logins = needs_login.then(|| login::Logins::start(&console));
+    WebServer::new(console.clone(), AccessPolicy::new(&args.web)?, logins, pages::routes()).serve(listener, tls).await;
     console.history.close().await;
     console.await_tasks().await;
     tracing::info!(event = "console.stopped", "the console has stopped");

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 
 use crate::args::{self, ConsoleArgs};
 use crate::links::Url;
+use crate::login::ClusterRights;
 
 /// The age at which the nodes are asked for their cluster again.
 const IDENTITY_AGE_MAX: Duration = Duration::from_secs(10);
@@ -27,10 +28,42 @@ pub struct Console {
     pub watcher: crate::watch::ClusterWatcher,
     pub history: crate::history::ChartHistory,
     pub alarms: crate::alarms::Alarms,
-    pub messages: crate::pages::messages::MessagesState,
+    pub messages: Arc<crate::pages::messages::MessagesState>,
     pub changes: crate::pages::timeline::ChangeFeed,
     pub paces: crate::pages::cluster::MovePaces,
-    pub tickets: crate::action::TicketStore,
+    pub tickets: Arc<crate::action::TicketStore>,
+}
+
+impl Console {
+    /// The console whose clients and watcher log in as another user. Its tasks end with `stop`.
+    pub fn of_user(
+        self: &Arc<Self>,
+        user: &str,
+        context: &Context,
+        rights: ClusterRights,
+        stop: &Shutdown,
+    ) -> Result<Arc<Self>, CliError> {
+        if self.context.client_settings().and_then(|settings| settings.user()) == Some(user) {
+            return Ok(self.clone());
+        }
+        let site = Site {
+            world: context.world.clone(),
+            shutdown: stop.clone(),
+            context: context.clone(),
+            identified: Arc::default(),
+            ..self.site.clone()
+        };
+        Ok(Arc::new(Self {
+            site,
+            watcher: self.watcher.start_another(context, rights.may_describe)?,
+            changes: Default::default(),
+            paces: Default::default(),
+            history: self.history.clone(),
+            alarms: self.alarms.clone(),
+            messages: self.messages.clone(),
+            tickets: self.tickets.clone(),
+        }))
+    }
 }
 
 impl Deref for Console {
@@ -52,8 +85,8 @@ pub struct Site {
     pub world: World,
     pub shutdown: Shutdown,
     origin: String,
-    /// The flag that chooses this cluster on the command line, with its value.
-    cluster_flag: [String; 2],
+    /// The flags that choose this cluster on the command line, with their values.
+    cluster_flags: Vec<String>,
     /// Knows only the addresses. Its clones learn the cluster's id and brokers, which may change.
     context: Context,
     identified: Arc<Mutex<Option<(Instant, Context)>>>,
@@ -78,14 +111,20 @@ impl Site {
             true => ("--admin", &target.addresses.controllers),
             false => ("-b", &target.addresses.brokers),
         };
+        let mut cluster_flags = vec![flag.to_owned(), joined(&addresses[..addresses.len().min(3)])];
+        if context.client_settings().is_some() {
+            // The reader's own file, not the console's.
+            cluster_flags.extend(["--command-config", "client.properties"].map(str::to_owned));
+        }
+        let scheme = if args.web.is_https() { "https" } else { "http" };
         Ok(Self {
             name: args.name.clone().unwrap_or_else(|| args::default_name(&target)),
             dir: dir.to_owned(),
             is_read_only: args.read_only,
             world: context.world.clone(),
             shutdown,
-            origin: args.web.url.as_ref().map_or_else(|| format!("http://{address}"), |url| url.origin.clone()),
-            cluster_flag: [flag.to_owned(), joined(&addresses[..addresses.len().min(3)])],
+            origin: args.web.url.as_ref().map_or_else(|| format!("{scheme}://{address}"), |url| url.origin.clone()),
+            cluster_flags,
             context,
             identified: Arc::default(),
             tasks: watch::Sender::new(()),
@@ -125,7 +164,7 @@ impl Site {
     pub fn command(&self, words: impl IntoIterator<Item = impl AsRef<str>>) -> String {
         let mut words: Vec<String> = words.into_iter().map(|word| quote(word.as_ref())).collect();
         let end_of_flags = words.iter().position(|word| word == "--").unwrap_or(words.len());
-        words.splice(end_of_flags..end_of_flags, self.cluster_flag.iter().map(|word| quote(word)));
+        words.splice(end_of_flags..end_of_flags, self.cluster_flags.iter().map(|word| quote(word)));
         format!("odradek {}", words.join(" "))
     }
 

@@ -51,6 +51,8 @@ fn interval(text: &str) -> Result<Duration, String> {
 struct WatchChannels {
     context: Context,
     args: WatchArgs,
+    /// Without this permission, the parts that need it are not read, and are no gaps.
+    may_describe_cluster: bool,
     started: Instant,
     snapshots: watch::Sender<Arc<ClusterSnapshot>>,
     /// The number of the latest refresh that was requested, and of the latest that a snapshot includes.
@@ -70,10 +72,20 @@ pub struct ClusterWatcher {
 impl ClusterWatcher {
     /// Returns before the first reading.
     pub fn start(context: &Context, args: &WatchArgs) -> io::Result<Self> {
+        Self::start_with(context, args, true)
+    }
+
+    /// A watcher with the same settings and another user's credentials.
+    pub fn start_another(&self, context: &Context, may_describe_cluster: bool) -> io::Result<Self> {
+        Self::start_with(context, &self.channels.args, may_describe_cluster)
+    }
+
+    fn start_with(context: &Context, args: &WatchArgs, may_describe_cluster: bool) -> io::Result<Self> {
         let (sender, snapshots) = watch::channel(Arc::default());
         let channels = Arc::new(WatchChannels {
             context: context.clone(),
             args: args.clone(),
+            may_describe_cluster,
             started: context.world.instant(),
             snapshots: sender,
             requested: watch::Sender::new(FIRST_REFRESH),

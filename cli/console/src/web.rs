@@ -2,12 +2,13 @@
 //!
 //! `server` accepts connections, and `access` decides which requests are served. Each request then runs on a thread of its own as
 //! a [`Visit`], so that a page may compute and block, and need not be `Send`. Its handler comes from [`Routes`] and returns a
-//! [`Reply`]. `layout` puts a [`Page`] into the frame that all pages share.
+//! [`Reply`]. `layout` puts a [`Page`] into the frame that all pages share. `login` takes the place of every page for a guest.
 
 mod access;
 mod cookies;
 mod error;
 mod layout;
+mod login;
 mod preferences;
 mod reply;
 mod respond;

@@ -1,1 +1,105 @@
 //! The login of the console.
+
+use anyhow::{Result, ensure};
+use odradek_tests::cluster::program;
+use odradek_tests::console::{Console, WebPage};
+use odradek_tests::process::{run, run_ok};
+use odradek_tests::secure::{Login, Security, password};
+use odradek_tests::{Spec, wait_for};
+
+const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+
+fn log_in(console: &Console, path: &str, user: &str, password: &str) -> Result<WebPage> {
+    console.forget_cookies();
+    console.submit(&console.get(path)?, "Log in", &[("user", user), ("password", password)])
+}
+
+#[test]
+fn readers_log_in_and_have_the_rights_of_their_users() {
+    Spec::new(1, 1).secured(Security::closed()).run(|cluster| {
+        let secured = cluster.secured();
+        let settings = secured.client_properties(&Login::scram("admin"))?.display().to_string();
+        let odradek = |words: &str| {
+            let mut command = program("odradek");
+            command.args(words.split(' ')).args(["--command-config", &settings]);
+            run_ok(command, LIMIT)
+        };
+        odradek("topic create orders --replication-factor 1")?;
+        odradek("topic create salaries --replication-factor 1")?;
+        odradek("perf produce orders --records 3")?;
+        odradek("acl grant alice --consumer --topic orders --group billing")?;
+        let console = Console::start_at(cluster.bootstrap(), &["--command-config", &settings, "--interval", "100ms"])?;
+
+        // A guest learns nothing, not even whether a page exists.
+        for path in
+            ["/", "/topics", "/topics/topic?name=salaries", "/messages/export?topic=salaries", "/alarms", "/none"]
+        {
+            let page = console.get(path)?;
+            ensure!(page.status == 401 && page.headline().starts_with("Log in"), "{page}");
+            ensure!(!page.text().contains("salaries") && !page.text().contains("broker"), "{page}");
+        }
+        ensure!(console.post("/topics/create", &[("name", "by-guest")])?.status == 401);
+        let wrong = log_in(&console, "/topics", "alice", "not-her-password")?;
+        ensure!(wrong.status == 401 && !wrong.body.contains("not-her-password"), "{wrong}");
+        wrong.expect("The user or the password is wrong.")?;
+
+        // The login leads to the requested page, which shows only the user's topics.
+        let topics = log_in(&console, "/topics", "alice", &password("alice"))?;
+        ensure!(topics.path == "/topics" && topics.header("cache-control") == Some("no-store"), "{topics}");
+        console.wait_for("/topics", "orders")?;
+        console.wait_for("/", "no problem with your topics")?;
+        for path in ["/", "/topics", "/groups", "/cluster", "/timeline", "/transactions", "/messages", "/go?q=sal"] {
+            let page = console.get(path)?;
+            ensure!(page.status < 500 && !page.body.contains("salaries"), "{page}");
+        }
+        ensure!(console.get("/topics/topic?name=orders")?.status == 200);
+        ensure!(console.get("/topics/topic?name=salaries")?.status >= 400);
+        for path in ["/alarms", "/alarms/history", "/alarms/save-channel"] {
+            ensure!(console.get(path)?.expect("on the cluster")?.status == 403);
+        }
+        let preview = console.get("/topics/delete?name=orders")?;
+        let refused = if preview.status == 200 { console.confirm(&preview, "orders")? } else { preview };
+        ensure!(refused.status >= 400 && odradek("topic list")?.contains("orders"), "{refused}");
+
+        // The cookie is worthless after the logout.
+        let login = console.cookies();
+        ensure!(console.submit(&console.get("/topics")?, "Log out", &[])?.status == 401);
+        ensure!(console.request("GET", "/topics", &[("cookie", &login)], &[])?.status == 401);
+
+        // An action runs as the reader's user, not as the console's.
+        odradek("acl grant bob --operation all --topic salaries")?;
+        log_in(&console, "/", "bob", &password("bob"))?;
+        let preview = console.wait_for("/topics/delete?name=salaries", "Nothing has changed yet")?;
+        ensure!(console.confirm(&preview, "salaries")?.status == 200);
+        let changes = odradek("changes")?;
+        ensure!(changes.lines().any(|line| line.contains("salaries") && line.contains("bob")), "{changes}");
+        let audit = console.audit()?.join("\n");
+        ensure!(audit.contains("action=topic.delete outcome=done who=\"bob\""), "{audit}");
+        ensure!(audit.contains("action=logout outcome=done who=\"alice\""), "{audit}");
+
+        // A deleted user loses the session.
+        odradek("user delete bob --execute")?;
+        wait_for("the session ends", LIMIT, || Ok((console.get("/topics")?.status == 401).then_some(())))?;
+
+        // After five failures, even the right password has to wait. Other users do not.
+        wait_for("the limit applies", LIMIT, || {
+            Ok((log_in(&console, "/", "alice", "guess")?.status == 429).then_some(()))
+        })?;
+        log_in(&console, "/", "alice", &password("alice"))?.expect("Too many logins have failed")?;
+        ensure!(log_in(&console, "/alarms", "admin", &password("admin"))?.status == 200);
+        let log = console.log_text();
+        ensure!(log.contains("console.login_failed") && !log.contains("-secret") && !log.contains("guess"), "{log}");
+
+        // Settings that would expose passwords, or give the console's rights to everybody, are refused.
+        let certificate = secured.client_properties(&Login::certificate("admin"))?.display().to_string();
+        for (settings, listen, remedy) in
+            [(&certificate, "127.0.0.1:0", "--no-login"), (&settings, "0.0.0.0:0", "--tls-store")]
+        {
+            let (mut command, dir) = (program("odradek-console"), tempfile::tempdir()?);
+            command.args(["--command-config", settings, "--listen", listen, "--dir"]).arg(dir.path());
+            let output = run(command, LIMIT)?;
+            ensure!(output.status.code() == Some(2) && output.output.contains(remedy), "{}", output.output);
+        }
+        Ok(())
+    });
+}

@@ -18,7 +18,16 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// `outcome` is `done`, `partly`, `failed` or `refused`. The log cuts a long line, so `what` is last.
 pub fn write(v: &Visit, action: &str, outcome: &str, problem: &str, what: &str) {
-    let mut text = format!("action={action} outcome={outcome} who={} peer={}", quoted(v.who(), 100), v.peer());
+    write_for(v, v.who(), action, outcome, problem, what);
+}
+
+/// Records the start or the end of a user's session.
+pub fn audit_login(v: &Visit, action: &str, user: &str) {
+    write_for(v, user, action, "done", "", "");
+}
+
+fn write_for(v: &Visit, who: &str, action: &str, outcome: &str, problem: &str, what: &str) {
+    let mut text = format!("action={action} outcome={outcome} who={} peer={}", quoted(who, 100), v.peer());
     for (name, value, chars_max) in [("problem", problem, 300), ("what", what, 1500)] {
         if !value.is_empty() {
             text += &format!(" {name}={}", quoted(value, chars_max));

@@ -31,9 +31,27 @@ pub fn routes(routes: &mut Routes) {
     routes.action::<silences::Unsilence>();
 }
 
+/// The error for a request below `/alarms` that the reader may not make. Alarms are the console's own, so no broker refuses them.
+pub fn refusal(v: &Visit) -> Option<PageError> {
+    let (url, rights) = (v.url(), v.rights());
+    let path = url.path();
+    let is_reading = ["/alarms", rules::RULE_PATH, history::PATH].contains(&path);
+    let operation = match path.split('/').nth(1) {
+        Some("alarms") if !rights.may_describe => "DESCRIBE",
+        Some("alarms") if !is_reading && !rights.may_alter => "ALTER",
+        _ => return None,
+    };
+    let text = tr!(
+        v,
+        "Alarms concern the whole cluster, so this needs the permission `{operation}` on the cluster.",
+        "告警涉及整个集群，因此需要集群的 `{operation}` 权限。"
+    );
+    Some(PageError::new(403, text))
+}
+
 pub fn count(v: &Visit) -> Option<(String, Tone)> {
     let count = v.console.alarms.firing_count();
-    (count > 0).then(|| (v.number(count), Tone::Bad))
+    (count > 0 && v.rights().may_describe).then(|| (v.number(count), Tone::Bad))
 }
 
 /// The alarms of one rule by their state, each list with the worst first.

@@ -11,7 +11,7 @@ use odradek_cli::insight::health::DataSafety;
 use crate::history::{SeriesMeasure, SeriesSubject};
 use crate::pages::timeline::{self, ChangeSubject};
 use crate::prelude::*;
-use crate::watch::{ClusterSnapshot, HEALTH_PARTS, TopicSummary};
+use crate::watch::{CLUSTER_WIDE_PARTS, ClusterSnapshot, HEALTH_PARTS, TopicSummary};
 
 const CHANGES_MAX: usize = 8;
 /// The seconds after which an open page shows newer content.
@@ -25,6 +25,9 @@ pub fn routes(routes: &mut Routes) {
 
 async fn show(v: &Visit) -> PageResult {
     let snapshot = &*v.console.watcher.ready().await;
+    if !v.rights().may_describe {
+        return Ok(of_own_topics(v, snapshot));
+    }
     // Apache Kafka reports no bytes that clients read.
     let second = if snapshot.is_kafka() { SeriesMeasure::RecordsIn } else { SeriesMeasure::BytesOut };
     let traffic = [SeriesMeasure::BytesIn, second];
@@ -35,9 +38,7 @@ async fn show(v: &Visit) -> PageResult {
         timeline::recent(v, ChangeSubject::All, CHANGES_MAX),
     );
     let timeline = html! { a href=(links::timeline()) { (v.t("Timeline", "时间线")) } };
-    let headline = html! { span #health data-live=(LIVE_S) { (headline(v, snapshot)) } };
-    let lead = html! { span #totals data-live=(LIVE_S) { (lead(v, snapshot)) } };
-    Ok(Page::new(v.t("Overview", "概览"), headline).lead(lead).body(html! {
+    Ok(summary(v, snapshot).body(html! {
         div #overview data-live=(LIVE_S) {
             (concerns::list(v, snapshot))
             (traffic)
@@ -49,6 +50,29 @@ async fn show(v: &Visit) -> PageResult {
     }))
 }
 
+/// The overview for a reader who may not describe the cluster.
+fn of_own_topics(v: &Visit, snapshot: &ClusterSnapshot) -> Page {
+    let limits = v.t(
+        "You see the topics and groups that your user may describe. Traffic, disks, controllers and alarms need the \
+         permission `DESCRIBE` on the cluster.",
+        "此处只显示你的用户有权查看的主题和消费组。流量、磁盘、控制器和告警需要集群的 `DESCRIBE` 权限。",
+    );
+    summary(v, snapshot).body(html! {
+        div #overview data-live=(LIVE_S) { (concerns::list(v, snapshot)) }
+        (ui::notice(Tone::Plain, ui::message(limits)))
+        p.actions {
+            (ui::button(&links::topics(), v.t("Topics", "主题")))
+            (ui::button(&links::groups(), v.t("Groups", "消费组")))
+        }
+    })
+}
+
+fn summary(v: &Visit, snapshot: &ClusterSnapshot) -> Page {
+    let headline = html! { span #health data-live=(LIVE_S) { (headline(v, snapshot)) } };
+    let lead = html! { span #totals data-live=(LIVE_S) { (lead(v, snapshot)) } };
+    Page::new(v.t("Overview", "概览"), headline).lead(lead)
+}
+
 /// The safety of the data, and then the kinds of problems, the gravest first.
 fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> String {
     if snapshot.outage().is_some() {
@@ -56,13 +80,18 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot) -> String {
             .t("No broker responds, so the state of the data is unknown.", "没有 Broker 响应，数据状态未知。")
             .into();
     }
-    if HEALTH_PARTS.iter().any(|part| !snapshot.read_parts.contains(part) && snapshot.gap(*part).is_none()) {
+    let mut awaited = HEALTH_PARTS.iter().filter(|part| !(snapshot.is_limited && CLUSTER_WIDE_PARTS.contains(part)));
+    if awaited.any(|part| !snapshot.read_parts.contains(part) && snapshot.gap(*part).is_none()) {
         return v.t("The console is reading the cluster.", "控制台正在读取集群。").into();
     }
     let safety = match snapshot.safety {
         DataSafety::Safe => v.t("All data is safe.", "所有数据都安全。"),
         DataSafety::AtRisk => v.t("Some data has too few copies.", "部分数据的副本不足。"),
         DataSafety::Unavailable => v.t("Some data cannot be read.", "部分数据无法读取。"),
+        // Only the controllers could confirm the brokers' view.
+        DataSafety::Unknown if snapshot.is_limited && snapshot.findings.is_empty() => {
+            v.t("The brokers report no problem with your topics.", "Broker 未报告你的主题有任何问题。")
+        }
         DataSafety::Unknown => v.t("The state of the data is unknown.", "数据状态未知。"),
     };
     let mut clauses = concerns::clauses(v, snapshot);

@@ -46,6 +46,7 @@ pub struct Field<'a> {
     default: String,
     hint: Option<Markup>,
     placeholder: Option<String>,
+    autocomplete: &'static str,
     is_required: bool,
     is_secret: bool,
     grows: bool,
@@ -61,6 +62,7 @@ impl<'a> Field<'a> {
             default: String::new(),
             hint: None,
             placeholder: None,
+            autocomplete: "off",
             is_required: false,
             is_secret: false,
             grows: false,
@@ -102,6 +104,11 @@ impl<'a> Field<'a> {
         Self { placeholder: Some(example.into()), ..self }
     }
 
+    /// Lets the browser fill the field in.
+    pub fn autocomplete(self, autocomplete: &'static str) -> Self {
+        Self { autocomplete, ..self }
+    }
+
     pub fn required(self) -> Self {
         Self { is_required: true, ..self }
     }
@@ -132,8 +139,8 @@ impl<'a> Field<'a> {
             @match &self.kind {
                 FieldKind::Text | FieldKind::Number => {
                     input type=(input_type) name=(name) value=(value) placeholder=[placeholder]
-                        required[self.is_required] aria-invalid=[invalid] autocomplete="off" autocapitalize="off"
-                        spellcheck="false";
+                        required[self.is_required] aria-invalid=[invalid] autocomplete=(self.autocomplete)
+                        autocapitalize="off" spellcheck="false";
                 }
                 // A parser of HTML drops the first line break of a textarea.
                 FieldKind::Area => {

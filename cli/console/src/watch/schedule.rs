@@ -23,7 +23,7 @@ use super::coordinators::{GroupReader, QuorumReader, TransactionReader};
 use super::logs::{DiskReader, OffsetReader};
 use super::metadata::{MetadataOutcome, MetadataReader};
 use super::traffic::TrafficReader;
-use super::{ClusterPart, ReadingGap, WatchChannels};
+use super::{CLUSTER_WIDE_PARTS, ClusterPart, ClusterSnapshot, ReadingGap, WatchChannels};
 
 /// No part waits for more intervals than this.
 const INTERVALS_MAX: f64 = 120.0;
@@ -175,6 +175,9 @@ impl<'a> ReadingSchedule<'a> {
     }
 
     async fn follow<R: PartReader>(&self) {
+        if !self.channels.may_describe_cluster && CLUSTER_WIDE_PARTS.contains(&R::PART) {
+            return;
+        }
         let (mut reader, mut rounds) = (R::default(), self.rounds.subscribe());
         let (mut wait, mut retry_intervals) = (1.0, 1.0);
         self.served.borrow_mut().insert(R::PART, 0);
@@ -238,7 +241,9 @@ impl<'a> ReadingSchedule<'a> {
         self.has_news.notified().await;
         loop {
             let began = self.world.now();
-            self.channels.snapshots.send_replace(Arc::new(self.readings.borrow().snapshot(began.wall.0, late_ms)));
+            let snapshot = self.readings.borrow().snapshot(began.wall.0, late_ms);
+            let is_limited = !self.channels.may_describe_cluster;
+            self.channels.snapshots.send_replace(Arc::new(ClusterSnapshot { is_limited, ..snapshot }));
             let served = self.served.borrow().values().copied().min().unwrap_or(0);
             self.channels.served.send_modify(|latest| *latest = served.max(*latest));
             self.world.sleep(self.world.instant().saturating_since(began.instant) * PAUSE_FACTOR).await;

@@ -11,6 +11,8 @@ use odradek_proto::admin::{DescribeGroupResponse, QuorumStatusResponse, Transact
 
 /// The parts that `odradek status` checks. Their gaps are findings.
 pub const HEALTH_PARTS: [ClusterPart; 3] = [ClusterPart::Quorum, ClusterPart::Disks, ClusterPart::Groups];
+/// The parts that need the permission to describe the cluster.
+pub const CLUSTER_WIDE_PARTS: [ClusterPart; 3] = [ClusterPart::Quorum, ClusterPart::Traffic, ClusterPart::Disks];
 
 #[derive(Clone, Debug, Default)]
 pub struct ClusterSnapshot {
@@ -37,6 +39,8 @@ pub struct ClusterSnapshot {
     pub read_parts: BTreeSet<ClusterPart>,
     /// A group is late from this lag on.
     pub late_ms: i64,
+    /// The watcher's user may not describe the cluster, so [`CLUSTER_WIDE_PARTS`] are not read.
+    pub is_limited: bool,
 }
 
 impl ClusterSnapshot {

@@ -1,6 +1,6 @@
 //! Decides which requests are served, and for whom.
 //!
-//! The console has no login, so the danger is another site that uses its reader's browser:
+//! With or without a login, the danger is another site that uses the reader's browser:
 //!
 //! - The site could point its own name at the console's address (DNS rebinding). Only known host names are served.
 //! - It could submit a form. A POST must come from the console's own origin, and carry the token of the reader's session.
@@ -23,6 +23,7 @@ pub struct AccessPolicy {
     /// In lower case.
     hosts: Vec<String>,
     public_origin: Option<String>,
+    is_https: bool,
     user_header: Option<HeaderName>,
     /// Empty for the loopback addresses.
     proxies: Vec<IpAddr>,
@@ -36,6 +37,7 @@ impl AccessPolicy {
         Ok(Self {
             hosts: own.into_iter().chain(public).chain(args.allow_host.iter().cloned()).collect(),
             public_origin: args.url.as_ref().map(|url| url.origin.clone()),
+            is_https: args.is_https(),
             user_header: args.user_header.clone(),
             proxies: args.trusted_proxy.iter().map(IpAddr::to_canonical).collect(),
             token_key: hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
@@ -66,7 +68,13 @@ impl AccessPolicy {
 
     /// Whether readers use HTTPS, so that cookies must not travel without it.
     pub(super) fn is_secure(&self) -> bool {
-        self.public_origin.as_ref().is_some_and(|origin| origin.starts_with("https:"))
+        self.is_https
+    }
+
+    /// The reader's address. Only a proxy that `--trusted-proxy` names may state it, as the last entry of its header.
+    pub(super) fn client(&self, headers: &HeaderMap, peer: IpAddr) -> IpAddr {
+        let line = headers.get_all("x-forwarded-for").iter().next_back().filter(|_| self.proxies.contains(&peer));
+        line.and_then(|line| line.to_str().ok()?.rsplit(',').next()?.trim().parse().ok()).unwrap_or(peer)
     }
 
     /// The user whom a trusted proxy names. The last header counts, because a proxy may append to those of its client.
@@ -76,9 +84,9 @@ impl AccessPolicy {
         Some(String::from_utf8_lossy(name.as_bytes()).into_owned()).filter(|name| !name.is_empty())
     }
 
-    /// The token for the forms of a session. It is valid until the process ends.
-    pub(super) fn token(&self, session: &str) -> String {
-        URL_SAFE_NO_PAD.encode(hmac::sign(&self.token_key, session.as_bytes()))
+    /// The token for the forms of a session. It is valid until the process ends, or until the browser's login changes.
+    pub(super) fn token(&self, session: &str, login: &str) -> String {
+        URL_SAFE_NO_PAD.encode(hmac::sign(&self.token_key, format!("{session} {login}").as_bytes()))
     }
 }
 
@@ -133,6 +141,14 @@ mod tests {
         ] {
             assert_eq!(policy.is_foreign(&headers(lines)), expected, "{lines}");
         }
+    }
+
+    #[test]
+    fn only_a_named_proxy_states_the_address() {
+        let headers = headers("x-forwarded-for=192.0.2.1, 192.0.2.2");
+        let client = |flags| policy(flags).client(&headers, [127, 0, 0, 1].into()).to_string();
+        assert_eq!(client(""), "127.0.0.1");
+        assert_eq!(client("--trusted-proxy 127.0.0.1"), "192.0.2.2");
     }
 
     #[test]

@@ -1,15 +1,25 @@
 //! The console's cookies. No script can read them, and no form of another site sends them.
 
+use std::sync::OnceLock;
+
 use axum::http::{HeaderMap, HeaderValue, header};
 
 use crate::links;
 
 const VALUE_BYTES_MAX: usize = 64;
 
+static LOGIN_NAME: OnceLock<String> = OnceLock::new();
+
+pub fn set_port(port: u16) {
+    LOGIN_NAME.get_or_init(|| format!("odradek_login_{port}"));
+}
+
 #[derive(Clone, Copy, Debug)]
 pub enum Cookie {
     /// A random value, to which the tokens of forms are bound.
     Session,
+    /// The secret of a login. Browsers send a cookie to all ports of a host, so its name contains the console's port.
+    Login,
     /// The ticket of the action whose result the next page shows.
     Flash,
     Language,
@@ -24,6 +34,7 @@ impl Cookie {
     fn name(self) -> &'static str {
         match self {
             Self::Session => "odradek_session",
+            Self::Login => LOGIN_NAME.get().map_or("odradek_login", String::as_str),
             Self::Flash => "odradek_flash",
             Self::Language => "odradek_language",
             Self::Zone => "odradek_zone",
@@ -44,7 +55,7 @@ impl Cookie {
         let value = if is_value(value) { value } else { "" };
         let age = match self {
             _ if value.is_empty() => "; Max-Age=0",
-            Self::Session => "",
+            Self::Session | Self::Login => "",
             Self::Flash => "; Max-Age=60",
             Self::Language | Self::Zone | Self::Times | Self::Theme => "; Max-Age=31536000",
         };

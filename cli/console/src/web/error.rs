@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use odradek_cli::error::Exit;
+use odradek_cli::error::{Denial, Exit};
 
 use crate::prelude::*;
 
@@ -86,6 +86,7 @@ impl fmt::Display for PageError {
 impl From<CliError> for PageError {
     fn from(error: CliError) -> Self {
         let status = match error.exit {
+            _ if matches!(error.denial, Some(Denial::Permission)) => 403,
             Exit::Usage => 400,
             Exit::NotFound => 404,
             Exit::Exists => 409,

@@ -2,8 +2,8 @@
 
 use maud::DOCTYPE;
 
-use super::preferences;
 use super::routes::{ICON_PATH, SCRIPT_PATH, STYLE_PATH};
+use super::{login, preferences};
 use crate::pages::{NAVIGATION, NavigationEntry};
 use crate::prelude::*;
 use crate::watch::ClusterSnapshot;
@@ -24,9 +24,13 @@ pub(super) fn render(v: &Visit, page: &Page, flash: Option<Markup>) -> Markup {
                 @for path in [STYLE_PATH].iter().chain(&page.styles) { link rel="stylesheet" href=(Url::new(path)); }
                 @for path in [SCRIPT_PATH].iter().chain(&page.scripts) { script type="module" src=(Url::new(path)) {} }
             }
-            body {
-                (navigation(v))
-                header.top { (top(v)) }
+            body.guest[v.is_guest()] {
+                @if v.is_guest() {
+                    header { (brand()) }
+                } @else {
+                    (navigation(v))
+                    header.top { (top(v)) }
+                }
                 main #main tabindex="-1" {
                     @if let Some(flash) = flash { (flash) }
                     @if [&page.headline, &page.body].iter().any(|part| part.0.contains(" data-live=\"")) {
@@ -55,17 +59,23 @@ fn is_current(v: &Visit, entry: &NavigationEntry) -> bool {
     v.input.url.path().strip_prefix(entry.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+fn brand() -> Markup {
+    html! {
+        a.brand href=(links::overview()) {
+            svg viewBox="0 0 24 24" aria-hidden="true" {
+                path d="M12 2v20M3.3 7l17.4 10M20.7 7 3.3 17" {}
+                circle cx="12" cy="12" r="4.2" {}
+            }
+            "Odradek"
+        }
+    }
+}
+
 fn navigation(v: &Visit) -> Markup {
     html! {
         nav aria-label=(v.t("Pages", "页面")) {
             a.skip href="#main" { (v.t("To the content", "跳到正文")) }
-            a.brand href=(links::overview()) {
-                svg viewBox="0 0 24 24" aria-hidden="true" {
-                    path d="M12 2v20M3.3 7l17.4 10M20.7 7 3.3 17" {}
-                    circle cx="12" cy="12" r="4.2" {}
-                }
-                "Odradek"
-            }
+            (brand())
             ul #entries {
                 @for entry in &NAVIGATION {
                     li {
@@ -101,6 +111,7 @@ fn top(v: &Visit) -> Markup {
             kbd aria-hidden="true" { "/" }
         }
         @if let Some(user) = &v.origin.user { span { (ui::text_up_to(user, 40)) } }
+        (login::logout_button(v))
     }
 }
 

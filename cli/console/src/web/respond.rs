@@ -16,8 +16,9 @@ use super::cookies::Cookie;
 use super::preferences::ReaderPreferences;
 use super::reply::{BodySink, BodyWriter, ReplyContent};
 use super::routes::PageRoute;
-use super::visit::VisitOrigin;
-use super::{FormInput, TOKEN_FIELD, WebServer, layout, random_token};
+use super::visit::{VisitOrigin, Visitor};
+use super::{FormInput, TOKEN_FIELD, WebServer, layout, login, preferences, random_token};
+use crate::login::LoginSession;
 use crate::prelude::*;
 
 /// Enough for a checkbox on each topic of a large cluster.
@@ -29,6 +30,7 @@ pub(super) struct PageRequest {
     /// Without the base path.
     pub path: String,
     pub peer: IpAddr,
+    pub session: Option<LoginSession>,
     pub body: Result<Vec<u8>, BodyFailure>,
 }
 
@@ -41,20 +43,27 @@ pub(super) enum BodyFailure {
 pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: oneshot::Sender<Response<Body>>) {
     let known_session = Cookie::Session.read(&request.head.headers).map(str::to_owned);
     let session = known_session.clone().unwrap_or_else(random_token);
-    let (v, route) = (visit(server, &request, &session), server.routes.pages.get(request.path.as_str()));
-    let route = admit(&v, &request, route);
+    // Without the user's own console, the request stays unanswered and gets status 503.
+    let Ok((console, visitor)) = identify(server, &request).await else { return };
+    let v = visit(server, &request, &session, console, visitor);
+    let is_barred = v.is_guest() && ![login::PATH, preferences::PATH].contains(&request.path.as_str());
+    let route = admit(&v, &request, server.routes.pages.get(request.path.as_str()));
     drop(request);
 
     // A change runs to its end even if the reader leaves.
     let must_finish = v.is_post();
-    let handled = AssertUnwindSafe(async { (route?.handler)(&v).await }).catch_unwind();
+    let handled = async { if is_barred { Ok(login::page(&v).into()) } else { (route?.handler)(&v).await } };
+    let handled = AssertUnwindSafe(handled).catch_unwind();
     let result = tokio::select! {
         biased;
         result = handled => result.unwrap_or_else(|_| Err(PageError::panicked(&v))),
         () = sender.closed(), if !must_finish => return,
         () = server.console.shutdown.wait(), if !must_finish => return,
     };
-    let mut reply = result.unwrap_or_else(|error| error.page(&v).into());
+    let mut reply = result.unwrap_or_else(|error| match v.is_guest() {
+        true => login::page(&v).with_error(&error).into(),
+        false => error.page(&v).into(),
+    });
     if known_session.is_none() {
         reply.cookies.push((Cookie::Session, session));
     }
@@ -68,6 +77,7 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
             biased;
             () = sink.0.closed() => {}
             () = server.console.shutdown.wait() => {}
+            () = v.origin.visitor.logged_out() => {}
             result = written => if let Err(error) = result {
                 tracing::debug!(%error, "a stream ended early");
             },
@@ -75,23 +85,42 @@ pub(super) async fn run(server: &WebServer, request: PageRequest, mut sender: on
     }
 }
 
-fn visit(server: &WebServer, request: &PageRequest, session: &str) -> Visit {
-    let PageRequest { head, path, peer, body } = request;
+/// The reader, and the console with the reader's rights.
+async fn identify(server: &WebServer, request: &PageRequest) -> Result<(Arc<Console>, Visitor), CliError> {
+    let Some(logins) = &server.logins else { return Ok((server.console.clone(), Visitor::Anybody)) };
+    if let Some(session) = &request.session
+        && let Some(console) = logins.console_of(&session.account).await?
+    {
+        return Ok((console, Visitor::User(session.clone())));
+    }
+    Ok((server.console.clone(), Visitor::Guest))
+}
+
+fn visit(server: &WebServer, request: &PageRequest, session: &str, console: Arc<Console>, visitor: Visitor) -> Visit {
+    let PageRequest { head, path, peer, body, .. } = request;
     let fields = form_urlencoded::parse(body.as_deref().unwrap_or_default()).into_owned().take(FIELDS_MAX + 1);
     let input = FormInput { url: Url::of_request(path, head.uri.query().unwrap_or("")), fields: fields.collect() };
-    let user = server.policy.user(&head.headers, *peer);
+    let user = match &visitor {
+        Visitor::User(session) => Some(session.account.name.clone()),
+        Visitor::Anybody | Visitor::Guest => server.policy.user(&head.headers, *peer),
+    };
+    let login_cookie = Cookie::Login.read(&head.headers).filter(|_| matches!(visitor, Visitor::User(_)));
     let origin = VisitOrigin {
         peer: *peer,
         who: user.clone().unwrap_or_else(|| peer.to_string()),
         user,
-        token: server.policy.token(session),
+        client: server.policy.client(&head.headers, *peer),
+        token: server.policy.token(session, login_cookie.unwrap_or_default()),
+        login_cookie: login_cookie.map(str::to_owned),
+        logins: server.logins.clone(),
+        visitor,
         is_post: head.method == Method::POST,
         is_foreign: server.policy.is_foreign(&head.headers),
         preferences: ReaderPreferences::read(&head.headers),
         flash: Cookie::Flash.read(&head.headers).map(str::to_owned),
     };
     Visit {
-        console: server.console.clone(),
+        console,
         reader: origin.preferences.reader(server.console.now_ms()),
         origin: Arc::new(origin),
         input: Arc::new(input),
@@ -105,6 +134,9 @@ fn admit<'a>(v: &Visit, request: &PageRequest, route: Option<&'a PageRoute>) -> 
     let Some(route) = route else {
         return refuse(404, "The console has no page at this address.", "控制台在此地址没有页面。");
     };
+    if let Some(refusal) = crate::pages::alarms::refusal(v) {
+        return Err(refusal);
+    }
     let limit = match (&request.head.method, route.body_bytes_max) {
         (&Method::GET | &Method::HEAD, _) => return Ok(route),
         (&Method::POST, Some(limit)) => v.bytes(limit),
@@ -133,9 +165,9 @@ fn admit<'a>(v: &Visit, request: &PageRequest, route: Option<&'a PageRoute>) -> 
     if !bool::from(token.as_bytes().ct_eq(v.token().as_bytes())) {
         return refuse(
             403,
-            "The form is from before a restart of the console, or the browser keeps no cookies. Nothing was changed. \
-             Load the form again.",
-            "此表单生成于控制台重启之前，或浏览器未保存 Cookie。未做任何更改，请重新加载表单。",
+            "The form is from before a restart of the console or a login, or the browser keeps no cookies. Nothing was \
+             changed. Load the form again.",
+            "此表单生成于控制台重启或登录之前，或浏览器未保存 Cookie。未做任何更改，请重新加载表单。",
         );
     }
     Ok(route)
@@ -171,7 +203,14 @@ fn encode(server: &WebServer, v: &Visit, reply: Reply) -> (Response<Body>, Optio
             response
         }
     };
+    let is_unauthorized = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
+    if server.logins.is_some() {
+        // The browser's history must not show pages after a logout.
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    }
+    // HTTP requires a challenge. Browsers show the page for a scheme that they do not know.
+    headers.extend(is_unauthorized.then_some((header::WWW_AUTHENTICATE, HeaderValue::from_static("Form"))));
     headers.extend(file_name.and_then(|name| attachment(&name)).map(|value| (header::CONTENT_DISPOSITION, value)));
     for value in cookies.iter().filter_map(|(cookie, value)| cookie.header(value, server.policy.is_secure())) {
         headers.append(header::SET_COOKIE, value);

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use futures::future::LocalBoxFuture;
 
-use super::preferences;
+use super::{login, preferences};
 use crate::prelude::*;
 
 pub(super) const STYLE_PATH: &str = "/assets/console.css";
@@ -15,7 +15,7 @@ type PageHandler = Box<dyn for<'a> Fn(&'a Visit) -> LocalBoxFuture<'a, PageResul
 
 pub(super) struct PageRoute {
     pub handler: PageHandler,
-    /// `None` refuses POST, which only actions accept.
+    /// `None` refuses POST, which only actions and the login accept.
     pub body_bytes_max: Option<usize>,
 }
 
@@ -38,6 +38,8 @@ impl Routes {
         routes.asset(SCRIPT_PATH, include_str!("../../assets/console.js"));
         routes.asset(ICON_PATH, include_str!("../../assets/icon.svg"));
         routes.page(preferences::PATH, preferences::choose);
+        routes.add(login::PATH, Some(login::BODY_BYTES_MAX), login::log_in);
+        routes.add(login::LOGOUT_PATH, Some(login::BODY_BYTES_MAX), login::log_out);
         routes
     }
 

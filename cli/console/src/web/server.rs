@@ -11,14 +11,17 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, 
 use futures::StreamExt;
 use hyper::body::{Body as _, Incoming};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::net::{TcpListener, TcpStream};
+use odradek_node::security::tls::{HANDSHAKE_PATIENCE, HandshakeFailure, TlsAcceptor};
+use odradek_node::world::{Listener, Socket};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::access::AccessPolicy;
+use super::cookies::{self, Cookie};
 use super::respond::{self, BodyFailure, PageRequest};
 use super::routes::{AssetRoute, Routes};
 use crate::links;
+use crate::login::Logins;
 use crate::state::Console;
 
 /// Further connections wait in the system's queue.
@@ -51,17 +54,20 @@ const COMMON_HEADERS: [(&str, &str); 6] = [
 pub struct WebServer {
     pub(super) console: Arc<Console>,
     pub(super) policy: AccessPolicy,
+    /// `None` if readers need no login.
+    pub(super) logins: Option<Arc<Logins>>,
     pub(super) routes: Routes,
     shares: Arc<Semaphore>,
 }
 
 impl WebServer {
-    pub fn new(console: Arc<Console>, policy: AccessPolicy, routes: Routes) -> Arc<Self> {
-        Arc::new(Self { console, policy, routes, shares: Arc::new(Semaphore::new(SHARES as usize)) })
+    pub fn new(console: Arc<Console>, policy: AccessPolicy, logins: Option<Arc<Logins>>, routes: Routes) -> Arc<Self> {
+        Arc::new(Self { console, policy, logins, routes, shares: Arc::new(Semaphore::new(SHARES as usize)) })
     }
 
     /// Serves until the shutdown, and then lets running changes end.
-    pub async fn serve(self: Arc<Self>, listener: TcpListener) {
+    pub async fn serve(self: Arc<Self>, listener: Box<dyn Listener>, tls: Option<TlsAcceptor>) {
+        cookies::set_port(listener.local_addr().map_or(0, |address| address.port()));
         let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX as usize));
         loop {
             let next = async { (connections.clone().acquire_owned().await, listener.accept().await) };
@@ -71,8 +77,8 @@ impl WebServer {
                 next = next => next,
             };
             match accepted {
-                Ok((stream, peer)) => {
-                    let connection = self.clone().connection(stream, peer.ip().to_canonical());
+                Ok(socket) => {
+                    let connection = self.clone().connection(socket, tls.clone());
                     tokio::spawn(async move {
                         connection.await;
                         drop(permit);
@@ -89,21 +95,32 @@ impl WebServer {
         let _ = timeout(FLUSH_TIME_MAX, connections.acquire_many(CONNECTIONS_MAX)).await;
     }
 
-    async fn connection(self: Arc<Self>, stream: TcpStream, peer: IpAddr) {
-        let _ = stream.set_nodelay(true);
+    async fn connection(self: Arc<Self>, mut socket: Socket, tls: Option<TlsAcceptor>) {
+        let peer = socket.peer.ip().to_canonical();
+        if let Some(tls) = tls {
+            socket = match tls.accept(&self.console.world, socket, HANDSHAKE_PATIENCE).await {
+                Ok((socket, _)) => socket,
+                Err(error) if error.kind == HandshakeFailure::Closed => return,
+                Err(error) => {
+                    let kind = error.kind.name();
+                    tracing::warn!(event = "console.handshake_failed", recurring = kind, %peer, %error, "a TLS handshake failed");
+                    return;
+                }
+            };
+        }
         let service = hyper::service::service_fn(|request| {
             let server = self.clone();
             async move {
                 let mut response = server.answer(request, peer).await;
                 for (name, value) in COMMON_HEADERS {
-                    response.headers_mut().insert(name, HeaderValue::from_static(value));
+                    response.headers_mut().entry(name).or_insert(HeaderValue::from_static(value));
                 }
                 Ok::<_, Infallible>(response)
             }
         });
         let mut builder = hyper::server::conn::http1::Builder::new();
         builder.timer(TokioTimer::new()).header_read_timeout(HEAD_TIME_MAX).max_header_size(HEAD_BYTES_MAX);
-        let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+        let mut connection = pin!(builder.serve_connection(TokioIo::new(socket), service));
         let result = tokio::select! {
             biased;
             result = connection.as_mut() => result,
@@ -133,13 +150,16 @@ impl WebServer {
         }
         let route = self.routes.pages.get(path.as_str()).filter(|_| head.method == Method::POST);
         let limit = route.and_then(|route| route.body_bytes_max).filter(|_| !self.policy.is_foreign(&head.headers));
-        let limit = limit.unwrap_or(0);
+        let session = self.logins.as_ref().zip(Cookie::Login.read(&head.headers));
+        let session = session.and_then(|(logins, cookie)| logins.session(cookie));
+        let is_guest = self.logins.is_some() && session.is_none();
+        let limit = limit.filter(|_| !is_guest || path == super::login::PATH).unwrap_or(0);
         let expected = body.size_hint().upper().map_or(limit, |bytes| bytes.min(limit as u64) as usize);
         let shares = (1 + expected / SHARE_BYTES).min(SHARES as usize / 2) as u32;
         let Ok(Ok(permit)) = timeout(SHARE_WAIT_MAX, self.shares.clone().acquire_many_owned(shares)).await else {
             return plain(StatusCode::SERVICE_UNAVAILABLE, "The console is busy with other requests. Try again.");
         };
-        let request = PageRequest { body: read_body(body, limit).await, head, path, peer };
+        let request = PageRequest { body: read_body(body, limit).await, head, path, peer, session };
         let (sender, response) = oneshot::channel();
         let runtime = tokio::runtime::Handle::current();
         tokio::task::spawn_blocking(move || {

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::preferences::ReaderPreferences;
+use crate::history::{Series, SeriesQuery, SeriesSubject};
+use crate::login::{ClusterRights, LoginSession, Logins};
 use crate::prelude::*;
 
 /// A page waits for a third of `--timeout`, so that an outage shows soon. This is the least such wait.
@@ -26,6 +28,12 @@ pub struct Visit {
 /// The sender of a request.
 pub(super) struct VisitOrigin {
     pub peer: IpAddr,
+    /// The reader's address behind a trusted proxy, or else the peer.
+    pub client: IpAddr,
+    pub visitor: Visitor,
+    pub logins: Option<Arc<Logins>>,
+    /// Present while it is valid.
+    pub login_cookie: Option<String>,
     pub user: Option<String>,
     pub who: String,
     /// The token for the forms of this session.
@@ -34,6 +42,24 @@ pub(super) struct VisitOrigin {
     pub is_foreign: bool,
     pub preferences: ReaderPreferences,
     pub flash: Option<String>,
+}
+
+pub(super) enum Visitor {
+    /// The console has no login.
+    Anybody,
+    /// Gets only the login. The visit has the console's own account, so it must reach no other page.
+    Guest,
+    User(LoginSession),
+}
+
+impl Visitor {
+    /// Completes when the reader's session ends.
+    pub async fn logged_out(&self) {
+        match self {
+            Self::User(session) => session.ended.wait().await,
+            Self::Anybody | Self::Guest => std::future::pending().await,
+        }
+    }
 }
 
 /// The parameters of a request.
@@ -60,6 +86,30 @@ impl Visit {
         }
         let context = self.console.cluster().await?;
         Ok(context.within(READ_TIMEOUT_MIN.max(context.global.timeout / 3)))
+    }
+
+    pub fn rights(&self) -> ClusterRights {
+        match &self.origin.visitor {
+            Visitor::Anybody => ClusterRights::ALL,
+            Visitor::Guest => ClusterRights::NONE,
+            Visitor::User(session) => session.account.rights(),
+        }
+    }
+
+    pub(super) fn is_guest(&self) -> bool {
+        matches!(self.origin.visitor, Visitor::Guest)
+    }
+
+    /// A series of the history. The console's own account has recorded it, so it is empty unless the reader may see its subject.
+    pub async fn series(&self, query: SeriesQuery) -> Result<Series, String> {
+        let snapshot = self.console.watcher.snapshot();
+        let is_visible = match &query.subject {
+            _ if self.rights().may_describe => true,
+            SeriesSubject::Cluster | SeriesSubject::Broker(_) => false,
+            SeriesSubject::Topic { id, name } => snapshot.topic(name).is_some_and(|topic| topic.id == *id),
+            SeriesSubject::Group(name) => snapshot.group(name).is_some(),
+        };
+        if is_visible { self.console.history.series(query).await } else { Ok(Series::default()) }
     }
 
     /// The first value of a parameter, or the empty text.
@@ -107,7 +157,7 @@ impl Visit {
         self.input.url.clone()
     }
 
-    /// The user whom a trusted proxy names, or else the peer's address.
+    /// The user who has logged in or whom a trusted proxy names, or else the peer's address.
     pub fn who(&self) -> &str {
         &self.origin.who
     }

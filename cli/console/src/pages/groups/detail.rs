@@ -100,7 +100,7 @@ async fn charts(v: &Visit, group: &DescribeGroupResponse, is_late: bool) -> Mark
         (v.t("Records behind", "积压记录"), ChartUnit::Count, SeriesMeasure::LagRecords),
     ] {
         let query = SeriesQuery { subject: SeriesSubject::Group(group.group.clone()), measure, from_ms, to_ms };
-        figures.push(match v.console.history.series(query).await {
+        figures.push(match v.series(query).await {
             Ok(series) => Chart::new(v, title, unit, (from_ms, to_ms))
                 .line(title, series.points().map(|(at_ms, value)| (at_ms, value.unwrap_or(f64::NAN))))
                 .tone(if is_late { Tone::Bad } else { Tone::Plain })

@@ -18,7 +18,7 @@ pub async fn section(v: &Visit, heading: &str, subject: SeriesSubject, measures:
         SeriesSubject::Topic { name, .. } => ChangeSubject::Topic(name),
         SeriesSubject::Group(name) => ChangeSubject::Group(name),
     };
-    let read = |&measure| history.series(SeriesQuery { subject: subject.clone(), measure, from_ms, to_ms });
+    let read = |&measure| v.series(SeriesQuery { subject: subject.clone(), measure, from_ms, to_ms });
     let (results, events) =
         tokio::join!(join_all(measures.iter().map(read)), timeline::events(v, changed, from_ms, to_ms));
     let error = results.iter().find_map(|result| result.clone().err());

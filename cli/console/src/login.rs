@@ -1,0 +1,214 @@
+//! Logins of readers on a cluster that authenticates by password.
+//!
+//! The brokers check each password. The pages of a reader then use a [`Console`] whose clients and watcher log in as that user, so
+//! the cluster's ACLs decide what a page shows and what an action changes. The console's own account only feeds the history and the
+//! alarms, which [`ClusterRights`] guard.
+
+mod account;
+mod attempts;
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use futures::future::join_all;
+use odradek_cli::commands::Context;
+use odradek_cli::error::CliError;
+use odradek_common::config::ClientSecurity;
+use odradek_common::security::Secret;
+use odradek_node::Shutdown;
+use ring::digest;
+
+pub use self::account::{Account, ClusterRights};
+use self::attempts::LoginAttempts;
+use crate::args::WebArgs;
+use crate::state::Console;
+use crate::web::random_token;
+
+const SESSION_AGE_MAX: Duration = Duration::from_secs(12 * 3600);
+/// A further login ends the user's oldest session.
+const SESSIONS_OF_USER_MAX: usize = 20;
+const SESSIONS_MAX: usize = 2000;
+/// Each such user's watcher reads the cluster. A further one stops the watcher that was unused longest.
+const WATCHED_USERS_MAX: usize = 32;
+/// Passwords and rights are checked again after this many intervals of the watcher.
+const CHECK_INTERVALS: u32 = 6;
+
+/// Decides whether readers must log in. The console's own credentials serve everybody only on request.
+pub fn is_required(context: &Context, args: &WebArgs) -> Result<bool, CliError> {
+    let Some(settings) = context.client_settings().filter(|_| !args.no_login) else { return Ok(false) };
+    if context.login_mechanism().is_some() {
+        return Ok(true);
+    }
+    let ClientSecurity { tls, sasl } = &settings.security;
+    if sasl.is_none() && tls.as_ref().is_none_or(|tls| tls.key_store.is_none()) {
+        return Ok(false);
+    }
+    Err(CliError::usage(format!(
+        "{} logs in without a password, so readers cannot log in with theirs. Use a listener with SCRAM or PLAIN, or give \
+         every reader the rights of this file with --no-login, behind a proxy that authenticates",
+        settings.path.display()
+    )))
+}
+
+pub enum LoginFailure {
+    /// Too many attempts have failed. The next one is allowed after this time.
+    Limited(Duration),
+    Refused,
+    /// The cluster could not check the password.
+    Unchecked(CliError),
+}
+
+/// One browser's login.
+#[derive(Clone)]
+pub struct LoginSession {
+    pub account: Arc<Account>,
+    /// Ends the session's streams.
+    pub ended: Shutdown,
+    began: Instant,
+}
+
+/// Sessions are found by the hash of their cookie, so the time of a lookup reveals nothing about a cookie.
+type SessionKey = Vec<u8>;
+
+pub struct Logins {
+    /// With the console's own account.
+    console: Arc<Console>,
+    attempts: Mutex<LoginAttempts>,
+    sessions: Mutex<HashMap<SessionKey, LoginSession>>,
+}
+
+impl Logins {
+    pub fn start(console: &Arc<Console>) -> Arc<Self> {
+        let logins =
+            Arc::new(Self { console: console.clone(), attempts: Mutex::default(), sessions: Mutex::default() });
+        let kept = logins.clone();
+        console.spawn("logins", async move || {
+            tokio::select! {
+                biased;
+                () = kept.console.shutdown.wait() => {}
+                () = kept.follow_accounts() => {}
+            }
+            kept.end_sessions(|_, _| true);
+        });
+        logins
+    }
+
+    /// Returns the cookie of a new session.
+    pub async fn log_in(&self, user: &str, password: Secret, address: IpAddr) -> Result<String, LoginFailure> {
+        // The attempt counts before it is checked, so that parallel attempts cannot pass the limit.
+        locked(&self.attempts).take(address, user, Instant::now()).map_err(LoginFailure::Limited)?;
+        let opened = Account::open(&self.console, user, password).await;
+        if !opened.as_ref().is_err_and(account::is_refusal) {
+            locked(&self.attempts).give_back(address, user);
+        }
+        match opened {
+            Ok(account) => Ok(self.begin_session(account)),
+            Err(error) if account::is_refusal(&error) => Err(LoginFailure::Refused),
+            Err(error) => Err(LoginFailure::Unchecked(error)),
+        }
+    }
+
+    pub fn log_out(&self, cookie: &str) {
+        let ended = session_key(cookie);
+        self.end_sessions(|key, _| *key == ended);
+    }
+
+    pub fn session(&self, cookie: &str) -> Option<LoginSession> {
+        locked(&self.sessions).get(&session_key(cookie)).filter(|session| !session.is_over()).cloned()
+    }
+
+    /// The console for the pages of an account; `None` if the cluster refuses its password now.
+    pub async fn console_of(&self, account: &Arc<Account>) -> Result<Option<Arc<Console>>, CliError> {
+        if account.last_use().is_none() {
+            // The password of an idle account has not been checked meanwhile.
+            self.check(account).await;
+            let watched = self.accounts().into_iter().filter_map(|other| Some((other.last_use()?, other)));
+            let mut watched: Vec<_> = watched.collect();
+            watched.sort_by_key(|(used, _)| std::cmp::Reverse(*used));
+            watched.iter().skip(WATCHED_USERS_MAX - 1).for_each(|(_, other)| other.release());
+        }
+        account.console(&self.console)
+    }
+
+    fn begin_session(&self, account: Account) -> String {
+        // The brokers have accepted this password, so any other one of the user is outdated.
+        self.end_sessions(|_, session| session.account.name == account.name && !session.account.is_same(&account));
+        let known = self.accounts().into_iter().find(|known| known.is_same(&account));
+        let known = known.inspect(|known| known.set_rights(account.rights()));
+        let account = known.unwrap_or_else(|| Arc::new(account));
+        let (cookie, name) = (random_token(), account.name.clone());
+        let session = LoginSession { account, ended: Shutdown::new(), began: Instant::now() };
+        locked(&self.sessions).insert(session_key(&cookie), session);
+        self.keep_newest(SESSIONS_OF_USER_MAX, |session| session.account.name == name);
+        self.keep_newest(SESSIONS_MAX, |_| true);
+        cookie
+    }
+
+    fn keep_newest(&self, count: usize, is_counted: impl Fn(&LoginSession) -> bool) {
+        let mut starts: Vec<Instant> = locked(&self.sessions)
+            .values()
+            .filter(|session| is_counted(session))
+            .map(|session| session.began)
+            .collect();
+        starts.sort_by(|one, other| other.cmp(one));
+        if let Some(surplus) = starts.get(count) {
+            self.end_sessions(|_, session| is_counted(session) && session.began <= *surplus);
+        }
+    }
+
+    /// Also closes the accounts that have no session afterwards.
+    fn end_sessions(&self, is_ended: impl Fn(&SessionKey, &LoginSession) -> bool) {
+        let mut sessions = locked(&self.sessions);
+        let ended: Vec<_> = sessions.extract_if(|key, session| is_ended(key, session)).collect();
+        for (_, session) in ended {
+            session.ended.trigger();
+            if !sessions.values().any(|other| Arc::ptr_eq(&other.account, &session.account)) {
+                session.account.close();
+            }
+        }
+    }
+
+    fn accounts(&self) -> Vec<Arc<Account>> {
+        let mut accounts: Vec<_> = locked(&self.sessions).values().map(|session| session.account.clone()).collect();
+        accounts.sort_by_key(Arc::as_ptr);
+        accounts.dedup_by_key(|account| Arc::as_ptr(account));
+        accounts
+    }
+
+    /// An outage keeps the sessions, because their readers need the console most then.
+    async fn check(&self, account: &Arc<Account>) {
+        if account.check().await.is_err_and(|error| account::is_refusal(&error)) {
+            let user = &account.name;
+            tracing::info!(event = "console.login_revoked", ?user, "the cluster refuses the password of a session");
+            self.end_sessions(|_, session| Arc::ptr_eq(&session.account, account));
+        }
+    }
+
+    /// Ends old sessions, stops the watchers of idle users, and checks the others.
+    async fn follow_accounts(&self) {
+        loop {
+            self.console.world.sleep(self.console.watcher.interval() * CHECK_INTERVALS).await;
+            self.end_sessions(|_, session| session.is_over());
+            let accounts = self.accounts();
+            accounts.iter().for_each(|account| account.release_if_idle());
+            let active = accounts.iter().filter(|account| account.last_use().is_some());
+            join_all(active.map(|account| self.check(account))).await;
+        }
+    }
+}
+
+impl LoginSession {
+    fn is_over(&self) -> bool {
+        self.began.elapsed() >= SESSION_AGE_MAX || self.account.is_closed()
+    }
+}
+
+fn session_key(cookie: &str) -> SessionKey {
+    digest::digest(&digest::SHA256, cookie.as_bytes()).as_ref().to_vec()
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

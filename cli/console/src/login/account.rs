@@ -1,0 +1,147 @@
+//! A user whose password the brokers have accepted, with the console that reads the cluster as this user.
+
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use odradek_cli::commands::Context;
+use odradek_cli::error::{CliError, Denial};
+use odradek_common::security::{Operation, Secret};
+use odradek_node::Shutdown;
+use odradek_wire::DescribeClusterRequest;
+use subtle::ConstantTimeEq;
+
+use super::locked;
+use crate::state::Console;
+
+/// The longest wait for the brokers' check of a password.
+const CHECK_MAX: Duration = Duration::from_secs(5);
+/// A user's watcher stops after this time without a request.
+const IDLE_MAX: Duration = Duration::from_secs(15 * 60);
+
+/// A reader's permissions on the cluster as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterRights {
+    /// Shows the alarms, and the charts of the cluster and its brokers.
+    pub may_describe: bool,
+    /// Changes the alarms.
+    pub may_alter: bool,
+}
+
+impl ClusterRights {
+    pub const ALL: Self = Self { may_describe: true, may_alter: true };
+    pub const NONE: Self = Self { may_describe: false, may_alter: false };
+
+    /// Logs in at a broker, and asks for the authorized operations.
+    async fn read(context: &Context) -> Result<Self, CliError> {
+        let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
+        let response = context.within(CHECK_MAX).brokers().await?.call((0, 0), &request).await?;
+        let has = |operation: Operation| response.cluster_authorized_operations & 1 << operation.code() != 0;
+        Ok(Self { may_describe: has(Operation::Describe), may_alter: has(Operation::Alter) })
+    }
+}
+
+/// Whether the cluster has refused the user or the password.
+pub fn is_refusal(error: &CliError) -> bool {
+    matches!(error.denial, Some(Denial::Login))
+}
+
+pub struct Account {
+    pub name: String,
+    password: Secret,
+    /// Logs in as this user.
+    context: Context,
+    state: Mutex<AccountState>,
+}
+
+struct AccountState {
+    rights: ClusterRights,
+    /// Present while the user is active.
+    in_use: Option<ConsoleInUse>,
+    is_closed: bool,
+}
+
+struct ConsoleInUse {
+    console: Arc<Console>,
+    /// Ends the tasks of this user's console.
+    stop: Shutdown,
+    last_use: Instant,
+}
+
+impl Drop for ConsoleInUse {
+    fn drop(&mut self) {
+        self.stop.trigger();
+    }
+}
+
+impl Account {
+    pub(super) async fn open(console: &Console, name: &str, password: Secret) -> Result<Self, CliError> {
+        let own = console.cluster().await?;
+        // Controllers list their brokers only to some users.
+        own.within(CHECK_MAX).brokers().await?;
+        let context = own.as_user(name, &password)?;
+        let state = AccountState { rights: ClusterRights::read(&context).await?, in_use: None, is_closed: false };
+        Ok(Self { name: name.to_owned(), password, context, state: Mutex::new(state) })
+    }
+
+    pub fn rights(&self) -> ClusterRights {
+        locked(&self.state).rights
+    }
+
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.name == other.name && self.password.expose().as_bytes().ct_eq(other.password.expose().as_bytes()).into()
+    }
+
+    /// Logs in again, and updates the rights.
+    pub(super) async fn check(&self) -> Result<(), CliError> {
+        self.set_rights(ClusterRights::read(&self.context).await?);
+        Ok(())
+    }
+
+    /// A watcher keeps its last readings, so other rights need a new one.
+    pub(super) fn set_rights(&self, rights: ClusterRights) {
+        let mut state = locked(&self.state);
+        if std::mem::replace(&mut state.rights, rights) != rights {
+            state.in_use = None;
+        }
+    }
+
+    /// Starts the user's watcher unless it runs. `None` after the last session.
+    pub(super) fn console(&self, own: &Arc<Console>) -> Result<Option<Arc<Console>>, CliError> {
+        let mut state = locked(&self.state);
+        if state.is_closed {
+            return Ok(None);
+        }
+        let mut in_use = match state.in_use.take() {
+            Some(in_use) => in_use,
+            None => {
+                let stop = Shutdown::new();
+                let console = own.of_user(&self.name, &self.context, state.rights, &stop)?;
+                ConsoleInUse { console, stop, last_use: Instant::now() }
+            }
+        };
+        in_use.last_use = Instant::now();
+        Ok(Some(state.in_use.insert(in_use).console.clone()))
+    }
+
+    /// `None` while the user's watcher does not run.
+    pub(super) fn last_use(&self) -> Option<Instant> {
+        locked(&self.state).in_use.as_ref().map(|in_use| in_use.last_use)
+    }
+
+    pub(super) fn release_if_idle(&self) {
+        locked(&self.state).in_use.take_if(|in_use| in_use.last_use.elapsed() >= IDLE_MAX);
+    }
+
+    pub(super) fn release(&self) {
+        locked(&self.state).in_use = None;
+    }
+
+    pub(super) fn close(&self) {
+        let mut state = locked(&self.state);
+        (state.is_closed, state.in_use) = (true, None);
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        locked(&self.state).is_closed
+    }
+}

@@ -1,0 +1,105 @@
+//! The form that asks for user and password, and the end of a session.
+
+use odradek_common::security::Secret;
+
+use super::TOKEN_FIELD;
+use super::cookies::Cookie;
+use super::visit::Visitor;
+use crate::login::LoginFailure;
+use crate::prelude::*;
+
+pub(super) const PATH: &str = "/login";
+pub(super) const LOGOUT_PATH: &str = "/logout";
+/// The limit of both forms.
+pub(super) const BODY_BYTES_MAX: usize = 8 << 10;
+const USER_BYTES_MAX: usize = 255;
+
+/// The form, in place of any page that a guest asks for. The login leads back to that page.
+pub(super) fn page(v: &Visit) -> Page {
+    let is_own_path = [PATH, LOGOUT_PATH].contains(&v.input.url.path());
+    let back = if is_own_path { back(v) } else { v.url() };
+    let fields = html! {
+        (Field::text(v, "user", v.t("User", "用户")).required().autocomplete("username"))
+        (Field::text(v, "password", v.t("Password", "密码")).required().secret().autocomplete("current-password"))
+        (ui::submit(v.t("Log in", "登录")))
+    };
+    let name = ui::text(&v.console.name);
+    Page::new(v.t("Log in", "登录"), say!(v, { "Log in to "(name) }, { "登录 "(name) }))
+        .lead(v.t(
+            "Use your user of the cluster. Pages and actions then have its permissions.",
+            "请使用你在集群中的用户。页面和操作将具有该用户的权限。",
+        ))
+        .body(ui::form(v, &Url::new(PATH).with("back", back.local()), fields))
+        .status(if is_own_path { 200 } else { 401 })
+}
+
+pub(super) async fn log_in(v: &Visit) -> PageResult<Reply> {
+    let Some(logins) = &v.origin.logins else { return Ok(Reply::redirect(back(v))) };
+    if !v.is_post() {
+        return Ok(if v.is_guest() { page(v).into() } else { Reply::redirect(back(v)) });
+    }
+    let (user, password, peer) = (v.param("user").trim(), v.param("password"), v.origin.client);
+    let is_possible = (1..=USER_BYTES_MAX).contains(&user.len())
+        && !password.is_empty()
+        && !user.contains(char::is_control)
+        && !password.contains('\0');
+    let outcome = match is_possible {
+        true => logins.log_in(user, Secret::new(password), peer).await,
+        false => Err(LoginFailure::Refused),
+    };
+    let error = match outcome {
+        Ok(cookie) => {
+            v.origin.login_cookie.iter().for_each(|former| logins.log_out(former));
+            crate::action::audit_login(v, "login", user);
+            return Ok(Reply { cookies: vec![(Cookie::Login, cookie)], ..Reply::redirect(back(v)) });
+        }
+        // People type their password into the field of the name, so these lines have no name.
+        Err(LoginFailure::Refused) => {
+            tracing::warn!(event = "console.login_failed", recurring = "", %peer, "logins fail: wrong user or password");
+            PageError::new(401, v.t("The user or the password is wrong.", "用户名或密码错误。"))
+        }
+        Err(LoginFailure::Limited(wait)) => {
+            tracing::warn!(event = "console.login_limited", recurring = "", %peer, "too many logins have failed");
+            let seconds = wait.as_secs() + 1;
+            let text = tr!(
+                v,
+                "Too many logins have failed. Try again in {seconds} s.",
+                "登录失败次数过多，请在 {seconds} 秒后重试。"
+            );
+            PageError::new(429, text)
+        }
+        // The reason names addresses and files, which a guest must not learn.
+        Err(LoginFailure::Unchecked(error)) => {
+            tracing::warn!(event = "console.login_unchecked", recurring = "", %peer, %error, "the cluster cannot check logins");
+            let english = "The cluster cannot check the password now. The console's log has the reason.";
+            PageError::new(503, v.t(english, "集群目前无法验证密码，原因见控制台日志。"))
+        }
+    };
+    Ok(page(v).with_error(&error).into())
+}
+
+pub(super) async fn log_out(v: &Visit) -> PageResult<Reply> {
+    let mut reply = Reply::redirect(links::overview());
+    if let (true, Some(logins), Some(cookie)) = (v.is_post(), &v.origin.logins, &v.origin.login_cookie) {
+        logins.log_out(cookie);
+        crate::action::audit_login(v, "logout", v.who());
+        reply.cookies.push((Cookie::Login, String::new()));
+    }
+    Ok(reply)
+}
+
+/// The button beside the user's name.
+pub(super) fn logout_button(v: &Visit) -> Markup {
+    html! {
+        @if matches!(v.origin.visitor, Visitor::User(_)) {
+            form.logout method="post" action=(Url::new(LOGOUT_PATH)) {
+                input type="hidden" name=(TOKEN_FIELD) value=(v.token());
+                button { (v.t("Log out", "退出登录")) }
+            }
+        }
+    }
+}
+
+fn back(v: &Visit) -> Url {
+    Url::parse(v.param("back")).filter(|url| url.path() != PATH).unwrap_or_else(links::overview)
+}
