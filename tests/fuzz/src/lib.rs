@@ -12,6 +12,7 @@ mod files;
 mod sasl;
 mod telemetry;
 mod texts;
+mod tls;
 mod wire;
 
 /// A decoder, and inputs that it accepts.
@@ -54,6 +55,10 @@ pub const TARGETS: &[Target] = &[
     target("bearer", sasl::bearer, sasl::bearer_seeds),
     target("jwt", sasl::jwt, sasl::jwt_seeds),
     target("jwks", sasl::jwks, sasl::jwks_seeds),
+    // From peers that begin TLS, and from key stores.
+    target("tls_peer", tls::peer, tls::peer_seeds),
+    target("tls_stores", tls::stores, tls::stores_seeds),
+    target("principal_rules", tls::principal_rules, tls::principal_rules_seeds),
 ];
 
 pub fn find(name: &str) -> Option<&'static Target> {
