@@ -40,6 +40,8 @@ start_console() {
         return 1
     }
     mkdir -p "$at"
+    # Its history has the names of all topics and groups.
+    ((!secure)) || chmod 700 "$at"
     [[ -f $at/flags ]] || printf '%s\n' \
         '# Flags of the console, one on each line (odradek console --help). Edit, then: deploy/cluster start console' \
         "--listen $host:$((port + 99))" >"$at/flags"
