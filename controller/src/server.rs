@@ -73,7 +73,7 @@ pub async fn run(
             move || open_dir(&*fs, &dir, node_id)
         })
         .await?;
-    let raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.is_some())?;
+    let raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.as_ref())?;
     let world = security::dialing(&world, &config.security).await?;
     let (ended, end) = oneshot::channel();
     let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shutdown };
@@ -113,7 +113,7 @@ fn raft_options(
     config: &ControllerConfig,
     options: &ControllerOptions,
     cluster_id: Arc<str>,
-    has_bootstrap: bool,
+    bootstrap: Option<&Image>,
 ) -> anyhow::Result<RaftOptions> {
     let node_id = |id: i32| NodeId::try_from(id).with_context(|| format!("node.id {id} is negative"));
     let mut voters = BTreeMap::new();
@@ -128,7 +128,8 @@ fn raft_options(
         node_id: node_id(config.node_id.0)?,
         cluster_id,
         voters,
-        has_bootstrap,
+        has_bootstrap: bootstrap.is_some_and(bootstrap::is_adopted),
+        has_first_users: bootstrap.is_some_and(|image| !bootstrap::is_adopted(image)),
         dir: config.metadata_log_dir.clone(),
         store: options.log_store.unwrap_or(store),
         cache_bytes: config.quorum.log_cache_bytes,

@@ -94,6 +94,7 @@ impl Quorum {
             cluster_id: "test-cluster".into(),
             voters: self.voters.clone(),
             has_bootstrap: false,
+            has_first_users: false,
             dir: self.path(id),
             store: self.store,
             cache_bytes: 1 << 20,

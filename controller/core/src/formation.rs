@@ -26,6 +26,8 @@ pub struct EmptyController {
     pub has_voted: bool,
     /// It has the metadata of a taken-over cluster (`bootstrap.metadata`).
     pub has_bootstrap: bool,
+    /// That file has the first users of a new cluster instead.
+    pub has_first_users: bool,
 }
 
 /// The response of a listed controller.
@@ -90,6 +92,11 @@ pub enum WaitReason {
          `bootstrap.metadata` into the directories of all controllers"
     )]
     OtherBootstrap(NodeId),
+    #[error(
+        "of this controller and controller {0}, only one was formatted with --add-scram: copy `bootstrap.metadata` into \
+         the directories of all controllers"
+    )]
+    OtherUsers(NodeId),
     #[error("controller {id} of `controller.quorum.voters` is another one: {problem}")]
     Stranger { id: NodeId, problem: String },
     #[error("controller {0} forms the quorum")]
@@ -103,7 +110,7 @@ pub enum WaitReason {
 impl WaitReason {
     /// Whether an operator must act.
     pub fn is_error(&self) -> bool {
-        matches!(self, Self::OtherList { .. } | Self::OtherBootstrap(_) | Self::Stranger { .. } | Self::AllHaveVoted)
+        !matches!(self, Self::QuorumExists | Self::Silent(_) | Self::OtherForms(_))
     }
 }
 
@@ -153,6 +160,9 @@ pub fn step(id: NodeId, own: &EmptyController, answers: &BTreeMap<NodeId, VoterR
         }
         if applicant.has_bootstrap != own.has_bootstrap {
             return FormationStep::Wait(WaitReason::OtherBootstrap(*other));
+        }
+        if applicant.has_first_users != own.has_first_users {
+            return FormationStep::Wait(WaitReason::OtherUsers(*other));
         }
         able.extend((!applicant.has_voted).then_some(*other));
     }
@@ -235,5 +245,15 @@ mod tests {
     fn a_refusal_names_both_lists() {
         let text = check_voters(&ids(&[1, 2, 3]), &ids(&[1])).expect_err("refused").to_string();
         assert!(text.contains("lists the controllers [1, 2, 3], but the quorum consists of [1]"), "{text}");
+    }
+
+    #[test]
+    fn first_users_count_neither_as_an_adopted_cluster_nor_as_an_empty_one() {
+        let with_users = EmptyController { has_first_users: true, ..empty(&[1, 2]) };
+        let beside = |other| step(1, &with_users, &BTreeMap::from([(2, VoterResponse::Empty(other))]));
+        let adopted = EmptyController { has_bootstrap: true, ..empty(&[1, 2]) };
+        assert_eq!(beside(adopted), FormationStep::Wait(WaitReason::OtherBootstrap(2)));
+        assert_eq!(beside(empty(&[1, 2])), FormationStep::Wait(WaitReason::OtherUsers(2)));
+        assert_eq!(beside(with_users.clone()), FormationStep::Form);
     }
 }

@@ -35,6 +35,7 @@ pub struct Formation {
     cluster_id: Arc<str>,
     voters: BTreeMap<NodeId, Peer>,
     has_bootstrap: bool,
+    has_first_users: bool,
     /// The controllers that did not answer in the last round.
     silent: Mutex<Members>,
     /// Notified when a silent controller asks.
@@ -65,6 +66,7 @@ impl Formation {
             cluster_id: options.cluster_id.clone(),
             voters: options.voters.clone(),
             has_bootstrap: options.has_bootstrap,
+            has_first_users: options.has_first_users,
             silent: Mutex::default(),
             returned: Notify::new(),
             wrong: watch::Sender::new(None),
@@ -119,6 +121,7 @@ impl Formation {
             listed: self.voters.keys().copied().collect(),
             has_voted: local_state.has_voted,
             has_bootstrap: self.has_bootstrap,
+            has_first_users: self.has_first_users,
         })
     }
 
@@ -147,6 +150,7 @@ impl Formation {
                 listed: self.listed(),
                 has_voted: local_state.has_voted,
                 has_bootstrap: self.has_bootstrap,
+                has_first_users: self.has_first_users,
             };
             let answers = self.ask(&world, &clients).await;
             let silent = answers.iter().filter(|(_, answer)| **answer == VoterResponse::Silent).map(|(id, _)| *id);
@@ -225,6 +229,7 @@ fn answer(id: NodeId, response: proto::DescribeFormationResponse) -> VoterRespon
         listed: response.listed.into_iter().collect(),
         has_voted: response.has_voted,
         has_bootstrap: response.has_bootstrap,
+        has_first_users: response.has_first_users,
     })
 }
 

@@ -56,6 +56,8 @@ pub struct RaftOptions {
     pub voters: BTreeMap<NodeId, Peer>,
     /// Whether this controller has the metadata that a new cluster starts from.
     pub has_bootstrap: bool,
+    /// This node was formatted with the first users of a new cluster instead.
+    pub has_first_users: bool,
     /// Holds `raft-log/`, `raft-segments/` and `snapshots/`.
     pub dir: PathBuf,
     pub store: LogStoreKind,
