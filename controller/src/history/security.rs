@@ -80,3 +80,60 @@ fn of_quota(record: &ClientQuotaRecord, before: &Image) -> Option<Change> {
     let config = record.key.clone();
     Some(Change { config, old_value, new_value, ..change(ChangeKind::QuotaChanged, "quotas".to_owned(), summary) })
 }
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::security::{QuotaEntity, QuotaName};
+    use odradek_metadata::proto::{self, Record};
+    use odradek_metadata::quota_record;
+
+    use super::*;
+
+    #[test]
+    fn a_summary_depends_on_the_former_state() {
+        let credential = || {
+            let (name, stored_key) = ("alice".to_owned(), b"secret".to_vec());
+            Kind::ScramCredential(proto::ScramCredentialRecord { name, mechanism: 1, stored_key, ..Default::default() })
+        };
+        let token = |expiry_timestamp_ms| {
+            let (token_id, owner) = ("id".to_owned(), "User:bob".to_owned());
+            Kind::DelegationToken(DelegationTokenRecord { token_id, owner, expiry_timestamp_ms, ..Default::default() })
+        };
+        let quota = |value| quota_record(&QuotaEntity::User(QuotaName::Default), QuotaKey::RequestPercentage, value);
+        let acl = proto::AclRecord {
+            id: vec![1; 16],
+            resource_type: 2,
+            resource_name: "ord".to_owned(),
+            pattern_type: 4,
+            principal: "User:bob".to_owned(),
+            host: "*".to_owned(),
+            operation: 3,
+            permission_type: 2,
+        };
+        let steps = [
+            (Kind::Acl(acl), "acls: created ACL: DENY User:bob READ on TOPIC ord (PREFIXED) from *"),
+            (
+                Kind::RemoveAcl(proto::RemoveAclRecord { id: vec![1; 16] }),
+                "acls: deleted ACL: DENY User:bob READ on TOPIC ord (PREFIXED) from *",
+            ),
+            (credential(), "user/alice: created the SCRAM-SHA-256 credential of user alice"),
+            (credential(), "user/alice: replaced the SCRAM-SHA-256 credential of user alice"),
+            (token(5), "token/id: created delegation token id of User:bob"),
+            (token(9), "token/id: renewed delegation token id of User:bob"),
+            (token(7), "token/id: shortened delegation token id of User:bob"),
+            (
+                Kind::RemoveDelegationToken(proto::RemoveDelegationTokenRecord { token_id: "id".to_owned() }),
+                "token/id: removed delegation token id of User:bob",
+            ),
+            (quota(Some(12.5)), "quotas: set request_percentage=12.5 for the default user"),
+            (quota(None), "quotas: unset request_percentage for the default user (was 12.5)"),
+        ];
+        let mut image = Image::new();
+        for (kind, expected) in steps {
+            let before = image.clone();
+            image.replay(&Record { kind: Some(kind.clone()) }, 0).expect("valid");
+            let change = of_record(&kind, &before, &image).expect(expected);
+            assert_eq!(format!("{}: {}", change.resource, change.summary), expected);
+        }
+    }
+}

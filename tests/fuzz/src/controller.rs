@@ -72,7 +72,14 @@ pub fn metadata_batch(data: &[u8]) {
 }
 
 pub fn metadata_batch_seeds() -> Vec<Vec<u8>> {
-    vec![a_batch().encode_to_vec(), batch::new(Vec::new(), Timestamp(0)).encode_to_vec()]
+    let of_security = batch::new(security_image().to_records().collect(), Timestamp(0));
+    [a_batch(), of_security, batch::new(Vec::new(), Timestamp(0))].iter().map(Message::encode_to_vec).collect()
+}
+
+/// An image with ACLs, credentials, a token and quotas.
+fn security_image() -> Image {
+    let golden = include_bytes!("../../../common/metadata/tests/golden/snapshot-v1-security.bin");
+    odradek_metadata::snapshot::read(&mut &golden[..]).expect("a snapshot").1
 }
 
 pub fn metadata_snapshot(mut data: &[u8]) {
@@ -92,7 +99,7 @@ fn an_image() -> Image {
 }
 
 pub fn metadata_snapshot_seeds() -> Vec<Vec<u8>> {
-    let images = [Image::new(), an_image()];
+    let images = [Image::new(), an_image(), security_image()];
     let written = images.iter().map(|image| {
         let mut out = Vec::new();
         odradek_metadata::snapshot::write(image, POSITION, &mut out).expect("written");
