@@ -207,22 +207,26 @@ impl Connection {
 
     fn is_open_for_requests(&self) -> bool {
         let is_ordered = matches!(self.queue.back(), Some(QueueEntry::Ordered(_)));
+        // A frame that has begun is completed, because others would wait for its memory until the pause ends.
+        let is_muted = self.client.is_muted() && !self.frames.is_within_frame();
         self.queue.len() < IN_FLIGHT_MAX
             && self.ready_bytes < READY_BYTES_MAX
-            && !self.client.is_muted()
+            && !is_muted
             && self.held_back.is_none()
             && self.ended.is_none()
             && !is_ordered
             && !self.has_session_frame()
     }
 
-    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<ConnectionEvent, ConnectionEnd>> {
+    /// Continues the requests that wait, and applies the quotas to those that complete.
+    fn poll_queue(&mut self, cx: &mut Context<'_>) {
+        let mut began = None;
         for (index, entry) in self.queue.iter_mut().enumerate().filter(|(_, entry)| !entry.is_ready()) {
-            let began = self.client.busy_time().map(|busy| (busy, self.api.world.instant()));
+            began = began.or_else(|| self.client.busy_time().map(|_| self.api.world.instant()));
             entry.poll(cx);
             let QueueEntry::Ready(outcome) = entry else { continue };
             let (request, now) = self.meter.on_ready(index);
-            if let Some((busy, began)) = began {
+            if let (Some(busy), Some(began)) = (self.client.busy_time(), began.replace(now)) {
                 busy.start(began);
                 busy.stop(now);
             }
@@ -230,6 +234,10 @@ impl Connection {
                 self.client.on_ready(&self.api, request, outcome, now);
             }
         }
+    }
+
+    fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<ConnectionEvent, ConnectionEnd>> {
+        self.poll_queue(cx);
         if matches!(self.queue.front(), Some(QueueEntry::Ready(_))) {
             let next = self.next_received(cx);
             return Poll::Ready(Ok(next.map_or(ConnectionEvent::ResponseReady, ConnectionEvent::Request)));

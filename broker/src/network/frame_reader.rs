@@ -103,6 +103,11 @@ impl FrameReader {
         self.last_was_large
     }
 
+    /// Whether an incomplete frame holds memory of the budget, or waits for it.
+    pub fn is_within_frame(&self) -> bool {
+        !matches!(self.state, ReaderState::Between)
+    }
+
     /// Whether bytes have arrived since the last call.
     pub fn take_has_received(&mut self) -> bool {
         std::mem::take(&mut self.has_received)
