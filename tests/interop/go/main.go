@@ -8,6 +8,7 @@
 //	interop franz-go exactly-once BOOTSTRAP
 //	                                       copies by transactional sessions; prints `BROKER kill ID` and `BROKER start ID`
 //	                                       for whoever runs it to do so
+//	interop franz-go|sarama secured PLAN   logs in with each login of a JSON file, and produces and consumes
 //
 // Each prints OK at its end. Whatever does not hold panics with what was seen.
 package main
@@ -29,6 +30,11 @@ func main() {
 		os.Exit(2)
 	}
 	name, scenario, bootstrap := os.Args[1], os.Args[2], os.Args[3]
+	if scenario == "secured" {
+		secured(name, os.Args[3])
+		fmt.Println("OK")
+		return
+	}
 	clients := map[string]func(string) client{
 		"franz-go":   newFranz,
 		"sarama":     newSarama,

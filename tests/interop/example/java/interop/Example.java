@@ -1,6 +1,7 @@
 package interop;
 
 import java.io.IOException;
+import java.io.Reader;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
@@ -11,6 +12,7 @@ import java.util.Comparator;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Properties;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.TimeUnit;
@@ -46,8 +48,11 @@ public final class Example implements AutoCloseable {
     public final String orders;
     public final String receipts;
     public final String group;
+    /** The application's settings of TLS and SASL. */
+    public final Properties security;
     public final Ledger ledger = new Ledger();
     private final Path files;
+    private final Properties adminSecurity;
     private final Admin admin;
     private final List<String> topics = new ArrayList<>();
     private final long deadline;
@@ -62,10 +67,13 @@ public final class Example implements AutoCloseable {
         void check() throws Exception;
     }
 
-    /** Runs an example as a program: BOOTSTRAP RECORDS SECONDS. The last line is OK, or one that says what is wrong. */
+    /**
+     * Runs an example as a program: BOOTSTRAP RECORDS SECONDS CONFIG ADMIN_CONFIG, where the files may be empty names. The last
+     * line is OK, or one that says what is wrong.
+     */
     public static void main(String name, String[] args, Body body) {
         int code = 0;
-        try (Example example = new Example(name, args[0], Integer.parseInt(args[1]), Integer.parseInt(args[2]))) {
+        try (Example example = new Example(name, args)) {
             body.run(example);
             example.admin.deleteTopics(example.topics).all().get();
             System.out.println("OK");
@@ -89,10 +97,24 @@ public final class Example implements AutoCloseable {
         return cause instanceof IllegalStateException ? cause.getMessage() : cause.toString();
     }
 
-    private Example(String name, String bootstrap, int records, int seconds) throws Exception {
-        this.bootstrap = bootstrap;
-        this.records = records;
-        this.seconds = seconds;
+    private static Properties read(String path) throws IOException {
+        Properties properties = new Properties();
+        if (!path.isEmpty()) {
+            try (Reader file = Files.newBufferedReader(Path.of(path))) {
+                properties.load(file);
+            }
+        }
+        // The command line names the cluster.
+        properties.remove("bootstrap.servers");
+        return properties;
+    }
+
+    private Example(String name, String[] args) throws Exception {
+        bootstrap = args[0];
+        records = Integer.parseInt(args[1]);
+        seconds = Integer.parseInt(args[2]);
+        security = read(args[3]);
+        adminSecurity = read(args[4]);
         // Of this run alone, so that whatever earlier runs left is not read.
         String run = Long.toString(System.currentTimeMillis(), 36);
         orders = name + "-orders-" + run;
@@ -100,12 +122,20 @@ public final class Example implements AutoCloseable {
         group = name + "-clerks-" + run;
         files = Files.createTempDirectory(name + "-example-");
         deadline = System.currentTimeMillis() + LIMIT_MS + seconds * 1_000L;
-        admin = Admin.create(Map.of("bootstrap.servers", bootstrap, "default.api.timeout.ms", ANSWER_MS,
-            "request.timeout.ms", ANSWER_MS / 2));
+        Properties config = adminConfig();
+        config.putAll(Map.of("default.api.timeout.ms", ANSWER_MS, "request.timeout.ms", ANSWER_MS / 2));
+        admin = Admin.create(config);
         int brokers = brokers();
         say("cluster of " + brokers + " brokers at " + bootstrap);
         createTopic(orders, brokers);
         createTopic(receipts, brokers);
+    }
+
+    private Properties adminConfig() {
+        Properties config = new Properties();
+        config.putAll(adminSecurity);
+        config.put("bootstrap.servers", bootstrap);
+        return config;
     }
 
     private int brokers() throws Exception {
@@ -271,8 +301,7 @@ public final class Example implements AutoCloseable {
     }
 
     private KafkaConsumer<String, String> consumer() {
-        Map<String, Object> config = new HashMap<>();
-        config.put("bootstrap.servers", bootstrap);
+        Properties config = adminConfig();
         config.put("key.deserializer", StringDeserializer.class);
         config.put("value.deserializer", StringDeserializer.class);
         config.put("enable.auto.commit", false);

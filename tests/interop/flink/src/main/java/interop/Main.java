@@ -92,6 +92,7 @@ public final class Main {
      */
     private static KafkaSourceBuilder<Tuple2<String, String>> source(Example example, String topic) {
         return KafkaSource.<Tuple2<String, String>>builder()
+            .setProperties(example.security)
             .setBootstrapServers(example.bootstrap)
             .setTopics(topic)
             .setGroupId(topic.equals(example.orders) ? example.group : example.group + "-auditors")
@@ -103,6 +104,7 @@ public final class Main {
     private static KafkaSink<String> sink(Example example, String topic) {
         SerializationSchema<String> customer = text -> Example.customer(text).getBytes(StandardCharsets.UTF_8);
         return KafkaSink.<String>builder()
+            .setKafkaProducerConfig(example.security)
             .setBootstrapServers(example.bootstrap)
             .setRecordSerializer(KafkaRecordSerializationSchema.<String>builder()
                 .setTopic(topic)

@@ -1,6 +1,8 @@
 package interop;
 
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.stream.IntStream;
@@ -32,6 +34,9 @@ public class Application {
     public static void main(String[] args) {
         Example.main("spring", args, example -> {
             SpringApplication application = new SpringApplication(Application.class);
+            Map<String, Object> security = new HashMap<>();
+            example.security.forEach((name, value) -> security.put("spring.kafka.properties." + name, value));
+            application.setDefaultProperties(security);
             application.addInitializers(context -> context.getBeanFactory().registerSingleton("example", example));
             try (ConfigurableApplicationContext context = application.run(
                     "--spring.kafka.bootstrap-servers=" + example.bootstrap,

@@ -13,9 +13,11 @@ import java.util.TreeMap;
 import java.util.concurrent.CountDownLatch;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
+import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.LongDeserializer;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.common.serialization.StringDeserializer;
@@ -33,19 +35,23 @@ import org.apache.kafka.streams.state.Stores;
 /**
  * Counts words exactly once while a broker and a worker are killed. `count BOOTSTRAP` drives it and prints OK; it starts
  * workers, each a process of its own: `work BOOTSTRAP DIRECTORY`. A line `BROKER kill 2` asks whoever started this to kill a
- * broker, `BROKER start 2` to start it again.
+ * broker, `BROKER start 2` to start it again. `secured CONFIG ADMIN_CONFIG DIRECTORY` counts in one process on one broker: the
+ * worker has the first client.properties, and the driver the second.
  */
 public final class Main {
     private static final String LINES = "lines", COUNTS = "counts";
     private static final String[] WORDS = "to be or not that is the question whether nobler in mind".split(" ");
     private static final int LINE_COUNT = 600, WORDS_A_LINE = 5;
     private static final long LIMIT_MS = 180_000;
+    /** The driver's settings of TLS and SASL. */
+    private static final Map<String, Object> SECURITY = new HashMap<>();
 
     public static void main(String[] arguments) throws Exception {
         switch (arguments[0]) {
             case "count" -> count(arguments[1]);
             case "work" -> work(arguments[1], arguments[2]);
-            default -> throw new IllegalArgumentException("count BOOTSTRAP, or work BOOTSTRAP DIRECTORY");
+            case "secured" -> secured(read(arguments[1]), read(arguments[2]), arguments[3]);
+            default -> throw new IllegalArgumentException("count BOOTSTRAP, work BOOTSTRAP DIRECTORY, or secured CONFIG ADMIN_CONFIG DIRECTORY");
         }
         // Threads of the client may be waiting for a broker still.
         System.exit(0);
@@ -54,6 +60,11 @@ public final class Main {
     // ---- a worker ----
 
     private static void work(String bootstrap, String directory) throws InterruptedException {
+        startStreams(bootstrap, directory, Map.of());
+        new CountDownLatch(1).await();
+    }
+
+    private static void startStreams(String bootstrap, String directory, Map<String, Object> overrides) {
         StreamsBuilder builder = new StreamsBuilder();
         builder.<String, String>stream(LINES)
             .flatMap((key, line) -> Arrays.stream(line.split(" ")).map(word -> KeyValue.pair(word, word)).toList())
@@ -75,11 +86,10 @@ public final class Main {
         settings.put(StreamsConfig.consumerPrefix("session.timeout.ms"), 6_000);
         settings.put(StreamsConfig.consumerPrefix("heartbeat.interval.ms"), 1_000);
         settings.put(StreamsConfig.producerPrefix("transaction.timeout.ms"), 10_000);
+        settings.putAll(overrides);
         KafkaStreams streams = new KafkaStreams(builder.build(), settings);
-        CountDownLatch ended = new CountDownLatch(1);
         streams.setUncaughtExceptionHandler(error -> StreamThreadExceptionResponse.REPLACE_THREAD);
         streams.start();
-        ended.await();
     }
 
     private static Process startWorker(String bootstrap) throws Exception {
@@ -128,8 +138,41 @@ public final class Main {
         System.out.println("OK");
     }
 
+    private static Map<String, Object> read(String path) throws Exception {
+        Properties properties = new Properties();
+        try (var file = Files.newBufferedReader(Path.of(path))) {
+            properties.load(file);
+        }
+        Map<String, Object> settings = new HashMap<>();
+        properties.forEach((name, value) -> settings.put((String) name, value));
+        return settings;
+    }
+
+    private static void secured(Map<String, Object> worker, Map<String, Object> driver, String directory) throws Exception {
+        SECURITY.putAll(driver);
+        String bootstrap = (String) driver.get("bootstrap.servers");
+        worker.putAll(Map.of(StreamsConfig.REPLICATION_FACTOR_CONFIG, 1, StreamsConfig.REPARTITION_PURGE_INTERVAL_MS_CONFIG, 200));
+        try (Admin admin = Admin.create(driver); Reader reader = new Reader(bootstrap)) {
+            admin.createTopics(List.of(new NewTopic(LINES, 1, (short) 1), new NewTopic(COUNTS, 1, (short) 1))).all().get();
+            Map<String, Long> expected = new TreeMap<>();
+            produce(bootstrap, 0, LINE_COUNT, expected);
+            startStreams(bootstrap, directory, worker);
+            reader.until(LINE_COUNT * WORDS_A_LINE);
+            check(reader.counts.equals(expected), "counted " + reader.counts + ", sent " + expected);
+            // The worker deletes the records of its repartition topic that it has counted.
+            TopicPartition repartitioned = new TopicPartition("word-count-words-repartition", 0);
+            long deadline = System.currentTimeMillis() + LIMIT_MS;
+            while (admin.listOffsets(Map.of(repartitioned, OffsetSpec.earliest())).partitionResult(repartitioned).get().offset() == 0) {
+                check(System.currentTimeMillis() < deadline, repartitioned + " is not purged");
+                Thread.sleep(50);
+            }
+        }
+        System.out.println("OK");
+    }
+
     private static void produce(String bootstrap, int from, int to, Map<String, Long> expected) throws Exception {
-        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "linger.ms", 5);
+        Map<String, Object> settings = new HashMap<>(SECURITY);
+        settings.putAll(Map.of("bootstrap.servers", bootstrap, "linger.ms", 5));
         try (KafkaProducer<String, String> producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer())) {
             var sent = new ArrayList<java.util.concurrent.Future<?>>();
             for (int line = from; line < to; line++) {
@@ -154,7 +197,7 @@ public final class Main {
         private int read;
 
         Reader(String bootstrap) {
-            Map<String, Object> settings = new HashMap<>();
+            Map<String, Object> settings = new HashMap<>(SECURITY);
             settings.put("bootstrap.servers", bootstrap);
             settings.put("group.id", "reader");
             settings.put("isolation.level", "read_committed");
