@@ -194,7 +194,7 @@ fn deletes(session: &Session<'_>) -> anyhow::Result<()> {
 /// Every refused command ends with an error, and in time.
 fn refuses(session: &Session<'_>) -> anyhow::Result<()> {
     let said = session.ok(ACLS, "--list").unwrap_or_else(|error| format!("{error:#}"));
-    ensure!(said.contains("does not support DESCRIBE_ACLS"), "{said}");
+    ensure!(said.contains("No Authorizer is configured"), "{said}");
     // A controller answers for itself, and a broker does not answer for it.
     let controller = session.cluster.controllers().next().context("a controller")?;
     let said = session.shell.ok(CLUSTER, &["cluster-id", "--bootstrap-controller", &controller.address])?;

@@ -27,17 +27,26 @@ pub const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
 #[derive(Debug)]
 pub struct KafkaTools {
     class_path: String,
+    /// Of the virtual machine.
+    option: Option<String>,
 }
 
 impl KafkaTools {
     /// `None`, reported as skipped, on a machine without Java.
     pub fn new() -> Option<Self> {
-        class_path("kafka").map(|class_path| Self { class_path })
+        class_path("kafka").map(|class_path| Self { class_path, option: None })
+    }
+
+    /// Adds an option of the virtual machine, as `KAFKA_OPTS` does for Kafka's scripts.
+    pub fn with_option(self, option: &str) -> Self {
+        Self { option: Some(option.to_owned()), ..self }
     }
 
     /// The command behind one of Kafka's scripts, as `org.apache.kafka.tools.TopicCommand` is behind `kafka-topics.sh`.
     pub fn command(&self, class: &str, arguments: &[&str]) -> Command {
-        java(&self.class_path, class, arguments)
+        let mut command = java(&self.class_path, class, arguments);
+        command.envs(self.option.iter().map(|option| ("JAVA_TOOL_OPTIONS", option)));
+        command
     }
 
     /// Runs it and fails unless it succeeds. What it printed.

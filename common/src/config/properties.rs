@@ -66,6 +66,7 @@ impl fmt::Debug for Property {
 pub struct Properties {
     entries: Vec<Property>,
     pub(super) login_file: Option<LoginFile>,
+    pub(super) may_lack_secrets: bool,
 }
 
 impl Properties {
@@ -87,7 +88,7 @@ impl Properties {
                 }
             }
         }
-        Ok(Self { entries, login_file: None })
+        Ok(Self { entries, ..Self::default() })
     }
 
     /// Adds the `NAME=VALUE` of a command line's `--set`, which overrides the file.
@@ -119,7 +120,13 @@ impl Properties {
     pub(super) fn from_pairs(pairs: &std::collections::BTreeMap<String, String>, source: &str) -> Self {
         let position = PropertyPosition { source: source.into(), line: None };
         let entry = |(name, value): (&String, &String)| Property::new(name.clone(), value.clone(), position.clone());
-        Self { entries: pairs.iter().map(entry).collect(), login_file: None }
+        Self { entries: pairs.iter().map(entry).collect(), ..Self::default() }
+    }
+
+    /// Excuses missing and invalid secrets, for a tool that starts no listener. Such a tool often runs without the node's
+    /// environment and login file.
+    pub fn without_need_of_secrets(self) -> Self {
+        Self { may_lack_secrets: true, ..self }
     }
 
     /// Replaces each value for which `provide` returns a text, and records the reason for each that it cannot fill.

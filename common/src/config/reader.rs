@@ -244,6 +244,7 @@ impl<'a> ConfigReader<'a> {
                 None => {}
             }
         }
+        self.errors.retain(|error| !(self.properties.may_lack_secrets && warnings::is_password(&error.name)));
         if self.errors.is_empty() { Ok((config, warnings)) } else { Err(ConfigErrors(self.errors)) }
     }
 

@@ -6,8 +6,8 @@ use super::reader::ConfigWarning;
 use super::update_mode::dynamic_definition;
 use super::values::HIDDEN;
 
-fn is_password(entry: &Property) -> bool {
-    dynamic_definition(&entry.name).is_some_and(|definition| definition.kind == ConfigType::Password)
+pub(super) fn is_password(name: &str) -> bool {
+    dynamic_definition(name).is_some_and(|definition| definition.kind == ConfigType::Password)
 }
 
 /// The lines that probably continue a secret value whose backslash is missing. Their names are parts of that secret.
@@ -16,7 +16,7 @@ pub(super) fn stray_lines(properties: &Properties) -> impl Iterator<Item = &Prop
     properties.entries().iter().filter(move |entry| {
         let is_name = entry.name.contains('.') && !entry.name.contains(['"', '\'', ';']);
         let is_stray = follows_secret && !is_name && entry.position.line.is_some();
-        follows_secret = is_stray || is_password(entry);
+        follows_secret = is_stray || is_password(&entry.name);
         is_stray
     })
 }
@@ -31,7 +31,7 @@ pub(super) fn exposed(entry: &Property) -> Option<ConfigWarning> {
     let is_literal = entry.template.is_none() && entry.unfilled.is_none() && !entry.value.is_empty();
     let problem = "is visible to all users of this machine in `ps`; write it into the file, or pass a placeholder of a config \
                    provider (config.providers), as '${env:NAME}' or '${file:PATH:KEY}'";
-    (*entry.position.source == *COMMAND_LINE && is_literal && is_password(entry))
+    (*entry.position.source == *COMMAND_LINE && is_literal && is_password(&entry.name))
         .then(|| ConfigWarning { is_unsafe: true, ..ConfigWarning::of(entry, problem) })
 }
 

@@ -118,6 +118,18 @@ fn errors_name_the_placeholder_and_never_its_text() {
 }
 
 #[test]
+fn a_tool_for_storage_needs_no_secrets() {
+    let more = "listeners=PLAINTEXT://:1,SASL_PLAINTEXT://:2\ndelegation.token.secret.key=${env:UNSET}\nsasl.enabled.mechanisms=";
+    let load = |mechanism: &str, excuse: fn(Properties) -> Properties| {
+        let properties = Secrets::new().properties(&format!("{more}{mechanism}")).expect("resolved");
+        BrokerConfig::from_properties(&excuse(properties)).err().map_or(0, |errors| errors.0.len())
+    };
+    assert_eq!(load("PLAIN", |properties| properties), 2);
+    assert_eq!(load("PLAIN", Properties::without_need_of_secrets), 0);
+    assert_eq!(load("GSSAPI", Properties::without_need_of_secrets), 1);
+}
+
+#[test]
 fn the_login_file_serves_listeners_without_a_line() {
     let mut secrets = Secrets::new();
     secrets.options = "-Xmx1g -Djava.security.auth.login.config=DIR/jaas.conf -Dpw=p".to_owned();

@@ -185,7 +185,11 @@ fn verifier(scope: &mut ConfigScope<'_, '_>, listener: &str, mechanism: SaslMech
 pub(super) fn refuse_entry(scope: &mut ConfigScope<'_, '_>, mechanism: SaslMechanism, options: &str) {
     let (name, module) = (scope.own_name(JAAS_CONFIG), mechanism.login_module());
     if !scope.reader.errors.iter().any(|error| error.name.eq_ignore_ascii_case(&name)) {
-        let problem = format!("{} needs the value {module} required {options};", mechanism.name());
+        let problem = format!(
+            "{} needs the value `{module} required {options};`, or that entry in the file of \
+             KAFKA_OPTS=-Djava.security.auth.login.config=FILE",
+            mechanism.name()
+        );
         scope.reader.refuse(&name, problem);
     }
 }
