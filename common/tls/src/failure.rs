@@ -12,6 +12,7 @@ const TEXT_BYTES_MAX: usize = 600;
 #[error("{text}")]
 pub struct HandshakeError {
     pub kind: HandshakeFailure,
+    cause: &'static str,
     text: String,
 }
 
@@ -53,7 +54,17 @@ impl HandshakeError {
     pub fn new(kind: HandshakeFailure, text: impl Into<String>) -> Self {
         let mut text = text.into();
         text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX));
-        Self { kind, text }
+        Self { kind, cause: kind.name(), text }
+    }
+
+    /// A fixed word that is finer than the kind, such as `expired`. As the subject of a log line, it keeps one cause from hiding
+    /// another.
+    pub fn cause(&self) -> &'static str {
+        self.cause
+    }
+
+    pub(crate) fn of_certificate(cause: &'static str, text: impl Into<String>) -> Self {
+        Self { cause, ..Self::new(HandshakeFailure::Certificate, text) }
     }
 
     /// The error inside an `io::Error`.
@@ -114,12 +125,12 @@ impl From<Error> for HandshakeError {
         let incompatible = |text: &str| Self::new(HandshakeFailure::Incompatible, format!("the peer {text}"));
         match error {
             Error::AlertReceived(alert) => Self::of_alert(alert),
-            Error::InvalidCertificate(CertificateError::Other(refusal)) => {
-                Self::new(HandshakeFailure::Certificate, refusal.0.to_string())
+            Error::InvalidCertificate(CertificateError::Other(other)) => {
+                other.0.downcast_ref().cloned().unwrap_or_else(|| Self::of_certificate("invalid", other.to_string()))
             }
-            Error::InvalidCertificate(_) => Self::new(HandshakeFailure::Certificate, error.to_string()),
-            Error::NoCertificatesPresented => Self::new(
-                HandshakeFailure::Certificate,
+            Error::InvalidCertificate(_) => Self::of_certificate("invalid", error.to_string()),
+            Error::NoCertificatesPresented => Self::of_certificate(
+                "no_certificate",
                 "the peer sent no certificate: it has none from an authority in this side's trust store",
             ),
             Error::PeerIncompatible(P::NoCipherSuitesInCommon) => incompatible("offers no enabled cipher suite"),

@@ -172,15 +172,16 @@ impl Handshake {
     }
 
     fn peer(&self) -> Result<TlsPeer, HandshakeError> {
-        let refuse = |text: String| HandshakeError::new(HandshakeFailure::Certificate, text);
         let Some(der) = self.common().peer_certificates().and_then(<[_]>::first) else { return Ok(TlsPeer::default()) };
-        let certificate = Certificate::parse(der).map_err(|error| refuse(error.to_string()))?;
+        let certificate =
+            Certificate::parse(der).map_err(|error| HandshakeError::of_certificate("invalid", error.to_string()))?;
         let subject = &certificate.subject;
         let name = match &self.connection {
             HandshakeConnection::Server(_, rules) => rules.apply(subject),
             HandshakeConnection::Client(_) => Some(subject.clone()),
         };
-        let name = name.ok_or_else(|| refuse(format!("no rule of ssl.principal.mapping.rules matches {subject}")))?;
+        let unmapped = || format!("no rule of ssl.principal.mapping.rules matches {subject}");
+        let name = name.ok_or_else(|| HandshakeError::of_certificate("no_rule", unmapped()))?;
         let principal = Identity::of_user(&name).principal;
         Ok(TlsPeer { principal: Some(principal), node: certificate.node, certificate: Some(Arc::new(certificate)) })
     }

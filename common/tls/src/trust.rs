@@ -24,7 +24,7 @@ use rustls::{
 };
 
 use crate::certificate::utc_text;
-use crate::{Certificate, der};
+use crate::{Certificate, HandshakeError, der};
 
 const INTERMEDIATES_MAX: usize = 6;
 
@@ -44,11 +44,6 @@ pub struct PeerVerifier {
     /// A server's certificate must name the host. A client must have a certificate.
     is_strict: bool,
 }
-
-/// The reason for a refusal, in plain words.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct CertificateRefusal(String);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PeerRole {
@@ -88,7 +83,7 @@ impl PeerVerifier {
         role: PeerRole,
         now: UnixTime,
     ) -> Result<(), Error> {
-        check_alone(peer, role, now).map_err(|error| refusal(peer, &reason(peer, error)))?;
+        check_alone(peer, role, now).map_err(|error| explain(peer, error))?;
         if self.holds(peer) {
             return Ok(());
         }
@@ -106,12 +101,12 @@ impl PeerVerifier {
                 Some(anchor) => anchor.clone(),
                 None => match intermediates.iter().position(is_next) {
                     Some(at) => intermediates.swap_remove(at),
-                    None => return Err(refusal(peer, &self.lacking_issuer(peer, &last))),
+                    None => return Err(self.lacking_issuer(peer, &last)),
                 },
             };
             if issuer.limits.has_name_constraints {
                 let text = "has an issuer with name constraints, so it must be X.509 v3 with alternative names and without CA:TRUE";
-                return Err(refusal(peer, text));
+                return Err(refusal(peer, "invalid", text));
             }
             if anchor.is_some() {
                 return Ok(());
@@ -120,14 +115,14 @@ impl PeerVerifier {
         }
     }
 
-    /// The reason why the path from `peer` ends at `last`.
-    fn lacking_issuer(&self, peer: &Certificate, last: &Certificate) -> String {
+    /// The refusal of a path from `peer` that ends at `last`.
+    fn lacking_issuer(&self, peer: &Certificate, last: &Certificate) -> Error {
         let algorithm = der::fields(&last.der).map(|[_, algorithm]| algorithm.content);
         if !self.algorithms.all.iter().any(|known| Some(&*known.signature_alg_id()) == algorithm) {
-            return UNSUPPORTED_SIGNATURE.to_owned();
+            return unsupported_signature(peer);
         }
         let is_known = self.trusted.iter().any(|trusted| is_anchor(trusted) && trusted.subject_der == last.issuer_der);
-        reason(peer, if is_known { CertificateError::BadSignature } else { CertificateError::UnknownIssuer })
+        explain(peer, if is_known { CertificateError::BadSignature } else { CertificateError::UnknownIssuer })
     }
 
     fn has_signed(&self, issuer: &Certificate, certificate: &Certificate) -> bool {
@@ -170,7 +165,7 @@ impl ServerCertVerifier for PeerVerifier {
             let verify = |parsed| {
                 verify_server_cert_signed_by_trust_anchor(&parsed, &self.roots, sent, now, self.algorithms.all)
             };
-            ParsedCertificate::try_from(der).and_then(verify).map_err(|error| explained(&peer, error))?;
+            ParsedCertificate::try_from(der).and_then(verify).map_err(|error| explain(&peer, error))?;
         }
         let names_host = || match host {
             ServerName::DnsName(host) if uses_common_name => {
@@ -185,7 +180,11 @@ impl ServerCertVerifier for PeerVerifier {
             } else {
                 format!("the names {}", hosts.join(", "))
             };
-            return Err(refusal(&peer, &format!("is not valid for the host {}: it has {names}", host.to_str())));
+            return Err(refusal(
+                &peer,
+                "wrong_host",
+                &format!("is not valid for the host {}: it has {names}", host.to_str()),
+            ));
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -231,7 +230,7 @@ impl ClientCertVerifier for PeerVerifier {
         let peer = parse_peer(der)?;
         match &self.of_clients {
             Some(webpki) if !self.needs_direct_check(&peer) => {
-                webpki.verify_client_cert(der, sent, now).map_err(|error| explained(&peer, error))
+                webpki.verify_client_cert(der, sent, now).map_err(|error| explain(&peer, error))
             }
             _ => self.verify_directly(&peer, sent, PeerRole::Client, now).map(|()| ClientCertVerified::assertion()),
         }
@@ -305,59 +304,63 @@ fn matches_host(name: &str, host: &str) -> bool {
 }
 
 fn parse_peer(der: &[u8]) -> Result<Certificate, Error> {
-    Certificate::parse(der).map_err(|_| refused("the peer's certificate is not X.509".to_owned()))
+    Certificate::parse(der).map_err(|_| refused("invalid", "the peer's certificate is not X.509".to_owned()))
 }
 
-const UNSUPPORTED_SIGNATURE: &str =
-    "is signed with an algorithm that is not supported, such as SHA-1, DSA or P-521; issue it again with SHA-256";
-
-/// Completes a sentence about the certificate.
-fn reason(peer: &Certificate, error: CertificateError) -> String {
+/// The refusal for an error in the terms of rustls.
+fn explain(peer: &Certificate, error: impl Into<Error>) -> Error {
     use CertificateError as E;
+    let error = match error.into() {
+        Error::InvalidCertificate(error) => error,
+        other => return other,
+    };
     let of = |time: UnixTime| Timestamp(i64::try_from(time.as_secs()).unwrap_or_default().saturating_mul(1000));
-    match error {
-        E::ExpiredContext { not_after, .. } if of(not_after).0 != peer.not_after.0 => {
-            format!("has an issuer whose certificate expired on {}", utc_text(of(not_after)))
+    let (cause, reason) = match error {
+        E::ExpiredContext { not_after, .. } if of(not_after) != peer.not_after => {
+            ("expired", format!("has an issuer whose certificate expired on {}", utc_text(of(not_after))))
         }
-        E::Expired | E::ExpiredContext { .. } => format!("expired on {}", utc_text(peer.not_after)),
-        E::NotValidYetContext { not_before, .. } => format!("is not valid before {}", utc_text(of(not_before))),
-        E::NotValidYet => format!("is not valid before {}", utc_text(peer.not_before)),
+        E::Expired | E::ExpiredContext { .. } => ("expired", format!("expired on {}", utc_text(peer.not_after))),
+        E::NotValidYetContext { not_before, .. } => {
+            ("early", format!("is not valid before {}", utc_text(of(not_before))))
+        }
+        E::NotValidYet => ("early", format!("is not valid before {}", utc_text(peer.not_before))),
         E::UnknownIssuer | E::BadSignature if peer.is_self_issued() => {
-            "is self-signed and not in the trust store".to_owned()
+            ("self_signed", "is self-signed and not in the trust store".to_owned())
         }
-        E::UnknownIssuer => {
-            format!("has an unknown issuer: no authority in the trust store vouches for {}", peer.issuer)
+        E::UnknownIssuer => ("unknown_issuer", format!("has an unknown issuer: the trust store lacks {}", peer.issuer)),
+        E::BadSignature => {
+            ("unknown_issuer", format!("has an unknown issuer: the trust store holds another key for {}", peer.issuer))
         }
-        E::BadSignature => format!("has an unknown issuer: the trust store holds another key for {}", peer.issuer),
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
-            "may not be used in this role: servers need the extended key usage serverAuth, and clients clientAuth"
-                .to_owned()
+            ("purpose", "lacks the extended key usage of its role: serverAuth or clientAuth".to_owned())
         }
         E::UnsupportedSignatureAlgorithmContext { .. } | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            UNSUPPORTED_SIGNATURE.to_owned()
+            return unsupported_signature(peer);
         }
-        E::UnhandledCriticalExtension => "has an extension that is malformed, or critical and unknown".to_owned(),
-        E::Other(other) => format!("is not valid: {other}"),
-        other => format!("is not valid: {other}"),
-    }
+        E::UnhandledCriticalExtension => {
+            ("invalid", "has an extension that is malformed, or critical and unknown".to_owned())
+        }
+        E::Other(other) => ("invalid", format!("is not valid: {other}")),
+        other => ("invalid", format!("is not valid: {other}")),
+    };
+    refusal(peer, cause, &reason)
 }
 
-fn explained(peer: &Certificate, error: Error) -> Error {
-    match error {
-        Error::InvalidCertificate(error) => refusal(peer, &reason(peer, error)),
-        other => other,
-    }
+fn unsupported_signature(peer: &Certificate) -> Error {
+    let reason =
+        "is signed with an algorithm that is not supported, such as SHA-1, DSA or P-521; issue it again with SHA-256";
+    refusal(peer, "algorithm", reason)
 }
 
 fn unproven(peer: &Certificate) -> Error {
-    refusal(peer, &format!("came without a valid signature by its key ({})", peer.key_kind))
+    refusal(peer, "unproven", &format!("came without a valid signature by its key ({})", peer.key_kind))
 }
 
-fn refusal(peer: &Certificate, reason: &str) -> Error {
-    refused(format!("the certificate of {} {reason}", peer.subject))
+fn refusal(peer: &Certificate, cause: &'static str, reason: &str) -> Error {
+    refused(cause, format!("the certificate of {:.200} {reason}", peer.subject))
 }
 
 /// The peer receives the alert `certificate_unknown`, as from Java.
-fn refused(text: String) -> Error {
-    CertificateError::Other(OtherError(Arc::new(CertificateRefusal(text)))).into()
+fn refused(cause: &'static str, text: String) -> Error {
+    CertificateError::Other(OtherError(Arc::new(HandshakeError::of_certificate(cause, text)))).into()
 }
