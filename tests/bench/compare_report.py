@@ -16,6 +16,10 @@ COLUMNS = {
     "p99_us": ("p99 ms", 1e-3, 2),
     "p999_us": ("p99.9 ms", 1e-3, 2),
     "worst_us": ("worst ms", 1e-3, 1),
+    "join_cpu_s": ("CPU-s", 1, 2),
+    "join_s": ("s until all", 1, 2),
+    "connection_kib": ("KiB/connection", 1, 1),
+    "times_open": ("CPU, times that without security", 1, 3),
 }
 
 # What is to be reached: what it says, load, figure, bound on the ratio to the peer, bound on the ratio to the kernel's floor.
@@ -35,6 +39,17 @@ TARGETS = [
     ("end to end RF 3, 1,000/s: p50", "e2e/rf3", "p50_us", 1 / 3, None),
     ("end to end RF 3, 1,000/s: p99", "e2e/rf3", "p99_us", 1 / 3, None),
     ("end to end RF 3, 1,000/s: p99.9", "e2e/rf3", "p999_us", 1 / 3, None),
+    ("produce over TLS, 64 KiB, RF 1: CPU per GiB", "secure/produce", "cpu_s_per_gib", 1 / 2, None),
+    ("fetch over TLS: CPU per GiB", "secure/fetch", "cpu_s_per_gib", 1 / 2, None),
+    ("1,000 new connections with TLS and SCRAM: CPU", "secure/join", "join_cpu_s", 1 / 3, None),
+    ("the same: time until all have produced", "secure/join", "join_s", 1 / 3, None),
+]
+# Bounds on Odradek's figure alone: text, load, figure, summary of the rounds, bound. A later round reuses the memory that an
+# earlier one freed, so the largest growth counts.
+OWN_TARGETS = [
+    ("plaintext produce of 64 KiB with 10,000 ACLs and quotas", "secure/acls/64k", "times_open", median, 1.03),
+    ("the same with 4 KiB batches", "secure/acls/4k", "times_open", median, 1.03),
+    ("memory of an idle TLS connection (the peer's: its live heap)", "secure/idle", "connection_kib", max, 32),
 ]
 PEAK_MAX = 1 / 20
 # A peak of the last round beyond the first's by more than this is growth.
@@ -50,10 +65,10 @@ def figure(name, value):
     return f"{value * factor:,.{digits}f}"
 
 
-def middle(run, load, side, name):
+def middle(run, load, side, name, summary=median):
     """The median over the rounds without errors; None where there is none."""
     values = [one[name] for one in run["loads"].get(load, {}).get(side, []) if one.get(name)]
-    return median(values) if values else None
+    return summary(values) if values else None
 
 
 def ratio(run, load, name):
@@ -78,6 +93,11 @@ def targets(run):
         good = None if share is None else share >= bound if bound > 1 else share <= bound
         said = f">= {bound:g} x" if bound > 1 else f"<= {fraction(bound)}"
         rows.append((what, heading, *texts, "-" if share is None else f"{share:.3f}", said, good))
+    for what, load, name, summary, bound in OWN_TARGETS:
+        own, other = (middle(run, load, side, name, summary) for side in SIDES)
+        if own:
+            texts = [figure(name, value) if value else "-" for value in (own, other)]
+            rows.append((what, COLUMNS[name][0], *texts, f"{own / other:.3f}" if other else "-", f"<= {bound:g}", own <= bound))
     rows.extend(memory(run))
     return rows
 
@@ -108,11 +128,12 @@ def target_table(run):
 
 def load_table(run):
     """A cell is Odradek's figure, the peer's, and the first as a share of the second."""
-    head = ["load (Odradek / peer, ratio)", *[heading for heading, _, _ in COLUMNS.values()]]
+    names = [name for name in COLUMNS if any(middle(run, load, side, name) for load in run["loads"] for side in SIDES)]
+    head = ["load (Odradek / peer, ratio)", *[COLUMNS[name][0] for name in names]]
     rows = []
     for load in run["loads"]:
         cells = []
-        for name in COLUMNS:
+        for name in names:
             pair = [middle(run, load, side, name) for side in SIDES]
             texts = " / ".join(figure(name, value) if value else "-" for value in pair)
             share = ratio(run, load, name)
@@ -203,7 +224,7 @@ def ratios(svg, run, top):
     """Bars from 1 to each ratio, on an axis of powers of two."""
     shown = []
     for load in run["loads"]:
-        cpu = ratio(run, load, "cpu_s_per_gib") or ratio(run, load, "cpu_s_per_million")
+        cpu = ratio(run, load, "cpu_s_per_gib") or ratio(run, load, "cpu_s_per_million") or ratio(run, load, "join_cpu_s")
         found = {"cpu": cpu, "mib_s": ratio(run, load, "mib_s"), "p99_us": ratio(run, load, "p99_us")}
         if any(found.values()):
             shown.append((load, {mark: math.log2(value) for mark, value in found.items() if value}))

@@ -1,9 +1,13 @@
-//! `sat idle`: connections that are open and say nothing, as most of a large cluster's are; and `sat delete`.
+//! `sat idle`: connections that are open and say nothing, as most of a large cluster's are; `sat join`: many new ones at
+//! once, as after a broker's restart; and `sat delete`.
 
 use std::io::Read;
 use std::time::{Duration, Instant};
 
-use crate::{Args, Buf, Conn, Cur, Res, UNKNOWN_TOPIC_OR_PARTITION, say};
+use crate::{
+    Args, Buf, Conn, Cur, Res, UNKNOWN_TOPIC_OR_PARTITION, create, filler, produce_answer, produce_frame, record_batch,
+    say, usage,
+};
 
 /// A broker that does not answer one connection within it is late with all of them.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,6 +37,35 @@ pub fn idle(a: &Args) -> Res<()> {
     let errors = open.iter_mut().map(greet).filter(Result::is_err).count();
     say(&format!("{{\"run\":\"idle\",\"connections\":{count},\"opened_s\":{opened:.3},\"errors\":{errors}}}"));
     if errors > 0 { Err(format!("{errors} of {count} connections were lost").into()) } else { Ok(()) }
+}
+
+/// Opens the connections, some at a time, and produces one record on each. They stay open until the last one has its response.
+pub fn join(a: &Args) -> Res<()> {
+    let topic = a.str("topic", "sat-join");
+    // These first connections also compute the salted password of SCRAM, which all others reuse.
+    let homes = create(a, &topic)?;
+    let count = usize::try_from(a.num("connections", 1_000))?;
+    let parallel = usize::try_from(a.num("parallel", 32))?.max(1);
+    let batch = record_batch(1, |_| filler(100, 1));
+    let join_one = |number: usize| -> Res<Conn> {
+        let partition = number % homes.len();
+        let mut conn = Conn::open(&homes[partition])?;
+        match produce_answer(conn.call(produce_frame(&topic, partition as i32, &batch, -1, 0))?) {
+            (0, _) => Ok(conn),
+            (error, _) => Err(format!("produce: error {error}").into()),
+        }
+    };
+    let pids = a.pids();
+    let (cpu_before, begun) = (usage(&pids).0, Instant::now());
+    let open: Res<Vec<Vec<Conn>>> = std::thread::scope(|scope| {
+        let share = |first| scope.spawn(move || (first..count).step_by(parallel).map(join_one).collect());
+        let threads: Vec<_> = (0..parallel).map(share).collect();
+        threads.into_iter().map(|thread| thread.join().map_err(|_| "a thread panicked")?).collect()
+    });
+    let (seconds, cpu) = (begun.elapsed().as_secs_f64(), usage(&pids).0 - cpu_before);
+    drop(open?);
+    say(&format!("{{\"run\":\"join\",\"connections\":{count},\"seconds\":{seconds:.3},\"server_cpu_s\":{cpu:.2}}}"));
+    Ok(())
 }
 
 /// The names of all topics. Asked by name, a broker may make the topic that it does not find.

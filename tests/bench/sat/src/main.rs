@@ -38,6 +38,14 @@
 //!   sat limit   [--dir /tmp] [--batch-bytes 65536] [--seconds 5]
 //!               what the kernel alone costs a server here: receive from loopback + CRC-32C + write to a file (the floor
 //!               for produce with one replica), and file to loopback by sendfile (the floor for fetch), CPU-seconds/GiB
+//!   sat join    --bootstrap HOST:PORT --topic T [--connections 1000] [--parallel 32] [--pids …]
+//!               opens so many connections; the time until each has an acknowledged record
+//!   sat certify --dir DIR     writes ca.pem, and server.pem with the key and certificate of 127.0.0.1
+//!   sat user    --bootstrap HOST:PORT --user NAME   creates a user of SCRAM-SHA-512; standard input has the password
+//!   sat rules   --bootstrap HOST:PORT --topic PREFIX [--acls 10000]   creates so many ACLs, and a tenth as many quotas. Some apply
+//!               to this program on a PLAINTEXT listener, and allow it all on topics with the prefix
+//!
+//! With `--command-config FILE`, connections use the TLS and the login (PLAIN or SCRAM) of a client's properties; not with `e2e`.
 //!
 //! One line of JSON on stdout for each run. Latencies are in microseconds. The exit status is 1 where there were errors or
 //! nothing was done.
@@ -47,6 +55,8 @@ mod gap;
 mod limit;
 mod measure;
 mod packed;
+mod rules;
+mod security;
 mod transactions;
 
 use std::collections::HashMap;
@@ -164,6 +174,7 @@ impl<'a> Cur<'a> {
 
 struct Conn {
     stream: TcpStream,
+    tls: Option<Box<security::TlsStream>>,
     buf: Vec<u8>,
 }
 
@@ -173,20 +184,26 @@ impl Conn {
         let stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(Duration::from_secs(60)))?;
-        Ok(Self { stream, buf: Vec::new() })
+        let mut conn = Self { stream, tls: None, buf: Vec::new() };
+        security::secure(&mut conn, addr)?;
+        Ok(conn)
     }
     fn send(&mut self, frame: &[u8]) -> Res<()> {
-        Ok(self.stream.write_all(frame)?)
+        match &mut self.tls {
+            Some(tls) => Ok(tls.write_all(frame).and_then(|()| tls.flush())?),
+            None => Ok(self.stream.write_all(frame)?),
+        }
     }
     /// The next response's body, without its correlation id.
     fn recv(&mut self) -> Res<&[u8]> {
+        let stream: &mut dyn Read = if let Some(tls) = &mut self.tls { tls } else { &mut self.stream };
         let mut n = [0; 4];
-        self.stream.read_exact(&mut n)?;
+        stream.read_exact(&mut n)?;
         let n = u32::from_be_bytes(n) as usize;
         if self.buf.len() < n {
             self.buf.resize(n, 0);
         }
-        self.stream.read_exact(&mut self.buf[..n])?;
+        stream.read_exact(&mut self.buf[..n])?;
         Ok(&self.buf[4..n])
     }
     fn call(&mut self, frame: Vec<u8>) -> Res<&[u8]> {
@@ -829,7 +846,10 @@ fn e2e(a: &Args) -> Res<()> {
     let mut producers: HashMap<String, Conn> = HashMap::new();
     for home in &brokers {
         let conn = Conn::open(home)?;
-        let mut drain = Conn { stream: conn.stream.try_clone()?, buf: Vec::new() };
+        if conn.tls.is_some() {
+            return Err("e2e reads and writes a connection from two threads, which its TLS does not support".into());
+        }
+        let mut drain = Conn { stream: conn.stream.try_clone()?, tls: None, buf: Vec::new() };
         std::thread::spawn(move || while drain.recv().is_ok() {});
         producers.insert(home.clone(), conn);
     }
@@ -944,7 +964,7 @@ fn first(a: &Args) -> Res<()> {
 
 fn main() {
     let (verb, args) = Args::parse();
-    let outcome = match verb.as_str() {
+    let outcome = security::configure(&args).and_then(|()| match verb.as_str() {
         "produce" => produce(&args),
         "fetch" => fetch(&args),
         "e2e" => e2e(&args),
@@ -956,9 +976,13 @@ fn main() {
         "ready" => ready_again(&args),
         "settle" => settle(&args),
         "transactions" => transactions::transactions(&args),
+        "join" => connections::join(&args),
+        "certify" => security::certify(&args),
+        "user" => rules::user(&args),
+        "rules" => rules::rules(&args),
         "limit" => limit::limit(&args),
-        _ => Err("usage: sat produce|fetch|e2e|idle|first|create|delete|ready|gap|settle|transactions|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
-    };
+        _ => Err("usage: sat produce|fetch|e2e|idle|first|create|delete|ready|gap|settle|transactions|join|certify|user|rules|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
+    });
     if let Err(e) = outcome {
         eprintln!("sat: {e}");
         std::process::exit(1);
