@@ -50,6 +50,9 @@ pub(super) trait Forwarded: Request + Send + Sync + 'static {
 
     /// The response when the request did not reach a controller, or must not be forwarded.
     fn failed(&self, error_code: i16, message: Str) -> Self::Response;
+
+    /// Clears the fields of a failure that this version cannot encode.
+    fn fit_failure(_response: &mut Self::Response, _version: i16) {}
 }
 
 impl Api {
@@ -63,7 +66,9 @@ impl Api {
         let timeout_ms = request.timeout_ms();
         let refusal = self.refusal_to_forward(&context, &request);
         let failed = move |error: ErrorCode, message: &str| {
-            encode(envelope, &request.failed(error.code(), Str::from(message)).into())
+            let mut response = request.failed(error.code(), Str::from(message));
+            R::fit_failure(&mut response, envelope.version);
+            encode(envelope, &response.into())
         };
         if let Some((error, message)) = refusal {
             return HandlerOutcome::Done(failed(error, message));
@@ -243,6 +248,12 @@ impl Forwarded for CreatePartitionsRequest {
 impl Forwarded for ElectLeadersRequest {
     fn timeout_ms(&self) -> i32 {
         self.timeout_ms
+    }
+
+    fn fit_failure(response: &mut ElectLeadersResponse, version: i16) {
+        if version == 0 {
+            response.error_code = 0;
+        }
     }
 
     /// Version 0 has no error code of its own, so every partition carries the error in all versions.

@@ -14,6 +14,19 @@ use crate::elect_leaders::ElectionType;
 use crate::error::ApiError;
 
 impl Decider {
+    /// Version 0 has error codes only in its partitions.
+    pub(super) fn answer_elect_leaders_in(
+        &mut self,
+        context: &mut Context<'_>,
+        version: i16,
+        request: ElectLeadersRequest,
+    ) -> Decision<ElectLeadersResponse> {
+        self.answer_elect_leaders(context, request).map(|response| match version {
+            0 => ElectLeadersResponse { error_code: 0, ..response },
+            _ => response,
+        })
+    }
+
     pub(super) fn answer_elect_leaders(
         &mut self,
         context: &mut Context<'_>,
