@@ -319,6 +319,12 @@ fn cluster() -> Vec<Row> {
             |response| response.cluster_authorized_operations.to_string(),
         ),
         Row::new(&[3, 5], describe, |_| with!(DescribeLogDirsRequest { topics: Some(Vec::new()) })),
+        Row::showing(
+            &[1],
+            describe,
+            |_| DescribeLogDirsRequest::default(),
+            |response| response.results.len().to_string(),
+        ),
         Row::new(&[1, 2], alter, |t| {
             use alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
             let topics = vec![with!(AlterReplicaLogDirTopic { name: t.name(), partitions: vec![0] })];
