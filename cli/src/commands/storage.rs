@@ -119,7 +119,7 @@ pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Resu
 }
 
 fn directories(context: &Context, file: &Path, sets: &[String]) -> Result<NodeLocation, CliError> {
-    let properties = read_properties(&*context.world.fs, file, sets)?;
+    let properties = read_properties(&*context.world.fs, file, sets)?.without_need_of_secrets();
     let warn = |warnings: Vec<ConfigWarning>| warnings.iter().for_each(|warning| eprintln!("odradek: {warning}"));
     let fail = |errors: ConfigErrors| CliError::failed(errors.to_string());
     if is_controller(&properties) {
