@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use odradek_common::security::ScramMechanism;
-use odradek_tests::cluster::program;
+use odradek_tests::cluster::{Node, format_storage, program};
 use odradek_tests::process::run_ok;
 use odradek_tests::secure::{Login, Secured, Security, TOKEN_KEY, password};
 use odradek_tests::{Cluster, Spec, wait_for};
@@ -77,9 +77,7 @@ fn entries_outlast_a_failover_a_snapshot_and_a_restart() {
         Spec::new(3, 1).secured(Security::beside_plaintext()).set("metadata.log.max.record.bytes.between.snapshots", 1);
     // Without users, so that the first ACL needs the answers of all controllers.
     let format = |cluster: &Cluster| {
-        let format = |node: &odradek_tests::cluster::Node| {
-            odradek_tests::cluster::format_storage(&cluster.cluster_id, &node.config())
-        };
+        let format = |node: &Node| format_storage(&cluster.cluster_id, &node.config());
         cluster.nodes().iter().try_for_each(format)
     };
     spec.run_prepared(format, |cluster| {
@@ -117,7 +115,7 @@ fn entries_outlast_a_failover_a_snapshot_and_a_restart() {
                 .all(|node| has_snapshot(node.data()))
                 .then_some(()))
         })?;
-        cluster.kill_all()?;
+        cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(Node::kill)?;
         check_files(cluster, &state.token, &changes)?;
         cluster.start_all()?;
         cluster.wait_served()?;
