@@ -78,7 +78,7 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         ensure!(audit.contains("action=logout outcome=done who=\"alice\""), "{audit}");
 
         // A deleted user loses the session.
-        odradek("user delete bob --execute")?;
+        odradek("user delete bob")?;
         wait_for("the session ends", LIMIT, || Ok((console.get("/topics")?.status == 401).then_some(())))?;
 
         // After five failures, even the right password has to wait. Other users do not.
