@@ -5,6 +5,7 @@
 //! `libfuzzer/` has a program of cargo-fuzz for each, which finds its way by coverage and needs a nightly one. A target that is
 //! added to `TARGETS` belongs there too; a test sees to it.
 
+mod configs;
 mod controller;
 mod coordinators;
 pub mod driver;
@@ -59,6 +60,9 @@ pub const TARGETS: &[Target] = &[
     target("tls_peer", tls::peer, tls::peer_seeds),
     target("tls_stores", tls::stores, tls::stores_seeds),
     target("principal_rules", tls::principal_rules, tls::principal_rules_seeds),
+    // Written by people, with secrets.
+    target("jaas", configs::jaas, configs::jaas_seeds),
+    target("placeholders", configs::placeholders, configs::placeholders_seeds),
 ];
 
 pub fn find(name: &str) -> Option<&'static Target> {
