@@ -216,7 +216,7 @@ async fn shake_hands(port: &ControllerPort, tls: &TlsAcceptor, socket: Socket) -
     if error.kind != HandshakeFailure::Closed {
         port.security.counters().inspect(|counters| counters.failed.increment());
         tracing::warn!(
-            event = "tls.handshake_failed", recurring = error.kind.name(), listener = %port.security.listener, %peer,
+            event = "tls.handshake_failed", recurring = error.cause(), listener = %port.security.listener, %peer,
             reason = %error, remedy = error.remedy(), "a TLS handshake failed"
         );
     }

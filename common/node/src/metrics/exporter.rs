@@ -52,11 +52,6 @@ pub struct MetricsExporter {
 }
 
 impl MetricsExporter {
-    /// As [`Self::start_secured`], for an open listener.
-    pub async fn start(world: &World, listener: Option<&HostPort>, otlp: &OtlpConfig) -> anyhow::Result<Self> {
-        Self::start_secured(world, listener, &MetricsSecurity::default(), otlp).await
-    }
-
     /// Serves `/metrics`, `/live` and `/ready` at `listener`. Call this first, so that probes are answered during a recovery.
     ///
     /// # Errors
@@ -122,7 +117,9 @@ mod tests {
         let world = World::real();
         let taken = world.net.bind("127.0.0.1", 0).await.expect("bound");
         let address = HostPort { host: "127.0.0.1".to_owned(), port: taken.local_addr().expect("bound").port() };
-        let started = MetricsExporter::start(&world, Some(&address), &OtlpConfig::default()).await;
+        let started =
+            MetricsExporter::start_secured(&world, Some(&address), &MetricsSecurity::default(), &OtlpConfig::default())
+                .await;
         let error = started.err().expect("taken").to_string();
         assert!(error.contains("odradek.metrics.listener") && error.contains(&address.to_string()), "{error}");
     }

@@ -71,7 +71,7 @@ impl ScrapeGuard {
             Ok((socket, _)) => Some((socket, ScraperProof::Tls)),
             Err(error) => {
                 tracing::warn!(
-                    event = "tls.handshake_failed", recurring = error.kind.name(), listener = LISTENER, %peer,
+                    event = "tls.handshake_failed", recurring = error.cause(), listener = LISTENER, %peer,
                     reason = %error, remedy = error.remedy(), "a TLS handshake failed"
                 );
                 None
