@@ -6,6 +6,7 @@ The user admin may do everything, alice may describe the cluster, and bob may no
 import base64
 import sys
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import grpc
@@ -45,8 +46,8 @@ def main(authority: bytes, controllers: list[str]) -> None:
         (None, "UNAUTHENTICATED", "UNAUTHENTICATED"),
     ]:
         with connect(authority, controllers, login) as channel:
-            admin, request = admin_pb2_grpc.AdminServiceStub(channel), pb.CreateTopicRequest(name="from-python")
-            assert code_of(lambda: admin.CreateTopic(request, timeout=30)) == creation, login
+            create = admin_pb2_grpc.AdminServiceStub(channel).CreateTopic
+            assert code_of(partial(create, pb.CreateTopicRequest(name="from-python"), timeout=30)) == creation, login
             assert code_of(ProtoReflectionDescriptorDatabase(channel).get_services) == reflection, login
             health = health_pb2_grpc.HealthStub(channel).Check(health_pb2.HealthCheckRequest(), timeout=30)
             assert health.status == health_pb2.HealthCheckResponse.SERVING, login

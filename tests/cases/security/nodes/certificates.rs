@@ -44,7 +44,9 @@ fn nodes_speak_only_for_themselves_and_operators_log_in() {
         for node in [active, cluster.broker(1)] {
             metrics_need_a_proof_and_probes_none(cluster, node)?;
         }
-        the_quorum_fails_over_beside_silent_connections(cluster, active)
+        let standby = cluster.controllers().find(|node| node.id != active.id).context("a standby")?;
+        a_renewed_certificate_needs_no_restart(cluster, standby)?;
+        the_quorum_fails_over_beside_silent_connections(cluster, active, standby)
     });
 }
 
@@ -228,20 +230,32 @@ fn metrics_need_a_proof_and_probes_none(cluster: &Cluster, node: &Node) -> anyho
 }
 
 /// A standby's table of unauthenticated connections is full when the other nodes have to connect to it.
-fn the_quorum_fails_over_beside_silent_connections(cluster: &Cluster, active: &Node) -> anyhow::Result<()> {
-    let standby = cluster.controllers().find(|node| node.id != active.id).context("a standby")?;
+fn the_quorum_fails_over_beside_silent_connections(
+    cluster: &Cluster,
+    active: &Node,
+    standby: &Node,
+) -> anyhow::Result<()> {
     let silent = (0..600).map(|_| TcpStream::connect(&standby.address)).collect::<Result<Vec<_>, _>>()?;
     wait_logged(standby, &["listener.unauthenticated", "too many connections"])?;
     active.kill()?;
     create_topic(cluster, |node| TestCaller::certified(cluster, node, "admin"), "after-failover")?;
     drop(silent);
+    Ok(())
+}
 
-    // A renewed certificate takes effect without a restart. This one shows itself by its lack of the host.
-    let renewed = Holder::node(NodeName { kind: NodeKind::Controller, id: standby.id }, &["localhost"]);
-    cluster.secured().issue(&standby.name, &renewed)?;
-    let admin = TestCaller::certified(cluster, standby, "admin");
-    wait_for("the new certificate", LIMIT, || {
-        Ok(admin.ask_in(AdminVersion::V2, QuorumStatusRequest { local: true }).err().as_ref().and_then(grpc::refusal))
-    })
-    .map(drop)
+fn a_renewed_certificate_needs_no_restart(cluster: &Cluster, controller: &Node) -> anyhow::Result<()> {
+    let caller = TestCaller::anonymous(cluster, controller);
+    let serial = || {
+        block_on(async {
+            let (world, HostPort { host, port }) = (caller.world().await, &caller.address);
+            let (tls, socket) =
+                (world.dialers.controllers.tls().context("TLS")?, world.net.connect(host, *port).await?);
+            let (_, peer) = tls.connect(&world, socket, host, LIMIT).await?;
+            anyhow::Ok(peer.certificate.context("a certificate")?.serial.clone())
+        })
+    };
+    let former = serial()?;
+    let node = NodeName { kind: NodeKind::Controller, id: controller.id };
+    cluster.secured().issue(&controller.name, &Holder::node(node, &["127.0.0.1", "localhost"]))?;
+    wait_for("the new certificate", LIMIT, || Ok((serial()? != former).then_some(())))
 }

@@ -77,6 +77,7 @@ fn controllers_change_from_plaintext_to_tls_one_by_one() {
     let spec = Spec::new(3, 0).secured(Security::beside_plaintext().without_authorizer());
     spec.set("controller.quorum.election.timeout.ms", 500).run(|cluster| {
         let secured = cluster.secured();
+        cluster.active_controller()?;
         let rounds = [
             "listener.name.controller.ssl.keystore.type=PEM\nlistener.name.controller.ssl.keystore.location=STORE\n\
              listener.name.controller.ssl.client.auth=required\nssl.truststore.type=PEM\nssl.truststore.location=TRUST\n",
