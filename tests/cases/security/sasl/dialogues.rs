@@ -184,6 +184,8 @@ impl Dialogue {
         let (error, bytes) = (name(response.error_code), without_random_parts(&response.auth_bytes));
         write!(self.text, "  SaslAuthenticate {error} {bytes:?}")?;
         match (response.error_message.filter(|message| !message.is_empty()), response.session_lifetime_ms) {
+            // This text differs from Kafka's, because listeners without SASL send it too.
+            _ if response.error_code == ErrorCode::IllegalSaslState.code() => writeln!(self.text)?,
             (Some(message), _) => writeln!(self.text, " {message}")?,
             (None, lifetime) if lifetime > HOUR_MS => writeln!(self.text, " for the token's lifetime")?,
             (None, lifetime) => writeln!(self.text, " for {lifetime} ms")?,
