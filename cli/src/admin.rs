@@ -126,6 +126,13 @@ impl Admin {
                     self.active = Some(target);
                     return Ok(response);
                 }
+                // HTTP/2 reads a TLS alert as a broken frame.
+                Ok(Err(status)) if status.code() == Code::Internal && trailer(&status, ERROR_TRAILER).is_none() => {
+                    match self.world.dialers.controllers.diagnose(&self.world, &target.host, target.port).await {
+                        Some(refusal) => CallFailure::Refused((&refusal).into()),
+                        None => failure(&target, subject, &status),
+                    }
+                }
                 Ok(Err(status)) => failure(&target, subject, &status),
                 Err(elapsed) => CallFailure::Later { reason: format!("{target}: {elapsed}"), in_doubt: true },
             };

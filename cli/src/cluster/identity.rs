@@ -151,7 +151,7 @@ impl BrokerClient {
     }
 
     /// The cluster's id, and those of these configs that the connected broker reveals.
-    pub async fn own_configs(&mut self, names: &[&str]) -> Result<(String, BTreeMap<String, String>), CliError> {
+    async fn own_configs(&mut self, names: &[&str]) -> Result<(String, BTreeMap<String, String>), CliError> {
         let metadata = self.metadata(Some(&[])).await?;
         // The connected broker's id is unknown. It describes itself and refuses the other ids.
         let ids = metadata.brokers.iter().map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string()));

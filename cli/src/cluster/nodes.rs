@@ -18,10 +18,18 @@ impl ClusterCall for proto::ListBrokersRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, CliError> {
         let image = super::image::read(brokers, &[]).await?;
         let lists_fenced = brokers.serves(ApiKey::DescribeCluster, super::image::WITH_FENCED).await?;
+        // Metadata has only the listener of this connection, and not its name.
+        let dialer = &brokers.world.dialers.brokers;
+        let protocol = match (dialer.has_login(), dialer.has_tls()) {
+            (false, false) => "PLAINTEXT",
+            (false, true) => "SSL",
+            (true, false) => "SASL_PLAINTEXT",
+            (true, true) => "SASL_SSL",
+        };
         let described = image.brokers().map(|broker| proto::BrokerDescription {
             broker_id: broker.id.0,
             broker_epoch: -1,
-            endpoints: broker.endpoints.iter().map(ToString::to_string).collect(),
+            endpoints: broker.endpoints.iter().map(|one| one.to_string().replacen("PLAINTEXT", protocol, 1)).collect(),
             rack: broker.rack.clone(),
             fenced: broker.fenced,
             ..Default::default()

@@ -6,7 +6,7 @@ use super::Context;
 use super::report::ReportCommand;
 use crate::args::{
     AclCommand, BrokerCommand, Command, ConfigCommand, ConfigOwner, ConfigOwnerKind, GroupCommand, PerfCommand,
-    QuorumCommand, QuotaCommand, RecordsCommand, TokenCommand, TopicCommand, TxnCommand, UserCommand,
+    QuorumCommand, QuotaCommand, ReassignCommand, RecordsCommand, TokenCommand, TopicCommand, TxnCommand, UserCommand,
 };
 use crate::error::{CliError, Denial};
 use crate::output::quote;
@@ -71,7 +71,9 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Txn(TxnCommand::Abort(abort)) => {
             format!("--operation alter,read --cluster {}", topics([&abort.topic]))
         }
-        Command::Undo(_) => "--operation describe,alter-configs,read --cluster --topic TOPIC --group GROUP".to_owned(),
+        Command::Undo(undo) if undo.execute => {
+            "--operation describe,alter-configs,read --cluster --topic TOPIC --group GROUP".to_owned()
+        }
         Command::Broker(BrokerCommand::List | BrokerCommand::Describe { .. } | BrokerCommand::LogDirs { .. })
         | Command::Broker(BrokerCommand::Wait { .. })
         | Command::Quorum(QuorumCommand::Status | QuorumCommand::Features { set: None, .. })
@@ -83,9 +85,11 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
         Command::Quota(_) => cluster("alter-configs"),
         Command::Report(ReportCommand::LogLevel(_)) => cluster("describe,alter-configs"),
-        Command::Broker(_) | Command::Elect(_) | Command::Reassign(_) => {
-            "--operation alter,alter-configs --cluster --topic '*'".to_owned()
+        Command::Reassign(ReassignCommand::Plan(_) | ReassignCommand::List { .. } | ReassignCommand::Watch { .. }) => {
+            "--observer --cluster --topic '*'".to_owned()
         }
+        Command::Elect(_) => "--operation alter --cluster".to_owned(),
+        Command::Broker(_) | Command::Reassign(_) => "--operation alter,alter-configs --cluster --topic '*'".to_owned(),
         Command::Token(TokenCommand::Create(create)) => {
             format!("--operation create-tokens {}", named("user-principal", &create.owner))
         }

@@ -60,8 +60,9 @@ async fn create(context: &Context, command: TopicCreateArgs) -> Result<(), CliEr
         Ok(answer) => TopicCreationReport {
             topic,
             topic_id: Some(answer.topic_id),
-            partitions: Some(answer.partitions),
-            replication_factor: Some(answer.replication_factor),
+            // The cluster returns -1 to a user without DESCRIBE_CONFIGS.
+            partitions: Some(answer.partitions).filter(|count| *count >= 0),
+            replication_factor: Some(answer.replication_factor).filter(|count| *count >= 0),
             created: !command.validate_only,
         },
         // An earlier attempt, whose response was lost, may have created the topic.
@@ -84,6 +85,7 @@ async fn create(context: &Context, command: TopicCreateArgs) -> Result<(), CliEr
         ),
         (true, None) => format!("topic {} is created", created.topic),
         (false, Some(partitions)) => format!("topic {} could be created with {partitions} partitions", created.topic),
+        (false, None) if created.topic_id.is_some() => format!("topic {} could be created", created.topic),
         (false, None) => format!("topic {} exists already", created.topic),
     })
 }

@@ -73,7 +73,13 @@ fn one_command_starts_a_secure_cluster_for_all_commands() -> anyhow::Result<()> 
     secrets_stay_private(&cluster, &printed).context("secrets")?;
     // The cluster remembers that it is secure, and a later broker gets a certificate.
     cluster.run(&format!("up --brokers 2 {quick}"))?;
-    types(operator, &[("status", 0, "all data is safe; 2 brokers, 1 controller")])?;
+    types(
+        operator,
+        &[
+            ("status", 0, "all data is safe; 2 brokers, 1 controller"),
+            ("acl check admin --operation all --cluster", 0, "in super.users"),
+        ],
+    )?;
     everyday::refusals(&cluster).context("refusals")?;
     everyday::few_rights(operator).context("few rights")?;
     everyday::report(&cluster).context("report")?;

@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use odradek_common::security::{AclBinding, Identity, Operation};
 use odradek_metadata::acls::{AclIndex, AclPolicy, Caller, Verdict};
+use odradek_node::diagnostics::NodeQuery;
+use odradek_wire::{DescribeClusterRequest, own};
 use serde::Serialize;
 
 use super::rights::{self, ResourcePattern};
@@ -44,7 +46,7 @@ pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: Acl
     let wanted = rights::expand(&command.rights, &command.resources)?;
     let (all, mut index, mut caveats) = (acls::list(brokers).await?, AclIndex::default(), Vec::new());
     all.iter().for_each(|acl| index.insert(acl));
-    let policy = policy(brokers).await.unwrap_or_else(|| {
+    let policy = policy(brokers, &command.principal).await.unwrap_or_else(|| {
         caveats.push(format!("The broker does not reveal {SUPER_USERS} and {IS_OPEN}; their defaults are assumed."));
         AclPolicy::default()
     });
@@ -74,14 +76,20 @@ pub async fn execute(context: &Context, brokers: &mut BrokerClient, command: Acl
     if allowed { Ok(()) } else { Err(CliError::reported()) }
 }
 
-/// Apache Kafka hides both settings.
-async fn policy(brokers: &mut BrokerClient) -> Option<AclPolicy> {
-    let (_, configs) =
-        brokers.own_configs(&[SUPER_USERS, IS_OPEN]).await.ok().filter(|(_, configs)| !configs.is_empty())?;
-    let users = configs.get(SUPER_USERS).into_iter().flat_map(|list| list.split(';'));
-    Some(AclPolicy {
-        super_users: users.map(|user| user.trim().to_owned()).collect(),
-        is_open_without_acls: configs.get(IS_OPEN).is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
+/// The settings as far as they concern this principal. DescribeConfigs hides both, so they come from the diagnostics of Odradek's
+/// brokers, which need ALTER on the cluster.
+async fn policy(brokers: &mut BrokerClient, principal: &str) -> Option<AclPolicy> {
+    let request =
+        DescribeClusterRequest { unknown_tagged_fields: vec![NodeQuery::Settings.field()], ..Default::default() };
+    let response = brokers.call((0, 2), &request).await.ok()?;
+    let settings = std::str::from_utf8(own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS)?).ok()?;
+    let value = |name| settings.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_default();
+    let (super_users, is_open) = (value(SUPER_USERS), value(IS_OPEN));
+    let is_super_user = super_users.split(';').any(|user| user.trim() == principal.escape_debug().to_string());
+    // The values of config providers are not revealed.
+    (!super_users.contains("${") && !is_open.contains("${")).then(|| AclPolicy {
+        super_users: is_super_user.then(|| principal.to_owned()).into_iter().collect(),
+        is_open_without_acls: is_open.trim().eq_ignore_ascii_case("true"),
     })
 }
 

@@ -64,6 +64,7 @@ pub fn few_rights(operator: &Operator) -> anyhow::Result<()> {
             (&format!("group lag {few}"), 0, "no "),
             (&format!("top --once --interval 100ms {few}"), 0, "only permitted topics"),
             (&format!("wait {few}"), 0, ""),
+            (&format!("broker list {few}"), 0, "SASL_SSL://127.0.0.1:"),
         ],
     )?;
     operator.prints("odradek __complete fish -- odradek --command-config few.properties consume ord", "")?;
