@@ -36,7 +36,9 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
         cluster.secured().issue("broker-1", &Holder::server("broker-1", &["127.0.0.1"]))?;
         cluster.format()
     };
-    Spec::new(1, 1).secured(Security::beside_plaintext()).run_prepared(prepare, |cluster| {
+    // With the default of 50, a connect to a busy broker waits for the kernel's retry after a second.
+    let spec = Spec::new(1, 1).secured(Security::beside_plaintext()).set_broker(1, "socket.listen.backlog.size", 4096);
+    spec.run_prepared(prepare, |cluster| {
         let (secured, broker) = (cluster.secured(), cluster.broker(1));
         let address = secured.address(1, SecurityProtocol::Ssl);
         let admin = client(&secured.authority_file(), Some(secured.key_store("admin")));
@@ -60,8 +62,8 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
         for mut stream in half_open {
             ensure!(stream.read(&mut [0])? == 0, "the broker closes a stalled handshake");
         }
-        wait_logged(broker, &["event=tls.handshake_failed", "peer=127.0.0.1:", "did not finish within"])?;
-        let lines = broker.log_text().matches("event=tls.handshake_failed").count();
+        wait_logged(broker, &[" tls.handshake_failed: ", "peer=127.0.0.1:", "did not finish within"])?;
+        let lines = broker.log_text().matches(" tls.handshake_failed: ").count();
         ensure!(lines < 50, "{count} failures took {lines} lines");
         Ok(())
     });
@@ -138,17 +140,17 @@ fn bad_certificates_are_refused(cluster: &Cluster, address: &str) -> anyhow::Res
     ] {
         let found = outcome(address, &with(issued)?);
         ensure!(found.contains("refuses this side's certificate"), "{reason}: {found}");
-        wait_logged(broker, &["event=tls.handshake_failed", "listener=SSL", "peer=127.0.0.1:", reason])?;
+        wait_logged(broker, &[" tls.handshake_failed: ", "listener=SSL", "peer=127.0.0.1:", reason])?;
     }
     let found = outcome(address, &client(&secured.authority_file(), None));
     ensure!(found.contains("requires a client certificate"), "{found}");
-    wait_logged(broker, &["event=tls.handshake_failed", "peer=127.0.0.1:", "sent no certificate"])?;
+    wait_logged(broker, &[" tls.handshake_failed: ", "peer=127.0.0.1:", "sent no certificate"])?;
 
     let other_host = address.replace("127.0.0.1", "localhost");
     let good = with(secured.authority().issue(&admin, valid)?)?;
     let found = outcome(&other_host, &good);
     ensure!(found.contains("is not valid for the host"), "{found}");
-    wait_logged(broker, &["event=tls.handshake_failed", "peer=127.0.0.1:", "refuses this side's certificate"])?;
+    wait_logged(broker, &[" tls.handshake_failed: ", "peer=127.0.0.1:", "refuses this side's certificate"])?;
     let lax = TlsSettings { verifies_host: false, ..good };
     ensure!(outcome(&other_host, &lax) == "super user", "an empty algorithm turns the check of the host off");
     fs::write(dir.join("foreign.pem"), foreign.certificate_pem())?;
@@ -168,7 +170,7 @@ fn other_bytes_are_refused(cluster: &Cluster, address: &str) -> anyhow::Result<(
         ensure!(answer.len() == 7 && answer[0] == 21, "{reason}: an alert, not {answer:?}");
         let peer = format!("peer={}", stream.local_addr()?);
         drop(stream);
-        wait_logged(cluster.broker(1), &["event=tls.handshake_failed", &peer, reason])?;
+        wait_logged(cluster.broker(1), &[" tls.handshake_failed: ", &peer, reason])?;
     }
     Ok(())
 }

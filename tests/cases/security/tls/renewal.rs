@@ -95,12 +95,12 @@ fn by_file(cluster: &Cluster) -> anyhow::Result<()> {
     let (broker, file) = (cluster.broker(1), cluster.secured().key_store("broker-1"));
     let renewed = key_store(cluster, &broker_names()?, 10)?;
     fs::write(&file, &renewed[..renewed.len() - 200])?;
-    wait_logged(broker, &["event=tls.store_unusable", "listener=SSL", "broker-1.pem", "incomplete"])?;
+    wait_logged(broker, &[" tls.store_unusable: ", "listener=SSL", "broker-1.pem", "incomplete"])?;
     ensure!(served_days(cluster)? == 365.0, "a half-written file changes nothing");
     fs::write(&file, renewed)?;
     wait_served(cluster, 10.0)?;
-    wait_logged(broker, &["event=tls.reloaded", "listener=SSL"])?;
-    wait_logged(broker, &["event=tls.certificate_expiring", "listener=SSL", "expires in 10.0 days"])?;
+    wait_logged(broker, &[" tls.reloaded: ", "listener=SSL"])?;
+    wait_logged(broker, &[" tls.certificate_expiring: ", "listener=SSL", "expires in 10.0 days"])?;
     ensure!(days_in_metrics(cluster, "key")? == 10.0);
 
     // Kubernetes points a link at a new directory.
@@ -117,7 +117,7 @@ fn by_file(cluster: &Cluster) -> anyhow::Result<()> {
         }
         wait_served(cluster, days as f64)?;
     }
-    wait_logged(broker, &["event=tls.certificate_expiring", "state=ended"])
+    wait_logged(broker, &[" tls.certificate_expiring: ", "state=ended"])
 }
 
 fn by_configs(cluster: &Cluster) -> anyhow::Result<()> {

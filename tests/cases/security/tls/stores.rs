@@ -106,7 +106,7 @@ fn each_listener_has_its_own_stores_rules_versions_and_suites() {
                 ensure!(found.contains(expected), "{address} {settings:?}: {found}");
             }
             ensure!(!outcome(&pkcs12, &with("v1.pem")).ends_with("user"), "a subject without a rule is refused");
-            super::wait_logged(cluster.broker(1), &["event=tls.handshake_failed", "PKCS12", "CN=localhost"])?;
+            super::wait_logged(cluster.broker(1), &[" tls.handshake_failed: ", "PKCS12", "CN=localhost"])?;
             openssl_updates_its_keys(cluster, &inline)?;
             java_uses_the_classic_stores(cluster, &jks)?;
             ensure!(!cluster.broker(1).log_text().contains("-secret"), "a password is in the log");
