@@ -26,7 +26,7 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         };
         odradek("topic create orders --replication-factor 1")?;
         odradek("topic create salaries --replication-factor 1")?;
-        odradek("perf produce orders --records 3")?;
+        odradek("perf produce orders --records 3 --record-bytes 10")?;
         odradek("acl grant alice --consumer --topic orders --group billing")?;
         let console = Console::start_at(cluster.bootstrap(), &["--command-config", &settings, "--interval", "100ms"])?;
 
