@@ -104,7 +104,7 @@ impl ListenerGate {
             Err(error) => {
                 self.counters().failed.increment();
                 tracing::warn!(
-                    event = "tls.handshake_failed", recurring = format_args!("{listener} {}", error.kind.name()), listener,
+                    event = "tls.handshake_failed", recurring = format_args!("{listener} {}", error.cause()), listener,
                     %peer, reason = %error, remedy = error.remedy(), "TLS handshakes fail on the listener {listener}"
                 );
             }
