@@ -95,6 +95,13 @@ impl LoginPlan {
         Self(both.chain([(Login::certificate("alice"), true)]).collect())
     }
 
+    /// For a client that takes the server's report of an invalid token for a success (RFC 7628, 3.2.2). It sees only that its
+    /// connection closes, on Apache Kafka too.
+    fn without_wrong_jwt(mut self) -> Self {
+        self.0.retain(|(login, is_right)| *is_right || login.mechanism != Some(SaslMechanism::OAuthBearer));
+        self
+    }
+
     /// The plan as the programs in Python, JavaScript and Go read it.
     fn file(&self, cluster: &Cluster, name: &str) -> anyhow::Result<PathBuf> {
         let secured = cluster.secured();
@@ -174,6 +181,7 @@ fn every_client_logs_in_with_each_of_its_mechanisms() {
         let mut outcomes = Vec::new();
         for (name, command, has_tokens) in clients {
             let (Some(mut command), plan) = (command, LoginPlan::new(has_tokens.then_some(&token))) else { continue };
+            let plan = if matches!(name, "aiokafka" | "KafkaJS") { plan.without_wrong_jwt() } else { plan };
             command.arg(plan.file(cluster, name)?);
             outcomes.push(plan.check(command).context(name));
         }

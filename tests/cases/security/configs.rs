@@ -183,7 +183,7 @@ fn all_outputs(cluster: &Cluster, metrics_port: u16) -> anyhow::Result<String> {
     let controller = &cluster.controllers().next().context("a controller")?.address;
     let dir = cluster.broker(1).dir.parent().context("the cluster's directory")?;
     for (line, expected) in [
-        ("config list broker/1".to_owned(), JAAS),
+        ("config get broker/1".to_owned(), JAAS),
         ("changes --output json".to_owned(), JAAS),
         (format!("report {} --collect-seconds 20 --dir {}", report.display(), dir.display()), "r.tar.gz"),
     ] {

@@ -48,6 +48,19 @@ class Refused(Exception):
     """The client has reported its error of authentication."""
 
 
+class RefusalWatch(logging.Handler):
+    """Raises `Refused` at once. kafka-python and aiokafka only log the reason of a failed bootstrap."""
+
+    def __init__(self, logger: str, error: type[Exception]) -> None:
+        super().__init__()
+        self.error = error
+        logging.getLogger(logger).handlers = [self]
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if "bootstrap" in record.funcName and any(isinstance(it, self.error) for it in record.args or ()):
+            raise Refused
+
+
 def with_kafka_python(login: Login, value: bytes) -> bytes:
     from kafka import KafkaConsumer, KafkaProducer, TopicPartition
     from kafka.errors import SaslAuthenticationFailedError
@@ -58,11 +71,9 @@ def with_kafka_python(login: Login, value: bytes) -> bytes:
             return login.password
 
     settings = {**login.common_settings(), "sasl_oauth_token_provider": Tokens()}
-    try:
-        producer = KafkaProducer(**settings)
-        offset = producer.send(login.topic, value, partition=0).get(LIMIT_S).offset
-    except SaslAuthenticationFailedError as error:
-        raise Refused from error
+    RefusalWatch("kafka", SaslAuthenticationFailedError)
+    producer = KafkaProducer(**settings)
+    offset = producer.send(login.topic, value, partition=0).get(LIMIT_S).offset
     producer.close()
     consumer = KafkaConsumer(**settings, consumer_timeout_ms=LIMIT_S * 1000, fetch_max_wait_ms=50)
     partition = TopicPartition(login.topic, 0)
@@ -76,31 +87,18 @@ def with_kafka_python(login: Login, value: bytes) -> bytes:
 async def with_aiokafka(login: Login, value: bytes) -> bytes:
     from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
     from aiokafka.abc import AbstractTokenProvider
-    from aiokafka.errors import KafkaConnectionError, SaslAuthenticationFailed
+    from aiokafka.errors import SaslAuthenticationFailed
 
     class Tokens(AbstractTokenProvider):
         async def token(self) -> str:
             return login.password
 
-    class Errors(logging.Handler):
-        """aiokafka logs the reason of a failed bootstrap, and raises a general error."""
-
-        is_refused = False
-
-        def emit(self, record: logging.LogRecord) -> None:
-            self.is_refused |= any(isinstance(argument, SaslAuthenticationFailed) for argument in record.args or ())
-
-    errors = Errors()
-    logging.getLogger("aiokafka").handlers = [errors]
+    RefusalWatch("aiokafka", SaslAuthenticationFailed)
     settings = {**login.common_settings(), "sasl_oauth_token_provider": Tokens()}
     producer = AIOKafkaProducer(**settings)
     try:
         await producer.start()
         offset = (await producer.send_and_wait(login.topic, value, partition=0)).offset
-    except (KafkaConnectionError, SaslAuthenticationFailed) as error:
-        if errors.is_refused or isinstance(error, SaslAuthenticationFailed):
-            raise Refused from error
-        raise
     finally:
         await producer.stop()
     async with AIOKafkaConsumer(**settings, fetch_max_wait_ms=50) as consumer:
@@ -137,7 +135,7 @@ def with_librdkafka(login: Login, value: bytes) -> bytes:
             raise TimeoutError(errors)
     if reports[0].error():
         raise KafkaException(reports[0].error())
-    consumer = Consumer({**settings, "group.id": login.topic, "enable.auto.commit": False, "fetch.wait.max.ms": 50})
+    consumer = Consumer({**settings, "group.id": f"{login.topic}-librdkafka", "enable.auto.commit": False, "fetch.wait.max.ms": 50})
     consumer.assign([TopicPartition(login.topic, 0, reports[0].offset())])
     message = consumer.poll(LIMIT_S)
     consumer.close()
