@@ -206,7 +206,11 @@ const BROKER: &[SupportRow] = &[
     ("authorizer.class.name", Honoured, "Kafka's StandardAuthorizer, or empty to allow every request."),
     ("super.users", Honoured, "The principals that may do everything, separated by semicolons."),
     ("allow.everyone.if.no.acl.found", Honoured, "Whether a resource without ACLs is open to everybody."),
-    ("early.start.listeners", Honoured, "The listeners that serve super users before the ACLs are loaded."),
+    (
+        "early.start.listeners",
+        WithoutEffect("no listener serves before the ACLs are loaded"),
+        "The listeners that serve super users before the ACLs are loaded.",
+    ),
     (
         "config.providers",
         Honoured,

@@ -15,7 +15,8 @@ pub(super) fn stray_lines(properties: &Properties) -> impl Iterator<Item = &Prop
     let mut follows_secret = false;
     properties.entries().iter().filter(move |entry| {
         let is_name = entry.name.contains('.') && !entry.name.contains(['"', '\'', ';']);
-        let is_stray = follows_secret && !is_name && entry.position.line.is_some();
+        let is_known = || dynamic_definition(&entry.name).is_some();
+        let is_stray = follows_secret && !is_name && !is_known() && entry.position.line.is_some();
         follows_secret = is_stray || is_password(&entry.name);
         is_stray
     })

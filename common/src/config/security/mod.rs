@@ -122,7 +122,6 @@ impl SecurityConfig {
         "authorizer.class.name",
         "config.providers",
         "connection.failed.authentication.delay.ms",
-        "early.start.listeners",
         "odradek.controller.plaintext.enable",
         "odradek.metrics.password",
         "odradek.metrics.ssl.enable",

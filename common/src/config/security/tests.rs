@@ -333,7 +333,8 @@ fn clients_obtain_tokens_in_each_of_kafkas_ways() {
 #[test]
 fn no_warning_shows_a_part_of_a_secret() {
     let (_, warnings) =
-        broker("PLAINTEXT", "ssl.keystore.key=-----BEGIN\nMIIs3cret\nAAs3cret==\nnum.partitions=2").expect("valid");
+        broker("PLAINTEXT", "ssl.keystore.key=-----BEGIN\nMIIs3cret\nAAs3cret==\nlisteners=PLAINTEXT://:3")
+            .expect("valid");
     assert_eq!(warnings.matches("lack a backslash").count(), 2, "{warnings}");
     let load = |set: &str| BrokerConfig::load("node.id=1\ncontroller.quorum.voters=9@c:1", "f", &[set.to_owned()]);
     let (_, warnings) = load("delegation.token.secret.key=s3cret").expect("valid");
