@@ -123,7 +123,7 @@ fn check(subject: &str, code: i16) -> Result<(), CliError> {
         ErrorCode::DelegationTokenRequestNotAllowed => {
             "this needs a login by password, certificate or OAuth; a token or an anonymous connection is not enough"
         }
-        ErrorCode::DelegationTokenOwnerMismatch => "only its owner, its requester and its renewers may change a token",
+        ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
         ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",
         ErrorCode::DelegationTokenNotFound => "there is no such token",
         _ => return super::client::check(subject, code, None),

@@ -140,7 +140,8 @@ fn tokens(operator: &Operator) -> anyhow::Result<()> {
             ("token list --command-config carol.properties", 0, id),
             (&format!("token renew {id} --for 1h --command-config carol.properties"), 0, "expires at"),
             ("token expire unknown", 4, "no token"),
-            (&format!("token expire {id}"), 0, "has expired"),
+            (&format!("token expire {id}"), 1, "only its owner and its renewers"),
+            (&format!("token expire {id} --command-config carol.properties"), 0, "has expired"),
         ],
     )?;
     sees(operator, "topic list --command-config job.properties", 1, "job.properties")
