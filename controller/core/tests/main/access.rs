@@ -19,6 +19,7 @@ use odradek_metadata::{acl_record, quota_record};
 use odradek_wire::create_partitions_request::CreatePartitionsTopic;
 use odradek_wire::create_topics_request::CreatableTopic;
 use odradek_wire::delete_topics_request::DeleteTopicState;
+use odradek_wire::elect_leaders_request::TopicPartitions;
 use odradek_wire::incremental_alter_configs_request::AlterConfigsResource;
 use odradek_wire::{
     AlterPartitionReassignmentsRequest, CreatePartitionsRequest, CreateTopicsRequest, Decoder, DeleteTopicsRequest,
@@ -159,6 +160,9 @@ fn the_controller_checks_the_requests_that_brokers_check_too() {
     let mut bench = Bench::new();
     let refused = ClusterAuthorizationFailed.code();
     assert_eq!(bench.send(2, ElectLeadersRequest::default()).error_code, refused);
+    let topic_partitions = Some(vec![TopicPartitions { partitions: vec![0], ..Default::default() }]);
+    let elected = bench.send(0, ElectLeadersRequest { topic_partitions, ..Default::default() });
+    assert_eq!(elected.replica_election_results[0].partition_result[0].error_code, refused);
     assert_eq!(bench.send(1, AlterPartitionReassignmentsRequest::default()).error_code, refused);
     assert_eq!(bench.send(0, ListPartitionReassignmentsRequest::default()).error_code, refused);
     assert_eq!(bench.send(2, UpdateFeaturesRequest::default()).error_code, refused);

@@ -5,7 +5,7 @@
 //! are compared in every trial. A refusal is compared in all its fields but the messages, so that it cannot reveal more than
 //! Kafka's.
 
-use std::fs;
+use std::{fs, thread};
 
 use anyhow::{Context, ensure};
 use odradek_common::ErrorCode;
@@ -237,9 +237,14 @@ fn every_api_needs_the_permissions_that_it_needs_in_kafka() {
     ];
     let spec = properties.iter().fold(Spec::new(1, 1), |spec, (name, value)| spec.set(name, value));
     spec.secured(security.clone()).run(|cluster| {
-        let ours = run(cluster.secured(), &rows).context("Odradek")?;
-        let kafka = KafkaNode::start_secured(&tools, security, &properties)?;
-        let theirs = run(kafka.secured(), &rows).context("Apache Kafka")?;
+        let (ours, theirs) = thread::scope(|scope| {
+            let (secured, rows) = (cluster.secured(), &rows);
+            let ours = scope.spawn(move || run(secured, rows));
+            let kafka = KafkaNode::start_secured(&tools, security, &properties);
+            let theirs = kafka.and_then(|kafka| run(kafka.secured(), rows));
+            (ours.join().expect("no panic"), theirs)
+        });
+        let (ours, theirs) = (ours.context("Odradek")?, theirs.context("Apache Kafka")?);
         let (mut problems, mut compared) = (Vec::new(), 0);
         for (index, row) in rows.iter().enumerate() {
             let (ours, theirs, trials) = (&ours[index], &theirs[index], row.trials(index));

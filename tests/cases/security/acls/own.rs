@@ -24,6 +24,7 @@ use prost::Message as _;
 
 use super::requests::{Target, with};
 use super::{LIMIT, UserConnection, acl, errors_of};
+use crate::metrics::wait_value;
 
 /// With this many partitions, the responses that list all topics are shared.
 const MANY_PARTITIONS: i32 = 501;
@@ -51,6 +52,7 @@ fn a_broker_keeps_its_secrets_also_before_a_controller_without_an_authorizer() {
     let spec = with_small_topics(Spec::new(1, 1))
         .set("auto.create.topics.enable", true)
         .set("group.consumer.assignment.interval.ms", 0)
+        .set_broker(1, "odradek.metrics.listener", "127.0.0.1:0")
         .set_broker(1, "authorizer.class.name", STANDARD_AUTHORIZER)
         .set_broker(1, "super.users", "User:admin;User:ANONYMOUS");
     spec.secured(Security::beside_plaintext().without_authorizer()).run(|cluster| {
@@ -61,7 +63,8 @@ fn a_broker_keeps_its_secrets_also_before_a_controller_without_an_authorizer() {
         an_expression_matches_only_visible_topics(users)?;
         own_fields_show_only_visible_topics(users)?;
         shared_responses_are_not_shared_between_users(users)?;
-        mutations_are_throttled(users)
+        mutations_are_throttled(users)?;
+        a_flood_of_denials_is_counted(cluster, users)
     });
 }
 
@@ -185,6 +188,22 @@ fn mutations_are_throttled(Users { admin, alice, .. }: &mut Users) -> anyhow::Re
     let response = alice.call(7, &Target::named("alice-4").create(1))?;
     assert_eq!(errors_of(&response, 7), [ThrottlingQuotaExceeded]);
     assert!(response.throttle_time_ms > 0);
+    Ok(())
+}
+
+/// Stops the broker, which then writes its open counts.
+fn a_flood_of_denials_is_counted(cluster: &Cluster, Users { bob, .. }: &mut Users) -> anyhow::Result<()> {
+    const DENIALS: usize = 3_000;
+    let groups = (0..DENIALS).map(|number| format!("flood-{number}").into()).collect();
+    assert_eq!(bob.errors(5, &with!(DescribeGroupsRequest { groups }))?.len(), DENIALS);
+    let broker = cluster.broker(1);
+    wait_value(broker, r#"odradek_authorizer_denials_total{resource_type="group"}"#, DENIALS as f64)?;
+    broker.stop()?;
+    let log = broker.log_text();
+    let times = |line: &str| line.split(' ').find_map(|field| field.strip_prefix("times=")?.parse().ok()).unwrap_or(1);
+    let counts: Vec<usize> = log.lines().filter(|line| line.contains("GROUP:flood-")).map(times).collect();
+    assert!((500..2_000).contains(&counts.len()), "{} lines", counts.len());
+    assert_eq!(counts.iter().sum::<usize>(), DENIALS);
     Ok(())
 }
 

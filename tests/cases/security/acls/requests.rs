@@ -90,7 +90,7 @@ impl Target {
     }
 
     pub fn init_transactions(&self) -> InitProducerIdRequest {
-        with!(InitProducerIdRequest { transactional_id: Some(self.name()), transaction_timeout_ms: 60_000 })
+        with!(InitProducerIdRequest { transactional_id: Some(self.name()), transaction_timeout_ms: 600_000 })
     }
 
     /// Joins the consumer group, with a subscription of the topic.

@@ -112,7 +112,8 @@ fn topics() -> Vec<Row> {
     let by_id = move |t: &Target| delete(None, t.id);
     vec![
         Row::new(&[2, 7], &[(Create, Topic)], create).after(Preparation::Nothing),
-        Row::new(&[7], &[(Create, Cluster)], create).after(Preparation::Nothing),
+        // Version 7 would return the new topic's random id.
+        Row::new(&[6], &[(Create, Cluster)], create).after(Preparation::Nothing),
         Row::new(&[7], &[(Create, Topic)], create),
         Row::showing(
             &[6],
