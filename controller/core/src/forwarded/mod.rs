@@ -67,7 +67,7 @@ pub const FORWARDED_APIS: &[(ApiKey, ForwardedApi)] = &[
         decider.answer_incremental_alter_configs(context, request)
     }),
     decided!(AlterConfigsRequest, |decider, context, _, request| decider.answer_alter_configs(context, request)),
-    decided!(ElectLeadersRequest, |decider, context, _, request| decider.answer_elect_leaders(context, request)),
+    decided!(ElectLeadersRequest, Decider::answer_elect_leaders_in),
     decided!(AlterPartitionReassignmentsRequest, |decider, context, _, request| {
         decider.answer_alter_reassignments(context, request)
     }),
