@@ -52,7 +52,10 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
             let page = console.get(path)?;
             ensure!(page.status < 500 && !page.body.contains("salaries"), "{page}");
         }
-        ensure!(console.get("/topics/topic?name=orders")?.status == 200);
+        console
+            .get("/topics/topic?name=orders")?
+            .expect("holds 3 records")?
+            .expect("The configs need the permission")?;
         ensure!(console.get("/topics/topic?name=salaries")?.status >= 400);
         for path in ["/alarms", "/alarms/history", "/alarms/save-channel"] {
             ensure!(console.get(path)?.expect("on the cluster")?.status == 403);
@@ -69,8 +72,11 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         // An action runs as the reader's user, not as the console's.
         odradek("acl grant bob --operation all --topic salaries")?;
         log_in(&console, "/", "bob", &password("bob"))?;
+        console.wait_for("/topics/topic?name=salaries", "retention.ms")?;
         let preview = console.wait_for("/topics/delete?name=salaries", "Nothing has changed yet")?;
         ensure!(console.confirm(&preview, "salaries")?.status == 200);
+        let preview = console.submit(&console.get("/topics/create")?, "Preview", &[("name", "salaries")])?;
+        console.confirm(&preview, "")?.expect("Created salaries")?;
         let changes = odradek("changes")?;
         ensure!(changes.lines().any(|line| line.contains("salaries") && line.contains("bob")), "{changes}");
         let audit = console.audit()?.join("\n");

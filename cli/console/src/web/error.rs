@@ -51,6 +51,10 @@ impl PageError {
         Self::new(500, reader.t(english, "这是控制台自身的错误，详情见其日志。"))
     }
 
+    pub fn is_denial(&self) -> bool {
+        self.status == 403
+    }
+
     /// Whether other input may succeed.
     pub fn concerns_input(&self) -> bool {
         matches!(self.status, 400 | 409 | 422)
@@ -71,7 +75,9 @@ impl PageError {
         Page::new(headline, headline).status(self.status).lead(ui::message(&self.message)).body(html! {
             p.actions {
                 @if self.status == 503 && !v.is_post() { (ui::button(&v.url(), v.t("Try again", "重试"))) }
-                (ui::button(&entry, tr!(v, "To {entry_name}", "前往{entry_name}")))
+                @if !self.is_denial() || entry.path() != v.url().path() {
+                    (ui::button(&entry, tr!(v, "To {entry_name}", "前往{entry_name}")))
+                }
             }
         })
     }

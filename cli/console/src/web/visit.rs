@@ -105,7 +105,10 @@ impl Visit {
         let snapshot = self.console.watcher.snapshot();
         let is_visible = match &query.subject {
             _ if self.rights().may_describe => true,
-            SeriesSubject::Cluster | SeriesSubject::Broker(_) => false,
+            SeriesSubject::Cluster | SeriesSubject::Broker(_) => {
+                let english = "they need the permission DESCRIBE on the cluster.";
+                return Err(self.t(english, "需要集群的 DESCRIBE 权限。").to_owned());
+            }
             SeriesSubject::Topic { id, name } => snapshot.topic(name).is_some_and(|topic| topic.id == *id),
             SeriesSubject::Group(name) => snapshot.group(name).is_some(),
         };

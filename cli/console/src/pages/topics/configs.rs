@@ -117,6 +117,14 @@ impl BrokerConfigs {
         found
     }
 
+    /// As [`Self::of_any`]. `None` for a user who may not describe the configs of the cluster.
+    pub async fn if_allowed(brokers: &mut BrokerClient) -> PageResult<Option<Self>> {
+        match Self::of_any(brokers).await {
+            Err(error) if error.is_denial() => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
     /// The strongest value from the sources below `above`, in the unit of `name`. Below a topic, `name` is a topic's config.
     ///
     /// The synonyms of the config itself do not suffice: they lack `log.retention.hours` unless `log.retention.ms` is set.
@@ -155,10 +163,11 @@ fn in_unit_of(name: &str, found: &ConfigSynonym) -> Option<String> {
 
 pub async fn of_topic(brokers: &mut BrokerClient, topic: &str) -> PageResult<Vec<ConfigRow>> {
     let configs = describe(brokers, ConfigResourceType::Topic, topic).await?;
-    let inherited = BrokerConfigs::of_any(brokers).await?;
-    let default = |config: &EffectiveConfig| match config.source() {
-        own @ ConfigSource::DynamicTopicConfig => inherited.below(own, &config.name),
-        source => InheritedValue { value: config.value.clone(), source },
+    let inherited = BrokerConfigs::if_allowed(brokers).await?;
+    let default = |config: &EffectiveConfig| match (config.source(), &inherited) {
+        (own @ ConfigSource::DynamicTopicConfig, Some(inherited)) => inherited.below(own, &config.name),
+        (ConfigSource::DynamicTopicConfig, None) => InheritedValue { value: None, source: ConfigSource::DefaultConfig },
+        (source, _) => InheritedValue { value: config.value.clone(), source },
     };
     Ok(configs.iter().map(|config| ConfigRow::new(config, default(config))).collect())
 }

@@ -65,12 +65,11 @@ impl Action for CreateTopic {
         let (partitions, factor) = (checked.partitions, checked.replication_factor);
         (request.partitions, request.replication_factor) = (Some(partitions), Some(factor));
 
-        let inherited = BrokerConfigs::of_any(&mut context.brokers().await?).await?;
-        let value = |name: &str| {
-            request.configs.get(name).cloned().or_else(|| inherited.below(ConfigSource::DynamicTopicConfig, name).value)
-        };
-        let policy =
-            LogPolicy::of(&POLICY_CONFIGS.iter().filter_map(|name| Some((name.to_string(), value(name)?))).collect());
+        let policy = BrokerConfigs::if_allowed(&mut context.brokers().await?).await?.map(|inherited| {
+            let default = |name: &str| inherited.below(ConfigSource::DynamicTopicConfig, name).value;
+            let value = |name: &str| request.configs.get(name).cloned().or_else(|| default(name));
+            LogPolicy::of(&POLICY_CONFIGS.iter().filter_map(|name| Some((name.to_string(), value(name)?))).collect())
+        });
         let numbers = [partitions, factor].map(|number| number.to_string());
         let configs = request.configs.iter().map(|(name, value)| format!("{name}={}", typed_value(name, value)));
         let (configs, mut flags) = (Vec::from_iter(configs), vec!["--partitions", &numbers[0]]);
@@ -78,7 +77,7 @@ impl Action for CreateTopic {
         flags.extend(configs.iter().flat_map(|config| ["--config", config]));
         let (shown, audit) = (ui::name(name), format!("create {name} {}", flags.join(" ")));
         Ok(Preview::new(request, say!(v, { "Create "(shown) }, { "创建 "(shown) }), audit)
-            .effects(effects(v, partitions, factor as usize, &policy))
+            .effects(effects(v, partitions, factor as usize, policy.as_ref()))
             .undo(v.t(
                 "Delete the topic. Partitions can be added later, but not removed.",
                 "删除该主题即可。分区以后可以增加，但不能减少。",
@@ -105,8 +104,14 @@ impl Action for CreateTopic {
     }
 }
 
-fn effects(v: &Reader, partitions: i32, factor: usize, policy: &LogPolicy) -> Vec<ActionEffect> {
+/// `policy` is unknown to a user who may not read the brokers' defaults.
+fn effects(v: &Reader, partitions: i32, factor: usize, policy: Option<&LogPolicy>) -> Vec<ActionEffect> {
     let (count, copies) = (v.counted(partitions, "partition", "个分区"), v.counted(factor, "replica", "个副本"));
+    let layout = ActionEffect::plain(
+        v.t("partitions", "分区"),
+        tr!(v, "{count} with {copies} each", "{count}，每个分区 {copies}"),
+    );
+    let Some(policy) = policy else { return vec![layout] };
     let (required, tag) = (policy.min_isr.min(factor), v.t("failures", "故障"));
     let spare = v.counted(factor - required, "broker", "个 Broker");
     let safety = match factor - required {
@@ -126,14 +131,7 @@ fn effects(v: &Reader, partitions: i32, factor: usize, policy: &LogPolicy) -> Ve
         ),
         _ => ActionEffect::plain(tag, tr!(v, "Writes continue without {spare}.", "{spare} 故障时仍可写入。")),
     };
-    vec![
-        ActionEffect::plain(
-            v.t("partitions", "分区"),
-            tr!(v, "{count} with {copies} each", "{count}，每个分区 {copies}"),
-        ),
-        ActionEffect::plain(v.t("retention", "保留"), policy.retention_text(v)),
-        safety,
-    ]
+    vec![layout, ActionEffect::plain(v.t("retention", "保留"), policy.retention_text(v)), safety]
 }
 
 /// Parses lines of NAME=VALUE, and converts units.

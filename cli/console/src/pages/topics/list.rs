@@ -72,7 +72,9 @@ fn totals(v: &Reader, snapshot: &ClusterSnapshot) -> Markup {
     let at_least = if topics().any(|topic| topic.bytes.is_none()) { v.t("at least ", "至少 ") } else { "" };
     let unused = topics().filter(|topic| is_unused(topic)).count();
     html! {
-        @if topics().next().is_some() {
+        @if topics().next().is_some() && snapshot.is_limited {
+            (tr!(v, "{partitions}. ", "{partitions}。"))
+        } @else if topics().next().is_some() {
             (tr!(v, "{partitions}, {at_least}{size} with all replicas. ", "{partitions}，所有副本共 {at_least}{size}。"))
         }
         @if snapshot.topics.iter().any(|topic| topic.troubled() > 0) {

@@ -25,7 +25,11 @@ const LEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 pub async fn show(v: &Visit) -> PageResult {
     let mut chosen = TopicSelection::read(v, &[v.required("name")?]).await?;
     let (mut topic, names) = (chosen.only(v)?, chosen.names());
-    let rows = configs::of_topic(&mut chosen.brokers, &topic.name).await?;
+    // A user who may only read or write the topic gets the page without its configs.
+    let rows = match configs::of_topic(&mut chosen.brokers, &topic.name).await {
+        Err(error) if error.is_denial() => Vec::new(),
+        rows => rows?,
+    };
     // A leader that does not respond costs only its own figures.
     chosen.brokers.timeout = LEADER_WAIT_MAX;
     let starts = logs::offsets(&mut chosen.brokers, &names, OffsetPosition::LogStart, None).await.unwrap_or_default();
@@ -46,11 +50,17 @@ pub async fn show(v: &Visit) -> PageResult {
         (charts)
         (partitions(v, &topic, &policy))
         div.two { (groups(v, &topic, &chosen.snapshot)) (producers(v, &topic, &chosen.snapshot, &states)) }
-        (configs::table::section(v, &ConfigScope::Topics(names), &rows, chosen.snapshot.is_kafka()))
+        @if rows.is_empty() {
+            @let english = "The configs need the permission `DESCRIBE_CONFIGS` on this topic.";
+            @let text = ui::message(v.t(english, "查看配置需要此主题的 `DESCRIBE_CONFIGS` 权限。"));
+            (ui::section(v.t("Configs", "配置"), "", html! { p.empty { (text) } }))
+        } @else {
+            (configs::table::section(v, &ConfigScope::Topics(names), &rows, chosen.snapshot.is_kafka()))
+        }
         (ui::section(v.t("What changed", "最近变更"), "", changes))
     };
     let page = Page::new(&topic.name, headline(v, &topic, &policy)).style(super::STYLE);
-    Ok(page.lead(summary(v, &topic, &policy)).body(body))
+    Ok(page.lead(summary(v, &topic, (!rows.is_empty()).then_some(&policy))).body(body))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -109,7 +119,7 @@ fn headline(v: &Reader, topic: &TopicSummary, policy: &LogPolicy) -> Markup {
     html! { (ui::name(&topic.name)) " " (text) }
 }
 
-fn summary(v: &Reader, topic: &TopicSummary, policy: &LogPolicy) -> Markup {
+fn summary(v: &Reader, topic: &TopicSummary, policy: Option<&LogPolicy>) -> Markup {
     let partitions = v.counted(topic.partitions.len(), "partition", "个分区");
     let counts = || topic.partitions.iter().map(|partition| partition.replicas.len());
     let (least, most) = (counts().min().unwrap_or(0), counts().max().unwrap_or(0));
@@ -118,7 +128,8 @@ fn summary(v: &Reader, topic: &TopicSummary, policy: &LogPolicy) -> Markup {
     html! {
         (tr!(v, "{partitions} with {replicas}", "{partitions}，{replicas}"))
         @if let Some(size) = topic.bytes.map(|bytes| v.bytes(bytes)) { (tr!(v, ", {size} in all", "，共 {size}")) }
-        (v.t(". ", "。")) (policy.retention_text(v)) " "
+        (v.t(". ", "。"))
+        @if let Some(policy) = policy { (policy.retention_text(v)) " " }
         @if topic.is_internal { (v.t("The cluster keeps its own state here. ", "集群把自身状态保存在这里。")) }
         "ID " code { (topic.id) }
     }
