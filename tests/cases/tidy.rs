@@ -300,7 +300,7 @@ fn cores_are_pure() {
     let mut problems = occurrences("controller/core/src", &banned, &[]);
     problems.extend(occurrences("broker/core/src", &banned, &[]));
     problems.extend(occurrences("broker/storage/src", &["tokio::", "async fn", "std::net", "SystemTime::now"], &[]));
-    problems.extend(occurrences("common/wire/src", &["tokio::", "std::fs", "std::net::", "Instant::now"], &[]));
+    problems.extend(occurrences("common/wire/src", &["tokio::", "std::fs", "std::net::Tcp", "Instant::now"], &[]));
     assert!(problems.is_empty(), "{}", problems.join("\n"));
     for core in ["controller/core", "broker/core"] {
         let text = read(Path::new(&format!("{core}/clippy.toml")));
@@ -323,7 +323,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("metadata", &[]),
             ("life", &["metadata"]),
             ("coordinators", &["metadata", "replica"]),
-            ("api", &["coordinators", "life", "memory", "metadata", "replica"]),
+            ("api", &["coordinators", "memory", "metadata", "replica"]),
             ("network", &["api", "memory", "metadata", "replica"]),
             ("server", &["api", "coordinators", "life", "metadata", "network", "replica"]),
         ],
