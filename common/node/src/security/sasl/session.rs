@@ -33,6 +33,9 @@ use crate::world::{SocketReader, SocketWriter};
 
 /// The time for the first login.
 pub(super) const LOGIN_PATIENCE: Duration = Duration::from_secs(30);
+/// The time for which a refused client may close first. kafka-python discards a response that arrives together with the end of
+/// the stream.
+const LINGER: Duration = Duration::from_secs(1);
 /// Only a bearer token may be larger, up to `sasl.server.max.receive.size`.
 const FRAME_BYTES_MAX: usize = 64 << 10;
 /// Kafka's least time between two re-authentications.
@@ -156,7 +159,12 @@ impl SaslSession {
             let response = match step {
                 SaslStep::Respond(response) => response,
                 SaslStep::ApiVersions(request) => api_versions(request)?,
-                SaslStep::Close(response) => return send_parts(writer, &response).await.ok().and(None),
+                SaslStep::Close(response) => {
+                    if !response.is_empty() && send_parts(writer, &response).await.is_ok() {
+                        let _ = self.server.world.timeout(LINGER, reader.read_u8()).await;
+                    }
+                    return None;
+                }
             };
             send_parts(writer, &response).await.ok()?;
         }
