@@ -253,7 +253,7 @@ fn logins_end_as_in_kafka_and_failures_are_logged() {
         let mut stalled = (0..100).map(|_| TcpStream::connect(&address)).collect::<io::Result<Vec<_>>>()?;
         stalled.iter_mut().try_for_each(|stream| stream.write_all(&[0, 0, 7, 0, 0]))?;
         ensure_expected(&transcript(secured)?)?;
-        for reason in ["the password is wrong", "the user is unknown", "sasl.enabled.mechanisms", "sent Metadata"] {
+        for reason in ["the password is wrong", "the user is unknown", "sasl.enabled.mechanisms", "does not use SASL"] {
             wait_logged(broker, &["sasl.login_failed", "peer=127.0.0.1:", reason])?;
         }
         wait_logged(broker, &["sasl.session_expired", "User:alice"])?;
