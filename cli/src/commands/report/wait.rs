@@ -29,23 +29,10 @@ const PAUSE_MAX: Duration = Duration::from_millis(500);
 const TOPIC_RESOURCE: i8 = 2;
 
 pub async fn execute(context: &Context, in_sync: bool) -> Result<(), CliError> {
-    let brokers = context.target()?.addresses.brokers;
+    let (brokers, timeout) = (BTreeSet::from_iter(context.target()?.addresses.brokers), context.global.timeout);
     if brokers.is_empty() {
         return Err(CliError::usage("name the brokers to wait for with --bootstrap HOST:PORT,..."));
     }
-    let mismatch = async {
-        context.world.sleep(PAUSE_MAX).await;
-        wrong_protocol(&context.world, &brokers).await
-    };
-    tokio::select! {
-        biased;
-        result = wait(context, brokers.iter().cloned().collect(), in_sync) => result,
-        Some(error) = mismatch => Err(error),
-    }
-}
-
-async fn wait(context: &Context, brokers: BTreeSet<HostPort>, in_sync: bool) -> Result<(), CliError> {
-    let timeout = context.global.timeout;
     let client = NodeClient::new(&context.world, timeout);
     let mut obstacle = None;
     while let Err(error) = check_cluster(&client, &brokers, in_sync).await {
@@ -70,11 +57,10 @@ async fn wait(context: &Context, brokers: BTreeSet<HostPort>, in_sync: bool) -> 
 async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>, in_sync: bool) -> Result<(), CliError> {
     let request = &MetadataRequest { topics: None, ..Default::default() };
     let views = try_join_all(brokers.iter().map(|address| async move {
-        let silent = |error: io::Error| {
-            let message = format!("the broker at {address} does not respond: {error}");
-            CliError::of_refused(&error).unwrap_or_else(|| CliError::new(Exit::Unreachable, message))
-        };
-        client.call(address, 9, request).await.map_err(silent)
+        match client.call(address, 9, request).await {
+            Ok(view) => Ok(view),
+            Err(error) => Err(explain(client, address, error).await),
+        }
     }));
     let views = views.await?;
     let serving = |view: &MetadataResponse| view.brokers.iter().map(|broker| broker.node_id).collect::<BTreeSet<_>>();
@@ -92,6 +78,18 @@ async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>, in_syn
     }
     let quorum = try_join_all(brokers.iter().map(|address| check_quorum(client, address))).await;
     quorum.map(drop).map_err(|error| CliError::failed(format!("a broker reaches no active controller: {error}")))
+}
+
+async fn explain(client: &NodeClient, address: &HostPort, error: io::Error) -> CliError {
+    let mut refusal = CliError::of_refused(&error);
+    // A broker that is starting refuses the connection or keeps it waiting. One with another protocol closes it.
+    if refusal.is_none() && !matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::TimedOut) {
+        let probe = wrong_protocol(&client.world, std::slice::from_ref(address));
+        refusal = client.world.timeout(client.remaining(), probe).await.ok().flatten();
+    }
+    refusal.unwrap_or_else(|| {
+        CliError::new(Exit::Unreachable, format!("the broker at {address} does not respond: {error}"))
+    })
 }
 
 /// A broker without diagnostics does not name itself.

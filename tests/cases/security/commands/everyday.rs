@@ -26,6 +26,7 @@ pub fn refusals(cluster: &DeployedCluster) -> anyhow::Result<()> {
         (&format!("topic list {controller} --command-config distrust.properties"), "certificate"),
         ("topic list --command-config nologin.properties", "SASL"),
         (&format!("topic list {elsewhere}"), "--command-config"),
+        (&format!("wait {elsewhere}"), "requires TLS"),
         (&format!("topic list --admin localhost:{}", port + 100), "--command-config"),
     ] {
         operator.mentions(&format!("odradek {line} --timeout 600"), 1, words)?;
