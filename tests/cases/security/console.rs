@@ -16,7 +16,8 @@ fn log_in(console: &Console, path: &str, user: &str, password: &str) -> Result<W
 
 #[test]
 fn readers_log_in_and_have_the_rights_of_their_users() {
-    Spec::new(1, 1).secured(Security::closed()).run(|cluster| {
+    let spec = Spec::new(1, 1).secured(Security::closed());
+    spec.set("listener.name.controller.ssl.client.auth", "requested").run(|cluster| {
         let secured = cluster.secured();
         let settings = secured.client_properties(&Login::scram("admin"))?.display().to_string();
         let odradek = |words: &str| {
