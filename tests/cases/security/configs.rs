@@ -185,7 +185,10 @@ fn all_outputs(cluster: &Cluster, metrics_port: u16) -> anyhow::Result<String> {
     for (line, expected) in [
         ("config get broker/1".to_owned(), JAAS),
         ("changes --output json".to_owned(), JAAS),
-        (format!("report {} --collect-seconds 20 --dir {}", report.display(), dir.display()), "r.tar.gz"),
+        (
+            format!("report {} --stack-seconds 0 --collect-seconds 20 --dir {}", report.display(), dir.display()),
+            "r.tar.gz",
+        ),
     ] {
         let printed = run_ok(odradek(cluster, &admin, &format!("{line} --admin {controller}"))?, LIMIT)?;
         ensure!(printed.contains(expected), "{line}: {printed}");

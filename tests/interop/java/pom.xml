@@ -14,7 +14,12 @@
       <artifactId>kafka-clients</artifactId>
       <version>4.4.0</version>
     </dependency>
-    <!-- The client parses the tokens of OAUTHBEARER with it. -->
+    <!-- The client parses the tokens of OAUTHBEARER with these two. -->
+    <dependency>
+      <groupId>org.bitbucket.b_c</groupId>
+      <artifactId>jose4j</artifactId>
+      <version>0.9.6</version>
+    </dependency>
     <dependency>
       <groupId>com.fasterxml.jackson.core</groupId>
       <artifactId>jackson-databind</artifactId>
