@@ -21,13 +21,13 @@ impl Decider {
         version: i16,
         request: ElectLeadersRequest,
     ) -> Decision<ElectLeadersResponse> {
-        self.answer_elect_leaders(context, request).map(|response| match version {
+        self.elect_requested_leaders(context, request).map(|response| match version {
             0 => ElectLeadersResponse { error_code: 0, ..response },
             _ => response,
         })
     }
 
-    pub(super) fn answer_elect_leaders(
+    fn elect_requested_leaders(
         &mut self,
         context: &mut Context<'_>,
         request: ElectLeadersRequest,
