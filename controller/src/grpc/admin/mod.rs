@@ -47,6 +47,8 @@ use crate::raft::{RaftNode, RaftOptions};
 
 /// A request may name very many partitions. The limit holds after decompression, too.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A health check needs no identity, so it must not make Raft's thread decompress much.
+const HEALTH_BYTES_MAX: usize = 1024;
 /// A name for health checks that only the active controller serves.
 const ACTIVE_CONTROLLER: &str = "odradek.active";
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
@@ -91,7 +93,7 @@ impl AdminApi {
         let health = HealthServer::new(HealthService::from_health_reporter(self.health.clone()));
         Ok(Routes::new(admin.clone().send_compressed(Gzip))
             .add_service(v1::FirstVersion(admin))
-            .add_service(health.accept_compressed(Gzip))
+            .add_service(health.accept_compressed(Gzip).max_decoding_message_size(HEALTH_BYTES_MAX))
             .add_service(reflection().build_v1()?.accept_compressed(Gzip))
             .add_service(reflection().build_v1alpha()?.accept_compressed(Gzip)))
     }
