@@ -549,7 +549,7 @@ fn unsafe_code_is_named_and_explained() {
         let lines: Vec<&str> = text.lines().collect();
         for (index, line) in lines.iter().enumerate() {
             let code = line.split("//").next().unwrap_or_default();
-            if code.contains(concat!("unsafe", " {")) {
+            if code.contains(concat!("unsafe", " {")) && !code.contains(concat!("_unsafe", " {")) {
                 let before = lines[index.saturating_sub(6)..index].join("\n");
                 if !before.contains("// SAFETY:") {
                     problems.push(format!("{}:{}", path.display(), index + 1));

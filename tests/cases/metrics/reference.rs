@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::ensure;
-use odradek_tests::cluster::repository;
+use odradek_tests::cluster::{Node, repository};
 
 use super::scrape::Scrape;
 
@@ -18,7 +18,7 @@ fn alternatives(name: &str) -> Vec<String> {
 }
 
 /// The families in the tables below these headings of the second level.
-fn documented(page: &str, headings: [&str; 2]) -> Families {
+fn documented(page: &str, headings: &[&str]) -> Families {
     let sections = page.split("\n## ").filter(|section| headings.iter().any(|heading| section.starts_with(heading)));
     let (mut families, mut prefix) = (Families::new(), "");
     for line in sections.flat_map(str::lines).filter(|line| line.starts_with("| `")) {
@@ -66,7 +66,7 @@ pub(super) fn check(brokers: &[Scrape], controllers: &[Scrape]) -> anyhow::Resul
     let page = std::fs::read_to_string(repository().join("docs/METRICS.md"))?;
     let mut problems = Vec::new();
     for (heading, scrapes) in [("Brokers", brokers), ("Controllers", controllers)] {
-        let (documented, exposed) = (documented(&page, [heading, "All nodes"]), exposed(scrapes));
+        let (documented, exposed) = (documented(&page, &[heading, "All nodes"]), exposed(scrapes));
         for name in documented.keys().chain(exposed.keys()).collect::<BTreeSet<_>>() {
             let (on_page, in_scrape) = (documented.get(name), exposed.get(name));
             if on_page != in_scrape {
@@ -75,5 +75,16 @@ pub(super) fn check(brokers: &[Scrape], controllers: &[Scrape]) -> anyhow::Resul
         }
     }
     ensure!(problems.is_empty(), "docs/METRICS.md differs from the nodes:\n{}", problems.join("\n"));
+    Ok(())
+}
+
+/// Each family of a broker with secured listeners and quotas is on the page. Such a broker may have done little other work.
+pub(crate) fn check_secured(broker: &Node) -> anyhow::Result<()> {
+    let page = std::fs::read_to_string(repository().join("docs/METRICS.md"))?;
+    let (common, security) = (documented(&page, &["Brokers", "All nodes"]), documented(&page, &["Security"]));
+    let mut exposed = exposed(&[Scrape::of(broker)?]);
+    exposed.retain(|name, _| !common.contains_key(name));
+    let undocumented: Vec<_> = exposed.iter().filter(|(name, family)| security.get(*name) != Some(family)).collect();
+    ensure!(!exposed.is_empty() && undocumented.is_empty(), "docs/METRICS.md lacks {undocumented:?}");
     Ok(())
 }

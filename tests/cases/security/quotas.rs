@@ -22,7 +22,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use self::requests::{Entity, QuotaTarget};
-use crate::metrics::{scraped, wait_value};
+use crate::metrics::{check_secured, scraped, wait_value};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const HOURS: [(&str, &str); 2] = [("quota.window.num", "2"), ("quota.window.size.seconds", "3600")];
@@ -40,6 +40,7 @@ fn clients_are_throttled_as_by_apache_kafka() {
         let observed = block_on(compared::observe(&ours))?;
         ensure!(observed == compared::expected(), "{observed:#?}");
         metrics_name_the_throttled(cluster)?;
+        check_secured(cluster.broker(1))?;
         block_on(muting::check(&ours))?;
 
         let Some(tools) = KafkaTools::new() else { return Ok(()) };
