@@ -14,8 +14,8 @@ use odradek_tests::Spec;
 use odradek_tests::client::NewTopic;
 use odradek_tests::wire::now_ms;
 
-use self::scrape::{Scrape, wait_values};
 pub(crate) use self::reference::check_secured;
+use self::scrape::{Scrape, wait_values};
 pub(crate) use self::scrape::{scraped, wait_value};
 use crate::compaction::alter_topic;
 

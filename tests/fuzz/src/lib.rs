@@ -5,6 +5,7 @@
 //! `libfuzzer/` has a program of cargo-fuzz for each, which finds its way by coverage and needs a nightly one. A target that is
 //! added to `TARGETS` belongs there too; a test sees to it.
 
+mod acls;
 mod configs;
 mod controller;
 mod coordinators;
@@ -63,6 +64,7 @@ pub const TARGETS: &[Target] = &[
     // Written by people, with secrets.
     target("jaas", configs::jaas, configs::jaas_seeds),
     target("placeholders", configs::placeholders, configs::placeholders_seeds),
+    target("acls", acls::acls, acls::acls_seeds),
 ];
 
 pub fn find(name: &str) -> Option<&'static Target> {
