@@ -110,8 +110,10 @@ def memory(run):
         rows.append((f"peak RSS of a broker under all of these (the peer's heap: {run['peer']['heap']})", "MiB", f"{own:.0f}",
                      f"{other:.0f}", f"{own / other:.3f}", f"<= {fraction(PEAK_MAX)}", own / other <= PEAK_MAX))
     for phase, rounds in sorted(run["peaks_by_round"].items()):
+        if len(rounds) < 2:
+            continue
         first, last = ([rounds[at].get(side) for side in SIDES] for at in (0, -1))
-        if len(rounds) > 1 and first[0] and last[0]:
+        if first[0] and last[0]:
             texts = [f"{a:.0f} -> {b:.0f}" if a and b else "-" for a, b in zip(first, last)]
             rows.append((f"its peak, first round -> last, {phase}, over {run['minutes_by_phase'][phase]:.0f} min", "MiB", *texts,
                          f"{last[0] / first[0]:.3f}", f"<= {FLAT_MAX:g} x its own", last[0] / first[0] <= FLAT_MAX))

@@ -38,6 +38,11 @@ IDLE_CONNECTIONS, JOINING_CONNECTIONS = 2_000, 1_000
 BLOCKS = 5
 
 
+def home_of(side: Side) -> Path:
+    """The broker's directory, which is deleted with the cluster."""
+    return Path(side.cluster.dir) / "broker-1"
+
+
 def tls_address(side: Side) -> str:
     host, port = side.cluster.bootstrap.rsplit(":", 1)
     return f"{host}:{int(port) + TLS_PORT_OFFSET}"
@@ -45,7 +50,7 @@ def tls_address(side: Side) -> str:
 
 def over_tls(side: Side) -> list[object]:
     """Arguments of sat that replace its plaintext address."""
-    return ["--bootstrap", tls_address(side), "--command-config", Path(side.cluster.dir) / "bench.properties"]
+    return ["--bootstrap", tls_address(side), "--command-config", home_of(side) / "bench.properties"]
 
 
 def options_of_twin(options: argparse.Namespace) -> argparse.Namespace:
@@ -55,7 +60,7 @@ def options_of_twin(options: argparse.Namespace) -> argparse.Namespace:
 
 def prepare(side: Side) -> None:
     """Creates the user and the rules, and restarts the broker with the second listener."""
-    home, sat, password = Path(side.cluster.dir), side.options.tools / "sat", secrets.token_hex(16)
+    home, sat, password = home_of(side), side.options.tools / "sat", secrets.token_hex(16)
     run([sat, "certify", "--dir", home])
     run([sat, "user", "--bootstrap", side.cluster.bootstrap, "--user", USER], input=password)
     side.sat("rules", "--topic", PREFIX, "--acls", 10_000)
@@ -79,7 +84,7 @@ def prepare(side: Side) -> None:
         "ssl.keystore.location": home / "server.pem",
     }
     side.cluster.end("broker-1")
-    path = home / "broker-1/server.properties"
+    path = home / "server.properties"
     kept = [line for line in path.read_text().splitlines() if line.split("=", 1)[0] not in broker]
     path.write_text("\n".join([*kept, *(f"{name}={value}" for name, value in broker.items())]) + "\n")
     side.cluster.again("broker-1")
