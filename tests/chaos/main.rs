@@ -132,14 +132,9 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
     spec.run_prepared(prepare, |cluster| {
         // Unmounted before its directory is removed.
         let disk = disk.get().and_then(|disk| disk.lock().ok()?.take());
-        let outcome = run(
-            cluster,
-            &history,
-            (disk.as_ref(), slow.get().and_then(Option::as_ref)),
-            other_bin.clone(),
-            seed,
-            during,
-        );
+        let disks = (disk.as_ref(), slow.get().and_then(Option::as_ref));
+        let play = || run(cluster, &history, disks, other_bin.clone(), seed, during);
+        let outcome = if is_secured(&history) { security::while_renewing(cluster, &history, play) } else { play() };
         history.must("the run", outcome);
         // Written to stderr directly, because the test runner hides the output of `eprintln!` if the run passes.
         let figures = format!("chaos, ODRADEK_CHAOS_SEED={seed}, {during:?}:\n{}", history.figures());
@@ -229,7 +224,6 @@ fn run(
         };
         writers.push(worker(scope, history, "librdkafka", work));
         if is_secured(history) {
-            writers.push(worker(scope, history, "certificates", || security::renew(cluster, history)));
             writers.push(worker(scope, history, "a denied user", || security::try_denied(cluster, history)));
             writers.push(worker(scope, history, "a user with a quota", || security::exceed_quota(cluster, history)));
         }

@@ -2,6 +2,7 @@
 //! `User:ANONYMOUS`, with ACLs and a wide quota. A denied user must never succeed, and a limited one must keep to its quota.
 
 use std::fs;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
@@ -70,18 +71,20 @@ fn issue_certificates(cluster: &Cluster, lifetime: Duration) -> anyhow::Result<(
     Ok(())
 }
 
-/// The last certificates outlast the checks at the end.
-pub fn renew(cluster: &Cluster, history: &History) -> anyhow::Result<()> {
-    let mut due = Instant::now();
-    while !history.stops() {
-        if Instant::now() >= due {
-            issue_certificates(cluster, CERTIFICATE_LIFETIME)?;
-            history.count("renewals of all certificates", 1);
-            due = Instant::now() + RENEWAL_INTERVAL;
-        }
-        std::thread::sleep(PAUSE);
-    }
-    issue_certificates(cluster, Duration::from_secs(86_400))
+/// Renews the certificates for as long as `work` runs.
+pub fn while_renewing<T>(cluster: &Cluster, history: &History, work: impl FnOnce() -> T) -> T {
+    let (working, ended) = mpsc::channel::<()>();
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(RENEWAL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                history.must("certificates", issue_certificates(cluster, CERTIFICATE_LIFETIME));
+                history.count("renewals of all certificates", 1);
+            }
+        });
+        // Dropped also by a panic, which ends the thread.
+        let _working = working;
+        work()
+    })
 }
 
 fn allow(kind: ResourceKind, user: &str, operation: Operation) -> AclCreation {
