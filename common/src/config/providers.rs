@@ -10,6 +10,8 @@
 //! A placeholder that cannot be filled stays in its value, and prevents the start if that value is used. Provided text is not
 //! searched for further placeholders, and no message quotes it.
 
+pub(super) mod dynamic;
+
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 

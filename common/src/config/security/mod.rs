@@ -82,8 +82,6 @@ pub struct AuthorizerSettings {
     pub super_users: Vec<String>,
     /// `allow.everyone.if.no.acl.found`.
     pub allows_if_no_acl: bool,
-    /// `early.start.listeners`, or the controllers' listeners. Upper case.
-    pub early_start_listeners: Vec<String>,
 }
 
 /// The protection of the metrics listener. The default is open.
@@ -188,7 +186,7 @@ impl SecurityConfig {
             failed_authentication_delay: reader.value("connection.failed.authentication.delay.ms"),
             has_node_certificates: reader.value(NODE_CERTIFICATES),
             accepts_controller_plaintext: reader.value("odradek.controller.plaintext.enable"),
-            authorizer: AuthorizerSettings::read(reader, &listeners),
+            authorizer: AuthorizerSettings::read(reader),
             tokens: TokenSettings::read(reader),
             metrics: MetricsSecurity::read(reader),
             listeners,
@@ -253,8 +251,8 @@ fn client_of(
     ClientSecurity { tls, sasl: protocol.has_sasl().then(|| login(reader)).flatten() }
 }
 
-/// Kafka's controllers dial no broker, so the inter-broker settings of their files may be incomplete. They never prevent the
-/// start. Returns `None` if they are missing or unusable.
+/// Kafka's controllers dial no broker, so the inter-broker settings of their files may be incomplete. Returns `None` if they are
+/// missing, or if no login completes them.
 fn controller_to_brokers(
     reader: &mut ConfigReader<'_>,
     own: &ListenerSecurity,
@@ -289,20 +287,12 @@ fn controller_to_brokers(
 }
 
 impl AuthorizerSettings {
-    fn read(reader: &mut ConfigReader<'_>, listeners: &[ListenerSecurity]) -> Option<Self> {
+    fn read(reader: &mut ConfigReader<'_>) -> Option<Self> {
         let class = reader.text("authorizer.class.name").filter(|class| !class.is_empty())?;
         if class != STANDARD_AUTHORIZER {
             let problem = format!("{class} is not served, as no Java class is loaded; use {STANDARD_AUTHORIZER}");
             reader.refuse("authorizer.class.name", problem);
         }
-        let of_controllers = controller_listener_names(reader);
-        let early: Vec<String> = reader.value("early.start.listeners");
-        let early: Vec<String> = early.iter().map(|name| name.to_ascii_uppercase()).collect();
-        let is_known = |name: &String| of_controllers.contains(name) || listeners.iter().any(|own| own.name == *name);
-        if let Some(unknown) = early.iter().find(|name| !is_known(name) && !listeners.is_empty()) {
-            reader.refuse("early.start.listeners", format!("{unknown} is not one of the listeners"));
-        }
-        let early_start_listeners = if reader.get("early.start.listeners").is_some() { early } else { of_controllers };
         let scope = &mut ConfigScope::unprefixed(reader);
         let users = scope.text("super.users").unwrap_or_default().split(';').map(str::trim);
         let super_users: Vec<String> = users.filter(|user| !user.is_empty()).map(str::to_owned).collect();
@@ -312,11 +302,7 @@ impl AuthorizerSettings {
         if super_users.iter().any(|user| user.split(',').skip(1).any(|part| part.trim().starts_with("User:"))) {
             scope.warn("super.users", "has a comma within a principal; semicolons separate the principals");
         }
-        Some(Self {
-            super_users,
-            allows_if_no_acl: scope.value("allow.everyone.if.no.acl.found"),
-            early_start_listeners,
-        })
+        Some(Self { super_users, allows_if_no_acl: scope.value("allow.everyone.if.no.acl.found") })
     }
 }
 

@@ -178,7 +178,6 @@ fn settings_that_cannot_be_honoured_prevent_the_start() {
         ("PLAINTEXT", "authorizer.class.name=kafka.security.authorizer.AclAuthorizer".into(), STANDARD_AUTHORIZER),
         ("PLAINTEXT", format!("{authorizer}super.users=User:a;b"), "write User:b"),
         ("PLAINTEXT", format!("{authorizer}allow.everyone.if.no.acl.found=yes"), "either true or false"),
-        ("PLAINTEXT", format!("{authorizer}early.start.listeners=X"), "X is not one of the listeners"),
         ("PLAINTEXT", "odradek.node.certificates=true".into(), "needs TLS on the listener PLAINTEXT"),
         ("PLAINTEXT", "odradek.metrics.password=".into(), "is missing or empty"),
         ("PLAINTEXT", "odradek.metrics.ssl.client.auth=required".into(), "odradek.metrics.ssl.enable: is missing"),
