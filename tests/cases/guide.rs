@@ -68,8 +68,9 @@ pages! {
 }
 
 /// The tests of the frameworks run the first page, those of the log check the second, those of `cli/search` run the third, and
-/// [`securing`] runs the fourth.
-const RUN_ELSEWHERE: [&str; 4] = ["integrations.md", "troubleshooting.md", "searching.md", "securing.md"];
+/// [`securing`] runs the fourth. The last page has only tables of settings.
+const RUN_ELSEWHERE: [&str; 5] =
+    ["integrations.md", "troubleshooting.md", "searching.md", "securing.md", "security-reference.md"];
 
 // ---------------------------------------------------------------- pages
 
