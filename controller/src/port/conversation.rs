@@ -78,7 +78,11 @@ impl<'a> PortConversation<'a> {
         }
         while first == FRAME_BYTE {
             this = port.world.timeout(EXCHANGE_TIMEOUT, this.exchange()).await.ok()??;
-            first = next_byte(port, &mut this.socket, EXCHANGE_TIMEOUT).await?;
+            let Some(next) = next_byte(port, &mut this.socket, EXCHANGE_TIMEOUT).await else {
+                tracing::debug!(peer = %this.socket.peer, "closed a Kafka connection");
+                return None;
+            };
+            first = next;
         }
         if first != HTTP2_BYTE {
             tracing::warn!(
