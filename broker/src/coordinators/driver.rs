@@ -406,11 +406,16 @@ impl<S: DrivenShard> Driver<S> {
             let runtime = Runtime::new(make(), self.partition.runtime);
             let began = self.world.instant();
             let loaded = loader::load(self, self.epoch(), runtime).await;
-            self.lock().has_load_failed = loaded.is_err();
+            // The metadata that ends this task arrives soon. If it does not, the longest pause reports the failure.
+            let is_replaced = pause < PAUSE_MAX && loaded.as_ref().is_err_and(loader::LoadFailure::is_lost_leadership);
+            self.lock().has_load_failed = loaded.is_err() && !is_replaced;
             match loaded {
                 Ok(loaded) => {
                     self.partition.counters.load_times.record_duration(self.world.instant().saturating_since(began));
                     return loaded;
+                }
+                Err(error) if is_replaced => {
+                    tracing::debug!(partition = self.partition.name, %error, "the leadership changed during a load");
                 }
                 Err(error) => {
                     tracing::error!(

@@ -38,6 +38,13 @@ pub(super) enum LoadFailure {
     Log(ErrorCode),
 }
 
+impl LoadFailure {
+    /// Whether the partition got another leader or epoch during the load.
+    pub fn is_lost_leadership(&self) -> bool {
+        matches!(self, Self::Log(ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower))
+    }
+}
+
 /// Loads the whole log. It retries while this broker does not lead the partition yet; the end of the leadership aborts the task.
 pub(super) async fn load<S: DrivenShard>(
     driver: &Driver<S>,
