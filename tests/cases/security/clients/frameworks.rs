@@ -82,10 +82,13 @@ fn check(framework: &str, grants: &[Grant]) {
         closed_cluster().run(|cluster| {
             grant(cluster, "alice", &grants.iter().filter(|grant| *grant != missing).copied().collect::<Vec<_>>())?;
             let log = cluster.scratch("application")?.join("log");
-            let _application = Process::start(application(cluster, framework)?, &log)?;
+            let mut application = Process::start(application(cluster, framework)?, &log)?;
             let (_, kind, name) = missing;
             let denied = wait_for(&format!("a denial without {missing:?}"), LIMIT, || {
-                Ok(denials(cluster).iter().any(|line| line.contains(&format!("{kind}:{name}"))).then_some(()))
+                // A producer without any WRITE fails at InitProducerId, which names no topic.
+                let has_failed = application.exited().is_some_and(|status| !status.success());
+                let is_denied = denials(cluster).iter().any(|line| line.contains(&format!("{kind}:{name}")));
+                Ok((has_failed || is_denied).then_some(()))
             });
             denied.with_context(|| fs::read_to_string(&log).unwrap_or_default())
         });
