@@ -1,13 +1,16 @@
 //! The login of the console.
 
+use std::process::Command;
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
-use odradek_tests::cluster::program;
+use odradek_tests::cluster::{free_port, program};
 use odradek_tests::console::{Console, WebPage};
-use odradek_tests::process::{run, run_ok};
-use odradek_tests::secure::{Login, Security, password};
+use odradek_tests::process::{Process, run, run_ok};
+use odradek_tests::secure::{Login, Secured, Security, password};
 use odradek_tests::{Spec, wait_for};
 
-const LIMIT: std::time::Duration = std::time::Duration::from_secs(60);
+const LIMIT: Duration = Duration::from_secs(60);
 
 fn log_in(console: &Console, path: &str, user: &str, password: &str) -> Result<WebPage> {
     console.forget_cookies();
@@ -97,6 +100,8 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         let log = console.log_text();
         ensure!(log.contains("console.login_failed") && !log.contains("-secret") && !log.contains("guess"), "{log}");
 
+        serves_https(secured, &settings)?;
+
         // Settings that would expose passwords, or give the console's rights to everybody, are refused.
         let certificate = secured.client_properties(&Login::certificate("admin"))?.display().to_string();
         for (settings, listen, remedy) in
@@ -109,4 +114,24 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         }
         Ok(())
     });
+}
+
+/// With a certificate of its own, the console encrypts, and its cookies travel only by HTTPS.
+fn serves_https(secured: &Secured, settings: &str) -> Result<()> {
+    let (dir, address) = (tempfile::tempdir()?, format!("127.0.0.1:{}", free_port()));
+    let mut command = program("odradek-console");
+    command.args(["--command-config", settings, "--listen", &address, "--dir"]).arg(dir.path().join("data"));
+    command.arg("--tls-store").arg(secured.key_store("broker-1"));
+    let _console = Process::start(command, &dir.path().join("log"))?;
+    let get = |scheme: &str| {
+        let mut curl = Command::new("curl");
+        curl.args(["-si", "--noproxy", "*", &format!("{scheme}://{address}/"), "--cacert"])
+            .arg(secured.authority_file());
+        run(curl, LIMIT)
+    };
+    let response =
+        wait_for("the console responds", LIMIT, || Ok(Some(get("https")?).filter(|one| one.status.success())))?;
+    ensure!(response.output.contains("; Secure") && response.output.contains("Log in to"), "{}", response.output);
+    ensure!(!get("http")?.output.contains("Log in"));
+    Ok(())
 }

@@ -129,6 +129,8 @@ fn settings(mut rest: &str) -> Result<BTreeMap<&str, &str>, String> {
 
 #[cfg(test)]
 mod tests {
+    use odradek_common::rng::{Rng, SplitMix64};
+
     use super::*;
 
     #[test]
@@ -151,6 +153,20 @@ mod tests {
         let [of_password, of_salted] =
             ["password=pencil", salted].map(|part| format!("SCRAM-SHA-256=[name=user,{salt},{part}]"));
         assert_eq!(parse(&of_salted).expect("valid"), parse(&of_password).expect("valid"));
+    }
+
+    #[test]
+    fn random_values_are_read_or_refused_without_their_text() {
+        let pieces =
+            ["name=", "salt=", "saltedpassword=", "iterations=", "hunter2", "4096", "=", ",", "\"", "]", " ", "é"];
+        let mut rng = SplitMix64::new(1);
+        for _ in 0..20_000 {
+            let count = rng.next_u64() % 10;
+            let list: String = (0..count).map(|_| pieces[rng.next_u64() as usize % pieces.len()]).collect();
+            if let Err(error) = parse(&format!("SCRAM-SHA-256=[{list}]")) {
+                assert!(!error.contains("hunter2"), "{list}: {error}");
+            }
+        }
     }
 
     #[test]
