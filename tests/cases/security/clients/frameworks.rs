@@ -20,7 +20,13 @@ use super::{Grant, LIMIT, closed_cluster, grant};
 const SPRING: &[Grant] = &[(Read, Topic, "spring-"), (Write, Topic, "spring-"), (Read, Group, "spring-clerks-")];
 
 /// As Spring. The source joins no group, but commits its offsets to one.
-const FLINK: &[Grant] = &[(Read, Topic, "flink-"), (Write, Topic, "flink-"), (Read, Group, "flink-clerks-")];
+/// WRITE has two ACLs, because Flink without any retries InitProducerId for minutes, and no denial is logged.
+const FLINK: &[Grant] = &[
+    (Read, Topic, "flink-"),
+    (Write, Topic, "flink-orders-"),
+    (Write, Topic, "flink-receipts-"),
+    (Read, Group, "flink-clerks-"),
+];
 
 /// Counts from `lines` to `counts` exactly once, with the `application.id` `word-count`.
 const STREAMS: &[Grant] = &[
