@@ -222,7 +222,7 @@ fn mistakes_at_the_start_name_their_remedy() -> Result<()> {
         (format!("{free} -b {absent} --profile prod"), 2, "--profile names a cluster already"),
         (format!("-b {absent} --listen 9191"), 2, "it takes HOST:PORT"),
         (format!("{free} -b {absent} --url ops.invalid"), 2, "as https://"),
-        (format!("{free} -b {absent} --trusted-proxy 127.0.0.1"), 2, "--user-header"),
+        (format!("{free} -b {absent} --dir other --tls-store no.pem"), 2, "--tls-store cannot be used"),
     ] {
         let ended = process::run(console(&flags), LIMIT)?;
         assert!(ended.status.code() == Some(code) && ended.output.contains(expected), "{flags}: {ended:?}");
