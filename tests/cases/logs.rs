@@ -226,7 +226,7 @@ fn kafka_configs_sets_the_level_of_any_module() {
             ["--bootstrap-server", cluster.bootstrap(), "--broker-logger", "1", "--alter", "--add-config", levels];
         tools.ok("org.apache.kafka.tools.ConfigCommand", &arguments)?;
         wait_line(cluster.broker(1), "logging.level_changed", &["odradek_broker::replica is set to DEBUG"])?;
-        wait_line(cluster.broker(1), "odradek_broker::network", &["DEBUG", "a connection ended"]).map(drop)
+        wait_line(cluster.broker(1), "odradek_broker::network::acceptor", &["DEBUG", "a connection ended"]).map(drop)
     });
 }
 
