@@ -20,7 +20,7 @@ use super::{Grant, LIMIT, closed_cluster, grant};
 const SPRING: &[Grant] = &[(Read, Topic, "spring-"), (Write, Topic, "spring-"), (Read, Group, "spring-clerks-")];
 
 /// As Spring. The source joins no group, but commits its offsets to one.
-/// WRITE has two ACLs, because Flink without any retries InitProducerId for minutes, and no denial is logged.
+/// WRITE has two ACLs, because Flink without any retries InitProducerId for minutes, which names no topic.
 const FLINK: &[Grant] = &[
     (Read, Topic, "flink-"),
     (Write, Topic, "flink-orders-"),
