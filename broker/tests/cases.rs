@@ -560,7 +560,8 @@ async fn requests_that_were_sent_before_a_connection_ends_are_answered() {
     let mut client = node.connect().await;
     let id = create_topic(&mut client, "t", 1, 1).await;
     const REQUESTS: usize = 40;
-    let mut first = 0;
+    // The later requests cannot be repeated, so this one waits for the new log.
+    let mut first = produce(&mut client, 9, "t", id, 1, batch(&["first"])).await.base_offset + 1;
     for garbage in [&[] as &[u8], &[0xff; 8], &[0x7f, 0xff, 0xff, 0xff]] {
         let mut sent = Vec::new();
         for number in 0..REQUESTS {

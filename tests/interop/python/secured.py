@@ -135,7 +135,9 @@ def with_librdkafka(login: Login, value: bytes) -> bytes:
             raise TimeoutError(errors)
     if reports[0].error():
         raise KafkaException(reports[0].error())
-    consumer = Consumer({**settings, "group.id": f"{login.topic}-librdkafka", "enable.auto.commit": False, "fetch.wait.max.ms": 50})
+    consumer = Consumer(
+        {**settings, "group.id": f"{login.topic}-librdkafka", "enable.auto.commit": False, "fetch.wait.max.ms": 50}
+    )
     consumer.assign([TopicPartition(login.topic, 0, reports[0].offset())])
     message = consumer.poll(LIMIT_S)
     consumer.close()
