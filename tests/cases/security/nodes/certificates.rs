@@ -188,7 +188,7 @@ fn python_logs_in(cluster: &Cluster) -> anyhow::Result<()> {
     let Some(programs) = install("grpc") else { return Ok(()) };
     let installed = repository().join("target/interop/grpc");
     let mut python = Command::new(installed.join("bin/python"));
-    python.arg(programs.join("secured.py")).env("PYTHONPATH", installed.join("present"));
+    python.arg(programs.join("with_password.py")).env("PYTHONPATH", installed.join("present"));
     python.arg(cluster.secured().authority_file()).args(cluster.controllers().map(|node| &node.address));
     run_ok(python, LIMIT * 2).map(drop)
 }
