@@ -87,12 +87,7 @@ impl ControllerSecurity {
     /// Loads the listener's certificates. Call this before anything else starts, so that a wrong store stops the start.
     pub async fn open_tls(world: &World, config: &SecurityConfig) -> anyhow::Result<Option<TlsAcceptor>> {
         let listener = own_listener(config)?;
-        let Some(settings) = &listener.tls else { return Ok(None) };
-        let mut settings = settings.clone();
-        if listener.protocol.has_sasl() {
-            // As in Kafka, the login names the principal there, and no rule may refuse a certificate.
-            "DEFAULT".clone_into(&mut settings.principal_mapping_rules);
-        }
+        let Some(settings) = listener.handshake_settings() else { return Ok(None) };
         Ok(Some(TlsAcceptor::open(world, &listener.name, &settings).await?.with_alpn("h2")))
     }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use odradek_common::config::{ListenerSecurity, SecurityConfig, TlsSettings};
+use odradek_common::config::{ListenerSecurity, SecurityConfig};
 use odradek_common::security::Identity;
 use odradek_node::World;
 use odradek_node::security::sasl::{AuthenticationCounters, ImageSource, SaslServer, SaslSession};
@@ -43,7 +43,7 @@ impl ListenerGate {
         images: ImageSource,
     ) -> anyhow::Result<Self> {
         let name = &listener.name;
-        let tls = match Self::tls_settings(listener) {
+        let tls = match listener.handshake_settings() {
             _ if !listener.protocol.has_tls() => None,
             Some(settings) => Some(TlsAcceptor::open(world, name, &settings).await?),
             None => anyhow::bail!("it has no key store"),
@@ -57,15 +57,6 @@ impl ListenerGate {
         };
         let has_node_certificates = is_of_brokers && security.has_node_certificates;
         Ok(Self { name: name.as_str().into(), tls, sasl, has_node_certificates, tls_counters: Default::default() })
-    }
-
-    /// With SASL the login names the principal, so no mapping rule may refuse a certificate.
-    pub fn tls_settings(listener: &ListenerSecurity) -> Option<TlsSettings> {
-        let mut settings = listener.tls.clone()?;
-        if listener.protocol.has_sasl() {
-            settings.principal_mapping_rules = TlsSettings::default().principal_mapping_rules;
-        }
-        Some(settings)
     }
 
     pub fn counters(&self) -> &AuthenticationCounters {

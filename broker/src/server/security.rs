@@ -63,7 +63,7 @@ impl BrokerSecurity {
     /// Reads files.
     fn check(&self, current: &SecurityConfig, proposed: &SecurityConfig) -> Result<(), String> {
         for gate in &self.gates {
-            let settings = |of: &SecurityConfig| ListenerGate::tls_settings(of.listener(&gate.name)?);
+            let settings = |of: &SecurityConfig| of.listener(&gate.name)?.handshake_settings();
             let changed = settings(proposed).filter(|proposed| Some(proposed) != settings(current).as_ref());
             let (Some(tls), Some(settings)) = (&gate.tls, changed) else { continue };
             let checked = match *gate.name == *self.inter_broker_listener {
@@ -82,7 +82,7 @@ impl BrokerSecurity {
             let listener = after.listener(&gate.name).filter(|after| Some(*after) != before.listener(&gate.name));
             let Some(listener) = listener else { continue };
             let context = || format!("the listener {} cannot use its dynamic configs", gate.name);
-            if let (Some(tls), Some(settings)) = (&gate.tls, ListenerGate::tls_settings(listener)) {
+            if let (Some(tls), Some(settings)) = (&gate.tls, listener.handshake_settings()) {
                 result = result.and(tls.replace(world, &settings).await.with_context(context));
             }
             if let (Some(sasl), Some(settings)) = (&gate.sasl, &listener.sasl) {

@@ -15,7 +15,6 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use odradek_cli::commands::Context;
 use odradek_cli::error::CliError;
-use odradek_common::config::ClientSecurity;
 use odradek_common::security::Secret;
 use odradek_node::Shutdown;
 use ring::digest;
@@ -41,8 +40,7 @@ pub fn is_required(context: &Context, args: &WebArgs) -> Result<bool, CliError> 
     if context.login_mechanism().is_some() {
         return Ok(true);
     }
-    let ClientSecurity { tls, sasl } = &settings.security;
-    if sasl.is_none() && tls.as_ref().is_none_or(|tls| tls.key_store.is_none()) {
+    if !settings.security.has_identity() {
         return Ok(false);
     }
     Err(CliError::usage(format!(

@@ -80,15 +80,6 @@ impl Context {
         Ok(Self { world: self.world.dialing(dialer.clone(), dialer), user: Some(user.to_owned()), ..self.clone() })
     }
 
-    /// Logs in at one node. Needs no permission.
-    pub async fn check_login(&self) -> Result<(), CliError> {
-        let result = match (self.bootstrap(), self.named_controllers()?) {
-            (Err(_), Some(mut admin)) => admin.call("quorum", QuorumStatusRequest { local: true }).await.map(drop),
-            _ => self.brokers().await?.metadata(Some(&[])).await.map(drop),
-        };
-        result.or_else(|error| if error.denial == Some(Denial::Permission) { Ok(()) } else { Err(error) })
-    }
-
     /// `None` for an open cluster, and before the cluster is chosen.
     pub fn client_settings(&self) -> Option<&ClientSettings> {
         self.target.get()?.settings.as_deref()

@@ -31,9 +31,7 @@ pub fn explain(context: &Context, mut error: CliError, grant: &str) -> CliError 
 
 /// The command that grants these rights to the user of the context.
 pub fn command(context: &Context, grant: &str) -> String {
-    let is_anonymous = context.client_settings().is_none_or(|settings| {
-        settings.security.sasl.is_none() && settings.security.tls.as_ref().is_none_or(|tls| tls.key_store.is_none())
-    });
+    let is_anonymous = context.client_settings().is_none_or(|settings| !settings.security.has_identity());
     let user = match context.user() {
         Some(user) => super::acl::word_for(&format!("User:{user}")),
         None if is_anonymous => "ANONYMOUS".to_owned(),

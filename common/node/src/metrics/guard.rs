@@ -5,8 +5,6 @@
 
 use std::net::SocketAddr;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use hyper::StatusCode;
 use hyper::header::HeaderValue;
 use odradek_common::config::{ClientAuth, MetricsSecurity, TlsSettings};
@@ -14,6 +12,7 @@ use odradek_common::security::Secret;
 use odradek_sasl::are_equal;
 use tokio::io::AsyncReadExt;
 
+use crate::security::sasl::decode_basic;
 use crate::security::tls::{HANDSHAKE_BYTE, HANDSHAKE_PATIENCE, TlsAcceptor};
 use crate::world::{Socket, World};
 
@@ -117,13 +116,11 @@ impl ScrapeRule {
     }
 }
 
-fn decode_basic(header_value: &[u8]) -> Option<Vec<u8>> {
-    let (scheme, login) = str::from_utf8(header_value).ok()?.trim().split_once(' ')?;
-    STANDARD.decode(login.trim_start()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))
-}
-
 #[cfg(test)]
 mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+
     use super::*;
 
     #[test]

@@ -33,11 +33,6 @@ impl Authorizer {
         Self { policy: policy.map(Arc::new), ..Self::default() }
     }
 
-    /// Allows everything.
-    pub fn open() -> Self {
-        Self::default()
-    }
-
     pub fn is_enabled(&self) -> bool {
         self.policy.is_some()
     }
@@ -75,11 +70,6 @@ impl Authorizer {
     /// Decides for a filter, without the audit log.
     pub fn allows(&self, image: &Image, caller: Caller<'_>, operation: Operation, resource: Resource<'_>) -> bool {
         self.decide(image, caller, operation, resource).is_none_or(|verdict| verdict.is_allowed())
-    }
-
-    /// The allowed operations, one bit each, as responses carry them (KIP-430).
-    pub fn authorized_operations(&self, image: &Image, caller: Caller<'_>, resource: Resource<'_>) -> i32 {
-        resource_operations(resource, |operation| self.allows(image, caller, operation, resource))
     }
 
     /// Whether the caller may write to any topic.

@@ -24,6 +24,7 @@ use odradek_metadata::Image;
 
 pub use self::counters::{AuthenticationCounters, authentication_metrics};
 pub use self::dialer::{Dialed, Dialer, Dialers};
+pub(crate) use self::passwords::decode_basic;
 pub use self::passwords::{PasswordChecker, PasswordRefusal};
 pub use self::refusal::{DialRefusal, RefusalKind};
 pub use self::server::SaslServer;

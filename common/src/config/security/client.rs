@@ -21,6 +21,11 @@ pub struct ClientSecurity {
 }
 
 impl ClientSecurity {
+    /// Whether the client proves an identity, by a login or a certificate.
+    pub fn has_identity(&self) -> bool {
+        self.sasl.is_some() || self.tls.as_ref().is_some_and(|tls| tls.key_store.is_some())
+    }
+
     pub fn protocol(&self) -> SecurityProtocol {
         match (self.tls.is_some(), self.sasl.is_some()) {
             (false, false) => SecurityProtocol::Plaintext,

@@ -75,6 +75,18 @@ pub struct ListenerSecurity {
     pub sasl: Option<SaslServerSettings>,
 }
 
+impl ListenerSecurity {
+    /// The settings for the listener's handshakes. With SASL the login names the principal, so no mapping rule may refuse a
+    /// certificate.
+    pub fn handshake_settings(&self) -> Option<TlsSettings> {
+        let mut settings = self.tls.clone()?;
+        if self.protocol.has_sasl() {
+            settings.principal_mapping_rules = TlsSettings::default().principal_mapping_rules;
+        }
+        Some(settings)
+    }
+}
+
 /// The settings of Kafka's `StandardAuthorizer`.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct AuthorizerSettings {

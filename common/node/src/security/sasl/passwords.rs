@@ -81,7 +81,8 @@ impl PasswordChecker {
 
     /// Takes the value of the header `authorization`.
     pub async fn check_basic(&self, header_value: &[u8], peer: SocketAddr) -> Result<Identity, PasswordRefusal> {
-        match decode_basic(header_value).as_deref().and_then(|login| login.split_once(':')) {
+        let login = Some(header_value).filter(|value| value.len() <= HEADER_BYTES_MAX).and_then(decode_basic);
+        match login.as_deref().and_then(|login| std::str::from_utf8(login).ok()?.split_once(':')) {
             Some((user, password)) => self.check(user, password, peer).await,
             None => Err(self.refuse(PasswordRefusal::Malformed, None, peer).await),
         }
@@ -157,8 +158,9 @@ fn is_password_of_any(credentials: &UserCredentials, password: &str) -> bool {
     })
 }
 
-fn decode_basic(header_value: &[u8]) -> Option<String> {
-    let text = std::str::from_utf8(header_value).ok().filter(|text| text.len() <= HEADER_BYTES_MAX)?;
+/// The `USER:PASSWORD` in a value of the header `authorization`.
+pub(crate) fn decode_basic(header_value: &[u8]) -> Option<Vec<u8>> {
+    let text = std::str::from_utf8(header_value).ok()?;
     let (_, login) = text.trim().split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    String::from_utf8(STANDARD.decode(login.trim_start()).ok()?).ok()
+    STANDARD.decode(login.trim_start()).ok()
 }
