@@ -27,6 +27,7 @@ mod group_insight;
 mod groups;
 mod guide;
 mod idempotence;
+mod installed;
 mod installers;
 mod java;
 mod kafka_tool_set;

@@ -1,0 +1,1 @@
+//! The checks of `odradek doctor`: facts of a machine and its configs, and the findings that follow from them.

@@ -1,0 +1,1 @@
+//! The Helm chart: its linter, its golden files, and the commands that its pods run.

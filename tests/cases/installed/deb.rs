@@ -1,0 +1,1 @@
+//! The Debian package, its units and its man pages.

@@ -1,0 +1,1 @@
+//! `odradek dev`: a cluster in one process.

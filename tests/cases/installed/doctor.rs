@@ -1,0 +1,1 @@
+//! `odradek doctor`, on machines and configs with known faults.

@@ -1,0 +1,1 @@
+//! `deploy/hosts`, on machines that are network namespaces with an `sshd`.

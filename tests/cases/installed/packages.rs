@@ -1,0 +1,1 @@
+//! The tar archive, the Python wheel and `cargo install`.
