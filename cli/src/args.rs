@@ -2,9 +2,14 @@
 
 mod acl;
 mod cert;
+pub mod container;
+pub mod dev;
+pub mod doctor;
 pub mod log;
+pub mod manual;
 mod partitions;
 mod perf;
+pub mod pod;
 mod profile;
 mod quota;
 pub mod records;
@@ -112,9 +117,13 @@ pub struct GlobalArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// Run a whole cluster in this process, for development and tests.
+    Dev(dev::DevArgs),
     /// Show whether the cluster is healthy, and the command to type next if not.
     #[command(alias = "health")]
     Status(StatusArgs),
+    /// Check this machine and its configs, or the way from a client to a cluster.
+    Doctor(doctor::DoctorArgs),
     /// Show live rates by topic, producer, consumer and broker.
     Top(records::TopArgs),
     /// Show who changed topics, configs and brokers, and when.
@@ -191,6 +200,13 @@ pub enum Command {
     Perf(PerfCommand),
     #[command(flatten)]
     Report(crate::commands::report::ReportCommand),
+    /// Run a node from KAFKA_* variables, as the entry point of the container image.
+    Container(container::ContainerArgs),
+    /// Run the steps of the Helm chart's pods and hooks.
+    #[command(hide = true)]
+    Pod(pod::PodArgs),
+    /// Write the man pages into a directory.
+    Manual(manual::ManualArgs),
     /// Print a script that completes this command line in a shell.
     #[command(after_help = "\
 To install it:

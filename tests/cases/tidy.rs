@@ -136,8 +136,12 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-controller-core",
                 // For the files of a log that no broker has open.
                 "odradek-broker-storage",
+                "odradek-dev",
+                "odradek-doctor",
             ],
         ),
+        ("odradek-dev", &["odradek-common", "odradek-node", "odradek-broker", "odradek-controller"]),
+        ("odradek-doctor", &["odradek-common", "odradek-node"]),
         (
             "odradek-tests",
             &[
