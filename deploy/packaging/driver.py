@@ -1,0 +1,94 @@
+"""The command line of `deploy/package`."""
+
+from __future__ import annotations
+
+import argparse
+import importlib
+import os
+import signal
+import tempfile
+from pathlib import Path
+
+from .release import Release
+from .tools import PackageError, note
+
+ROOT = Path(__file__).resolve().parents[2]
+KINDS = {
+    "wheel": "a Python wheel with `odradek` and pytest fixtures",
+    "tar": "an archive with all programs, man pages, systemd units and example configs",
+    "deb": "a Debian package with systemd units",
+    "image": "an OCI image",
+    "chart": "a Helm chart",
+}
+EPILOG = """kinds:
+{kinds}
+
+Without --programs, the programs are built for x86-64 Linux with glibc 2.28 or newer.
+The first build takes some minutes, and installs cargo-zigbuild and Zig from PyPI below
+target/portable. All kinds share that build.
+
+The files in a package carry the time of the commit, or SOURCE_DATE_EPOCH."""
+
+
+def parse_arguments(target: Path) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="deploy/package",
+        description="Builds a package of Odradek, and prints its path last.",
+        epilog=EPILOG.format(kinds="\n".join(f"  {kind:6} {text}" for kind, text in KINDS.items())),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
+    )
+    parser.add_argument("kind", metavar="KIND", choices=KINDS, help=", ".join(KINDS))
+    parser.add_argument(
+        "--programs",
+        metavar="DIR",
+        type=Path,
+        default=os.environ.get("ODRADEK_BIN_DIR") or None,
+        help="pack the programs in DIR instead of building them (default: $ODRADEK_BIN_DIR)",
+    )
+    parser.add_argument(
+        "--out",
+        metavar="DIR",
+        type=Path,
+        default=target / "packages",
+        help="write the package into DIR (default: target/packages)",
+    )
+    parser.add_argument("--fast", action="store_true", help="compress quickly; the package is larger")
+    return parser.parse_args()
+
+
+def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool) -> Path:
+    if out.exists() and not out.is_dir():
+        raise PackageError(f"{out} is not a directory; --out names the directory for the package")
+    out.mkdir(parents=True, exist_ok=True)
+    # Below `out`, so that the complete package appears by a rename, and a small /tmp does not matter.
+    with tempfile.TemporaryDirectory(prefix=".package-", dir=out) as temporary:
+        scratch, staging = Path(temporary, "scratch"), Path(temporary, "out")
+        scratch.mkdir()
+        staging.mkdir()
+        release = Release(ROOT, target, programs, scratch, fast)
+        built: Path = importlib.import_module(f".{kind}", __package__).build(release, staging)
+        destination = out / built.name
+        if destination.is_dir():
+            raise PackageError(f"the directory {destination} exists; remove it, or choose another --out")
+        built.replace(destination)
+        return destination
+
+
+def main() -> int:
+    target = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
+    arguments = parse_arguments(target)
+    programs = arguments.programs and arguments.programs.resolve()
+    # The exception removes the temporary files.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        print(build(arguments.kind, programs, arguments.out.resolve(), target, arguments.fast))
+        return 0
+    except PackageError as error:
+        note(str(error))
+    except OSError as error:
+        note(f"{error.filename}: {error.strerror}" if error.filename else str(error))
+    except KeyboardInterrupt:
+        note("interrupted")
+        return 130
+    return 1

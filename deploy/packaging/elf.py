@@ -1,0 +1,89 @@
+"""Reads the libraries and the glibc version that a program requires. The layouts are those of elf(5)."""
+
+from __future__ import annotations
+
+import mmap
+import re
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from .tools import PackageError
+
+MAGIC_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
+EM_X86_64 = 62
+SHT_DYNAMIC = 6
+SHT_GNU_VERNEED = 0x6FFFFFFE
+DT_NEEDED = 1
+# This version marks a format of relocations, and has no number in its name.
+NAMED_VERSIONS = {"GLIBC_ABI_DT_RELR": (2, 36)}
+
+
+class Requirements(NamedTuple):
+    libraries: list[str]
+    # (0, 0) for a program that does not use glibc.
+    glibc: tuple[int, int]
+
+
+class ElfSection(NamedTuple):
+    name: int
+    kind: int
+    flags: int
+    address: int
+    offset: int
+    size: int
+    link: int
+    info: int
+
+
+def requirements(program: Path) -> Requirements:
+    with program.open("rb") as file:
+        header = file.read(64)
+        if not header.startswith(MAGIC_64_LITTLE_ENDIAN) or header[18:20] != struct.pack("<H", EM_X86_64):
+            raise PackageError(f"{program} is not a program for x86-64 Linux")
+        with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            try:
+                return read_requirements(data)
+            except (struct.error, IndexError, OverflowError, UnicodeDecodeError) as error:
+                raise PackageError(f"{program} is damaged or incomplete; build it again") from error
+
+
+def read_requirements(data: mmap.mmap) -> Requirements:
+    start, entry_bytes, count = struct.unpack_from("<Q10xHH", data, 40)
+    if count == 0:
+        raise IndexError("no section headers")
+    sections = [ElfSection(*struct.unpack_from("<IIQQQQII", data, start + i * entry_bytes)) for i in range(count)]
+
+    def text(section: ElfSection, offset: int) -> str:
+        first = sections[section.link].offset + offset
+        return data[first : data.find(b"\0", first)].decode()
+
+    libraries, glibc = [], (0, 0)
+    for section in sections:
+        if section.kind == SHT_DYNAMIC:
+            entries = struct.iter_unpack("<qQ", data[section.offset : section.offset + section.size])
+            libraries += [text(section, value) for tag, value in entries if tag == DT_NEEDED]
+        elif section.kind == SHT_GNU_VERNEED:
+            glibc = max([glibc, *(glibc_version(text(section, name)) for name in version_names(data, section))])
+    return Requirements(libraries, glibc)
+
+
+def version_names(data: mmap.mmap, section: ElfSection) -> Iterator[int]:
+    """Yields the string offset of each required version. Libraries form a linked list, and so do their versions."""
+    library = section.offset
+    for _ in range(section.info):
+        count, to_versions, to_next_library = struct.unpack_from("<2xH4xII", data, library)
+        version = library + to_versions
+        for _ in range(count):
+            name, to_next_version = struct.unpack_from("<8xII", data, version)
+            yield name
+            version += to_next_version
+        if to_next_library == 0:
+            return
+        library += to_next_library
+
+
+def glibc_version(name: str) -> tuple[int, int]:
+    found = re.match(r"GLIBC_(\d+)\.(\d+)", name)
+    return (int(found[1]), int(found[2])) if found else NAMED_VERSIONS.get(name, (0, 0))

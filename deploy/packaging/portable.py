@@ -1,0 +1,77 @@
+"""The portable build: Zig compiles the C parts and links against the symbols of an old glibc."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import platform
+import shlex
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+
+from . import elf
+from .tools import PackageError, note, run
+
+TARGET = "x86_64-unknown-linux-gnu"
+# Debian 10, Ubuntu 20.04 and RHEL 8 have this version or a later one.
+GLIBC = (2, 28)
+TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
+
+
+def build(root: Path, directory: Path, crates: Mapping[str, str]) -> Path:
+    """Builds the programs of `crates` (program: crate) below `directory`, and returns their directory."""
+    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+        raise PackageError("packages are built on x86-64 Linux; on this machine, use `cargo install`")
+    sysroot = run(["rustc", "--print=sysroot"], cwd=root).decode().strip()
+    directory.mkdir(parents=True, exist_ok=True)
+    with (directory / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        tools = install_tools(directory / "tools")
+        note("building the programs for glibc {}.{}".format(*GLIBC))
+        target = "--target={}.{}.{}".format(TARGET, *GLIBC)
+        packages = [f"--package={crate}" for crate in crates.values()]
+        command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", "--release", "--locked", target, *packages]
+        run(command, cwd=root, env=environment(root, directory, tools, sysroot), stdout=sys.stderr, stderr=None)
+    programs = directory / TARGET / "release"
+    for name in crates:
+        needed = elf.requirements(programs / name).glibc
+        if needed > GLIBC:
+            raise PackageError("{} needs glibc {}.{}; check cargo's config for a linker".format(name, *needed))
+    return programs
+
+
+def install_tools(tools: Path) -> Path:
+    stamp, wanted = tools / "installed", "\n".join([*TOOLS, str(tools), sys.version])
+    if not stamp.is_file() or stamp.read_text(encoding="utf-8") != wanted:
+        note(f"installing {' and '.join(TOOLS)} in {tools}")
+        try:
+            run([sys.executable, "-m", "venv", "--clear", tools], stdout=sys.stderr)
+        except PackageError as error:
+            raise PackageError(f"{error}\nInstall Python's module venv (on Debian: python3-venv).") from error
+        flags = ["--disable-pip-version-check", "--only-binary=:all:", "--no-deps", "--no-compile"]
+        run([tools / "bin/python", "-m", "pip", "install", *flags, *TOOLS])
+        stamp.write_text(wanted, encoding="utf-8")
+    return tools
+
+
+def environment(root: Path, directory: Path, tools: Path, sysroot: str) -> dict[str, str]:
+    cargo_home = os.path.abspath(os.environ.get("CARGO_HOME") or Path.home() / ".cargo")
+    # Messages of panics and assertions contain source paths. Of several matching prefixes, the last one applies.
+    names = {str(root): "/odradek", cargo_home: "/cargo", sysroot: "/rust", str(directory): "/build"}
+    prefixes = [f"{path}={names[path]}" for path in sorted(names, key=len)]
+    return {
+        **os.environ,
+        "CARGO_TARGET_DIR": str(directory),
+        # These replace the builder's own flags, which may select instructions that only its processor has.
+        "CARGO_ENCODED_RUSTFLAGS": "\x1f".join(f"--remap-path-prefix={prefix}" for prefix in prefixes),
+        "CFLAGS": shlex.join(f"-ffile-prefix-map={prefix}" for prefix in prefixes),
+        "CC_SHELL_ESCAPED_FLAGS": "1",
+        "CARGO_PROFILE_RELEASE_DEBUG": "false",
+        # Zig would remove the symbol table together with the debug sections.
+        "CARGO_PROFILE_RELEASE_STRIP": "none",
+        "CARGO_ZIGBUILD_PYTHON_PATH": str(tools / "bin/python"),
+        "CARGO_ZIGBUILD_CACHE_DIR": str(directory / "cache"),
+        "ZIG_GLOBAL_CACHE_DIR": str(directory / "cache/zig"),
+        "ZIG_LOCAL_CACHE_DIR": str(directory / "cache/zig"),
+    }
