@@ -1,4 +1,5 @@
 //! What the programs of `interop/` need: `interop/install` fetches and builds it once, and waits for no server for long.
+//! `interop/tool` does the same for programs of others, such as `sshd` or `helm`.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -29,6 +30,23 @@ pub fn install(project: &str) -> Option<PathBuf> {
         Ok(ProcessOutput { status, output }) => panic!("interop/{project} is not installed: {status}\n{output}"),
         Err(error) => panic!("interop/{project} is not installed: {error:#}"),
     }
+}
+
+/// The path of a program that `interop/tool` knows: the one in `PATH`, or else a wrapper around a copy below `target`.
+/// `None`, reported as skipped, on a machine that cannot install it.
+///
+/// # Panics
+/// When the script does not know the name.
+pub fn tool(name: &str) -> Option<PathBuf> {
+    let ended = install_by(&repository().join("tests/interop/tool"), name, &[]);
+    let ProcessOutput { status, output } = ended.unwrap_or_else(|error| panic!("{name} is not installed: {error:#}"));
+    let last = output.lines().last().unwrap_or_default();
+    if status.code() == Some(MISSING) {
+        skip(&format!("{}: {last}", std::thread::current().name().unwrap_or("a case")));
+        return None;
+    }
+    assert!(status.success(), "{name} is not installed: {status}\n{output}");
+    Some(last.into())
 }
 
 /// Runs a copy of `interop/install` with further variables of the environment, whatever comes of it.

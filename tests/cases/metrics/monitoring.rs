@@ -9,31 +9,20 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::repository;
-use odradek_tests::process::{run, run_ok};
-use odradek_tests::skip;
+use odradek_tests::install;
+use odradek_tests::process::run_ok;
 use serde_json::{Value, json};
 
 use super::scrape::Scrape;
 
 const LIMIT: Duration = Duration::from_secs(300);
-/// The exit code of `tests/interop/promtool` on a machine without the tool.
-const MISSING: i32 = 3;
 /// The exit code of `promtool check metrics` for text that parses, and has names that it dislikes, such as Kafka's.
 const LINT_ONLY: i32 = 3;
 /// The labels that Prometheus adds, with `prometheus.yml`.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "role"];
 
 /// `None`, reported as skipped, on a machine that cannot install it.
-static PROMTOOL: LazyLock<Option<PathBuf>> = LazyLock::new(|| {
-    let found = run(Command::new(repository().join("tests/interop/promtool")), LIMIT).expect("the script runs");
-    let last = found.output.lines().last().unwrap_or_default();
-    if found.status.code() == Some(MISSING) {
-        skip(&format!("alert rules and dashboards are not checked: {last}"));
-        return None;
-    }
-    assert!(found.status.success(), "{}", found.output);
-    Some(last.into())
-});
+static PROMTOOL: LazyLock<Option<PathBuf>> = LazyLock::new(|| install::tool("promtool"));
 
 fn folder() -> PathBuf {
     repository().join("deploy/monitoring")
