@@ -71,6 +71,14 @@ impl HttpRequest {
         Self { method: Method::POST, body: body.into(), ..Self::get(url) }.header("content-type", content_type)
     }
 
+    pub fn patch(url: &HttpUrl, content_type: &str, body: impl Into<Bytes>) -> Self {
+        Self { method: Method::PATCH, ..Self::post(url, content_type, body) }
+    }
+
+    pub fn delete(url: &HttpUrl, content_type: &str, body: impl Into<Bytes>) -> Self {
+        Self { method: Method::DELETE, ..Self::post(url, content_type, body) }
+    }
+
     /// Adds a header. A name or value that HTTP forbids fails the request before it connects.
     pub fn header(mut self, name: impl AsRef<str>, value: impl AsRef<str>) -> Self {
         self.headers.push((name.as_ref().to_owned(), value.as_ref().to_owned()));
