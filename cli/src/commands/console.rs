@@ -20,7 +20,7 @@ pub fn exec(arguments: Vec<OsString>) -> CliError {
     }
     let place = beside.map(|path| format!("neither {} nor", path.display())).unwrap_or_else(|| "not".to_owned());
     CliError::failed(format!(
-        "the console is not installed: {PROGRAM} is {place} on PATH; build it with `cargo build --release -p {PROGRAM}`, and \
-         put it beside odradek"
+        "the console is not installed: {PROGRAM} is {place} on PATH; the tar archive and the Debian package \
+         contain it, and `cargo install --locked --path cli/console` builds it in a clone"
     ))
 }
