@@ -29,17 +29,18 @@ Crate = dict[str, Any]
 
 def notices(root: Path, packages: Iterable[str]) -> str:
     crates = linked_crates(root, packages)
-    texts = {label(crate): list(licence_texts(crate)) for crate in crates}
+    spellings: dict[str, str] = {}
     users: dict[str, list[str]] = defaultdict(list)
     listing = []
     for crate in crates:
-        own = texts[label(crate)]
+        own = list(licence_texts(crate))
         # The workspace's crates contribute only the notices of files that they took from other projects.
         if crate["source"] is not None:
             listing.append(f"{label(crate)}: {crate['license'] or 'see its text'}\n")
             if not own and "Apache-2.0" not in (crate["license"] or ""):
                 own = sibling_texts(crate, crates)
-        for text in dict.fromkeys(own):
+        # Most texts differ only in their blanks.
+        for text in dict.fromkeys(spellings.setdefault(" ".join(text.split()), text) for text in own):
             users[text].append(label(crate))
     sections = [
         f"{'=' * 78}\n{textwrap.fill(', '.join(names), 78, break_on_hyphens=False)}\n{'-' * 78}\n{text}\n"
