@@ -1,0 +1,179 @@
+//! A shell that runs the commands of a guide page and compares their output.
+//!
+//! Commands and output pass through the shell's standard input and output only. The shell may therefore run in another namespace,
+//! root directory or machine.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdin, Command, Stdio};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, bail, ensure};
+use odradek_tests::process::spawn;
+
+use super::page::{GuidePage, GuideStep, is_as_shown};
+
+/// The slowest command is one that starts a cluster or moves replicas.
+pub(super) const COMMAND_LIMIT: Duration = Duration::from_secs(60);
+/// The longest wait for output that a page marks with `# until`.
+const UNTIL_LIMIT: Duration = Duration::from_secs(30);
+const UNTIL_PAUSE: Duration = Duration::from_millis(100);
+/// The interval of the check whether the shell has ended. Its background processes may keep its output open.
+const END_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Follows the output of each command, before its status.
+const END_MARK: &str = "end-of-the-guide's-command:";
+
+/// The command for [`GuideReader::start`]: bash behind `wrapper`, without the developer's cluster and time zone.
+pub fn reader_bash(wrapper: &[&str]) -> Command {
+    let words = [wrapper, &["bash", "--norc", "--noprofile"]].concat();
+    let mut command = Command::new(words[0]);
+    command.args(&words[1..]).env("TZ", "UTC0");
+    for name in
+        ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"]
+    {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// One shell with `set -eo pipefail` that is given command after command.
+pub struct GuideReader {
+    child: Child,
+    input: ChildStdin,
+    lines: Receiver<String>,
+    limit: Duration,
+    /// Replacements of text, in their order.
+    pub(super) in_commands: Vec<(String, String)>,
+    pub(super) in_output: Vec<(String, String)>,
+    /// In place of the developer's profiles.
+    _profiles: tempfile::TempDir,
+}
+
+impl GuideReader {
+    pub fn start(mut bash: Command) -> anyhow::Result<Self> {
+        let profiles = tempfile::tempdir()?;
+        if !bash.get_envs().any(|(name, _)| name == "XDG_CONFIG_HOME") {
+            bash.env("XDG_CONFIG_HOME", profiles.path());
+        }
+        // The errors of a wrapper arrive with the output of the first command.
+        let (output, writer) = std::io::pipe()?;
+        bash.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
+        let mut child = spawn(bash)?;
+        let (sender, lines) = mpsc::channel();
+        std::thread::spawn(move || {
+            for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
+                if sender.send(String::from_utf8_lossy(&line).into_owned()).is_err() {
+                    break;
+                }
+            }
+        });
+        let input = child.stdin.take().context("a pipe")?;
+        let (in_commands, in_output) = Default::default();
+        let mut reader =
+            Self { child, input, lines, limit: COMMAND_LIMIT, in_commands, in_output, _profiles: profiles };
+        reader.run("set -eo pipefail").context("the shell does not start")?;
+        // The shell's own notes on background jobs belong to no command.
+        writeln!(reader.input, "exec 2>/dev/null")?;
+        Ok(reader)
+    }
+
+    /// Writes `real` for `shown` in the page's commands, and `shown` for `real` in their output.
+    pub fn replace(&mut self, shown: impl AsRef<str>, real: impl AsRef<std::ffi::OsStr>) {
+        let (shown, real) = (shown.as_ref().to_owned(), real.as_ref().to_string_lossy().into_owned());
+        self.in_commands.push((shown.clone(), real.clone()));
+        self.in_output.push((real, shown));
+    }
+
+    /// Sets the time limit of each command.
+    pub fn set_limit(&mut self, limit: Duration) {
+        self.limit = limit;
+    }
+
+    /// Runs a command of the test's own, without replacements, and returns its output.
+    pub fn run(&mut self, command: &str) -> anyhow::Result<String> {
+        let (printed, is_well) = self.execute(command, false).with_context(|| command.to_owned())?;
+        ensure!(is_well, "{command}: it failed, and printed:\n{printed}");
+        Ok(printed)
+    }
+
+    pub fn follow(&mut self, page: &GuidePage) -> anyhow::Result<()> {
+        self.follow_if(page, |_| true)
+    }
+
+    /// Runs the commands that `is_run` selects.
+    pub fn follow_if(&mut self, page: &GuidePage, mut is_run: impl FnMut(&str) -> bool) -> anyhow::Result<()> {
+        ensure!(!page.steps.is_empty(), "this part of {} has no command", page.name);
+        page.steps.iter().filter(|step| is_run(&step.command)).try_for_each(|step| self.take(page, step))
+    }
+
+    pub(super) fn take(&mut self, page: &GuidePage, step: &GuideStep) -> anyhow::Result<()> {
+        self.compare(step).with_context(|| format!("{}:{}: {}", page.name, step.line, step.command))
+    }
+
+    fn compare(&mut self, step: &GuideStep) -> anyhow::Result<()> {
+        let deadline = Instant::now() + UNTIL_LIMIT;
+        loop {
+            let (printed, is_well) = self.execute(&replaced(&step.command, &self.in_commands), step.is_repeated())?;
+            let printed = replaced(&printed, &self.in_output);
+            let is_as_shown = step.shown.as_ref().is_none_or(|shown| is_as_shown(shown, &printed));
+            if is_well && is_as_shown {
+                return Ok(());
+            }
+            if step.is_repeated() && Instant::now() < deadline {
+                std::thread::sleep(UNTIL_PAUSE);
+                continue;
+            }
+            ensure!(is_well, "it failed, and printed:\n{printed}");
+            let shown = step.shown.as_deref().unwrap_or_default().join("\n");
+            bail!("the page shows:\n{shown}\n--- and it printed:\n{printed}");
+        }
+    }
+
+    /// Returns a command's output, and whether it succeeded. A failure ends the shell unless `may_fail`.
+    fn execute(&mut self, command: &str, may_fail: bool) -> anyhow::Result<(String, bool)> {
+        let run = format!("eval '{}' 2>&1 </dev/null", command.replace('\'', r"'\''"));
+        let line = match may_fail {
+            true => format!("if {run}; then echo \"{END_MARK}0\"; else echo \"{END_MARK}1\"; fi"),
+            false => format!("{run}; echo \"{END_MARK}0\""),
+        };
+        // The last output of a shell that has ended explains more than this error.
+        let _ = writeln!(self.input, "{line}");
+        let (deadline, mut printed) = (Instant::now() + self.limit, String::new());
+        while Instant::now() < deadline {
+            match self.lines.recv_timeout(END_CHECK_INTERVAL) {
+                Ok(line) => match line.split_once(END_MARK) {
+                    Some((last, status)) => return Ok((printed + last, status == "0")),
+                    None => printed = printed + &line + "\n",
+                },
+                Err(RecvTimeoutError::Timeout) if self.child.try_wait()?.is_none() => {}
+                Err(_) => return Ok((printed, false)),
+            }
+        }
+        bail!("it does not end; so far it printed:\n{printed}")
+    }
+}
+
+impl Drop for GuideReader {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn replaced(text: &str, replacements: &[(String, String)]) -> String {
+    replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
+}
+
+#[test]
+fn a_reader_keeps_its_shell_and_reports_differences() -> anyhow::Result<()> {
+    let page = |text: &str| GuidePage::parse("page.md", format!("```console\n{text}\n```\n"));
+    let mut reader = GuideReader::start(reader_bash(&["env", "WORD=it's"]))?;
+    reader.replace("/shown", "/real");
+    reader.set_limit(COMMAND_LIMIT);
+    reader.follow(&page("$ dir=/shown\n$ printf '%s %s' \"$WORD\" $dir >&2\nit's /shown")?)?;
+    assert_eq!(reader.run("echo $dir")?, "/real\n");
+    assert!(reader.follow(&page("$ echo one\ntwo")?).is_err());
+    let failure = reader.run("echo the cause; false | true").expect_err("a failed command");
+    assert!(failure.to_string().ends_with("printed:\nthe cause\n"), "{failure}");
+    Ok(())
+}
