@@ -1,4 +1,5 @@
-//! The frame of a server's process: its config file, the start of its log, its signals and its exit code.
+//! The frame of a server's process: its config file, the start of its log, its signals, its notifications of a service
+//! manager and its exit code.
 //!
 //! Only the `main` of the broker and of the controller start it. The first lines and the answers to signals bypass the log
 //! levels, because every reader of a log needs them.
@@ -8,22 +9,35 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use anyhow::Context as _;
 use odradek_common::config::{ConfigSources, ConfigWarning, LoggingConfig, Properties};
 use odradek_common::fs::{Fs, RealFs, read_file};
+use odradek_common::meta_properties::MetaPropertiesError;
 use odradek_common::text;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::oneshot;
 use tracing::Level;
 
 use crate::diagnostics::NodeRole;
+use crate::metrics::Readiness;
+use crate::world::process::service;
 use crate::world::{LogFile, LogFileLimits, Output, process, stop_waiting_for_ports};
 use crate::{Shutdown, World, memory, telemetry, version};
 
 const CONFIG_BYTES_MAX: u64 = 1024 * 1024;
 
+/// The longest wait of a service manager for a broker to serve. It outlasts the refusal of an id that another broker holds.
+const BROKER_PATIENCE: Duration = Duration::from_secs(15);
+/// The same for a controller. It outlasts an election.
+const CONTROLLER_PATIENCE: Duration = Duration::from_secs(3);
+/// `EX_CONFIG` of `sysexits.h`, after which the units do not restart a node. Without a service manager every failure is 1.
+const EXIT_CONFIG: u8 = 78;
+
 static PROGRAM: OnceLock<NodeProgram> = OnceLock::new();
+static REFUSES_RESTART: AtomicBool = AtomicBool::new(false);
 
 /// The node that this process runs.
 #[derive(Debug)]
@@ -62,6 +76,9 @@ fn parse_properties(fs: &dyn Fs, path: &Path, sets: &[String]) -> anyhow::Result
 /// Starts the log, calls `serve` with the config, and logs the error that ends the process.
 pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) -> anyhow::Result<()>) -> ExitCode {
     let mut logs_to_stderr = true;
+    let is_config_wrong = loaded.is_err();
+    let is_controller = loaded.as_ref().is_ok_and(|(program, _)| program.role == NodeRole::Controller);
+    let notifying = service::start(if is_controller { CONTROLLER_PATIENCE } else { BROKER_PATIENCE });
     let started = loaded.and_then(|(program, config)| {
         let program = PROGRAM.get_or_init(|| program);
         logs_to_stderr = program.start_log()?;
@@ -75,6 +92,7 @@ pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) ->
                 false => tracing::warn!(event = "config.ignored", "{warning}"),
             }
         }
+        notifying.context("cannot start the thread that notifies the service manager")?;
         serve(config)
     });
     let Err(error) = result else { return ExitCode::SUCCESS };
@@ -85,7 +103,29 @@ pub fn run<C>(loaded: anyhow::Result<(NodeProgram, C)>, serve: impl FnOnce(C) ->
             eprint!("{}", telemetry::line(Level::ERROR, "node.failed", problem));
         }
     }
-    ExitCode::FAILURE
+    service::on_failed(&format!("failed: {error:#}"));
+    let needs_operator =
+        is_config_wrong || REFUSES_RESTART.load(Ordering::Relaxed) || error.chain().any(is_wrong_directory);
+    if needs_operator && service::is_managed() { ExitCode::from(EXIT_CONFIG) } else { ExitCode::FAILURE }
+}
+
+/// Whether a data directory is unformatted or another node's, which no restart changes.
+fn is_wrong_directory(error: &(dyn std::error::Error + 'static)) -> bool {
+    error.downcast_ref().is_some_and(|error| !matches!(error, MetaPropertiesError::Io { .. }))
+}
+
+/// Marks the failure that ends this process as one after which a service manager must not start it again.
+pub fn refuse_restart() {
+    REFUSES_RESTART.store(true, Ordering::Relaxed);
+}
+
+/// Reports that a node has recovered its data and bound its ports, and from now on waits only for other nodes.
+///
+/// A service manager receives the answers of `check`, which must not block. Only the role that the process was started as counts.
+pub fn on_started(role: NodeRole, check: impl Fn() -> Readiness + Send + 'static) {
+    if NodeProgram::current().is_some_and(|program| program.role == role) {
+        service::on_started(check);
+    }
 }
 
 impl NodeProgram {
@@ -179,6 +219,7 @@ impl NodeSignals {
             write(&format!("received {name}: stopping"));
             // `deploy/cluster` recognises a stopping node by this thread's name.
             let _ = rustix::thread::set_name(c"stopping");
+            service::on_stopping();
             stop_waiting_for_ports();
             shutdown.trigger();
         };

@@ -1,5 +1,7 @@
 //! Facts about this process and its machine, as figures and as text for people. The simulation has no counterpart of them.
 
+pub mod service;
+
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};

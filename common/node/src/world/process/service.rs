@@ -1,0 +1,209 @@
+//! Notifies the service manager that started this process, by the protocol of `sd_notify(3)`.
+//!
+//! Without `NOTIFY_SOCKET`, or before [`start`], every function returns at once. One thread sends all notifications, because a
+//! full socket blocks its sender.
+//!
+//! A start has two parts. The first depends only on this machine and may take long, so its timeout is extended. The second waits
+//! for other machines, which may start later or be down. `READY=1` ends it, at the latest after a patience: a missing quorum must
+//! neither fail a `systemctl start` nor hold up the boot. `STATUS` shows the true state throughout.
+
+use std::io;
+use std::sync::OnceLock;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::{Duration, Instant};
+
+use sd_notify::NotifyState;
+
+use crate::metrics::Readiness;
+
+/// The pause between two checks while the service manager waits for `READY=1`, and at all other times.
+const AWAITED_PAUSE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_secs(1);
+/// Each extension of the start's timeout. A process that is frozen for this long is still ended.
+const EXTENSION_MICROS: u32 = 60_000_000;
+/// The longest wait of an ending process for its last notification.
+const LAST_SEND_MAX: Duration = Duration::from_secs(1);
+/// systemd ignores notifications above 4,096 bytes, and a character takes up to four.
+const STATUS_CHARS_MAX: usize = 900;
+
+static EVENTS: OnceLock<Sender<ServiceEvent>> = OnceLock::new();
+
+type ReadinessCheck = Box<dyn Fn() -> Readiness + Send>;
+
+enum ServiceEvent {
+    Started(ReadinessCheck),
+    Stopping,
+    /// The sender is dropped when the status has been sent.
+    Failed(String, Sender<()>),
+}
+
+/// Whether a service manager waits for notifications of this process.
+pub fn is_managed() -> bool {
+    std::env::var_os("NOTIFY_SOCKET").is_some_and(|path| !path.is_empty())
+}
+
+/// Begins the notifications. `patience` is the longest time from [`on_started`] to `READY=1`.
+pub fn start(patience: Duration) -> io::Result<()> {
+    let (sender, events) = mpsc::channel();
+    if is_managed() && EVENTS.set(sender).is_ok() {
+        std::thread::Builder::new().name("notifier".to_owned()).spawn(move || notify(&events, patience))?;
+    }
+    Ok(())
+}
+
+/// Ends the part of the start that depends only on this machine. `check` is polled until the stop, and must not block.
+pub fn on_started(check: impl Fn() -> Readiness + Send + 'static) {
+    post(ServiceEvent::Started(Box::new(check)));
+}
+
+pub(crate) fn on_stopping() {
+    post(ServiceEvent::Stopping);
+}
+
+/// Leaves the cause as the last status, which `systemctl status` shows for the failed service.
+pub(crate) fn on_failed(cause: &str) {
+    let (sender, sent) = mpsc::channel();
+    post(ServiceEvent::Failed(cause.to_owned(), sender));
+    let _ = sent.recv_timeout(LAST_SEND_MAX);
+}
+
+fn post(event: ServiceEvent) {
+    if let Some(events) = EVENTS.get() {
+        let _ = events.send(event);
+    }
+}
+
+fn notify(events: &Receiver<ServiceEvent>, patience: Duration) {
+    let mut notifier = ServiceNotifier::default();
+    let mut phase = ServicePhase::Starting;
+    loop {
+        let wanted = phase.report(Instant::now());
+        notifier.send(wanted);
+        let is_awaited = matches!(phase, ServicePhase::Started { .. }) && !notifier.sent.is_ready;
+        match events.recv_timeout(if is_awaited { AWAITED_PAUSE } else { PAUSE }) {
+            Ok(ServiceEvent::Started(check)) if matches!(phase, ServicePhase::Starting) => {
+                phase = ServicePhase::Started { check, ready_by: Instant::now() + patience };
+            }
+            Ok(ServiceEvent::Started(_)) | Err(RecvTimeoutError::Timeout) => {}
+            Ok(ServiceEvent::Stopping) => phase = ServicePhase::Stopping,
+            Ok(ServiceEvent::Failed(status, _sent)) => {
+                return notifier.send(ServiceReport { status, ..ServiceReport::default() });
+            }
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+enum ServicePhase {
+    Starting,
+    Started { check: ReadinessCheck, ready_by: Instant },
+    Stopping,
+}
+
+/// The state that the service manager should know.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct ServiceReport {
+    status: String,
+    needs_time: bool,
+    is_ready: bool,
+    is_stopping: bool,
+}
+
+impl ServicePhase {
+    fn report(&self, now: Instant) -> ServiceReport {
+        let report = |status: String| ServiceReport { status, ..ServiceReport::default() };
+        match self {
+            Self::Starting => ServiceReport { needs_time: true, ..report("starting: opening the data".to_owned()) },
+            Self::Stopping => ServiceReport { is_stopping: true, ..report("stopping".to_owned()) },
+            Self::Started { check, ready_by } => match check() {
+                Readiness::Ready(reason) => ServiceReport { is_ready: true, ..report(format!("serving: {reason}")) },
+                Readiness::NotReady(reason) => {
+                    ServiceReport { is_ready: now >= *ready_by, ..report(format!("not serving: {reason}")) }
+                }
+            },
+        }
+    }
+}
+
+/// Sends the difference between the wanted report and the last one that arrived, so that a failed send is repeated.
+#[derive(Default)]
+struct ServiceNotifier {
+    sent: ServiceReport,
+    has_warned: bool,
+}
+
+impl ServiceNotifier {
+    fn send(&mut self, mut wanted: ServiceReport) {
+        wanted.is_ready |= self.sent.is_ready;
+        wanted.status = one_line(&wanted.status);
+        let changes = wanted.changes_since(&self.sent);
+        if changes.is_empty() {
+            return;
+        }
+        match sd_notify::notify(&changes) {
+            Ok(()) => self.sent = wanted,
+            Err(error) if !std::mem::replace(&mut self.has_warned, true) => tracing::warn!(
+                event = "service.notify_failed", %error,
+                "the service manager cannot be notified at NOTIFY_SOCKET, and may end this process for a timeout"
+            ),
+            Err(_) => {}
+        }
+    }
+}
+
+impl ServiceReport {
+    fn changes_since(&self, sent: &Self) -> Vec<NotifyState<'_>> {
+        let changes = [
+            (self.status != sent.status, NotifyState::Status(&self.status)),
+            (self.needs_time, NotifyState::ExtendTimeoutUsec(EXTENSION_MICROS)),
+            (self.is_ready && !sent.is_ready, NotifyState::Ready),
+            (self.is_stopping && !sent.is_stopping, NotifyState::Stopping),
+        ];
+        changes.into_iter().filter_map(|(is_due, change)| is_due.then_some(change)).collect()
+    }
+}
+
+/// A line break would begin another assignment of the protocol.
+fn one_line(text: &str) -> String {
+    text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).take(STATUS_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn changes(wanted: &ServiceReport, sent: &ServiceReport) -> String {
+        wanted.changes_since(sent).iter().map(ToString::to_string).collect::<Vec<_>>().join("|")
+    }
+
+    #[test]
+    fn only_the_local_part_of_a_start_extends_the_timeout() {
+        let now = Instant::now();
+        let (starting, stopping) = (ServicePhase::Starting.report(now), ServicePhase::Stopping.report(now));
+        assert_eq!(changes(&starting, &starting), "EXTEND_TIMEOUT_USEC=60000000");
+        assert_eq!(changes(&stopping, &starting), "STATUS=stopping|STOPPING=1");
+        assert_eq!(changes(&stopping, &stopping), "");
+    }
+
+    #[test]
+    fn a_node_is_ready_when_it_serves_or_has_waited_for_others_long_enough() {
+        let began = Instant::now();
+        let ready_by = began + Duration::from_secs(3);
+        let (serving, waiting) = (Readiness::Ready("leads".to_owned()), Readiness::NotReady("no leader".to_owned()));
+        for (readiness, now, expected) in [
+            (serving, began, "STATUS=serving: leads|READY=1"),
+            (waiting.clone(), began, "STATUS=not serving: no leader"),
+            (waiting, ready_by, "STATUS=not serving: no leader|READY=1"),
+        ] {
+            let report = ServicePhase::Started { check: Box::new(move || readiness.clone()), ready_by }.report(now);
+            assert_eq!(changes(&report, &ServicePhase::Starting.report(now)), expected);
+            assert_eq!(changes(&report, &report), "");
+        }
+    }
+
+    #[test]
+    fn a_status_is_one_short_line() {
+        assert_eq!(one_line("/data\nREADY=1"), "/data READY=1");
+        assert!(one_line(&"\u{1f4be}".repeat(5000)).len() < 4000);
+    }
+}
