@@ -15,4 +15,4 @@ mod network;
 pub mod replica;
 mod server;
 
-pub use server::run;
+pub use server::{BrokerOptions, LOGGERS, ServingBroker, load, run, run_with, share_process};

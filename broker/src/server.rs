@@ -5,6 +5,7 @@
 
 mod listeners;
 mod metrics;
+mod process;
 mod producer_id_requests;
 mod publisher;
 mod readiness;
@@ -15,17 +16,21 @@ mod security;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_storage::{LogDirs, LogDirsConfig, OpenFiles};
+use odradek_broker_storage::{IdentityError, LogDirs, LogDirsConfig, OpenFiles};
 use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, Uuid};
 use odradek_node::diagnostics::NodeRole;
 use odradek_node::metrics::MetricsExporter;
-use odradek_node::{Shutdown, World, telemetry};
+use odradek_node::world::BoxFuture;
+use odradek_node::{Shutdown, World};
+use tokio::sync::oneshot;
 
 use self::listeners::{bind_all, endpoints};
+pub use self::process::{LOGGERS, load, share_process};
 use self::producer_id_requests::ProducerIdRequests;
 use self::publisher::Publisher;
 use self::readiness::BrokerProgress;
+pub use self::readiness::ServingBroker;
 use self::replica_requests::ReplicaRequests;
 use self::running::RunningBroker;
 use self::security::BrokerSecurity;
@@ -33,7 +38,7 @@ use crate::api::{Api, ApiParts, authorizer};
 use crate::coordinators::{
     GroupCoordinators, LagBoard, LagWatch, MarkerSender, MarkerWriter, Peers, ProducerIds, TransactionCoordinators,
 };
-use crate::life::{self, CurrentBrokerEpoch, Incarnation, LastStop, Liveness};
+use crate::life::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
 use crate::metadata::{ActiveController, ActiveControllerState, ControllerClient, Follower, LiveConfig, MetadataCache};
 use crate::network::BoundListener;
 use crate::replica::ReplicaManager;
@@ -42,13 +47,38 @@ use crate::replica::ReplicaManager;
 const RELEASE_PATIENCE: Duration = Duration::from_secs(5);
 const RELEASE_PAUSE: Duration = Duration::from_millis(5);
 
+/// Options of a broker that shares its process with its whole cluster. The configuration does not have them.
+#[derive(Default)]
+pub struct BrokerOptions {
+    /// Saves the waits that protect a real cluster: the broker reports changes to the controller at once, and a response waits for
+    /// a topic that its request creates automatically, so that the client needs no retry.
+    pub is_for_development: bool,
+    /// Notified when the ports accept clients.
+    pub on_serving: Option<oneshot::Sender<ServingBroker>>,
+}
+
 /// Runs a broker until `shutdown` is triggered and it has stopped cleanly.
+///
+/// The future is boxed, so that its code is generated once, in this crate.
 ///
 /// # Errors
 /// The cause that keeps it from starting or going on: a key store that cannot be read, a log directory of another node or
 /// cluster, a port in use, an id that another live process has, controllers of another cluster.
-pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyhow::Result<()> {
-    telemetry::declare_loggers(include_str!(concat!(env!("OUT_DIR"), "/loggers.txt")));
+pub fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> BoxFuture<anyhow::Result<()>> {
+    run_with(world, config, BrokerOptions::default(), shutdown)
+}
+
+/// As [`run`], with options.
+pub fn run_with(
+    world: World,
+    config: BrokerConfig,
+    options: BrokerOptions,
+    shutdown: Shutdown,
+) -> BoxFuture<anyhow::Result<()>> {
+    Box::pin(serve(world, config, options, shutdown))
+}
+
+async fn serve(world: World, config: BrokerConfig, options: BrokerOptions, shutdown: Shutdown) -> anyhow::Result<()> {
     let config = Arc::new(config);
     let cache = MetadataCache::default();
     let security = BrokerSecurity::open(&world, &config, &cache).await?;
@@ -65,7 +95,7 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
     )
     .await?;
     metrics::register_security(exporter.metrics(), &security);
-    let progress = BrokerProgress::start(&exporter, config.node_id, shutdown.clone());
+    let progress = BrokerProgress::start(&exporter, config.node_id, shutdown.clone(), options.on_serving);
     let opened = open_logs(&world, &config, &controller, &broker_epoch, &mut exporter).await?;
     progress.on_recovered();
     let (replicas, dirs) = (opened.replicas.clone(), Arc::downgrade(&opened.dirs));
@@ -74,7 +104,9 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
     let lag = config.has_metrics().then(LagBoard::default);
     metrics::register_logs(exporter.metrics(), &world, &replicas, lag.clone().unwrap_or_default());
     let previous_broker_epoch = opened.previous.epoch.filter(|_| !opened.previous.has_lost);
-    let joined = join((security, cache), &config, controller, opened, broker_epoch, lag, &shutdown).await;
+    let is_for_development = options.is_for_development;
+    let parts = JoinParts { security, cache, controller, broker_epoch, lag, is_for_development };
+    let joined = join(parts, &config, opened, &progress, &shutdown).await;
     let (epoch, ended) = match joined {
         Ok(Some((running, listeners))) => {
             progress.on_registered();
@@ -100,20 +132,29 @@ pub async fn run(world: World, config: BrokerConfig, shutdown: Shutdown) -> anyh
     ended
 }
 
-/// Registers the broker and builds its parts. `None`: the shutdown came first.
-async fn join(
-    (security, cache): (Arc<BrokerSecurity>, MetadataCache),
-    config: &Arc<BrokerConfig>,
+/// The parts of a broker that exist before its registration.
+struct JoinParts {
+    security: Arc<BrokerSecurity>,
+    cache: MetadataCache,
     controller: ControllerClient,
-    opened: OpenedLogs,
     broker_epoch: CurrentBrokerEpoch,
     lag: Option<LagBoard>,
+    is_for_development: bool,
+}
+
+/// Registers the broker and builds its other parts. `None`: the shutdown came first.
+async fn join(
+    JoinParts { security, cache, controller, broker_epoch, lag, is_for_development }: JoinParts,
+    config: &Arc<BrokerConfig>,
+    opened: OpenedLogs,
+    progress: &BrokerProgress,
     shutdown: &Shutdown,
 ) -> anyhow::Result<Option<(RunningBroker, Vec<BoundListener>)>> {
     let OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous } = opened;
     let world = &security.world;
     let listeners = bind_all(world, config, &security).await?;
     let endpoints = endpoints(world, config, &listeners)?;
+    progress.on_bound();
     let incarnation = world.random_uuid();
     let request = life::request(config, &cluster_id, incarnation, endpoints, &directory_ids, previous);
     let epoch = tokio::select! {
@@ -165,8 +206,8 @@ async fn join(
     let follower = world.spawn("metadata follower", follower.run());
     let incarnation = Incarnation { broker_id: config.node_id, broker_epoch: epoch, incarnation };
     let active = controller.active().clone();
-    let liveness =
-        Liveness::start(world, active, incarnation, config.life.heartbeat_interval, &cache, controller_state);
+    let pace = HeartbeatPace::new(config.life.heartbeat_interval, is_for_development);
+    let liveness = Liveness::start(world, active, incarnation, pace, &cache, controller_state);
     let lag_interval = config.groups.lag_interval;
     let lag = lag.filter(|_| !lag_interval.is_zero()).map(|board| {
         let watch = LagWatch {
@@ -195,6 +236,7 @@ async fn join(
         peers,
         producer_ids,
         authorizer: authorizer(config, cache.clone()),
+        waits_for_created_topics: is_for_development,
     });
     let (world, config) = (world.clone(), config.clone());
     let running = RunningBroker {
@@ -238,7 +280,12 @@ async fn open_logs(
     let dirs = config.log_dirs.clone();
     let wanted = LogDirsConfig { dirs, node_id: config.node_id, cluster_id: None, open_files_max };
     let (fs, mut rng) = (world.fs.clone(), world.rng());
-    let dirs = world.on_disk(move || LogDirs::open(fs, &wanted, &mut rng)).await?;
+    let dirs = world.on_disk(move || LogDirs::open(fs, &wanted, &mut rng)).await;
+    // The exit code depends on the type of this cause, which a transparent error hides.
+    let dirs = dirs.map_err(|error| match error {
+        IdentityError::MetaProperties(cause) => anyhow::Error::from(cause),
+        other => other.into(),
+    })?;
     let cluster_id = dirs.cluster_id().to_owned();
     exporter.push_as(NodeRole::Broker, config.node_id.0, &cluster_id);
     let directory_ids = dirs.online().map(|dir| dir.id).collect();

@@ -15,4 +15,4 @@ pub mod raft;
 pub mod security;
 pub mod server;
 
-pub use server::{ControllerOptions, run};
+pub use server::{ControllerOptions, LOGGERS, load, run, run_notifying};

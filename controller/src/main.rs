@@ -7,18 +7,13 @@ use clap::Parser;
 use odradek_common::config::ControllerConfig;
 use odradek_common::fs::RealFs;
 use odradek_controller::{ControllerOptions, run};
-use odradek_node::diagnostics::NodeRole;
 use odradek_node::program::{self, NodeProgram};
+use odradek_node::runtime::NodeRuntime;
 use odradek_node::world::DiskThreads;
-use odradek_node::{World, version};
+use odradek_node::{telemetry, version};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
-/// Runtime workers beside the thread of Raft and gRPC: the decider, and the Raft log's writer.
-const WORKERS: usize = 2;
-/// Several times the size of the deepest stack, which is a decision's.
-const STACK_BYTES: usize = 512 * 1024;
 
 /// One controller of an Odradek cluster. Its directory is made by `odradek storage format`.
 #[derive(Parser)]
@@ -38,35 +33,13 @@ fn main() -> ExitCode {
 }
 
 fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, ControllerConfig)> {
-    let properties = program::load_properties(&RealFs, &arguments.config, &arguments.sets)?;
-    let (config, warnings) = ControllerConfig::from_properties(&properties)?;
-    let program = NodeProgram {
-        role: NodeRole::Controller,
-        node_id: config.node_id.0,
-        settings: properties.public_changes(),
-        warnings,
-        logging: config.logging.clone(),
-        data_dirs: vec![config.metadata_log_dir.clone()],
-    };
-    Ok((program, config))
+    Ok(odradek_controller::load(&program::load_properties(&RealFs, &arguments.config, &arguments.sets)?)?)
 }
 
 fn serve(config: ControllerConfig) -> anyhow::Result<()> {
+    telemetry::declare_loggers(&[odradek_controller::LOGGERS]);
     // The Raft log and the snapshots hold credentials.
     RealFs::keep_new_files_private();
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(WORKERS)
-        .max_blocking_threads(DiskThreads::default().max())
-        .thread_stack_size(STACK_BYTES)
-        .thread_name("worker")
-        .enable_all()
-        .build()?;
-    let result = runtime.block_on(async {
-        let world = World::real();
-        let stop = program::handle_signals(&world).await?;
-        run(world, config, ControllerOptions::default(), stop).await
-    });
-    // A disk that hangs must not keep the process from ending.
-    runtime.shutdown_background();
-    result
+    let runtime = NodeRuntime::start("worker", DiskThreads::default())?;
+    runtime.serve(|world, stop| run(world, config, ControllerOptions::default(), stop))
 }

@@ -43,7 +43,7 @@ pub fn register(
     });
 }
 
-fn readiness(node: &RaftNode, now: Instant, shutdown: &Shutdown) -> Readiness {
+pub fn readiness(node: &RaftNode, now: Instant, shutdown: &Shutdown) -> Readiness {
     let leader = node.raft.server_metrics().borrow_watched().current_leader;
     let reason = match leader {
         _ if shutdown.is_triggered() => "this controller shuts down",

@@ -9,13 +9,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use odradek_common::config::ControllerConfig;
+use odradek_common::config::{ConfigErrors, ControllerConfig, Properties};
 use odradek_common::meta_properties;
 use odradek_controller_core::Settings;
 use odradek_metadata::{Image, bootstrap};
 use odradek_node::diagnostics::NodeRole;
 use odradek_node::metrics::MetricsExporter;
-use odradek_node::{Shutdown, World, telemetry};
+use odradek_node::program::{self, NodeProgram};
+use odradek_node::world::BoxFuture;
+use odradek_node::{Shutdown, World};
 use tokio::sync::oneshot;
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -29,6 +31,9 @@ use crate::raft::majority::successor;
 use crate::raft::types::{NodeId, Peer, WatchReceiver};
 use crate::raft::{LogStoreKind, RaftNode, RaftOptions};
 use crate::security::{self, ControllerSecurity};
+
+/// The controller's modules, for `telemetry::declare_loggers`.
+pub const LOGGERS: &str = include_str!(concat!(env!("OUT_DIR"), "/loggers.txt"));
 
 /// Locked by the process that uses the directory.
 const LOCK_FILE: &str = ".lock";
@@ -55,17 +60,53 @@ impl Default for ControllerOptions {
     }
 }
 
+/// Reads a controller's config, and describes the controller for its log and for reports.
+pub fn load(properties: &Properties) -> Result<(NodeProgram, ControllerConfig), ConfigErrors> {
+    let (config, warnings) = ControllerConfig::from_properties(properties)?;
+    let program = NodeProgram {
+        role: NodeRole::Controller,
+        node_id: config.node_id.0,
+        settings: properties.public_changes(),
+        warnings,
+        logging: config.logging.clone(),
+        data_dirs: vec![config.metadata_log_dir.clone()],
+    };
+    Ok((program, config))
+}
+
 /// Checks the directory, takes its lock, joins the quorum and serves until `shutdown`. A leader hands over first.
+///
+/// The future is boxed, so that its code is generated once, in this crate.
 ///
 /// # Errors
 /// When the directory is not this node's, is in use or damaged; when the port is taken; when Raft or its disk fails.
-pub async fn run(
+pub fn run(
     world: World,
     config: ControllerConfig,
     options: ControllerOptions,
     shutdown: Shutdown,
+) -> BoxFuture<anyhow::Result<()>> {
+    run_notifying(world, config, options, shutdown, oneshot::channel().0)
+}
+
+/// As [`run`], and notifies `on_active` when this controller first takes decisions.
+pub fn run_notifying(
+    world: World,
+    config: ControllerConfig,
+    options: ControllerOptions,
+    shutdown: Shutdown,
+    on_active: oneshot::Sender<()>,
+) -> BoxFuture<anyhow::Result<()>> {
+    Box::pin(serve(world, config, options, shutdown, on_active))
+}
+
+async fn serve(
+    world: World,
+    config: ControllerConfig,
+    options: ControllerOptions,
+    shutdown: Shutdown,
+    on_active: oneshot::Sender<()>,
 ) -> anyhow::Result<()> {
-    telemetry::declare_loggers(include_str!(concat!(env!("OUT_DIR"), "/loggers.txt")));
     let dir = config.metadata_log_dir.clone();
     let (cluster_id, bootstrap, lock) = world
         .on_disk({
@@ -78,7 +119,7 @@ pub async fn run(
     let (ended, end) = oneshot::channel();
     let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shutdown };
     world.spawn_isolated("controller", async move {
-        let _ = ended.send(front.run().await);
+        let _ = ended.send(front.run(on_active).await);
     });
     let result = end.await.context("the controller's thread ended")?;
     drop(lock);
@@ -153,7 +194,7 @@ struct Front {
 }
 
 impl Front {
-    async fn run(self) -> anyhow::Result<()> {
+    async fn run(self, on_active: oneshot::Sender<()>) -> anyhow::Result<()> {
         let tls = ControllerSecurity::open_tls(&self.world, &self.config.security).await?;
         let address = &self.config.listener.address;
         let listener = self.world.net.bind(&address.host, address.port).await;
@@ -173,7 +214,7 @@ impl Front {
         let stop_decider = Shutdown::new();
         let stop = stop_decider.clone();
         let deciding = self.world.spawn("decider", async move {
-            if let Err(fatal) = task.run(stop).await {
+            if let Err(fatal) = task.notifying(on_active).run(stop).await {
                 let _ = failed.send(fatal);
             }
         });
@@ -182,6 +223,10 @@ impl Front {
             listener = %self.config.listener,
             "controller started"
         );
+        let (world, probed, shutdown) = (self.world.clone(), node.clone(), self.shutdown.clone());
+        program::on_started(NodeRole::Controller, move || {
+            crate::metrics::readiness(&probed, world.instant(), &shutdown)
+        });
         let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
         let port = ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, &node, security.clone());
         let (accepting, incoming) = port.serve(listener);

@@ -1,12 +1,13 @@
 //! Creates topics whose metadata a client requests (`auto.create.topics.enable`). As with Kafka, the first response says that the
-//! topic is unknown, and the client finds it when it retries.
+//! topic is unknown, and the client finds it when it retries. Only under `odradek dev` does that response wait for the topic,
+//! because some clients retry a second later.
 //!
 //! The controllers choose the numbers of partitions and replicas, unless this broker's own file does (KAFKA-19655).
 //!
 //! A topic is created with its client's rights and quota. The topics of coordinators are created with the broker's.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::group::OFFSETS_TOPIC;
@@ -16,6 +17,7 @@ use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
 use odradek_wire::create_topics_response::CreateTopicsResponse;
 use odradek_wire::{Decoder, Encoder, Message, Request, Str};
+use tokio::sync::watch;
 
 use super::{Api, RequestContext};
 
@@ -25,24 +27,41 @@ const IN_FLIGHT_MAX: usize = 1000;
 /// Time for the controller, while the client retries.
 const PATIENCE: Duration = Duration::from_secs(5);
 
+/// The longest wait of a response for its topics.
+const RESPONSE_PATIENCE: Duration = Duration::from_secs(1);
+
 const VERSION: i16 = CreateTopicsRequest::MAX_VERSION;
 
 /// The names of topics in creation, so that the requests of many clients lead to one creation.
-#[derive(Default)]
-pub struct TopicsInCreation(Mutex<BTreeSet<String>>);
+pub struct TopicsInCreation {
+    names: watch::Sender<BTreeSet<String>>,
+    /// Whether responses wait for these topics.
+    pub(super) are_awaited: bool,
+}
 
 impl TopicsInCreation {
+    pub fn new(are_awaited: bool) -> Self {
+        Self { names: watch::Sender::default(), are_awaited }
+    }
+
     fn begin(&self, name: &str) -> bool {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        names.len() < IN_FLIGHT_MAX && names.insert(name.to_owned())
+        self.names.send_if_modified(|names| names.len() < IN_FLIGHT_MAX && names.insert(name.to_owned()))
     }
 
     fn end(&self, name: &str) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(name);
+        self.names.send_if_modified(|names| names.remove(name));
     }
 }
 
 impl Api {
+    /// Waits a short time until none of these topics is in creation.
+    pub(super) async fn wait_for_creation(&self, topics: &[Str]) {
+        let mut names = self.topics_in_creation.names.subscribe();
+        let ended =
+            async { names.wait_for(|names| !topics.iter().any(|name| names.contains(name.as_str()))).await.is_ok() };
+        let _ = self.world.timeout(RESPONSE_PATIENCE, ended).await;
+    }
+
     /// Has the controller create a topic, unless its creation is in progress.
     pub(super) fn create_automatically(self: &Arc<Self>, context: &Arc<RequestContext>, name: &Str) {
         if !self.topics_in_creation.begin(name) {

@@ -58,7 +58,8 @@ impl Api {
         response: DescribeClusterResponse,
     ) -> HandlerOutcome<DescribeClusterResponse> {
         let is_long = matches!(query, Ok(NodeQuery::Stacks { .. }));
-        let answered = diagnostics::respond(self.world.clone(), query, self.controllers(), response);
+        let node = (NodeRole::Broker, self.broker_id.0);
+        let answered = diagnostics::respond(self.world.clone(), node, query, self.controllers(), response);
         if is_long {
             // The connection keeps reading, so the sampling ends when the client leaves.
             return HandlerOutcome::waiting(answered);

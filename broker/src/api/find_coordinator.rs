@@ -37,12 +37,29 @@ impl Api {
         self: &Arc<Self>,
         client_request: ClientRequest<FindCoordinatorRequest>,
     ) -> HandlerOutcome<FindCoordinatorResponse> {
-        let ClientRequest { context, version, body: request, .. } = client_request;
         let image = self.cache.image();
+        let response = self.locate_coordinators(&client_request, &image);
+        let topic = if client_request.body.key_type == TRANSACTION { TRANSACTIONS_TOPIC } else { OFFSETS_TOPIC };
+        if !self.topics_in_creation.are_awaited || image.topic_by_name(topic).is_some() {
+            return HandlerOutcome::Done(response);
+        }
+        let api = self.clone();
+        HandlerOutcome::waiting(async move {
+            api.wait_for_creation(&[Str::from_static(topic)]).await;
+            api.locate_coordinators(&client_request, &api.cache.image())
+        })
+    }
+
+    fn locate_coordinators(
+        self: &Arc<Self>,
+        client_request: &ClientRequest<FindCoordinatorRequest>,
+        image: &Image,
+    ) -> FindCoordinatorResponse {
+        let ClientRequest { context, version, body: request, .. } = client_request;
         let mut answer = FindCoordinatorResponse { error_message: None, ..FindCoordinatorResponse::default() };
-        if version >= MANY_KEYS {
-            let coordinators = request.coordinator_keys.into_iter().map(|key| {
-                let found = self.coordinator(&context, &image, request.key_type, &key);
+        if *version >= MANY_KEYS {
+            let coordinators = request.coordinator_keys.iter().cloned().map(|key| {
+                let found = self.coordinator(context, image, request.key_type, &key);
                 let (error, message) = found.as_ref().err().cloned().unwrap_or((ErrorCode::None, Str::from_static("")));
                 let (node_id, host, port) = address(found);
                 Coordinator {
@@ -57,14 +74,14 @@ impl Api {
             });
             answer.coordinators = coordinators.collect();
         } else {
-            let found = self.coordinator(&context, &image, request.key_type, &request.key);
+            let found = self.coordinator(context, image, request.key_type, &request.key);
             // Kafka sets the message NONE on success.
             let (error, message) = found.as_ref().err().cloned().unwrap_or((ErrorCode::None, Str::from_static("NONE")));
             (answer.node_id, answer.host, answer.port) = address(found);
             answer.error_code = error.code();
             answer.error_message = Some(message);
         }
-        HandlerOutcome::Done(answer)
+        answer
     }
 
     fn coordinator(

@@ -79,7 +79,7 @@ impl Api {
             None => has_many_rows(image.topics().map(Some)),
         };
         if !is_large {
-            return HandlerOutcome::Done(encode(envelope, &self.describe_topics(&client_request, &image).into()));
+            return self.with_few_topics(client_request, &image, envelope);
         }
         if named.is_none() {
             return self.with_all_topics(client_request, body, envelope);
@@ -87,6 +87,27 @@ impl Api {
         let (api, world) = (self.clone(), self.world.clone());
         let build = move || encode(envelope, &api.describe_topics(&client_request, &api.cache.image()).into());
         HandlerOutcome::waiting(async move { world.on_disk(build).await })
+    }
+
+    fn with_few_topics(
+        self: &Arc<Self>,
+        client_request: ClientRequest<MetadataRequest>,
+        image: &Image,
+        envelope: Envelope,
+    ) -> HandlerOutcome<RequestOutcome> {
+        let response = self.describe_topics(&client_request, image);
+        let waits = self.topics_in_creation.are_awaited && client_request.body.allow_auto_topic_creation;
+        let unknown = ErrorCode::UnknownTopicOrPartition.code();
+        let awaited = response.topics.iter().filter(|topic| waits && topic.error_code == unknown);
+        let awaited: Vec<Str> = awaited.filter_map(|topic| topic.name.clone()).collect();
+        if awaited.is_empty() {
+            return HandlerOutcome::Done(encode(envelope, &response.into()));
+        }
+        let api = self.clone();
+        HandlerOutcome::waiting(async move {
+            api.wait_for_creation(&awaited).await;
+            encode(envelope, &api.describe_topics(&client_request, &api.cache.image()).into())
+        })
     }
 
     /// Responds with shared topics. Brokers and controller are built for each client: dead brokers are listed for a while, and

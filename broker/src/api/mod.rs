@@ -127,6 +127,8 @@ pub struct ApiParts {
     pub peers: Arc<Peers>,
     pub producer_ids: Arc<ProducerIds>,
     pub authorizer: Arc<dyn Authorizer>,
+    /// Whether a response waits for the topics that its request creates automatically. Kafka's does not.
+    pub waits_for_created_topics: bool,
 }
 
 impl Api {
@@ -135,7 +137,7 @@ impl Api {
             broker_id: parts.config.node_id,
             fetch_sessions: Mutex::new(FetchSessionCache::new(parts.config.network.fetch_session_slots)),
             telemetry: Arc::new(ClientTelemetry::new(&parts.config)),
-            topics_in_creation: TopicsInCreation::default(),
+            topics_in_creation: TopicsInCreation::new(parts.waits_for_created_topics),
             shared_responses: SharedResponses::default(),
             quotas: ClientQuotas::new(quota_windows(&parts.config)),
             traffic: traffic::TrafficCounters::new(parts.world.now()),

@@ -83,12 +83,30 @@ pub struct Incarnation {
     pub incarnation: Uuid,
 }
 
+/// The pauses between heartbeats.
+#[derive(Clone, Copy, Debug)]
+pub struct HeartbeatPace {
+    interval: Duration,
+    /// The least pause before a heartbeat that reports a change.
+    after_change: Duration,
+}
+
+impl HeartbeatPace {
+    /// `is_prompt`: changes are reported at once, because the controller serves only the few brokers of this process.
+    pub fn new(configured: Duration, is_prompt: bool) -> Self {
+        Self {
+            interval: configured.min(INTERVAL_MAX),
+            after_change: if is_prompt { Duration::ZERO } else { INTERVAL_MIN },
+        }
+    }
+}
+
 impl Liveness {
     pub fn start(
         world: &World,
         active: ActiveController,
         incarnation: Incarnation,
-        heartbeat_interval: Duration,
+        pace: HeartbeatPace,
         cache: &MetadataCache,
         controller_state: ActiveControllerState,
     ) -> Self {
@@ -98,7 +116,7 @@ impl Liveness {
             world: world.clone(),
             active,
             incarnation,
-            interval: heartbeat_interval.min(INTERVAL_MAX),
+            pace,
             published: cache.subscribe_published(),
             report: report.subscribe(),
             status: status_sender,
@@ -147,7 +165,7 @@ struct LivenessStream {
     world: World,
     active: ActiveController,
     incarnation: Incarnation,
-    interval: Duration,
+    pace: HeartbeatPace,
     published: watch::Receiver<i64>,
     report: watch::Receiver<HeartbeatReport>,
     status: watch::Sender<LifeStatus>,
@@ -177,7 +195,7 @@ impl LivenessStream {
         let mut pause = PAUSE_MIN;
         loop {
             if !self.may_send() {
-                self.world.sleep(self.interval).await;
+                self.world.sleep(self.pace.interval).await;
                 continue;
             }
             let controller = self.active.candidate();
@@ -242,7 +260,7 @@ impl LivenessStream {
         let mut heard_at = sent_at;
         let mut has_changed = false;
         loop {
-            let next = sent_at + if has_changed { INTERVAL_MIN } else { self.interval };
+            let next = sent_at + if has_changed { self.pace.after_change } else { self.pace.interval };
             let wake = self.world.clock.sleep_until(next.min(heard_at + SILENCE_MAX));
             let now: Instant;
             tokio::select! {

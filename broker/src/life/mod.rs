@@ -6,7 +6,7 @@
 mod liveness;
 mod registration;
 
-pub use liveness::{Incarnation, LifeStatus, Liveness};
+pub use liveness::{HeartbeatPace, Incarnation, LifeStatus, Liveness};
 pub use registration::{LastStop, register, request};
 
 use std::sync::Arc;

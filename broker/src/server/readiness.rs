@@ -3,12 +3,13 @@
 //! A broker that loses the controllers stays ready: it still serves its partitions, and an outage of the quorum must not remove
 //! all brokers from a load balancer.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use odradek_common::BrokerId;
-use odradek_node::Shutdown;
+use odradek_node::diagnostics::NodeRole;
 use odradek_node::metrics::{Gauge, MetricsExporter, Readiness};
-use tokio::sync::watch;
+use odradek_node::{Shutdown, program};
+use tokio::sync::{oneshot, watch};
 
 use crate::life::LifeStatus;
 use crate::metadata::MetadataCache;
@@ -34,13 +35,41 @@ struct ProgressState {
     registered: OnceLock<()>,
     /// Set when the ports accept clients.
     serving: OnceLock<(watch::Receiver<LifeStatus>, MetadataCache)>,
+    on_serving: Mutex<Option<oneshot::Sender<ServingBroker>>>,
+}
+
+/// A broker whose ports accept clients, for the process that runs it.
+pub struct ServingBroker(MetadataCache);
+
+impl ServingBroker {
+    /// Completes when this broker's responses list these topics, and these brokers unless an operator has fenced them.
+    pub async fn wait_until_listed(&self, brokers: &[BrokerId], topics: &[String]) {
+        let mut published = self.0.subscribe_published();
+        loop {
+            let (offset, image) = (*published.borrow_and_update(), self.0.image());
+            let is_settled = |id: &BrokerId| image.broker(*id).is_some_and(|it| !it.fenced || it.fenced_by_operator);
+            let has_topics = topics.iter().all(|name| image.topic_by_name(name).is_some());
+            if offset >= image.offset() && has_topics && brokers.iter().all(is_settled) {
+                return;
+            }
+            // The sender lives in the cache.
+            let _ = published.changed().await;
+        }
+    }
 }
 
 impl BrokerProgress {
     /// Provides the answer of `/ready` and the metric of the state from now on.
-    pub fn start(exporter: &MetricsExporter, broker_id: BrokerId, shutdown: Shutdown) -> Self {
+    pub fn start(
+        exporter: &MetricsExporter,
+        broker_id: BrokerId,
+        shutdown: Shutdown,
+        on_serving: Option<oneshot::Sender<ServingBroker>>,
+    ) -> Self {
+        let on_serving = Mutex::new(on_serving);
         let (recovered, registered, serving) = Default::default();
-        let progress = Self(Arc::new(ProgressState { broker_id, shutdown, recovered, registered, serving }));
+        let progress =
+            Self(Arc::new(ProgressState { broker_id, shutdown, recovered, registered, serving, on_serving }));
         let (probed, collected) = (progress.clone(), progress.clone());
         exporter.set_readiness(move || probed.phase().readiness());
         exporter.metrics().register(move || {
@@ -54,12 +83,21 @@ impl BrokerProgress {
         let _ = self.0.recovered.set(());
     }
 
+    /// From now on the broker waits only for other nodes.
+    pub fn on_bound(&self) {
+        let probed = self.clone();
+        program::on_started(NodeRole::Broker, move || probed.phase().readiness());
+    }
+
     pub fn on_registered(&self) {
         let _ = self.0.registered.set(());
     }
 
     pub fn on_serving(&self, status: watch::Receiver<LifeStatus>, cache: MetadataCache) {
-        let _ = self.0.serving.set((status, cache));
+        let _ = self.0.serving.set((status, cache.clone()));
+        if let Some(on_serving) = self.0.on_serving.lock().unwrap_or_else(PoisonError::into_inner).take() {
+            let _ = on_serving.send(ServingBroker(cache));
+        }
     }
 
     fn phase(&self) -> BrokerPhase {

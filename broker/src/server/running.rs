@@ -6,7 +6,7 @@ use odradek_broker_storage::LogDirs;
 use odradek_common::BrokerEpoch;
 use odradek_common::config::BrokerConfig;
 use odradek_node::world::TaskHandle;
-use odradek_node::{Shutdown, World};
+use odradek_node::{Shutdown, World, program};
 
 use super::readiness::BrokerProgress;
 use super::security::BrokerSecurity;
@@ -91,6 +91,8 @@ impl RunningBroker {
             biased;
             () = shutdown.wait() => None,
             status = status.wait_for(|status| status.replaced.is_some()) => {
+                // A restart would register a broker again that an operator has removed.
+                program::refuse_restart();
                 status.ok().and_then(|status| status.replaced.clone())
             }
             never = self.report_offline_dirs() => match never {},

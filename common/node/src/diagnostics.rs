@@ -7,6 +7,7 @@
 //! A query names no path. Each kind of work has a fixed number of threads, and a query above it is refused at once.
 
 use std::path::Path;
+use std::sync::OnceLock;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -22,6 +23,9 @@ use crate::{World, version};
 /// The longest sampling of stacks.
 pub const STACK_SECONDS_MAX: u64 = 300;
 const QUERY_BYTES_MAX: usize = 1024;
+
+/// The nodes that this process runs besides that of `NodeProgram::current`.
+static HOSTED_NODES: OnceLock<Vec<NodeProgram>> = OnceLock::new();
 
 // A hanging disk keeps the threads that wait for it, so each kind of work has its own.
 static PROCESS_THREADS: Semaphore = Semaphore::const_new(4);
@@ -111,14 +115,20 @@ impl fmt::Display for NodeRole {
     }
 }
 
-/// Adds the answer to a response. The caller has checked the client's permission.
+/// Describes the nodes of a process that runs several. A second call has no effect.
+pub fn declare_nodes(nodes: Vec<NodeProgram>) {
+    let _ = HOSTED_NODES.set(nodes);
+}
+
+/// Adds the answer of the node with this role and id to a response. The caller has checked the client's permission.
 pub async fn respond(
     world: World,
+    node: (NodeRole, i32),
     query: io::Result<NodeQuery>,
     peers: Vec<NodePeer>,
     mut response: DescribeClusterResponse,
 ) -> DescribeClusterResponse {
-    match async { answer(world, query?, peers).await }.await {
+    match async { answer(world, node, query?, peers).await }.await {
         Ok(data) => response.unknown_tagged_fields.push(RawTaggedField { tag: own::DIAGNOSTICS, data: data.into() }),
         Err(error) => {
             let is_invalid = error.kind() == io::ErrorKind::InvalidInput;
@@ -129,8 +139,10 @@ pub async fn respond(
     response
 }
 
-async fn answer(world: World, query: NodeQuery, peers: Vec<NodePeer>) -> io::Result<Vec<u8>> {
-    let program = NodeProgram::current().ok_or_else(|| io::Error::other("this node has no process of its own"))?;
+async fn answer(world: World, node: (NodeRole, i32), query: NodeQuery, peers: Vec<NodePeer>) -> io::Result<Vec<u8>> {
+    let hosted = HOSTED_NODES.get().into_iter().flatten().find(|program| (program.role, program.node_id) == node);
+    let program = hosted.or(NodeProgram::current());
+    let program = program.ok_or_else(|| io::Error::other("this node has no process of its own"))?;
     match query {
         NodeQuery::Identity => {
             let (role, node_id, version) = (program.role, program.node_id, version::text().to_owned());

@@ -1,7 +1,7 @@
 //! The parts that every process of the project shares: the interface to the outer world (`world`), gRPC over that interface
 //! (`grpc`), a Kafka client's connection (`connection`), the shutdown signal (`shutdown`), the log output (`telemetry`), the
 //! metrics and probes (`metrics`), and the detection of threads that make no progress (`standstill`). `program` is the frame of
-//! a server's `main`; `diagnostics` and `loggers` answer operators' requests about the process.
+//! a server's `main`, and `runtime` has its threads; `diagnostics` and `loggers` answer operators' requests about the process.
 //!
 //! Shells reach sockets, clocks, threads, randomness and disks only through `world::World`, which a simulation replaces.
 //! Nothing here knows of topics or partitions.
@@ -14,6 +14,7 @@ pub mod loggers;
 pub mod memory;
 pub mod metrics;
 pub mod program;
+pub mod runtime;
 pub mod security;
 pub mod shutdown;
 pub mod standstill;

@@ -58,8 +58,18 @@ static SERVER_LOG: OnceLock<ServerLog> = OnceLock::new();
 /// Starts the log of a server. Hold the guard until the process ends.
 #[must_use = "the last lines are lost without it"]
 pub fn start() -> FlushGuard {
+    start_with(&levels::of_environment(), LevelFilter::INFO)
+}
+
+/// As [`start`], with errors only. `RUST_LOG` is ignored, because it may be meant for another program of the same command line.
+#[must_use = "the last lines are lost without it"]
+pub fn start_quiet() -> FlushGuard {
+    start_with("", LevelFilter::ERROR)
+}
+
+fn start_with(directives: &str, root: LevelFilter) -> FlushGuard {
     let is_first = SERVER_LOG.set(ServerLog { output: Output::stderr().ok(), state: Mutex::default() }).is_ok();
-    levels::install(LineLayer, LevelFilter::INFO);
+    levels::install(LineLayer, directives, root);
     if is_first && let Err(error) = tick_every(TICK_INTERVAL, tick) {
         tracing::error!(event = "logging.clock_failed", %error, "this log will lack conditions and counts");
     }
@@ -68,7 +78,7 @@ pub fn start() -> FlushGuard {
 
 /// Starts the log of a test or a simulation, which writes every line at once. A second call has no effect.
 pub fn init() {
-    levels::install(LineLayer, LevelFilter::ERROR);
+    levels::install(LineLayer, &levels::of_environment(), LevelFilter::ERROR);
 }
 
 /// Selects the format of all later lines.

@@ -14,7 +14,7 @@ use odradek_node::{Shutdown, World};
 use openraft::async_runtime::WatchReceiver;
 use openraft::impls::ProgressResponder;
 use openraft::{Instant as _, ServerState};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use super::DeciderOptions;
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
@@ -49,6 +49,7 @@ pub struct DeciderTask {
     rng: SplitMix64,
     /// Proposals of former leaderships whose outcome is still open.
     unsettled: SelectAll<FuturesOrdered<Proposal>>,
+    on_active: Option<oneshot::Sender<()>>,
 }
 
 impl DeciderTask {
@@ -60,7 +61,12 @@ impl DeciderTask {
         signals: mpsc::UnboundedReceiver<BrokerSignal>,
     ) -> Self {
         let rng = world.rng();
-        Self { world, node, options, requests, signals, rng, unsettled: SelectAll::new() }
+        Self { world, node, options, requests, signals, rng, unsettled: SelectAll::new(), on_active: None }
+    }
+
+    /// Notifies `on_active` when the first leadership begins.
+    pub fn notifying(self, on_active: oneshot::Sender<()>) -> Self {
+        Self { on_active: Some(on_active), ..self }
     }
 
     /// Runs until the node stops.
@@ -82,6 +88,9 @@ impl DeciderTask {
                 && self.has_lease()
             {
                 leadership = Some(self.begin(term).await?);
+                if let Some(on_active) = self.on_active.take() {
+                    let _ = on_active.send(());
+                }
             }
             // While a caller waits, or this node waits to begin, the loop checks at short intervals whether the quorum has fallen
             // silent.

@@ -127,7 +127,10 @@ impl KafkaRequests {
             ..Default::default()
         };
         match NodeQuery::of(&request) {
-            Some(query) => diagnostics::respond(self.world.clone(), query, self.brokers(), response).await,
+            Some(query) => {
+                let node = (NodeRole::Controller, self.node_id);
+                diagnostics::respond(self.world.clone(), node, query, self.brokers(), response).await
+            }
             None => response,
         }
     }

@@ -180,6 +180,8 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
     let formation = Arc::new(Formation::new(&options));
     match formation.check_stored(&raft).await {
+        // The only voter has no leader to wait for.
+        Ok(true) if options.voters.len() == 1 => raft.trigger().elect(false).await.context("Raft does not start")?,
         Ok(true) => {}
         Ok(false) => drop(TypeConfig::spawn(formation.clone().run(world.clone(), raft.clone()))),
         Err(refused) => {

@@ -28,8 +28,8 @@ const LIBRARIES: [(&str, LevelFilter); 7] = [
 
 static LEVELS: OnceLock<LogLevels> = OnceLock::new();
 
-/// The modules of this program, one on each line.
-static MODULES: OnceLock<&str> = OnceLock::new();
+/// The modules of each role of this process, one on each line.
+static MODULES: OnceLock<&[&str]> = OnceLock::new();
 
 struct LogLevels {
     filter: reload::Handle<EnvFilter, Registry>,
@@ -44,21 +44,24 @@ pub struct LevelChange {
     pub level: Option<LevelFilter>,
 }
 
-/// Installs the subscriber of this process. `root` applies unless `RUST_LOG` has a level for all loggers.
-pub(super) fn install(layer: LineLayer, root: LevelFilter) {
-    let text = std::env::var_os(EnvFilter::DEFAULT_ENV).unwrap_or_default();
-    let directives = Directives::parse(&text.to_string_lossy(), root);
+/// The directives of `RUST_LOG`.
+pub(super) fn of_environment() -> String {
+    std::env::var_os(EnvFilter::DEFAULT_ENV).unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Installs the subscriber of this process. `root` applies unless the directives have a level for all loggers.
+pub(super) fn install(layer: LineLayer, directives: &str, root: LevelFilter) {
+    let directives = Directives::parse(directives, root);
     let (filter, handle) = reload::Layer::new(EnvFilter::new(directives.text()));
     if tracing_subscriber::registry().with(filter).with(layer).try_init().is_ok() {
         let _ = LEVELS.set(LogLevels { filter: handle, directives: Mutex::new(directives) });
     }
 }
 
-/// Declares the modules of this program, one on each line, and warns of directives in `RUST_LOG` that have no effect on it.
-/// Kafka's `kafka-configs` changes only loggers that the broker lists.
-pub fn declare_loggers(modules: &'static str) {
-    // A simulation has the modules of both servers.
-    let Some(levels) = LEVELS.get().filter(|_| super::SERVER_LOG.get().is_some()) else { return };
+/// Declares the modules of each role of this process, one on each line, and warns of directives in `RUST_LOG` that have no effect
+/// on it. Kafka's `kafka-configs` changes only loggers that the broker lists. Call this once, after the start of the log.
+pub fn declare_loggers(modules: &'static [&'static str]) {
+    let Some(levels) = LEVELS.get() else { return };
     let _ = MODULES.set(modules);
     let ignored = lock(&levels.directives).take_ignored();
     for directive in ignored {
@@ -129,7 +132,7 @@ pub(super) fn is_verbose(logger: &str) -> bool {
 }
 
 fn modules() -> impl Iterator<Item = &'static str> {
-    MODULES.get().into_iter().flat_map(|modules| modules.lines())
+    MODULES.get().copied().unwrap_or_default().iter().flat_map(|modules| modules.lines())
 }
 
 /// `odradek` is a logger because the filter matches prefixes.
