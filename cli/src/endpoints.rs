@@ -1,8 +1,8 @@
 //! Chooses the cluster of a command.
 //!
-//! The sources are, in this order: flags, `ODRADEK_*` in the environment, `BOOTSTRAP` and `ADMIN` there, the profile in use, and the
-//! file that `deploy/cluster` writes. The first source with an address supplies all addresses. Brokers from one source are never
-//! combined with controllers from another, because they may belong to two clusters.
+//! The sources are, in this order: flags, `ODRADEK_*` in the environment, `BOOTSTRAP` and `ADMIN` there, the profile in use, the
+//! file that `deploy/cluster` writes, and a running `odradek dev`. The first source with an address supplies all addresses. Brokers
+//! from one source are never combined with controllers from another, because they may belong to two clusters.
 //!
 //! Client settings that the user names apply to the chosen cluster, and their `bootstrap.servers` is the last source among the flags,
 //! or among the variables. Settings that belong to another source apply only if that source has all the chosen addresses, so a
@@ -16,6 +16,7 @@ use odradek_common::fs::Fs;
 
 use crate::args::GlobalArgs;
 use crate::credentials::ClientSettings;
+use crate::dev_socket::DevSocket;
 use crate::error::CliError;
 use crate::input::read_text;
 use crate::profiles::ProfileStore;
@@ -66,7 +67,11 @@ impl ClusterAddresses {
     }
 
     pub fn read(fs: &dyn Fs, path: &Path) -> Result<Self, CliError> {
-        let text = read_text(fs, path, FILE_BYTES_MAX)?;
+        Self::of_text(&read_text(fs, path, FILE_BYTES_MAX)?, path)
+    }
+
+    /// Parses the text of the file at `path`.
+    pub(crate) fn of_text(text: &str, path: &Path) -> Result<Self, CliError> {
         let value = |name| {
             let value = text.lines().find_map(|line| line.trim().strip_prefix(name)?.trim_start().strip_prefix('='))?;
             let quoted = value.trim().strip_prefix('\'').and_then(|rest| rest.strip_suffix('\''));
@@ -170,6 +175,8 @@ impl ClusterSources<'_> {
             target = ClusterTarget::of_settings(settings)?;
         }
         let target = target.map(Ok).or_else(|| self.standing().next()).transpose()?;
+        let target =
+            target.or_else(|| Some(ClusterTarget::unnamed(DevSocket::of(self.profiles).find()?, "`odradek dev`")));
         Ok(target.map(|target| ClusterTarget { settings, ..target }))
     }
 
@@ -222,7 +229,7 @@ impl ClusterTarget {
         let target = target.ok_or_else(|| {
             CliError::usage(
                 "which cluster? Give the address of a broker (-b 127.0.0.1:9092), set ODRADEK_BOOTSTRAP, choose a profile \
-                 with `odradek profile use NAME`, or start a cluster with `deploy/cluster up`",
+                 with `odradek profile use NAME`, or start a cluster with `odradek dev` or `deploy/cluster up`",
             )
         })?;
         match target.settings {
@@ -308,6 +315,9 @@ mod tests {
             }
         };
         assert!(chosen("", "").contains("deploy/cluster up"));
+        let dev = ClusterAddresses::of_text("BOOTSTRAP=v:1\nADMIN=v:2", dir.path()).expect("valid");
+        DevSocket::of(&profiles).announce(&dev).expect("announced");
+        assert_eq!(chosen("", ""), "v:1|v:2");
         std::fs::create_dir(dir.path().join(".odradek")).expect("made");
         std::fs::write(dir.path().join(ENV_FILE), "\u{feff}BOOTSTRAP=x:1\r\nADMIN=c:1,d:2\r\n").expect("written");
         assert_eq!(chosen("", ""), "x:1|c:1,d:2");

@@ -2,7 +2,7 @@
 //! and reads directories without a cluster.
 //!
 //! `args` defines the command line and its manual, and `commands` has a module for each noun. `endpoints` chooses the cluster,
-//! and `credentials` reads its client settings.
+//! which may be that of `dev_socket`, and `credentials` reads its client settings.
 //! `cluster` makes admin calls on it: through `admin`, the controllers' gRPC client, or in Kafka's protocol. `kafka` is a small
 //! client for records, and `format` converts them to text and back. [`insight`] explains health and lag without I/O. `output` prints
 //! for people and for programs. `error::Exit` lists the exit codes. `changes` caches the history, `undo` takes a change back, and
@@ -16,6 +16,7 @@ pub mod changes;
 pub mod cluster;
 pub mod commands;
 pub mod credentials;
+mod dev_socket;
 pub mod endpoints;
 pub mod error;
 pub mod format;

@@ -1,9 +1,186 @@
-//! `odradek dev`.
+//! `odradek dev`: a whole cluster in this process, until a signal or for the time of one command.
+//!
+//! The nodes run on a runtime of their own (`odradek_dev`). This thread starts them, and waits for signals and for the command.
 
+mod child;
+mod signals;
+
+use std::io;
+use std::path::PathBuf;
+
+use odradek_dev::{DevCluster, DevOptions, DevPlan};
+use odradek_node::telemetry;
+use odradek_proto::admin::CreateTopicRequest;
+use serde::Serialize;
+use tokio::sync::oneshot;
+
+use self::child::{ChildCommand, InheritedSettings};
+use self::signals::DevSignals;
 use super::Context;
-use crate::args::dev::DevArgs;
-use crate::error::CliError;
+use super::storage::format_unformatted;
+use crate::admin::Admin;
+use crate::args::dev::{DevArgs, FirstTopic};
+use crate::dev_socket::DevSocket;
+use crate::endpoints::{ClusterAddresses, joined};
+use crate::error::{CliError, Exit};
+use crate::output;
+use crate::profiles::ProfileStore;
 
-pub async fn execute(_context: &Context, _args: DevArgs) -> Result<(), CliError> {
-    Err(CliError::failed("this build lacks `odradek dev`"))
+/// The line of `--output json`. Programs depend on its fields.
+#[derive(Serialize)]
+struct ReadyReport {
+    bootstrap: String,
+    admin: String,
+    cluster_id: String,
+    brokers: usize,
+    /// `None`: in memory.
+    directory: Option<PathBuf>,
+    pid: u32,
+}
+
+pub async fn execute(context: &Context, args: DevArgs) -> Result<(), CliError> {
+    let global = &context.global;
+    if global.bootstrap.is_some() || global.admin.is_some() || global.profile.is_some() {
+        return Err(CliError::usage(
+            "`odradek dev` starts a cluster of its own; choose its address with --host and --port",
+        ));
+    }
+    let inherited = InheritedSettings::read();
+    // Before the first other thread starts.
+    let mut signals = DevSignals::start(!args.command.is_empty())?;
+    let log = if args.verbose { telemetry::start() } else { telemetry::start_quiet() };
+    let (mut cluster, addresses, report) = start(&args).await?;
+    let ready = tokio::select! {
+        biased;
+        signal = signals.next_stop() => Ok(Some(signal)),
+        ready = wait_until_ready(context, &mut cluster, &addresses, &args.topic) => ready.map(|()| None),
+    };
+    let status = match (ready, args.command.is_empty()) {
+        (Err(error), _) => Err(error),
+        (Ok(Some(_)), true) => Ok(0),
+        (Ok(Some(signal)), false) => Ok(child::status_of_signal(signal)),
+        (Ok(None), true) => serve(context, &args, &mut cluster, &mut signals, (addresses, report)).await.map(|()| 0),
+        (Ok(None), false) => {
+            ChildCommand::new(&args.command, &addresses, inherited)
+                .run(&context.world, &mut cluster, &mut signals)
+                .await
+        }
+    };
+    let stopped = cluster.stop().await.map_err(failed);
+    drop(log);
+    match status? {
+        0 => stopped,
+        status => {
+            stopped.unwrap_or_else(|error| output::note(&error.message));
+            // `CliError` has only the exit codes of this program.
+            std::process::exit(status)
+        }
+    }
+}
+
+async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyReport), CliError> {
+    let options = DevOptions {
+        host: args.host.clone(),
+        // Several test suites may run at the same time, and none must be taken for the developer's cluster.
+        port: args.port.or((!args.command.is_empty()).then_some(0)),
+        brokers: args.brokers,
+        dir: args.dir.clone(),
+        sets: args.set.clone(),
+    };
+    let plan = DevPlan::prepare(options).await.map_err(failed)?;
+    plan.warnings.iter().for_each(|warning| output::note(&warning.to_string()));
+    if plan.is_exposed {
+        output::note(&format!("other machines can reach --host {}, and need no login by default", args.host));
+    }
+    let cluster_id = format_unformatted(&plan.world, &plan.properties.iter().collect::<Vec<_>>(), None)?;
+    let report = ReadyReport {
+        bootstrap: joined(&plan.bootstrap),
+        admin: plan.admin.to_string(),
+        cluster_id,
+        brokers: plan.bootstrap.len(),
+        directory: plan.dir.clone(),
+        pid: std::process::id(),
+    };
+    let addresses = ClusterAddresses {
+        brokers: plan.bootstrap.clone(),
+        controllers: vec![plan.admin.clone()],
+        command_config: None,
+    };
+    Ok((plan.start(), addresses, report))
+}
+
+async fn wait_until_ready(
+    context: &Context,
+    cluster: &mut DevCluster,
+    addresses: &ClusterAddresses,
+    topics: &[FirstTopic],
+) -> Result<(), CliError> {
+    cluster.ready(&[]).await.map_err(failed)?;
+    let mut admin = Admin::new(&context.world, addresses.controllers.clone(), context.global.timeout);
+    for FirstTopic { name, partitions } in topics {
+        let request = CreateTopicRequest { name: name.clone(), partitions: *partitions, ..Default::default() };
+        match admin.call(name, request).await {
+            Err(error) if error.exit != Exit::Exists => return Err(CliError::failed(format!("--topic: {error}"))),
+            _ => {}
+        }
+    }
+    cluster.ready(&topics.iter().map(|topic| topic.name.clone()).collect::<Vec<_>>()).await.map_err(failed)
+}
+
+/// Reports the cluster, and waits for the request to stop it.
+async fn serve(
+    context: &Context,
+    args: &DevArgs,
+    cluster: &mut DevCluster,
+    signals: &mut DevSignals,
+    (addresses, report): (ClusterAddresses, ReadyReport),
+) -> Result<(), CliError> {
+    if args.port != Some(0) {
+        // Another `odradek dev` may hold the socket. The greeting then shows the address to give.
+        let _ = DevSocket::of(&ProfileStore::of_user(&*context.world.fs)).announce(&addresses);
+    }
+    output::print_verdict(context.global.output, &report, |report| greeting(context, &addresses, report).into())?;
+    tokio::select! {
+        biased;
+        _ = signals.next_stop() => Ok(()),
+        ended = end_of_input(), if args.stop_on_eof => Ok(ended?),
+        error = cluster.failure() => Err(failed(error)),
+    }
+}
+
+fn greeting(context: &Context, addresses: &ClusterAddresses, report: &ReadyReport) -> String {
+    let ReadyReport { bootstrap, brokers, directory, .. } = report;
+    let place = directory.as_ref().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string());
+    let brokers = if *brokers == 1 { "1 broker".to_owned() } else { format!("{brokers} brokers") };
+    let next = match context.target() {
+        Ok(target) if target.addresses.controllers == addresses.controllers => {
+            "Try it in another terminal: echo hello | odradek produce greetings".to_owned()
+        }
+        Ok(target) => format!(
+            "Other commands use {} from {}. For this cluster: odradek -b {} status",
+            target.label(),
+            target.source,
+            output::quote(&joined(&addresses.brokers[..1]))
+        ),
+        Err(_) => {
+            format!("Try it in another terminal: odradek -b {} status", output::quote(&joined(&addresses.brokers[..1])))
+        }
+    };
+    format!("Ready at {bootstrap}: {brokers}, data in {place}. Ctrl-C stops the cluster.\n{next}\n")
+}
+
+async fn end_of_input() -> io::Result<()> {
+    let (sender, ended) = oneshot::channel::<()>();
+    std::thread::Builder::new().name("input".to_owned()).spawn(move || {
+        // An input that cannot be read has ended, too.
+        let _ = io::copy(&mut io::stdin().lock(), &mut io::sink());
+        drop(sender);
+    })?;
+    let _ = ended.await;
+    Ok(())
+}
+
+/// A config has one line for each of its problems.
+fn failed(error: impl std::fmt::Display) -> CliError {
+    CliError::failed(format!("{error:#}").replace('\n', "; "))
 }

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use odradek_common::Uuid;
 use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, Properties};
 use odradek_common::fs::Fs;
-use odradek_common::meta_properties::{self, MetaProperties};
+use odradek_common::meta_properties::{self, MetaProperties, MetaPropertiesError};
+use odradek_node::World;
 use odradek_node::program::config_sources;
 use serde::Serialize;
 
@@ -60,11 +61,7 @@ struct NodeLocation {
 }
 
 fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError> {
-    let cluster_id: Uuid =
-        command.cluster_id.parse().map_err(|error| CliError::usage(format!("--cluster-id: {error}")))?;
-    if cluster_id.is_zero() || cluster_id == Uuid::ONE {
-        return Err(CliError::usage(format!("--cluster-id: {cluster_id} is reserved")));
-    }
+    let cluster_id = parse_cluster_id(&command.cluster_id, "--cluster-id")?;
     // All files are read before anything is written.
     let nodes: Vec<NodeLocation> =
         command.config.iter().map(|file| directories(context, file, &command.set)).collect::<Result<_, _>>()?;
@@ -110,6 +107,42 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
     })
 }
 
+fn parse_cluster_id(text: &str, source: &str) -> Result<Uuid, CliError> {
+    match text.parse::<Uuid>().map_err(|error| CliError::usage(format!("{source}: {error}")))? {
+        id if id.is_zero() || id == Uuid::ONE => Err(CliError::usage(format!("{source}: {id} is reserved"))),
+        id => Ok(id),
+    }
+}
+
+/// Formats the directories of these nodes that lack `meta.properties`, and returns the cluster's id. Without `cluster_id`, the
+/// cluster is that of the formatted directories, or a new one. If any belongs to another cluster or node, none is written.
+pub(super) fn format_unformatted(
+    world: &World,
+    nodes: &[&Properties],
+    cluster_id: Option<&str>,
+) -> Result<String, CliError> {
+    let failed = |error: MetaPropertiesError| CliError::failed(error.to_string());
+    let nodes: Vec<NodeLocation> = nodes.iter().map(|node| Ok(locate(node)?.0)).collect::<Result<_, CliError>>()?;
+    let mut cluster_id = cluster_id.map(str::to_owned);
+    let mut is_new = true;
+    for (node, dir) in nodes.iter().flat_map(|node| node.dirs.iter().map(move |dir| (node, dir))) {
+        if let Some(found) = MetaProperties::read(&*world.fs, dir).map_err(failed)? {
+            found.check(dir, node.node_id, cluster_id.as_deref()).map_err(failed)?;
+            (cluster_id, is_new) = (Some(found.cluster_id), false);
+        }
+    }
+    let cluster_id = match cluster_id {
+        Some(given) if is_new => parse_cluster_id(&given, "the cluster id")?.to_string(),
+        Some(found) => found,
+        None => world.random_uuid().to_string(),
+    };
+    let mut rng = world.rng();
+    for NodeLocation { node_id, dirs, .. } in &nodes {
+        meta_properties::format_all(&*world.fs, dirs, &cluster_id, *node_id, true, &mut rng).map_err(failed)?;
+    }
+    Ok(cluster_id)
+}
+
 /// Reads a node's file, with the values of its config providers. `sets` from the command line override it.
 pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Result<Properties, CliError> {
     let source = file.display().to_string();
@@ -120,21 +153,27 @@ pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Resu
 
 fn directories(context: &Context, file: &Path, sets: &[String]) -> Result<NodeLocation, CliError> {
     let properties = read_properties(&*context.world.fs, file, sets)?.without_need_of_secrets();
-    let warn = |warnings: Vec<ConfigWarning>| warnings.iter().for_each(|warning| eprintln!("odradek: {warning}"));
+    let (location, warnings) = locate(&properties)?;
+    warnings.iter().for_each(|warning| eprintln!("odradek: {warning}"));
+    Ok(location)
+}
+
+fn locate(properties: &Properties) -> Result<(NodeLocation, Vec<ConfigWarning>), CliError> {
     let fail = |errors: ConfigErrors| CliError::failed(errors.to_string());
-    if is_controller(&properties) {
-        let (config, warnings) = ControllerConfig::from_properties(&properties).map_err(fail)?;
-        warn(warnings);
-        Ok(NodeLocation { node_id: config.node_id.0, dirs: vec![config.metadata_log_dir], is_controller: true })
+    if is_controller(properties) {
+        let (config, warnings) = ControllerConfig::from_properties(properties).map_err(fail)?;
+        Ok((
+            NodeLocation { node_id: config.node_id.0, dirs: vec![config.metadata_log_dir], is_controller: true },
+            warnings,
+        ))
     } else {
-        let (config, warnings) = BrokerConfig::from_properties(&properties).map_err(fail)?;
-        warn(warnings);
-        Ok(NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, is_controller: false })
+        let (config, warnings) = BrokerConfig::from_properties(properties).map_err(fail)?;
+        Ok((NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, is_controller: false }, warnings))
     }
 }
 
 /// Decides by `process.roles`. A file without it belongs to a controller if `controller.quorum.voters` lists the node.
-fn is_controller(properties: &Properties) -> bool {
+pub(super) fn is_controller(properties: &Properties) -> bool {
     let text = |name: &str| properties.get(name).map(|entry| entry.value.trim());
     match text("process.roles") {
         Some(roles) => roles == "controller",

@@ -1,0 +1,123 @@
+//! The running nodes of a development cluster.
+
+use anyhow::{Context as _, anyhow};
+use odradek_broker::{BrokerOptions, ServingBroker};
+use odradek_common::BrokerId;
+use odradek_common::config::{BrokerConfig, ControllerConfig};
+use odradek_controller::ControllerOptions;
+use odradek_node::{Shutdown, World};
+use tokio::sync::{mpsc, oneshot};
+
+/// The result of a node's run.
+struct NodeEnd {
+    /// `None`: the controller.
+    broker: Option<BrokerId>,
+    result: anyhow::Result<()>,
+}
+
+/// A controller and its brokers, which run on their own runtime. Any runtime may await the methods.
+pub struct DevCluster {
+    ids: Vec<BrokerId>,
+    starting: Vec<oneshot::Receiver<ServingBroker>>,
+    serving: Vec<ServingBroker>,
+    /// Closed when all nodes have ended.
+    ends: mpsc::UnboundedReceiver<NodeEnd>,
+    shutdown: Shutdown,
+    /// The lock of the directory. `None`: the cluster is in memory.
+    lock: Option<Box<dyn Send + Sync>>,
+}
+
+impl DevCluster {
+    pub(crate) fn start(
+        world: &World,
+        controller: ControllerConfig,
+        brokers: Vec<BrokerConfig>,
+        lock: Option<Box<dyn Send + Sync>>,
+    ) -> Self {
+        let (shutdown, (ended, ends), (on_active, active)) =
+            (Shutdown::new(), mpsc::unbounded_channel(), oneshot::channel());
+        let (ids, mut starting, mut runs) =
+            (brokers.iter().map(|config| config.node_id).collect(), Vec::new(), Vec::new());
+        for config in brokers {
+            let (on_serving, serving) = oneshot::channel();
+            let options = BrokerOptions { is_for_development: true, on_serving: Some(on_serving) };
+            runs.push((config.node_id, odradek_broker::run_with(world.clone(), config, options, shutdown.clone())));
+            starting.push(serving);
+        }
+        let options = ControllerOptions::default();
+        let run = odradek_controller::run_notifying(world.clone(), controller, options, shutdown.clone(), on_active);
+        let (spawner, controller_ended) = (world.clone(), ended.clone());
+        world.spawn("controller", async move {
+            let _ = controller_ended.send(NodeEnd { broker: None, result: run.await });
+        });
+        world.spawn("start of brokers", async move {
+            // A broker that calls too early is refused, and pauses before its next attempt.
+            if active.await.is_err() {
+                return;
+            }
+            for (id, run) in runs {
+                let ended = ended.clone();
+                spawner.spawn("broker", async move {
+                    let _ = ended.send(NodeEnd { broker: Some(id), result: run.await });
+                });
+            }
+        });
+        Self { ids, starting, serving: Vec::new(), ends, shutdown, lock }
+    }
+
+    /// Completes when each broker serves clients, and lists all brokers and these topics.
+    ///
+    /// # Errors
+    /// A node has ended.
+    pub async fn ready(&mut self, topics: &[String]) -> anyhow::Result<()> {
+        let listed = async {
+            while let Some(starting) = self.starting.last_mut() {
+                // The cause follows in `ends`.
+                let Ok(serving) = starting.await else { return std::future::pending().await };
+                self.starting.pop();
+                self.serving.push(serving);
+            }
+            for broker in &self.serving {
+                broker.wait_until_listed(&self.ids, topics).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            end = self.ends.recv() => Err(cause(end)),
+            () = listed => Ok(()),
+        }
+    }
+
+    /// Completes when the controller or the last broker has ended. The others continue without a broker that was decommissioned.
+    pub async fn failure(&mut self) -> anyhow::Error {
+        loop {
+            let end = self.ends.recv().await;
+            let Some(id) = end.as_ref().and_then(|end| end.broker).filter(|_| self.ids.len() > 1) else {
+                return cause(end);
+            };
+            self.ids.retain(|other| *other != id);
+            tracing::error!(event = "node.failed", "{:#}; the other brokers continue", cause(end));
+        }
+    }
+
+    /// Closes the files of a cluster in a directory. A cluster in memory has nothing to save, and ends with the process.
+    pub async fn stop(mut self) -> anyhow::Result<()> {
+        let mut result = Ok(());
+        if self.lock.is_some() {
+            self.shutdown.trigger();
+            while let Some(end) = self.ends.recv().await {
+                result = result.and(end.result.context("the cluster did not stop cleanly"));
+            }
+        }
+        result
+    }
+}
+
+fn cause(end: Option<NodeEnd>) -> anyhow::Error {
+    let Some(NodeEnd { broker, result }) = end else { return anyhow!("all nodes have ended") };
+    let node = broker.map_or_else(|| "the controller".to_owned(), |id| format!("broker {id}"));
+    match result {
+        Ok(()) => anyhow!("{node} has stopped"),
+        Err(error) => error.context(format!("{node} has ended")),
+    }
+}

@@ -1,0 +1,98 @@
+//! One node with both roles, as Kafka's `process.roles=broker,controller`.
+
+use std::process::ExitCode;
+
+use anyhow::Context as _;
+use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, Properties};
+use odradek_common::fs::RealFs;
+use odradek_controller::ControllerOptions;
+use odradek_node::program::{self, NodeProgram};
+use odradek_node::runtime::NodeRuntime;
+use odradek_node::{Shutdown, World, diagnostics, telemetry};
+
+/// Runs a controller and a broker until SIGTERM or SIGINT, or until one of them fails. Their directories must be formatted.
+///
+/// The process logs as `odradek-broker` does, with the broker's settings, and logs its own failure. The call blocks. It may come
+/// from a task of another runtime.
+pub fn run_combined(controller: &Properties, broker: &Properties) -> ExitCode {
+    let run = || program::run(load(controller, broker), serve);
+    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or(ExitCode::FAILURE)
+}
+
+fn load(
+    controller: &Properties,
+    broker: &Properties,
+) -> anyhow::Result<(NodeProgram, (ControllerConfig, BrokerConfig))> {
+    let (mut of_controller, controller) = odradek_controller::load(controller)?;
+    let (mut of_broker, broker) = odradek_broker::load(broker)?;
+    of_broker.warnings = joint_warnings(std::mem::take(&mut of_controller.warnings), of_broker.warnings);
+    diagnostics::declare_nodes(vec![of_controller]);
+    Ok((of_broker, (controller, broker)))
+}
+
+/// The warnings about properties that both roles have read, each once. A property lacks an effect only if it has none on either.
+pub(crate) fn joint_warnings(
+    of_controller: Vec<ConfigWarning>,
+    mut of_broker: Vec<ConfigWarning>,
+) -> Vec<ConfigWarning> {
+    of_broker.retain(|warning| warning.is_unsafe || of_controller.iter().any(|other| other.name == warning.name));
+    for warning in of_controller.into_iter().filter(|warning| warning.is_unsafe) {
+        if !of_broker.iter().any(|other| other.name == warning.name && other.problem == warning.problem) {
+            of_broker.push(warning);
+        }
+    }
+    of_broker
+}
+
+fn serve((controller, mut broker): (ControllerConfig, BrokerConfig)) -> anyhow::Result<()> {
+    telemetry::declare_loggers(crate::LOGGERS);
+    // The Raft log and the snapshots hold credentials.
+    RealFs::keep_new_files_private();
+    let threads = odradek_broker::share_process(std::slice::from_mut(&mut broker));
+    NodeRuntime::start("node", threads)?.serve(|world, stop| Box::pin(run_both(world, controller, broker, stop)))
+}
+
+/// The controller outlives the broker, which needs it to hand over its leaderships.
+async fn run_both(
+    world: World,
+    controller: ControllerConfig,
+    broker: BrokerConfig,
+    stop: Shutdown,
+) -> anyhow::Result<()> {
+    let stop_controller = Shutdown::new();
+    let controller = async {
+        let options = ControllerOptions::default();
+        let result = odradek_controller::run(world.clone(), controller, options, stop_controller.clone()).await;
+        stop.trigger();
+        result.context("the controller")
+    };
+    let broker = async {
+        let result = odradek_broker::run(world.clone(), broker, stop.clone()).await;
+        stop_controller.trigger();
+        result.context("the broker")
+    };
+    let (controller, broker) = tokio::join!(controller, broker);
+    controller.and(broker)
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::config::PropertyPosition;
+
+    use super::*;
+
+    #[test]
+    fn a_property_that_one_role_uses_causes_no_warning() {
+        let warning = |name: &str| ConfigWarning {
+            name: name.to_owned(),
+            position: PropertyPosition { source: "f".into(), line: None },
+            problem: String::new(),
+            is_unsafe: name.starts_with("unsafe"),
+        };
+        let of_controller = ["typo", "of.brokers", "unsafe.both", "unsafe.controller"].map(warning);
+        let of_broker = ["typo", "of.controllers", "unsafe.both"].map(warning);
+        let names: Vec<_> =
+            joint_warnings(of_controller.into(), of_broker.into()).into_iter().map(|it| it.name).collect();
+        assert_eq!(names, ["typo", "unsafe.both", "unsafe.controller"]);
+    }
+}

@@ -1,0 +1,162 @@
+//! The configs of a development cluster's nodes: Kafka's defaults, except where these need more brokers or make a test wait.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::bail;
+use odradek_common::config::{HostPort, Properties};
+
+/// Above the ids of all brokers.
+const CONTROLLER_ID: i32 = 101;
+
+/// The origin of the derived configs, in messages.
+const SOURCE: &str = "odradek dev";
+
+/// Configs that `--set` cannot change, each with the alternative.
+const FIXED: [(&[&str], &str); 5] = [
+    (&["listeners"], "use --host and --port"),
+    (&["log.dir", "log.dirs", "metadata.log.dir"], "use --dir"),
+    (&["node.id", "broker.id", "process.roles"], "use --brokers"),
+    (&["odradek.logging.file"], "redirect the standard error of --verbose"),
+    (
+        &[
+            "controller.quorum.voters",
+            "controller.quorum.bootstrap.servers",
+            "controller.listener.names",
+            "odradek.quorum.log.store",
+        ],
+        "its controller cannot be changed",
+    ),
+];
+
+/// Configs whose value suits only one broker.
+const OF_ONE_BROKER: [&str; 2] = ["advertised.listeners", "odradek.metrics.listener"];
+
+/// The places of a cluster's nodes.
+pub struct ClusterLayout {
+    /// Holds one directory for each node.
+    pub root: PathBuf,
+    pub controller: HostPort,
+    /// The listeners of brokers 1, 2, and so on.
+    pub brokers: Vec<HostPort>,
+    /// Empty: the name of this machine.
+    pub advertised_host: String,
+}
+
+pub fn broker_dir(root: &Path, id: u16) -> PathBuf {
+    root.join(format!("broker-{id}"))
+}
+
+impl ClusterLayout {
+    /// Returns the properties of the controller, and those of the brokers. `sets` are the `NAME=VALUE`s of the command line.
+    pub fn properties(&self, sets: &[String]) -> anyhow::Result<(Properties, Vec<Properties>)> {
+        self.check(&Properties::load("", SOURCE, sets)?)?;
+        let of_brokers = (1..).zip(&self.brokers).map(|(id, address)| {
+            let advertised = HostPort { host: self.advertised_host.clone(), port: address.port };
+            let own = format!(
+                "process.roles=broker\nnode.id={id}\nlisteners=PLAINTEXT://{address}\nadvertised.listeners=PLAINTEXT://{advertised}\n\
+                 log.dirs={}\n",
+                escaped(&broker_dir(&self.root, id))
+            );
+            Properties::load(&(own + &self.of_all_nodes()), SOURCE, sets)
+        });
+        let own = format!(
+            "process.roles=controller\nnode.id={CONTROLLER_ID}\nmetadata.log.dir={}\n",
+            escaped(&self.root.join("controller"))
+        );
+        // The default store opens its files without the world's file system, and takes longer to start.
+        let own = own + "odradek.quorum.log.store=segments\n";
+        let is_shared = |set: &&String| !OF_ONE_BROKER.contains(&set.split('=').next().unwrap_or_default().trim());
+        let shared: Vec<String> = sets.iter().filter(is_shared).cloned().collect();
+        let of_controller = Properties::load(&(own + &self.of_all_nodes()), SOURCE, &shared)?;
+        Ok((of_controller, of_brokers.collect::<Result<_, _>>()?))
+    }
+
+    fn of_all_nodes(&self) -> String {
+        let replicas = self.brokers.len().min(3);
+        // The partitions of the coordinators are few, because a client waits for their creation. All brokers stop together, so none
+        // could take over a leadership.
+        format!(
+            "controller.quorum.voters={CONTROLLER_ID}@{}\n\
+             default.replication.factor={replicas}\n\
+             offsets.topic.replication.factor={replicas}\n\
+             offsets.topic.num.partitions=3\n\
+             transaction.state.log.replication.factor={replicas}\n\
+             transaction.state.log.min.isr={}\n\
+             transaction.state.log.num.partitions=3\n\
+             group.initial.rebalance.delay.ms=0\n\
+             controlled.shutdown.enable=false\n",
+            self.controller,
+            replicas.div_ceil(2)
+        )
+    }
+
+    fn check(&self, sets: &Properties) -> anyhow::Result<()> {
+        for name in sets.entries().iter().map(|entry| entry.name.as_str()) {
+            if let Some((_, alternative)) = FIXED.iter().find(|(names, _)| names.contains(&name)) {
+                bail!("--set {name}: `odradek dev` chooses this config; {alternative}");
+            }
+            if self.brokers.len() > 1 && OF_ONE_BROKER.contains(&name) {
+                bail!("--set {name}: several brokers cannot share one address; leave it out, or use one broker");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A path as the value of a properties file.
+fn escaped(path: &Path) -> String {
+    path.to_string_lossy().replace('\\', "\\\\").replace('\n', "\\n").replace('\r', "\\r")
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::config::{BrokerConfig, ControllerConfig};
+
+    use super::*;
+
+    fn layout(brokers: u16) -> ClusterLayout {
+        let address = |port| HostPort { host: "::1".to_owned(), port };
+        let brokers = (1..=brokers).map(address).collect();
+        ClusterLayout {
+            root: "/a b\\n=#ü\nc".into(),
+            controller: address(99),
+            brokers,
+            advertised_host: "h".to_owned(),
+        }
+    }
+
+    #[test]
+    fn internal_topics_suit_the_number_of_brokers() -> anyhow::Result<()> {
+        for (count, replicas, in_sync) in [(1, 1, 1), (2, 2, 1), (3, 3, 2), (5, 3, 2)] {
+            let (controller, brokers) = layout(count).properties(&["num.partitions=4".to_owned()])?;
+            let (controller, of_controller) = ControllerConfig::from_properties(&controller)?;
+            let (last, of_broker) = BrokerConfig::from_properties(&brokers[usize::from(count) - 1])?;
+            assert_eq!([of_controller.len(), of_broker.len()], [0, 0], "{of_controller:?} {of_broker:?}");
+            assert_eq!(
+                [last.offsets.topic_replication_factor, last.transactions.topic_replication_factor],
+                [replicas; 2]
+            );
+            assert_eq!(last.transactions.topic_insync_replicas_min, in_sync);
+            assert_eq!([last.topic_creation.partitions_default, controller.topic_creation.partitions_default], [4, 4]);
+            assert_eq!(last.log_dirs, [broker_dir(&layout(count).root, count)]);
+            assert_eq!(last.advertised_listeners[0].to_string(), format!("PLAINTEXT://h:{count}"));
+        }
+        Ok(())
+    }
+
+    #[test]
+    fn configs_that_flags_choose_cannot_be_set() -> anyhow::Result<()> {
+        let metrics = ["odradek.metrics.listener=:1".to_owned()];
+        for (set, expected) in [("log.dirs = /x", "use --dir"), ("x", "takes NAME=VALUE"), (&metrics[0], "one broker")]
+        {
+            let error = layout(2).properties(&[set.to_owned()]).expect_err(set).to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+        let (controller, brokers) = layout(1).properties(&metrics)?;
+        assert!(
+            controller.get("odradek.metrics.listener").is_none()
+                && brokers[0].get("odradek.metrics.listener").is_some()
+        );
+        Ok(())
+    }
+}

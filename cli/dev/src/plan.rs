@@ -1,0 +1,150 @@
+//! Prepares a development cluster: its runtime, ports, files and configs.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::Context as _;
+use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, HostPort, Properties};
+use odradek_common::fs::RealFs;
+use odradek_node::program::{NodeProgram, config_sources};
+use odradek_node::runtime::NodeRuntime;
+use odradek_node::world::DiskThreads;
+use odradek_node::{World, diagnostics, memory, telemetry};
+use tokio::sync::oneshot;
+
+use crate::DevCluster;
+use crate::combined::joint_warnings;
+use crate::config::ClusterLayout;
+use crate::directory::DevDirectory;
+use crate::memory_fs::MemoryFs;
+use crate::ports::ReservingNet;
+
+/// Kafka's port.
+pub const PORT_DEFAULT: u16 = 9092;
+pub const BROKERS_MAX: u16 = 32;
+
+/// The path under which tools and logs show the files in memory.
+const MEMORY_ROOT: &str = "/in-memory";
+
+/// The flags of `odradek dev` that shape its cluster.
+pub struct DevOptions {
+    /// The name or address at which the brokers listen. The controller always listens on 127.0.0.1.
+    pub host: String,
+    /// The port of the first broker; 0 for free ones. `None`: [`PORT_DEFAULT`] if it is free.
+    pub port: Option<u16>,
+    /// `None`: as many as the directory has, and at least one.
+    pub brokers: Option<u16>,
+    /// `None`: in memory.
+    pub dir: Option<PathBuf>,
+    /// `NAME=VALUE` for all nodes.
+    pub sets: Vec<String>,
+}
+
+/// A cluster with bound ports and valid configs. Its directories must be formatted before [`DevPlan::start`].
+pub struct DevPlan {
+    /// The world of the nodes.
+    pub world: World,
+    /// Of the controller and each broker.
+    pub properties: Vec<Properties>,
+    pub warnings: Vec<ConfigWarning>,
+    /// The brokers' addresses for clients on this machine.
+    pub bootstrap: Vec<HostPort>,
+    pub admin: HostPort,
+    /// Whether other machines can reach the brokers.
+    pub is_exposed: bool,
+    /// Absolute. `None`: in memory.
+    pub dir: Option<PathBuf>,
+    programs: Vec<NodeProgram>,
+    controller: ControllerConfig,
+    brokers: Vec<BrokerConfig>,
+    lock: Option<Box<dyn Send + Sync>>,
+}
+
+impl DevPlan {
+    /// Makes this process one of nodes: starts their threads, raises its limit of descriptors, and makes its new files private.
+    /// Call this once, after the start of the log. Nothing is written unless all options are valid.
+    pub async fn prepare(options: DevOptions) -> anyhow::Result<Self> {
+        // A failure only costs memory.
+        let _ = memory::refuse_huge_pages();
+        telemetry::declare_loggers(crate::LOGGERS);
+        let directory = options.dir.as_deref().map(|dir| DevDirectory::inspect(&RealFs, dir)).transpose()?;
+        let count = match &directory {
+            Some(directory) => directory.brokers(options.brokers)?,
+            None => options.brokers.unwrap_or(1),
+        };
+        let world = NodeRuntime::start("node", DiskThreads::new(count.into(), 0))?.detach();
+        // A listener belongs to the runtime that binds it.
+        let (sender, planned) = oneshot::channel();
+        world.clone().spawn("plan", async move {
+            let _ = sender.send(Self::on_own_runtime(world, options, directory, count).await);
+        });
+        planned.await?
+    }
+
+    async fn on_own_runtime(
+        mut world: World,
+        options: DevOptions,
+        directory: Option<DevDirectory>,
+        count: u16,
+    ) -> anyhow::Result<Self> {
+        let ip = address_of(&world, &options.host).await?;
+        let net = ReservingNet::new(world.net.clone());
+        let dir = directory.as_ref().map(|directory| directory.path.clone());
+        let layout = ClusterLayout {
+            root: dir.clone().unwrap_or_else(|| MEMORY_ROOT.into()),
+            brokers: net.reserve_for_brokers(ip, options.port, count).await?,
+            controller: net.reserve_for_controller().await?,
+            advertised_host: if ip.is_unspecified() { String::new() } else { options.host.clone() },
+        };
+        let (of_controller, of_brokers) = layout.properties(&options.sets)?;
+        let resolved = [of_controller].into_iter().chain(of_brokers).map(|node| node.resolve(&config_sources(&RealFs)));
+        let properties: Vec<Properties> = resolved.collect::<Result<_, _>>()?;
+        let (program, controller) = odradek_controller::load(&properties[0])?;
+        let (mut programs, mut brokers) = (vec![program], Vec::new());
+        for node in &properties[1..] {
+            let (program, config) = odradek_broker::load(node)?;
+            programs.push(program);
+            brokers.push(config);
+        }
+        let warnings = joint_warnings(programs[0].warnings.clone(), programs[1].warnings.clone());
+        // The Raft log and the snapshots hold credentials.
+        RealFs::keep_new_files_private();
+        let lock = directory.map(|directory| directory.claim(&RealFs)).transpose()?;
+        world.net = Arc::new(net);
+        if dir.is_none() {
+            world.fs = Arc::new(MemoryFs::new(MEMORY_ROOT.into(), MemoryFs::capacity_of_machine()));
+            // A report describes the disks of these directories.
+            programs.iter_mut().for_each(|program| program.data_dirs.clear());
+        }
+        let host = match ip {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.to_string(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.to_string(),
+            _ => options.host,
+        };
+        let bootstrap = layout.brokers.iter().map(|bound| HostPort { host: host.clone(), port: bound.port }).collect();
+        let (admin, is_exposed) = (layout.controller, !ip.is_loopback());
+        Ok(Self { world, properties, warnings, bootstrap, admin, is_exposed, dir, programs, controller, brokers, lock })
+    }
+
+    /// Starts the nodes, and returns before they serve.
+    pub fn start(mut self) -> DevCluster {
+        if let Ok(format) = self.controller.logging.format.parse() {
+            telemetry::set_format(format);
+        }
+        diagnostics::declare_nodes(self.programs);
+        // The runtime has its disk threads already.
+        odradek_broker::share_process(&mut self.brokers);
+        DevCluster::start(&self.world, self.controller, self.brokers, self.lock)
+    }
+}
+
+/// Prefers IPv4, which some clients try alone.
+async fn address_of(world: &World, host: &str) -> anyhow::Result<IpAddr> {
+    if let Ok(address) = host.parse() {
+        return Ok(address);
+    }
+    let unknown = || format!("--host {host} has no address");
+    let addresses = world.net.resolve(host).await.with_context(unknown)?;
+    addresses.into_iter().min_by_key(IpAddr::is_ipv6).with_context(unknown)
+}

@@ -1,0 +1,101 @@
+//! The ports of a development cluster.
+//!
+//! They are bound before the configs are written, because these name them. Each node then receives its open listener, so no other
+//! process can take a port in between.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use anyhow::{Context as _, bail};
+use odradek_common::config::HostPort;
+use odradek_node::world::{BoxFuture, Listener, Net, Socket};
+
+use crate::PORT_DEFAULT;
+
+/// A network whose `bind` first hands out the listeners that it has reserved.
+pub struct ReservingNet {
+    inner: Arc<dyn Net>,
+    reserved: Mutex<BTreeMap<HostPort, Box<dyn Listener>>>,
+}
+
+impl ReservingNet {
+    pub fn new(inner: Arc<dyn Net>) -> Self {
+        Self { inner, reserved: Mutex::default() }
+    }
+
+    /// Reserves a free port of the loopback interface.
+    pub async fn reserve_for_controller(&self) -> anyhow::Result<HostPort> {
+        self.reserve(Ipv4Addr::LOCALHOST.into(), 0).await.context("cannot listen on 127.0.0.1")
+    }
+
+    /// Reserves consecutive ports from `first` on, or free ones for 0. Without `first`, a free port replaces each of the default
+    /// ports that is taken.
+    pub async fn reserve_for_brokers(
+        &self,
+        ip: IpAddr,
+        first: Option<u16>,
+        count: u16,
+    ) -> anyhow::Result<Vec<HostPort>> {
+        let mut addresses = Vec::new();
+        for index in 0..count {
+            let port = match first.unwrap_or(PORT_DEFAULT) {
+                0 => 0,
+                first => first
+                    .checked_add(index)
+                    .with_context(|| format!("--port {first} leaves no ports for {count} brokers"))?,
+            };
+            let reserved = match self.reserve(ip, port).await {
+                Err(error) if error.kind() == ErrorKind::AddrInUse && first.is_none() => self.reserve(ip, 0).await,
+                reserved => reserved,
+            };
+            addresses.push(match reserved {
+                Ok(address) => address,
+                Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                    bail!("port {port} of {ip} is in use; choose another --port, or --port 0 for a free one")
+                }
+                Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
+                    bail!("--host: {ip} is no address of this machine; give one of its addresses, or 0.0.0.0 for all")
+                }
+                Err(error) => bail!("cannot listen on port {port} of {ip}: {error}"),
+            });
+        }
+        Ok(addresses)
+    }
+
+    async fn reserve(&self, ip: IpAddr, port: u16) -> io::Result<HostPort> {
+        if port != 0 {
+            // This fails at once. A node's `bind` waits for a port that is taken.
+            std::net::TcpListener::bind((ip, port))?;
+        }
+        let listener = self.inner.bind(&ip.to_string(), port).await?;
+        let address = HostPort { host: ip.to_string(), port: listener.local_addr()?.port() };
+        self.reserved.lock().unwrap_or_else(PoisonError::into_inner).insert(address.clone(), listener);
+        Ok(address)
+    }
+
+    fn take(&self, host: &str, port: u16) -> Option<BoxFuture<io::Result<Box<dyn Listener>>>> {
+        let address = HostPort { host: host.to_owned(), port };
+        let listener = self.reserved.lock().unwrap_or_else(PoisonError::into_inner).remove(&address)?;
+        Some(Box::pin(std::future::ready(Ok(listener))))
+    }
+}
+
+impl Net for ReservingNet {
+    fn bind(&self, host: &str, port: u16) -> BoxFuture<io::Result<Box<dyn Listener>>> {
+        self.take(host, port).unwrap_or_else(|| self.inner.bind(host, port))
+    }
+
+    fn bind_with_backlog(&self, host: &str, port: u16, backlog: u32) -> BoxFuture<io::Result<Box<dyn Listener>>> {
+        self.take(host, port).unwrap_or_else(|| self.inner.bind_with_backlog(host, port, backlog))
+    }
+
+    fn resolve(&self, host: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
+        self.inner.resolve(host)
+    }
+
+    fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
+        self.inner.connect(host, port)
+    }
+}
