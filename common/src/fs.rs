@@ -17,6 +17,8 @@ use crate::time::Timestamp;
 mod cached_pages;
 mod kernel;
 mod layer;
+mod lock;
+mod page_cache;
 mod real;
 
 pub use layer::{FileLayer, FsLayer};
@@ -129,7 +131,7 @@ pub trait File: Send + Sync + Debug {
     /// Reads at most `buffer.len()` bytes. Returns 0 at the end of the file.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
     /// As [`File::read_at`], but fails with `WouldBlock` instead of waiting for the disk. Waits if the file system does not
-    /// support that.
+    /// reveal whether the data is in memory.
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.read_at(buffer, offset)
     }
@@ -154,6 +156,10 @@ pub trait File: Send + Sync + Debug {
     /// Whether this range can be read without waiting for the disk, judged by samples. `true` if unknown.
     fn is_cached(&self, _offset: u64, _len: usize) -> bool {
         true
+    }
+    /// The unit in which the file is cached, and in which its reads fail.
+    fn page_bytes(&self) -> u64 {
+        4096
     }
     /// The descriptor, for `sendfile`. Simulated files have none.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

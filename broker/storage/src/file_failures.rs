@@ -17,8 +17,6 @@ use odradek_common::fs::{Fs, OpenMode, is_full, read_file};
 use crate::error::StorageError;
 use crate::log_dir::LogDir;
 
-/// Unit in which unreadable data is skipped.
-const PAGE_BYTES: u64 = 4096;
 /// Number of failed reads, one per probe, after which a page is given up. A disk may succeed after several attempts.
 const READS_MAX: u32 = 10;
 /// Number of failed attempts to open a file after which it is given up.
@@ -107,14 +105,25 @@ impl FileFailure {
 }
 
 /// Failures of one file.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct FileFailures {
+    /// Unit in which unreadable data is skipped. The kernel fails a whole page for one bad sector.
+    page_bytes: u64,
     /// Avoids the lock for files without failures.
     is_any: AtomicBool,
     refused: Mutex<Vec<FileFailure>>,
 }
 
 impl FileFailures {
+    pub fn new(page_bytes: u64) -> Self {
+        Self { page_bytes, is_any: AtomicBool::new(false), refused: Mutex::default() }
+    }
+
+    /// For a file that cannot be opened, and so has no failures of pages.
+    pub fn of_unopened() -> Self {
+        Self::new(1)
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<FileFailure>> {
         self.refused.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -151,11 +160,11 @@ impl FileFailures {
 
     /// A read at `offset` has failed.
     pub fn on_read_failed(&self, dir: &LogDir, offset: u64) {
-        self.note(dir, Some(offset / PAGE_BYTES));
+        self.note(dir, Some(offset / self.page_bytes));
     }
 
     pub fn on_read(&self, offset: u64, len: usize) {
-        let pages = pages(offset, len);
+        let pages = self.pages(offset, len);
         self.forget(|page| page.is_some_and(|page| pages.contains(&page)));
     }
 
@@ -165,11 +174,11 @@ impl FileFailures {
         if !self.is_any() {
             return None;
         }
-        let pages = pages(offset, len);
+        let pages = self.pages(offset, len);
         let all = self.lock();
         let forbidden = all.iter().filter(|refused| refused.is_given_up() || !dir.probes.is_sound_since(refused.probe));
         let page = forbidden.filter_map(|refused| refused.page).filter(|page| pages.contains(page)).min()?;
-        Some((page * PAGE_BYTES).max(offset))
+        Some((page * self.page_bytes).max(offset))
     }
 
     pub fn is_any(&self) -> bool {
@@ -184,12 +193,12 @@ impl FileFailures {
     /// The end of the first unreadable page from `position` on, if that page is given up.
     pub fn end_of_gap(&self, position: u64) -> Option<u64> {
         let all = self.lock();
-        let behind = all.iter().filter(|refused| refused.page.is_some_and(|page| page >= position / PAGE_BYTES));
+        let behind = all.iter().filter(|refused| refused.page.is_some_and(|page| page >= position / self.page_bytes));
         let first = behind.min_by_key(|refused| refused.page)?;
-        first.page.filter(|_| first.is_given_up()).map(|page| (page + 1) * PAGE_BYTES)
+        first.page.filter(|_| first.is_given_up()).map(|page| (page + 1) * self.page_bytes)
     }
-}
 
-fn pages(offset: u64, len: usize) -> Range<u64> {
-    offset / PAGE_BYTES..(offset + len as u64).div_ceil(PAGE_BYTES)
+    fn pages(&self, offset: u64, len: usize) -> Range<u64> {
+        offset / self.page_bytes..(offset + len as u64).div_ceil(self.page_bytes)
+    }
 }

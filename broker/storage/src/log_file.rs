@@ -78,20 +78,20 @@ impl LazyFile {
         let (file, path) = match open() {
             Err(error) if is_full(&error) => return Err(error),
             Err(error) => {
-                slot.refusals.get_or_insert_default().on_open_failed(log_dir);
+                slot.refusals.get_or_insert_with(|| Arc::new(FileFailures::of_unopened())).on_open_failed(log_dir);
                 return Err(error);
             }
             Ok(opened) => opened,
         };
         slot.refusals = None;
         let file = Arc::new(LogFile {
+            refusals: FileFailures::new(file.page_bytes()),
             file,
             path,
             log_dir: log_dir.clone(),
             number: AtomicUsize::new(usize::MAX),
             is_used: AtomicBool::new(true),
             is_unsynced: AtomicBool::new(false),
-            refusals: FileFailures::default(),
             slots: AtomicUsize::new(1),
         });
         slot.file = Arc::downgrade(&file);
@@ -349,6 +349,10 @@ impl File for LogFile {
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
         self.file.next_data(offset)
+    }
+
+    fn page_bytes(&self) -> u64 {
+        self.file.page_bytes()
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {

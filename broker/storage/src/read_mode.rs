@@ -76,7 +76,7 @@ impl std::fmt::Debug for ModeReader<'_> {
 
 impl ModeReader<'_> {
     fn missing(&self, offset: u64) -> ColdRange {
-        let (file, page) = (self.file.clone(), offset & !0xfff);
+        let (file, page) = (self.file.clone(), offset - offset % self.file.page_bytes());
         match self.kind {
             FileRole::Log => ColdRange { file, offset: page, len: WARM_BYTES },
             FileRole::Index => match self.file.len() {

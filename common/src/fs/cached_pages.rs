@@ -1,11 +1,9 @@
-//! Looks up how much of a file is in the page cache, with one system call (since Linux 6.5) that neither touches the pages
-//! nor starts to read missing ones.
+//! The kernel's calls that report which pages of a file are in the page cache. Neither starts to read missing pages.
 
 use std::fs::File;
+use std::io;
 use std::os::fd::AsRawFd;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-const PAGE_BYTES: u64 = 4096;
 /// The number of the system call, for which `libc` has no constant yet. Architectures with the common table have the same.
 const CACHESTAT: libc::c_long = 451;
 
@@ -26,25 +24,45 @@ struct PageCounts {
     recently_evicted: u64,
 }
 
-/// Whether all pages of a range are in the page cache, some possibly still being read. `None` if the kernel does not support
-/// the call.
-pub(super) fn all_present(file: &File, offset: u64, len: u64) -> Option<bool> {
-    static IS_REFUSED: AtomicBool = AtomicBool::new(false);
-    if IS_REFUSED.load(Ordering::Relaxed) {
-        return None;
-    }
+/// The kernel's page size: 4 KiB on x86-64, and 4, 16 or 64 KiB on AArch64.
+pub(super) fn page_bytes() -> u64 {
+    rustix::param::page_size() as u64
+}
+
+/// The number of cached pages in a range that is not empty, including those that are still being read (`cachestat`, since
+/// Linux 6.5). It is always 0 on overlayfs, whose pages belong to a file of the layer below.
+pub(super) fn count(file: &File, offset: u64, len: u64) -> io::Result<u64> {
     let range = PageRange { offset, len };
     let mut counts = PageCounts::default();
     // SAFETY: the descriptor is open. Both structures have the kernel's layout and outlive the call, which reads one and
     // writes the other.
     #[allow(unsafe_code)]
     let result = unsafe { libc::syscall(CACHESTAT, file.as_raw_fd(), &raw const range, &raw mut counts, 0u32) };
-    if result != 0 {
-        IS_REFUSED.store(true, Ordering::Relaxed);
-        return None;
+    if result == 0 { Ok(counts.cached) } else { Err(io::Error::last_os_error()) }
+}
+
+/// The number of bytes at the start of a range, which is not empty, whose pages are completely read (`mincore`). This takes
+/// three system calls, but no lock of the file, and it works on overlayfs. For a file that this process neither owns nor may
+/// write, the kernel reports all pages.
+#[allow(unsafe_code)]
+pub(super) fn ready_bytes(file: &File, offset: u64, len: usize) -> io::Result<usize> {
+    let page = page_bytes() as usize;
+    let before = (offset % page as u64) as usize;
+    let start = libc::off_t::try_from(offset - before as u64).map_err(io::Error::other)?;
+    let mut states = vec![0u8; (before + len).div_ceil(page)];
+    // SAFETY: the mapping is new, is never accessed, and is removed here. `states` has a byte for each of its pages.
+    unsafe {
+        let mapping =
+            libc::mmap(std::ptr::null_mut(), before + len, libc::PROT_NONE, libc::MAP_SHARED, file.as_raw_fd(), start);
+        if mapping == libc::MAP_FAILED {
+            return Err(io::Error::last_os_error());
+        }
+        let failure = (libc::mincore(mapping, before + len, states.as_mut_ptr()) != 0).then(io::Error::last_os_error);
+        libc::munmap(mapping, before + len);
+        failure.map_or(Ok(()), Err)?;
     }
-    let pages = (offset + len).div_ceil(PAGE_BYTES) - offset / PAGE_BYTES;
-    Some(counts.cached >= pages)
+    let ready = states.iter().take_while(|state| *state & 1 == 1).count();
+    Ok((ready * page).saturating_sub(before).min(len))
 }
 
 #[cfg(test)]
@@ -56,17 +74,13 @@ mod tests {
     #[test]
     fn unread_pages_are_not_cached_and_a_check_does_not_load_them() {
         let file = tempfile::tempfile().expect("a file");
-        file.set_len(8 << 20).expect("a hole");
+        file.set_len(16 << 20).expect("a hole");
         file.write_all_at(&[7; 5000], 100).expect("written");
-        let Some(written) = all_present(&file, 100, 5000) else {
-            // The call is not tried again.
-            assert_eq!(all_present(&file, 0, 1), None);
-            return;
-        };
-        assert!(written);
+        assert_eq!(ready_bytes(&file, 100, 5000).expect("mapped"), 5000);
         for _ in 0..2 {
-            assert_eq!(all_present(&file, 4 << 20, 1 << 20), Some(false));
-            assert_eq!(all_present(&file, 0, 1 << 20), Some(false), "some of it");
+            assert_eq!(count(&file, 8 << 20, 1 << 20).unwrap_or(0), 0);
+            assert_eq!(ready_bytes(&file, (8 << 20) + 1, 1 << 20).expect("mapped"), 0);
+            assert!((5000..8 << 20).contains(&ready_bytes(&file, 100, 8 << 20).expect("mapped")), "some of it");
         }
     }
 }

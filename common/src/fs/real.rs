@@ -6,21 +6,26 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use super::lock::{self, LockMode};
+use super::page_cache::{PageCacheView, PageSource};
 use super::{Advice, DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs, cached_pages, kernel};
 use crate::time::Timestamp;
 
 /// The kernel reads no more than this for one hint, with its default settings.
 const WILL_NEED_BYTES: usize = 128 * 1024;
 
-/// Distance of the samples that `is_cached` probes in a range. The last byte is probed as well.
-const PROBE_BYTES: usize = 128 * 1024;
-
 /// The files of the operating system.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealFs;
 
 #[derive(Debug)]
-struct RealFile(std::fs::File);
+struct RealFile(std::fs::File, PageCacheView);
+
+impl RealFile {
+    fn shared(file: std::fs::File) -> Arc<dyn File> {
+        Arc::new(Self(file, PageCacheView::default()))
+    }
+}
 
 /// A descriptor of a directory in the file system.
 #[derive(Debug)]
@@ -49,12 +54,12 @@ impl Fs for RealFs {
             OpenMode::Create => options.write(true).create(true).truncate(false),
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
-        Ok(Arc::new(RealFile(options.open(path)?)))
+        Ok(RealFile::shared(options.open(path)?))
     }
 
     fn create_private(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
-        Ok(Arc::new(RealFile(file)))
+        Ok(RealFile::shared(file))
     }
 
     fn exclude_others(&self, path: &Path) -> io::Result<()> {
@@ -124,10 +129,7 @@ impl Fs for RealFs {
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         let file = std::fs::OpenOptions::new().write(true).create(true).truncate(false).open(path)?;
-        rustix::fs::flock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive)?;
-        // Java uses this kind of lock, which belongs to the process. It keeps Kafka out of the directory, and Odradek out of
-        // Kafka's.
-        would_block(rustix::fs::fcntl_lock(&file, rustix::fs::FlockOperation::NonBlockingLockExclusive))?;
+        lock::take(&file, LockMode::Exclusive)?;
         Ok(Box::new(file))
     }
 
@@ -142,13 +144,7 @@ impl Fs for RealFs {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             result => result?,
         };
-        let shared = rustix::fs::FlockOperation::NonBlockingLockShared;
-        let both = would_block(rustix::fs::flock(&file, shared))
-            .and_then(|()| would_block(rustix::fs::fcntl_lock(&file, shared)));
-        match both {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
-            result => result.map(|()| false),
-        }
+        lock::is_refused(lock::take(&file, LockMode::Shared))
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
@@ -173,26 +169,49 @@ fn whole_by(dir: &Path, syncfs_reports_failures: bool) -> io::Result<Arc<dyn Who
     Ok(Arc::new(RealWhole(std::fs::File::open(dir)?)))
 }
 
-/// POSIX allows two error codes for a lock that another process holds.
-fn would_block(result: rustix::io::Result<()>) -> io::Result<()> {
-    match result {
-        Err(rustix::io::Errno::ACCESS) => Err(io::ErrorKind::WouldBlock.into()),
-        result => Ok(result?),
+impl PageSource for std::fs::File {
+    fn page_bytes(&self) -> u64 {
+        cached_pages::page_bytes()
+    }
+
+    fn count(&self, offset: u64, len: u64) -> io::Result<u64> {
+        cached_pages::count(self, offset, len)
+    }
+
+    fn ready_bytes(&self, offset: u64, len: usize) -> io::Result<usize> {
+        cached_pages::ready_bytes(self, offset, len)
+    }
+
+    fn read_nowait(&self, buffer: &mut [u8], offset: u64) -> rustix::io::Result<usize> {
+        rustix::io::preadv2(self, &mut [io::IoSliceMut::new(buffer)], offset, rustix::io::ReadWriteFlags::NOWAIT)
+    }
+
+    fn read(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+        self.read_at(buffer, offset)
+    }
+
+    fn is_without_data(&self, offset: u64) -> bool {
+        next_data(self, offset).is_ok_and(|data| data != Some(offset))
+    }
+}
+
+fn next_data(file: &std::fs::File, offset: u64) -> io::Result<Option<u64>> {
+    // This moves the position of the descriptor, which nothing uses.
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
+        Ok(data) => Ok(Some(data)),
+        Err(rustix::io::Errno::NXIO) => Ok(None),
+        Err(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP) => Ok(Some(offset)),
+        Err(error) => Err(error.into()),
     }
 }
 
 impl File for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        self.0.read_at(buffer, offset)
+        self.1.read(&self.0, buffer, offset)
     }
 
     fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
-        let mut buffers = [io::IoSliceMut::new(buffer)];
-        match rustix::io::preadv2(&self.0, &mut buffers, offset, rustix::io::ReadWriteFlags::NOWAIT) {
-            // The file system does not support `NOWAIT`.
-            Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => self.0.read_at(buffer, offset),
-            result => Ok(result?),
-        }
+        self.1.read_now(&self.0, buffer, offset)
     }
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], mut offset: u64) -> io::Result<()> {
@@ -254,36 +273,15 @@ impl File for RealFile {
     }
 
     fn next_data(&self, offset: u64) -> io::Result<Option<u64>> {
-        // This moves the position of the descriptor, which nothing uses.
-        match rustix::fs::seek(&self.0, rustix::fs::SeekFrom::Data(offset)) {
-            Ok(data) => Ok(Some(data)),
-            Err(rustix::io::Errno::NXIO) => Ok(None),
-            Err(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP) => Ok(Some(offset)),
-            Err(error) => Err(error.into()),
-        }
+        next_data(&self.0, offset)
     }
 
     fn is_cached(&self, offset: u64, len: usize) -> bool {
-        // Reads one byte without waiting. EAGAIN: its page is not in memory, or is still being read.
-        let probe = |at: u64| {
-            let mut byte = [0u8; 1];
-            let mut buffers = [io::IoSliceMut::new(&mut byte)];
-            !matches!(
-                rustix::io::preadv2(&self.0, &mut buffers, at, rustix::io::ReadWriteFlags::NOWAIT),
-                Err(rustix::io::Errno::AGAIN)
-            )
-        };
-        if len == 0 {
-            return true;
-        }
-        let last = offset + len as u64 - 1;
-        match cached_pages::all_present(&self.0, offset, len as u64) {
-            // The pages are in the cache, but some may still be being read. The last one is complete last.
-            Some(all) => all && probe(last),
-            // Samples are enough, because the kernel reads and evicts neighbouring pages together. A probe starts to read a
-            // missing page.
-            None => (0..len).step_by(PROBE_BYTES).all(|at| probe(offset + at as u64)) && probe(last),
-        }
+        self.1.is_cached(&self.0, offset, len)
+    }
+
+    fn page_bytes(&self) -> u64 {
+        cached_pages::page_bytes()
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

@@ -113,10 +113,11 @@ struct BadSector {
     file: PathBuf,
     /// Position of the page; `u64::MAX`: all can be read.
     at: Arc<AtomicU64>,
+    page_bytes: u64,
 }
 
 #[derive(Debug)]
-struct BadFile(Arc<dyn File>, Arc<AtomicU64>);
+struct BadFile(Arc<dyn File>, Arc<AtomicU64>, u64);
 
 impl fs::FsLayer for BadSector {
     fn beneath(&self) -> &dyn Fs {
@@ -125,7 +126,7 @@ impl fs::FsLayer for BadSector {
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let file = RealFs.open(path, mode)?;
-        Ok(if path == self.file { Arc::new(BadFile(file, self.at.clone())) } else { file })
+        Ok(if path == self.file { Arc::new(BadFile(file, self.at.clone(), self.page_bytes)) } else { file })
     }
 }
 
@@ -138,7 +139,7 @@ impl fs::FileLayer for BadFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         let at = self.1.load(Ordering::Relaxed);
         let end = offset + buffer.len() as u64;
-        if at == u64::MAX || end <= at || offset >= at + 4096 {
+        if at == u64::MAX || end <= at || offset >= at + self.2 {
             return self.0.read_at(buffer, offset);
         }
         match at.saturating_sub(offset) as usize {
@@ -146,23 +147,33 @@ impl fs::FileLayer for BadFile {
             before => self.0.read_at(&mut buffer[..before], offset),
         }
     }
+
+    fn page_bytes(&self) -> u64 {
+        self.2
+    }
 }
 
 #[test]
 fn an_unreadable_page_loses_only_its_batches() {
+    [4 << 10, 16 << 10, 64 << 10].into_iter().for_each(check_unreadable_page);
+}
+
+fn check_unreadable_page(page_bytes: i64) {
     let mut home = Home::real();
     let at = Arc::new(AtomicU64::new(u64::MAX));
-    home.fs = Arc::new(BadSector { file: log_file(&home, 0), at: at.clone() });
+    home.fs = Arc::new(BadSector { file: log_file(&home, 0), at: at.clone(), page_bytes: page_bytes as u64 });
     let config = LogConfig { index_interval_bytes: 100, ..LogConfig::default() };
     let mut log = home.open(&config, Recovery::NEW);
     let batch_bytes = batch(2, 20, NOW).len() as i64;
-    for _ in 0..300 {
+    let batches = 6 * page_bytes / batch_bytes;
+    for _ in 0..batches {
         append(&mut log, &batch(2, 20, NOW)).expect("appended");
     }
     log.set_high_watermark(log.log_end());
-    at.store(8192, Ordering::Relaxed);
+    at.store(2 * page_bytes as u64, Ordering::Relaxed);
     // The first batch that overlaps the page, and the first one after it.
-    let (from, to) = (2 * (8192 / batch_bytes), 2 * (12288 + batch_bytes - 1).div_euclid(batch_bytes));
+    let (from, to) =
+        (2 * (2 * page_bytes / batch_bytes), 2 * (3 * page_bytes + batch_bytes - 1).div_euclid(batch_bytes));
     let mut looks = 0;
     let found = loop {
         // As a reader that gets a range and reads the records.
@@ -178,7 +189,7 @@ fn an_unreadable_page_loses_only_its_batches() {
     assert!((to..to + 8).contains(&found.base_offset.0), "{} is the next indexed batch behind {to}", found.base_offset);
     assert!(looks >= 5, "a disk is asked again before records are given up");
     let read = offsets(&read_all(&log, Offset(0)));
-    let expected: Vec<i64> = (0..from).chain(found.base_offset.0..600).collect();
+    let expected: Vec<i64> = (0..from).chain(found.base_offset.0..2 * batches).collect();
     assert_eq!(read, expected);
     append(&mut log, &batch(2, 20, NOW)).expect("appended");
     assert!(log.log_dir().failure().is_none());
