@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use odradek_common::config::HostPort;
 use odradek_proto::admin::{
     DescribeFeaturesRequest, QuorumStatusRequest, QuorumStatusResponse, UpdateFeatureRequest, UpgradeType,
 };
@@ -212,7 +213,7 @@ impl From<QuorumStatusResponse> for QuorumReport {
             endpoint: if controller.port == 0 {
                 String::new()
             } else {
-                format!("{}:{}", controller.host, controller.port)
+                HostPort::text(&controller.host, controller.port)
             },
             reachable: is_reachable(controller.controller_id),
             voter: controller.voter,

@@ -356,7 +356,7 @@ fn advertised_listeners(reader: &mut ConfigReader<'_>, listeners: &[Listener]) -
         }
     };
     for listener in &advertised {
-        if matches!(listener.address.host.as_str(), "0.0.0.0" | "::") {
+        if listener.address.is_unspecified() {
             let problem = format!("{listener}: clients cannot connect to that address; advertise a name or a real one");
             reader.refuse(name, problem);
         }
@@ -451,6 +451,7 @@ mod tests {
             ("listeners=NEW://:9093", "no protocol is known for listener NEW"),
             ("listeners=CONTROLLER://:9093", "a broker does not listen there"),
             ("listeners=PLAINTEXT://0.0.0.0:9092", "clients cannot connect"),
+            ("listeners=PLAINTEXT://[0:0:0:0:0:0:0:0]:9092", "clients cannot connect"),
             ("advertised.listeners=SASL_SSL://h:1", "SASL_SSL is not one of `listeners`"),
             ("inter.broker.listener.name=X", "X is not one of the advertised listeners"),
             ("controller.quorum.voters=1@localhost:9093", "must not have the id of a controller"),

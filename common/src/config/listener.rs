@@ -1,15 +1,29 @@
 //! Addresses in configs: `PLAINTEXT://host:port` (listeners), `1@host:port` (voters), `host:port` (bootstrap servers).
 
 use std::fmt;
+use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
-/// A host name or address and a port. IPv6 addresses are written in brackets: `[::1]:9092`.
+/// A host name or address and a port. IPv6 addresses are written in brackets: `[::1]:9092`. As in Kafka, they are also
+/// read without them, which is what a template such as `$(POD_IP):9092` produces.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct HostPort {
     /// Without brackets. In a listener, empty means all interfaces.
     pub host: String,
     /// In a listener, 0 means a free port chosen by the system.
     pub port: u16,
+}
+
+impl HostPort {
+    /// Prints a host and a port of any integer type, as messages carry them, with brackets around an IPv6 address.
+    pub fn text(host: &str, port: impl fmt::Display) -> String {
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+    }
+
+    /// Whether the host is `0.0.0.0` or `::`, in any spelling.
+    pub fn is_unspecified(&self) -> bool {
+        self.host.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_unspecified())
+    }
 }
 
 impl FromStr for HostPort {
@@ -21,6 +35,7 @@ impl FromStr for HostPort {
         let port = port.parse().map_err(|_| format!("`{text}` has no port from 0 to 65535"))?;
         let host = match host.strip_prefix('[') {
             Some(address) => address.strip_suffix(']').ok_or_else(wrong)?,
+            None if host.parse::<Ipv6Addr>().is_ok() => host,
             None if host.contains([':', '/', '@', ' ']) => return Err(wrong()),
             None => host,
         };
@@ -38,10 +53,7 @@ fn is_of_host(letter: char) -> bool {
 
 impl fmt::Display for HostPort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
-        }
+        f.write_str(&Self::text(&self.host, self.port))
     }
 }
 
@@ -104,6 +116,22 @@ pub struct Listener {
     pub name: String,
     pub address: HostPort,
     pub protocol: SecurityProtocol,
+}
+
+impl Listener {
+    /// The address to bind, given all listeners of the node. As in Java, `0.0.0.0` means the same as no host: all IPv4 and
+    /// IPv6 addresses. Both mean only IPv4 if another listener has an IPv6 address on the same port.
+    pub fn bind_address(&self, all: &[Listener]) -> HostPort {
+        let HostPort { host, port } = &self.address;
+        let is_shared =
+            *port != 0 && all.iter().any(|other| other.address.port == *port && other.address.host.contains(':'));
+        let host = match host.as_str() {
+            "" | "0.0.0.0" if is_shared => "0.0.0.0",
+            "0.0.0.0" => "",
+            host => host,
+        };
+        HostPort { host: host.to_owned(), port: *port }
+    }
 }
 
 impl fmt::Display for Listener {
@@ -185,7 +213,8 @@ mod tests {
             "localhost",
             "localhost:",
             "localhost:70000",
-            "::1:9092",
+            "::1",
+            "fd00::7",
             "[::1:9092",
             "a b:1",
             "a/b:1",
@@ -193,6 +222,24 @@ mod tests {
             "{a}:1",
         ] {
             assert!(text.parse::<HostPort>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn an_ipv6_address_without_brackets_ends_at_the_last_colon() {
+        assert_eq!("fd00::7:9092".parse::<HostPort>().expect("valid").to_string(), "[fd00::7]:9092");
+    }
+
+    #[test]
+    fn a_wildcard_binds_both_families_unless_ipv6_has_its_own_listener() {
+        for (text, expected) in [
+            ("A://:1,B://0.0.0.0:2,C://[::]:3,D://h:4", ":1 :2 [::]:3 h:4"),
+            ("A://0.0.0.0:1,B://[::1]:1,C://:2,D://[::1]:2", "0.0.0.0:1 [::1]:1 0.0.0.0:2 [::1]:2"),
+            ("A://:0,B://[::1]:0", ":0 [::1]:0"),
+        ] {
+            let all = listeners(text, false, |_| Ok(SecurityProtocol::Plaintext)).expect("valid");
+            let bound = Vec::from_iter(all.iter().map(|listener| listener.bind_address(&all).to_string()));
+            assert_eq!(bound.join(" "), expected);
         }
     }
 
