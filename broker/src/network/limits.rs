@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use odradek_common::config::{BrokerConfig, ListenerLimits};
+use futures::stream::{FuturesUnordered, StreamExt};
+use odradek_common::config::{BrokerConfig, IpOverride, ListenerLimits};
 use odradek_common::time::Instant;
 use odradek_node::World;
 use odradek_node::world::TaskHandle;
@@ -102,6 +103,10 @@ impl ConnectionRate {
     }
 }
 
+/// The time after which a name in `max.connections.per.ip.overrides` is resolved again. A longer one would let the
+/// log report the end of a lasting failure between two attempts.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The longest wait before the limits are checked again.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -134,34 +139,55 @@ impl Connections {
     /// Applies changed limits: resolves the names of overrides, and closes excess connections. Never returns.
     pub async fn follow(self: Arc<Self>) {
         let mut limits = self.limits.subscribe();
+        let mut known = HashMap::new();
         loop {
             let config = limits.borrow_and_update().clone();
-            let overrides = self.addresses(&config).await;
-            self.lock().overrides = overrides;
+            let overrides = &config.network.connections_per_ip_overrides;
+            known.retain(|host, _| overrides.iter().any(|limit| limit.host == *host));
+            self.apply_overrides(overrides, &known);
             self.end_excess(&config);
-            if limits.changed().await.is_err() {
-                return;
+            tokio::select! {
+                biased;
+                changed = limits.changed() => if changed.is_err() { return },
+                () = self.follow_names(overrides, &mut known) => {}
             }
         }
     }
 
-    async fn addresses(&self, config: &BrokerConfig) -> HashMap<IpAddr, usize> {
-        let mut out = HashMap::new();
-        for limit in &config.network.connections_per_ip_overrides {
-            match self.world.net.resolve(&limit.host).await {
-                Ok(addresses) => {
-                    out.extend(addresses.iter().map(|address| (address.to_canonical(), limit.connections_max)));
-                }
-                Err(error) => {
-                    let host = &limit.host;
-                    tracing::error!(
-                        event = "config.ignored", host, %error,
-                        "max.connections.per.ip.overrides names a host without an address"
-                    );
-                }
+    /// Resolves the hosts of overrides again and again, each by itself: a name that hangs delays no other. Never returns.
+    async fn follow_names(&self, overrides: &[IpOverride], known: &mut HashMap<String, Vec<IpAddr>>) {
+        let resolve_after = |host: String, pause: Duration| async move {
+            if !pause.is_zero() {
+                self.world.sleep(pause).await;
+            }
+            (self.world.net.resolve(&host).await, host)
+        };
+        let mut lookups = FuturesUnordered::from_iter(
+            overrides.iter().map(|limit| resolve_after(limit.host.clone(), Duration::ZERO)),
+        );
+        while let Some((found, host)) = lookups.next().await {
+            let addresses = found.unwrap_or_else(|error| {
+                tracing::error!(
+                    event = "config.ignored", recurring = %host, host, %error,
+                    "max.connections.per.ip.overrides names a host without an address"
+                );
+                Vec::new()
+            });
+            known.insert(host.clone(), addresses);
+            self.apply_overrides(overrides, known);
+            if host.parse::<IpAddr>().is_err() {
+                lookups.push(resolve_after(host, RESOLVE_INTERVAL));
             }
         }
-        out
+        std::future::pending().await
+    }
+
+    fn apply_overrides(&self, overrides: &[IpOverride], known: &HashMap<String, Vec<IpAddr>>) {
+        let each = overrides.iter().flat_map(|limit| {
+            let addresses = known.get(&limit.host).into_iter().flatten();
+            addresses.map(|address| (address.to_canonical(), limit.connections_max))
+        });
+        self.lock().overrides = each.collect();
     }
 
     /// Waits until a listener may accept one more connection. Until then clients wait in the kernel's backlog.
@@ -364,9 +390,10 @@ mod tests {
     async fn overrides_apply_to_addresses_and_names() {
         let (connections, clients, _) =
             connections("max.connections.per.ip=0\nmax.connections.per.ip.overrides=127.0.0.2:2,localhost:1");
-        let config = connections.limits.current();
-        let overrides = connections.addresses(&config).await;
-        connections.lock().overrides = overrides;
+        tokio::spawn(connections.clone().follow());
+        while !connections.lock().overrides.contains_key(&ONE) {
+            tokio::task::yield_now().await;
+        }
         let kept = [connections.open(TWO, &clients), connections.open(TWO, &clients), connections.open(ONE, &clients)];
         assert!(kept.iter().all(Option::is_some));
         assert!(connections.open(TWO, &clients).is_none() && connections.open(ONE, &clients).is_none());

@@ -7,6 +7,7 @@
 mod lanes;
 pub mod log_clock;
 mod log_file;
+mod names;
 mod output;
 mod ports;
 pub mod process;
@@ -62,7 +63,8 @@ pub struct World {
 
 /// Stream sockets.
 pub trait Net: Send + Sync {
-    /// Listens on `host:port`; port 0 takes a free one.
+    /// Listens on `host:port`; port 0 takes a free one. An empty host and `::` mean all IPv4 and IPv6 addresses; the peers of
+    /// IPv4 connections have IPv4 addresses there, too.
     fn bind(&self, host: &str, port: u16) -> BoxFuture<io::Result<Box<dyn Listener>>>;
     /// As `bind`, with the number of connections that the system keeps until they are accepted.
     fn bind_with_backlog(&self, host: &str, port: u16, _backlog: u32) -> BoxFuture<io::Result<Box<dyn Listener>>> {
@@ -75,6 +77,12 @@ pub trait Net: Send + Sync {
     }
     /// Connects, or fails after the operating system's own time limit; wrap it in `World::timeout`.
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>>;
+}
+
+/// Connects to the first of a host's addresses that accepts. An address that does not respond delays the next one only briefly
+/// (RFC 8305).
+pub async fn connect_to_any(net: &dyn Net, addresses: &[IpAddr], port: u16) -> io::Result<Socket> {
+    ports::first_connected(addresses, |address| net.connect(&address.to_string(), port)).await
 }
 
 /// A bound port.

@@ -4,17 +4,24 @@
 //! can go to any connection, even to an attempt to reach that node, which then connects to itself.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use futures::stream::{FuturesUnordered, StreamExt};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use super::names;
 
 /// Another program's closed connection holds its port for 60 s (TIME_WAIT).
 const CONNECTION_PATIENCE: Duration = Duration::from_secs(70);
 /// A listener belongs to a process that is about to end, or to one that keeps the port.
 const LISTENER_PATIENCE: Duration = Duration::from_secs(1);
 const BIND_PAUSE: Duration = Duration::from_millis(50);
+/// The time after which the next address of a host is tried beside the earlier ones.
+const ATTEMPT_DELAY: Duration = Duration::from_millis(100);
+/// The addresses of a host with many are tried more quickly, so that all attempts begin within this time.
+const ATTEMPT_DELAYS_MAX: Duration = Duration::from_millis(400);
 
 static IS_STOPPING: AtomicBool = AtomicBool::new(false);
 
@@ -25,8 +32,13 @@ pub fn stop_waiting_for_ports() {
 
 /// Listens on the first usable address of a host. Retries while a connection holds the port.
 pub(super) async fn bind(host: &str, port: u16, backlog: u32) -> io::Result<TcpListener> {
-    let first = bind_within(LISTENER_PATIENCE, host, port, backlog).await;
-    if !is_in_use(&first) || has_listener(host, port).await {
+    let addresses = tokio::select! {
+        biased;
+        addresses = local_addresses(host, port) => addresses?,
+        () = stopping() => return Err(io::Error::other(format!("the process stops before {host} is resolved"))),
+    };
+    let first = bind_within(LISTENER_PATIENCE, &addresses, backlog).await;
+    if !is_in_use(&first) || has_listener(&addresses).await {
         return first;
     }
     tracing::warn!(
@@ -36,25 +48,70 @@ pub(super) async fn bind(host: &str, port: u16, backlog: u32) -> io::Result<TcpL
          net.ipv4.ip_local_port_range",
         CONNECTION_PATIENCE.as_secs()
     );
-    let listener = bind_within(CONNECTION_PATIENCE, host, port, backlog).await?;
+    let listener = bind_within(CONNECTION_PATIENCE, &addresses, backlog).await?;
     tracing::info!(event = "port.bound", port, "the port is free again");
     Ok(listener)
 }
 
-/// Connects to the first address of a host that accepts.
-pub(super) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
-    first_usable(host, port, |address| async move { refuse_loop(socket_for(address)?.connect(address).await?) }).await
+/// The addresses that a listener tries, in their order.
+async fn local_addresses(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if host.is_empty() {
+        // The second one serves a kernel without IPv6.
+        return Ok(vec![(Ipv6Addr::UNSPECIFIED, port).into(), (Ipv4Addr::UNSPECIFIED, port).into()]);
+    }
+    let mut addresses = names::addresses(host, port).await?;
+    // Java binds a name's IPv4 address, and its clients try that first.
+    addresses.sort_by_key(SocketAddr::is_ipv6);
+    Ok(addresses)
 }
 
-async fn bind_within(patience: Duration, host: &str, port: u16, backlog: u32) -> io::Result<TcpListener> {
-    let listen = |address| async move {
-        let socket = socket_for(address)?;
-        socket.bind(address)?;
-        socket.listen(backlog)
-    };
+async fn stopping() {
+    while !IS_STOPPING.load(Ordering::Relaxed) {
+        tokio::time::sleep(BIND_PAUSE).await;
+    }
+}
+
+/// Connects to the first address of a host that accepts.
+pub(super) async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    first_connected(&names::addresses(host, port).await?, connect_address).await
+}
+
+async fn connect_address(address: SocketAddr) -> io::Result<TcpStream> {
+    refuse_loop(socket_for(address)?.connect(address).await?)
+}
+
+/// Starts an attempt for each address in turn, when the one before has failed or is slow. Returns the first connection, or
+/// else the error of the last address.
+pub(super) async fn first_connected<A: Copy, T, F: Future<Output = io::Result<T>>>(
+    addresses: &[A],
+    attempt: impl Fn(A) -> F,
+) -> io::Result<T> {
+    let delay = ATTEMPT_DELAY.min(ATTEMPT_DELAYS_MAX / addresses.len().max(1) as u32);
+    let mut failure = io::Error::new(ErrorKind::NotFound, "the host has no address");
+    let (mut running, mut started) = (FuturesUnordered::new(), 0);
+    loop {
+        if let Some(address) = addresses.get(started) {
+            started += 1;
+            let (is_last, connecting) = (started == addresses.len(), attempt(*address));
+            running.push(async move { (is_last, connecting.await) });
+        }
+        let ended = match started < addresses.len() {
+            true => tokio::time::timeout(delay, running.next()).await,
+            false => Ok(running.next().await),
+        };
+        match ended {
+            Ok(Some((_, Ok(connection)))) => return Ok(connection),
+            Ok(Some((true, Err(error)))) => failure = error,
+            Ok(Some((false, Err(_)))) | Err(_) => {}
+            Ok(None) => return Err(failure),
+        }
+    }
+}
+
+async fn bind_within(patience: Duration, addresses: &[SocketAddr], backlog: u32) -> io::Result<TcpListener> {
     let began = Instant::now();
     loop {
-        let result = first_usable(host, port, listen).await;
+        let result = listen_on_first(addresses, backlog);
         if !is_in_use(&result) || began.elapsed() >= patience || IS_STOPPING.load(Ordering::Relaxed) {
             return result;
         }
@@ -62,28 +119,39 @@ async fn bind_within(patience: Duration, host: &str, port: u16, backlog: u32) ->
     }
 }
 
+/// Skips addresses that this machine lacks. It does not skip a busy one: two programs would then share the host and port.
+fn listen_on_first(addresses: &[SocketAddr], backlog: u32) -> io::Result<TcpListener> {
+    let mut result = Err(ErrorKind::AddrNotAvailable.into());
+    for address in addresses {
+        result = listen(*address, backlog);
+        if result.is_ok() || is_in_use(&result) {
+            break;
+        }
+    }
+    result
+}
+
+fn listen(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
+    let socket = socket_for(address)?;
+    if address.is_ipv6() {
+        // The default is `net.ipv6.bindv6only`.
+        rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    socket.bind(address)?;
+    socket.listen(backlog)
+}
+
 fn is_in_use(result: &io::Result<TcpListener>) -> bool {
     result.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse)
 }
 
-async fn has_listener(host: &str, port: u16) -> bool {
-    let attempt = tokio::time::timeout(LISTENER_PATIENCE, connect(host, port)).await;
+/// Linux connects an unspecified address to the loopback interface.
+async fn has_listener(addresses: &[SocketAddr]) -> bool {
+    // The last address determines the error, and IPv6 may be switched off.
+    let mut addresses = addresses.to_vec();
+    addresses.sort_by_key(SocketAddr::is_ipv4);
+    let attempt = tokio::time::timeout(LISTENER_PATIENCE, first_connected(&addresses, connect_address)).await;
     !matches!(attempt, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
-}
-
-async fn first_usable<T, F: Future<Output = io::Result<T>>>(
-    host: &str,
-    port: u16,
-    attempt: impl Fn(SocketAddr) -> F,
-) -> io::Result<T> {
-    let mut last = None;
-    for address in lookup_host((host, port)).await? {
-        match attempt(address).await {
-            Ok(socket) => return Ok(socket),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(|| io::Error::new(ErrorKind::NotFound, format!("{host} is the name of no address"))))
 }
 
 fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
@@ -114,7 +182,29 @@ mod tests {
         let address = socket.local_addr().expect("bound");
         let looped = socket.connect(address).await.expect("connected to itself");
         assert_eq!(refuse_loop(looped).expect_err("refused").kind(), ErrorKind::ConnectionRefused);
-        bind_within(Duration::ZERO, "127.0.0.1", address.port(), 1).await.expect("the port is free");
+        bind_within(Duration::ZERO, &[address], 1).await.expect("the port is free");
+    }
+
+    #[tokio::test]
+    async fn silent_and_refusing_addresses_do_not_hide_one_that_accepts() {
+        let attempt = |behaviour| async move {
+            match behaviour {
+                "silent" => std::future::pending().await,
+                "accepts" => Ok(()),
+                error => Err(io::Error::other(error)),
+            }
+        };
+        first_connected(&["silent", "refuses", "silent", "accepts", "silent"], attempt).await.expect("connected");
+        assert_eq!(first_connected(&["first", "last"], attempt).await.expect_err("refused").to_string(), "last");
+        assert!(first_connected(&[], attempt).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_busy_address_is_not_replaced_by_the_next() {
+        let taken = bind("127.0.0.1", 0, 8).await.expect("bound");
+        let (busy, free) = (taken.local_addr().expect("bound"), ([127, 0, 0, 1], 0).into());
+        assert!(is_in_use(&listen_on_first(&[busy, free], 1)));
+        assert!(is_in_use(&bind("", busy.port(), 1).await));
     }
 
     #[tokio::test]
@@ -125,8 +215,8 @@ mod tests {
         // Connections of other programs may share a local port, so one attempt may fail.
         for _ in 0..5 {
             let connection = connect("127.0.0.1", port).await.expect("connected");
-            let local = connection.local_addr().expect("connected").port();
-            if bind_within(Duration::ZERO, "127.0.0.1", local, 1).await.is_ok() {
+            let local = connection.local_addr().expect("connected");
+            if bind_within(Duration::ZERO, &[local], 1).await.is_ok() {
                 return;
             }
         }

@@ -12,11 +12,11 @@ use odradek_common::fs::{File, RealFs};
 use odradek_common::time::{Instant, Now, Timestamp};
 use tokio::io::{AsyncWrite, Interest};
 use tokio::net::tcp::OwnedWriteHalf;
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::{
     BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
-    ports, task_table,
+    names, ports, task_table,
 };
 
 pub(super) fn world(threads: DiskThreads) -> World {
@@ -49,7 +49,7 @@ impl Net for RealNet {
     }
 
     fn bind_with_backlog(&self, host: &str, port: u16, backlog: u32) -> BoxFuture<io::Result<Box<dyn Listener>>> {
-        let host = if host.is_empty() { "0.0.0.0".to_owned() } else { host.to_owned() };
+        let host = host.to_owned();
         Box::pin(
             async move { Ok(Box::new(RealListener(ports::bind(&host, port, backlog).await?)) as Box<dyn Listener>) },
         )
@@ -57,7 +57,7 @@ impl Net for RealNet {
 
     fn resolve(&self, host: &str) -> BoxFuture<io::Result<Vec<IpAddr>>> {
         let host = host.to_owned();
-        Box::pin(async move { Ok(lookup_host((host.as_str(), 0)).await?.map(|address| address.ip()).collect()) })
+        Box::pin(async move { Ok(names::addresses(&host, 0).await?.iter().map(SocketAddr::ip).collect()) })
     }
 
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
@@ -78,9 +78,17 @@ impl Listener for RealListener {
 
 fn socket(stream: TcpStream) -> io::Result<Socket> {
     stream.set_nodelay(true)?;
-    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let (peer, local) = (unmapped(stream.peer_addr()?), unmapped(stream.local_addr()?));
     let (reader, writer) = stream.into_split();
     Ok(Socket { reader: Box::new(reader), writer: Box::new(RealWriter(writer)), peer, local })
+}
+
+/// A listener for both families reports IPv4 addresses as `::ffff:10.0.0.7`.
+fn unmapped(address: SocketAddr) -> SocketAddr {
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => (ip, address.port()).into(),
+        IpAddr::V6(_) => address,
+    }
 }
 
 struct RealWriter(OwnedWriteHalf);
@@ -291,6 +299,20 @@ mod tests {
         let mut rest = Vec::new();
         served.read_to_end(&mut rest).await.expect("received");
         assert_eq!(rest, b" request");
+    }
+
+    #[tokio::test]
+    async fn a_listener_without_a_host_accepts_both_families_and_reports_each_as_it_is() {
+        let world = World::real();
+        let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+        let listener = world.net.bind("", 0).await.expect("bound");
+        let port = listener.local_addr().expect("bound").port();
+        for host in ["127.0.0.1"].into_iter().chain(has_ipv6.then_some("::1")) {
+            let client = world.net.connect(host, port).await.expect("connected");
+            let served = listener.accept().await.expect("a connection");
+            assert_eq!((served.peer, served.local), (client.local, client.peer));
+            assert_eq!(served.peer.ip().to_string(), host);
+        }
     }
 
     #[tokio::test]
