@@ -141,7 +141,7 @@ fn crates_use_only_what_the_architecture_allows() {
             ],
         ),
         ("odradek-dev", &["odradek-common", "odradek-node", "odradek-broker", "odradek-controller"]),
-        ("odradek-doctor", &["odradek-common", "odradek-node"]),
+        ("odradek-doctor", &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage"]),
         (
             "odradek-tests",
             &[
