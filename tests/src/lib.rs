@@ -22,6 +22,7 @@ pub mod history;
 pub mod install;
 pub mod java;
 pub mod kafka;
+pub mod preload;
 pub mod process;
 pub mod real;
 pub mod scripts;

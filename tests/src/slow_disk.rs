@@ -5,12 +5,11 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::ensure;
 
-use crate::skip;
+use crate::preload;
 
 /// Layout of `struct control` in the library.
 const CONTROL_BYTES: usize = 1024;
@@ -28,25 +27,7 @@ pub struct SlowDisk {
 impl SlowDisk {
     /// Compiles the library into `dir`. `None`, with a report of the reason, where that is not possible.
     pub fn build(dir: &Path) -> anyhow::Result<Option<Self>> {
-        if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
-            skip("slow disks: the library for them is written for Linux on x86-64");
-            return Ok(None);
-        }
-        let (source, library) = (dir.join("slow_disk.c"), dir.join("slow_disk.so"));
-        std::fs::write(&source, include_str!("slow_disk.c"))?;
-        let mut command = Command::new("cc");
-        command.args(["-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&source);
-        match command.output() {
-            Ok(output) if output.status.success() => {}
-            Ok(output) => {
-                skip(&format!("slow disks: cc failed: {}", String::from_utf8_lossy(&output.stderr).trim()));
-                return Ok(None);
-            }
-            Err(_) => {
-                skip("slow disks: there is no C compiler (cc)");
-                return Ok(None);
-            }
-        }
+        let Some(library) = preload::compile(dir, "slow_disk", include_str!("slow_disk.c"))? else { return Ok(None) };
         let control = dir.join("slow_disk.control");
         std::fs::write(&control, [0; CONTROL_BYTES])?;
         let file = File::options().write(true).open(&control)?;
@@ -89,6 +70,7 @@ impl SlowDisk {
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
     use std::time::{Duration, Instant};
 
     use super::*;
