@@ -1,6 +1,43 @@
 //! Arguments of `odradek container`.
 
-use clap::Args as ClapArgs;
+use std::path::PathBuf;
+
+use clap::{Args as ClapArgs, Subcommand};
+
+/// The directory of key stores and password files in the image.
+pub const SECRETS_DIR: &str = "/etc/kafka/secrets";
 
 #[derive(Debug, ClapArgs)]
-pub struct ContainerArgs {}
+#[command(after_help = "\
+Formats storage that is not formatted yet, and runs a broker, a controller or both. Without variables, one node with both roles \
+serves localhost:9092.
+
+Variables, as in Apache Kafka's image:
+  KAFKA_NUM_PARTITIONS=3        sets num.partitions; __ stands for _, and ___ for -
+  ODRADEK_LOGGING_FORMAT=json   sets odradek.logging.format
+  CLUSTER_ID                    the cluster's id, from `odradek storage random-uuid`")]
+pub struct ContainerArgs {
+    /// A .properties file, which the variables override [default: /mnt/shared/config/server.properties, if it exists].
+    #[arg(long, global = true, value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// The directory of the files that KAFKA_SSL_*_FILENAME and KAFKA_SSL_*_CREDENTIALS name.
+    #[arg(long, global = true, value_name = "DIR", default_value = SECRETS_DIR)]
+    pub secrets: PathBuf,
+    #[command(subcommand)]
+    pub command: Option<ContainerCommand>,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ContainerCommand {
+    /// Check the variables, and show the configs that they set. Hides secrets, and starts nothing.
+    Config,
+    /// Exit with 0 if the node of this container is ready, and with 1 otherwise.
+    Health {
+        /// Check only that the node runs, also during a recovery or without a quorum.
+        #[arg(long)]
+        live: bool,
+    },
+    /// Run a controller and a broker in this process, from two complete files.
+    #[command(hide = true)]
+    Combined { controller_file: PathBuf, broker_file: PathBuf },
+}

@@ -1,9 +1,180 @@
-//! `odradek container`.
+//! `odradek container`: the image's entry point, which accepts the variables of Apache Kafka's image.
+//!
+//! `variables` maps the environment to configs, `settings` lays them over the mounted file and the defaults, and `roles` divides
+//! the result between a controller and a broker. `volume` formats new storage. The node's program then replaces this process, so
+//! that the node receives the container's signals itself.
+//!
+//! The configs reach the node in a file in memory. The root file system can therefore be read-only, and `ps` shows no secret.
 
+mod health;
+mod levels;
+mod roles;
+mod settings;
+#[cfg(test)]
+mod tests;
+mod variables;
+mod volume;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode};
+
+use odradek_common::config::{ConfigSources, is_secret_config};
+use odradek_common::fs::RealFs;
+use odradek_node::{World, telemetry};
+use rustix::fs::{MemfdFlags, memfd_create};
+use serde::Serialize;
+use tracing::Level;
+
+use self::roles::ContainerNode;
+use self::settings::{ContainerSettings, SettingOrigin};
 use super::Context;
-use crate::args::container::ContainerArgs;
+use super::storage::read_properties;
+use crate::args::container::{ContainerArgs, ContainerCommand, SECRETS_DIR};
 use crate::error::CliError;
+use crate::output;
 
-pub async fn execute(_context: &Context, _args: ContainerArgs) -> Result<(), CliError> {
-    Err(CliError::failed("this build lacks `odradek container`"))
+/// The sources of a node's configs. Each overrides the one before: defaults, the file, the variables, `overrides`.
+pub struct ContainerSources {
+    /// `None`: the image's mounted file, if it exists.
+    pub config: Option<PathBuf>,
+    pub secrets: PathBuf,
+    pub variables: BTreeMap<String, String>,
+    /// Names of configs with their values, which have no escapes.
+    pub overrides: Vec<(String, String)>,
+}
+
+impl ContainerSources {
+    /// The variables of this process, and the paths of the image.
+    pub fn of_process() -> Self {
+        let variables = std::env::vars_os();
+        let variables = variables.map(|(name, value)| (name.to_string_lossy().into(), value.to_string_lossy().into()));
+        Self { config: None, secrets: SECRETS_DIR.into(), variables: variables.collect(), overrides: Vec::new() }
+    }
+
+    /// The trimmed value of a variable. An empty one counts as unset, as in Kafka's scripts.
+    fn variable(&self, name: &str) -> Option<&str> {
+        self.variables.get(name).map(|value| value.trim()).filter(|value| !value.is_empty())
+    }
+
+    /// Calls `read` with the files and variables from which config providers read.
+    fn with_providers<T>(&self, read: impl FnOnce(&ConfigSources<'_>) -> T) -> T {
+        read(&ConfigSources { fs: &RealFs, variable: &|name| self.variables.get(name).cloned() })
+    }
+}
+
+pub async fn execute(context: &Context, args: ContainerArgs) -> Result<(), CliError> {
+    let sources = ContainerSources { config: args.config, secrets: args.secrets, ..ContainerSources::of_process() };
+    match args.command {
+        None => start(&sources),
+        Some(ContainerCommand::Config) => show(context, &sources),
+        Some(ContainerCommand::Health { live }) => health::check(context, &sources, live).await,
+        Some(ContainerCommand::Combined { controller_file, broker_file }) => combined(&controller_file, &broker_file),
+    }
+}
+
+/// Formats unformatted storage, and replaces this process by the node. Returns only after a failure.
+pub fn start(sources: &ContainerSources) -> Result<(), CliError> {
+    let settings = ContainerSettings::read(sources)?;
+    let (levels, level_warnings) = levels::directives(sources);
+    if let Some(Ok(format)) = settings.get("odradek.logging.format").map(str::parse) {
+        telemetry::set_format(format);
+    }
+    // The warnings come first, because a mistyped name may explain an error.
+    for warning in settings.warnings.iter().chain(&level_warnings) {
+        log(&telemetry::line(Level::WARN, "container.variable_ignored", warning));
+    }
+    let node = ContainerNode::of(&settings, sources).map_err(refusal)?;
+    let cluster_id = volume::cluster_id(sources)?;
+    for dir in volume::prepare(&World::real(), &node, cluster_id)? {
+        let message = format!("formatted {} for node {} of cluster {cluster_id}", dir.display(), node.node_id);
+        log(&telemetry::line(Level::INFO, "container.formatted", &message));
+    }
+    exec(&node, &settings, levels)
+}
+
+fn log(line: &str) {
+    // A closed standard error must not prevent the start.
+    let _ = io::stderr().write_all(line.as_bytes());
+}
+
+/// Prints all problems but the last, and returns that one.
+fn refusal(problems: Vec<String>) -> CliError {
+    CliError::of_all(problems.into_iter().map(CliError::failed).collect()).err().unwrap_or_else(CliError::reported)
+}
+
+fn exec(node: &ContainerNode, settings: &ContainerSettings, levels: Option<String>) -> Result<(), CliError> {
+    let own = std::env::current_exe().map_err(|error| CliError::failed(format!("/proc must be mounted: {error}")))?;
+    let mut command = match (&node.controller, &node.broker) {
+        (Some(_), Some(_)) => Command::new(own),
+        (Some(_), None) => Command::new(own.with_file_name("odradek-controller")),
+        (None, _) => Command::new(own.with_file_name("odradek-broker")),
+    };
+    let texts = node.controller.iter().map(|part| &part.text).chain(node.broker.iter().map(|part| &part.text));
+    let files: Vec<File> = texts
+        .map(|text| file_in_memory(text))
+        .collect::<Result<_, _>>()
+        .map_err(|error| CliError::failed(format!("cannot create the node's config file in memory: {error}")))?;
+    command.args(if files.len() > 1 { &["container", "combined"][..] } else { &["--config"] });
+    command.args(files.iter().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd())));
+    command.envs(levels.map(|levels| ("RUST_LOG", levels)));
+    // `ps e` shows the environment. A config provider may still need any variable.
+    if settings.get("config.providers").is_none() {
+        for setting in settings.entries.iter().filter(|setting| is_secret_config(&setting.name)) {
+            if let SettingOrigin::Variable(variable) = &setting.origin {
+                command.env_remove(variable);
+            }
+        }
+    }
+    let error = command.exec();
+    Err(CliError::failed(format!("{} cannot be started: {error}", command.get_program().display())))
+}
+
+/// The descriptor stays open across `exec`.
+fn file_in_memory(text: &str) -> io::Result<File> {
+    let mut file = File::from(memfd_create("server.properties", MemfdFlags::empty())?);
+    file.write_all(text.as_bytes())?;
+    Ok(file)
+}
+
+fn combined(controller_file: &Path, broker_file: &Path) -> Result<(), CliError> {
+    let controller = read_properties(&RealFs, controller_file, &[])?;
+    let broker = read_properties(&RealFs, broker_file, &[])?;
+    match odradek_dev::run_combined(&controller, &broker) == ExitCode::SUCCESS {
+        true => Ok(()),
+        false => Err(CliError::reported()),
+    }
+}
+
+#[derive(Serialize)]
+struct ContainerReport {
+    cluster_id: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    controller: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    broker: Option<BTreeMap<String, String>>,
+}
+
+fn show(context: &Context, sources: &ContainerSources) -> Result<(), CliError> {
+    let settings = ContainerSettings::read(sources)?;
+    settings.warnings.iter().chain(&levels::directives(sources).1).for_each(|warning| output::note(warning));
+    let node = ContainerNode::of(&settings, sources).map_err(refusal)?;
+    let report = ContainerReport {
+        cluster_id: volume::cluster_id(sources)?.to_owned(),
+        controller: node.controller.map(|part| part.shown),
+        broker: node.broker.map(|part| part.shown),
+    };
+    output::print(context.global.output, &report, |report| {
+        let mut text = String::new();
+        for (role, configs) in [("controller", &report.controller), ("broker", &report.broker)] {
+            let Some(configs) = configs else { continue };
+            text += &format!("# {role} {} of cluster {}\n", node.node_id, report.cluster_id);
+            text.extend(configs.iter().map(|(name, value)| settings::line(name, value)));
+        }
+        text
+    })
 }

@@ -1,0 +1,65 @@
+//! `odradek container health`: asks the probes of the node's metrics port.
+//!
+//! The probes answer in plain HTTP and without a login, so the check needs no credentials for a secured node. A health check
+//! runs with the container's variables, and finds the port as the node has.
+
+use std::time::Duration;
+
+use odradek_common::config::HostPort;
+use odradek_node::World;
+use odradek_node::http::{HttpClient, HttpRequest, HttpUrl};
+use serde::Serialize;
+
+use super::settings::{ContainerSettings, LISTENERS, METRICS_LISTENER, dialed, items, listener_address};
+use super::{ContainerSources, refusal, roles};
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output;
+
+/// Shorter than the timeout of the image's health check, so that the engine records a reason.
+const WAIT_MAX: Duration = Duration::from_secs(4);
+
+#[derive(Serialize)]
+struct HealthReport {
+    healthy: bool,
+    reason: String,
+}
+
+/// Every failure has the exit code 1, because Docker reserves the others.
+pub async fn check(context: &Context, sources: &ContainerSources, is_live_enough: bool) -> Result<(), CliError> {
+    let settings = ContainerSettings::read(sources).map_err(|error| CliError::failed(error.message))?;
+    let properties = roles::resolved(&settings, sources).map_err(refusal)?;
+    let text = |name: &str| properties.get(name).map(|entry| entry.value.as_str());
+    let (world, limit) = (&context.world, context.global.timeout.min(WAIT_MAX));
+    let metrics = text(METRICS_LISTENER).and_then(|text| text.parse::<HostPort>().ok());
+    let outcome = match metrics.filter(|address| address.port != 0) {
+        Some(address) => probe(world, &dialed(address), if is_live_enough { "live" } else { "ready" }, limit).await,
+        None => {
+            let default = if settings.has_role("broker") { "PLAINTEXT://:9092" } else { "CONTROLLER://:9093" };
+            connect(world, text(LISTENERS).unwrap_or(default), limit).await
+        }
+    };
+    let report = HealthReport { healthy: outcome.is_ok(), reason: outcome.unwrap_or_else(|reason| reason) };
+    output::print_verdict(context.global.output, &report, |report| report.reason.clone().into())?;
+    if report.healthy { Ok(()) } else { Err(CliError::reported()) }
+}
+
+async fn probe(world: &World, address: &HostPort, path: &str, limit: Duration) -> Result<String, String> {
+    let url = format!("http://{address}/{path}").parse::<HttpUrl>().map_err(|error| error.to_string())?;
+    let response = HttpClient::new(world).send(HttpRequest::get(&url).time_limit(limit)).await;
+    let response = response.map_err(|error| format!("not {path}: {error}"))?;
+    let reason = String::from_utf8_lossy(&response.body).trim().to_owned();
+    if response.status == 200 { Ok(reason) } else { Err(reason) }
+}
+
+/// The check of a node without a metrics port.
+async fn connect(world: &World, listeners: &str, limit: Duration) -> Result<String, String> {
+    for address in items(Some(listeners)).filter_map(listener_address).map(dialed) {
+        match world.timeout(limit, world.net.connect(&address.host, address.port)).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => return Err(format!("not live: {address}: {error}")),
+            Err(elapsed) => return Err(format!("not live: {address}: {elapsed}")),
+        }
+    }
+    Ok(format!("live: all listeners accept connections; readiness needs a port in {METRICS_LISTENER}"))
+}

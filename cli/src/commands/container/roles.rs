@@ -1,0 +1,137 @@
+//! Divides a container's settings between its controller and its broker, and checks them as the nodes will.
+//!
+//! In Kafka, both roles of a combined node share the node's id and its log directory. Here they share the id, and the controller
+//! uses a subdirectory: each role locks its directory, and keeps its own `meta.properties`.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig, Properties};
+
+use super::ContainerSources;
+use super::settings::{
+    ADVERTISED, BOOTSTRAP_SERVERS, ContainerSettings, LISTENERS, METRICS_LISTENER, ROLES, VOTERS, items,
+};
+use super::variables::variable_name;
+
+/// The controller's directory below the log directory of a combined node. No partition's directory has such a name.
+pub const CONTROLLER_SUBDIR: &str = "controller";
+const METADATA_DIR: &str = "metadata.log.dir";
+
+/// The valid configs of a container. At least one role is set.
+pub struct ContainerNode {
+    pub node_id: i32,
+    pub controller: Option<RoleFile>,
+    pub broker: Option<RoleFile>,
+}
+
+/// The config file of one role.
+pub struct RoleFile {
+    /// Contains secrets.
+    pub text: String,
+    /// The settings that differ from their defaults, without secrets.
+    pub shown: BTreeMap<String, String>,
+    pub dirs: Vec<PathBuf>,
+}
+
+type ConfigRead<C> = fn(&Properties) -> Result<(C, Vec<ConfigWarning>), ConfigErrors>;
+
+impl ContainerNode {
+    /// Returns the problems of an invalid config, each with its variable or its line of the file.
+    pub fn of(settings: &ContainerSettings, sources: &ContainerSources) -> Result<Self, Vec<String>> {
+        let mut roles: Vec<&str> = items(settings.get(ROLES)).collect();
+        roles.sort_unstable();
+        match roles[..] {
+            ["broker"] => {
+                let (node_id, broker) = broker_file(settings, sources)?;
+                Ok(Self { node_id, controller: None, broker: Some(broker) })
+            }
+            ["controller"] => {
+                let (node_id, controller) = controller_file(settings, sources)?;
+                Ok(Self { node_id, controller: Some(controller), broker: None })
+            }
+            ["broker", "controller"] => {
+                // The broker's part lacks the voters, so the controller's errors explain a mistake in them.
+                controller_file(&controller_part(settings, &[]), sources)?;
+                let (node_id, broker) = broker_file(&broker_part(settings), sources)?;
+                let (_, controller) = controller_file(&controller_part(settings, &broker.dirs), sources)?;
+                Ok(Self { node_id, controller: Some(controller), broker: Some(broker) })
+            }
+            _ => Err(vec![format!("set {} to broker, controller or broker,controller", variable_name(ROLES))]),
+        }
+    }
+}
+
+fn broker_file(settings: &ContainerSettings, sources: &ContainerSources) -> Result<(i32, RoleFile), Vec<String>> {
+    let (config, file) = checked(settings, sources, BrokerConfig::from_properties)?;
+    Ok((config.node_id.0, RoleFile { dirs: config.log_dirs, ..file }))
+}
+
+fn controller_file(settings: &ContainerSettings, sources: &ContainerSources) -> Result<(i32, RoleFile), Vec<String>> {
+    let (config, file) = checked(settings, sources, ControllerConfig::from_properties)?;
+    Ok((config.node_id.0, RoleFile { dirs: vec![config.metadata_log_dir], ..file }))
+}
+
+/// The node logs the warnings itself.
+fn checked<C>(
+    settings: &ContainerSettings,
+    sources: &ContainerSources,
+    read: ConfigRead<C>,
+) -> Result<(C, RoleFile), Vec<String>> {
+    let located = |errors| problems(settings, errors);
+    let properties = resolved(settings, sources)?;
+    let (config, _) = read(&properties).map_err(located)?;
+    Ok((config, RoleFile { text: settings.text(), shown: properties.public_changes(), dirs: Vec::new() }))
+}
+
+/// The settings with the values of their config providers.
+pub fn resolved(settings: &ContainerSettings, sources: &ContainerSources) -> Result<Properties, Vec<String>> {
+    let properties = Properties::parse(&settings.text(), "container").map_err(ConfigErrors::from);
+    let properties = properties.and_then(|properties| sources.with_providers(|files| properties.resolve(files)));
+    properties.map_err(|errors| problems(settings, errors))
+}
+
+fn problems(settings: &ContainerSettings, errors: ConfigErrors) -> Vec<String> {
+    let errors = errors.0.into_iter().map(|mut error| {
+        error.position = None;
+        let place = settings.find(&error.name).map_or_else(|| variable_name(&error.name), ToString::to_string);
+        format!("{place}: {error}")
+    });
+    errors.collect()
+}
+
+fn broker_part(settings: &ContainerSettings) -> ContainerSettings {
+    let mut broker = with_listeners(settings, false);
+    broker.set(ROLES, "broker");
+    broker.remove(METADATA_DIR);
+    // A broker refuses voters that have its id, and needs only their addresses.
+    let addresses = items(settings.get(VOTERS)).filter_map(|voter| Some(voter.split_once('@')?.1));
+    broker.set(BOOTSTRAP_SERVERS, &addresses.collect::<Vec<_>>().join(","));
+    broker.remove(VOTERS);
+    broker
+}
+
+fn controller_part(settings: &ContainerSettings, log_dirs: &[PathBuf]) -> ContainerSettings {
+    let mut controller = with_listeners(settings, true);
+    controller.set(ROLES, "controller");
+    // One port serves the metrics of a process.
+    controller.remove(METRICS_LISTENER);
+    let dir = settings.get(METADATA_DIR).map(PathBuf::from).or_else(|| log_dirs.first().cloned());
+    if let Some(shared) = dir.filter(|dir| log_dirs.contains(dir)) {
+        controller.set(METADATA_DIR, &shared.join(CONTROLLER_SUBDIR).display().to_string());
+    }
+    controller
+}
+
+/// Keeps only the listeners of the controller, or only the others.
+fn with_listeners(settings: &ContainerSettings, of_controller: bool) -> ContainerSettings {
+    let mut part = settings.clone();
+    for name in [LISTENERS, ADVERTISED] {
+        let own = items(settings.get(name)).filter(|item| settings.is_of_controllers(item) == of_controller);
+        match own.collect::<Vec<_>>().join(",").as_str() {
+            "" => part.remove(name),
+            listeners => part.set(name, listeners),
+        }
+    }
+    part
+}

@@ -1,0 +1,208 @@
+//! The decisions of the entry point, from variables to config files and formatted directories.
+
+use std::fs;
+use std::path::Path;
+
+use odradek_common::config::Properties;
+use odradek_node::World;
+
+use super::roles::ContainerNode;
+use super::settings::ContainerSettings;
+use super::{ContainerSources, levels, volume};
+
+const COMBINED: [(&str, &str); 4] = [
+    ("KAFKA_NODE_ID", "2"),
+    ("KAFKA_PROCESS_ROLES", "controller, broker"),
+    ("KAFKA_CONTROLLER_QUORUM_VOTERS", "1@a:9093,2@b:9093,3@c:9093"),
+    ("KAFKA_LISTENERS", "PLAINTEXT://:19092,controller://:9093"),
+];
+
+fn sources(variables: &[(&str, &str)]) -> ContainerSources {
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    ContainerSources { config: Some("/dev/null".into()), secrets: "/dev/null".into(), variables, overrides: Vec::new() }
+}
+
+fn node(sources: &ContainerSources) -> Result<ContainerNode, String> {
+    let settings = ContainerSettings::read(sources).map_err(|error| error.message)?;
+    ContainerNode::of(&settings, sources).map_err(|problems| problems.join("\n"))
+}
+
+/// A value as the node reads it from its file.
+fn written(sources: &ContainerSources, name: &str) -> Option<String> {
+    let text = ContainerSettings::read(sources).expect("valid").text();
+    Properties::parse(&text, "f").expect("valid").get(name).map(|entry| entry.value.clone())
+}
+
+fn check(variables: &[(&str, &str)], controller: &[&str], broker: &[&str]) {
+    let node = node(&sources(variables)).expect("valid");
+    for (file, expected) in [(node.controller, controller), (node.broker, broker)] {
+        let text = file.map(|file| file.text).unwrap_or_default();
+        assert_eq!(text.is_empty(), expected.is_empty(), "{text}");
+        assert!(expected.iter().all(|line| text.lines().any(|other| other == *line)), "{expected:?} in\n{text}");
+    }
+}
+
+#[test]
+fn without_variables_one_node_has_both_roles() {
+    let controller = [
+        "listeners=CONTROLLER://:9093",
+        "controller.quorum.voters=1@127.0.0.1:9093",
+        "metadata.log.dir=/var/lib/kafka/data/controller",
+    ];
+    let broker = [
+        "advertised.listeners=PLAINTEXT://localhost:9092",
+        "log.dirs=/var/lib/kafka/data",
+        "offsets.topic.replication.factor=1",
+    ];
+    check(&[], &controller, &broker);
+    check(&[("KAFKA_NUM_PARTITIONS", "3"), ("KAFKA_LISTENERS", "")], &controller, &broker);
+    let advertised = [("KAFKA_ADVERTISED_LISTENERS", "PLAINTEXT://[::1]:29092"), ("KAFKA_BROKER_ID", "7")];
+    check(&advertised, &["controller.quorum.voters=7@127.0.0.1:9093"], &["listeners=PLAINTEXT://:29092"]);
+}
+
+#[test]
+fn each_role_gets_its_listeners_and_directories() {
+    let broker =
+        ["node.id=2", "listeners=PLAINTEXT://:19092", "controller.quorum.bootstrap.servers=a:9093,b:9093,c:9093"];
+    check(&COMBINED, &["node.id=2", "listeners=controller://:9093"], &broker);
+    for (dir, expected) in [("/m", "metadata.log.dir=/m"), ("/b/", "metadata.log.dir=/b/controller")] {
+        let dirs = [("KAFKA_LOG_DIRS", "/a,/b"), ("KAFKA_METADATA_LOG_DIR", dir)];
+        check(&[&COMBINED[..], &dirs].concat(), &[expected], &["log.dirs=/a,/b"]);
+    }
+    let alone = |role, id| [("KAFKA_PROCESS_ROLES", role), ("KAFKA_NODE_ID", id), COMBINED[2]];
+    check(&alone("controller", "1"), &["odradek.metrics.listener=127.0.0.1:9404"], &[]);
+    check(&alone("broker", "4"), &[], &["controller.quorum.voters=1@a:9093,2@b:9093,3@c:9093"]);
+}
+
+#[test]
+fn names_and_escapes_are_those_of_kafkas_image() {
+    for (variable, value, name, expected) in [
+        ("KAFKA_LISTENER_NAME_A__B___C_SSL_CLIENT_AUTH", "none", "listener.name.a_b-c.ssl.client.auth", "none"),
+        ("ODRADEK_LOGGING_FORMAT", "json", "odradek.logging.format", "json"),
+        ("KAFKA_ODRADEK_LOGGING_FORMAT", "json", "odradek.logging.format", "json"),
+        ("KAFKA_SSL_ENDPOINT_IDENTIFICATION_ALGORITHM", "", "ssl.endpoint.identification.algorithm", ""),
+        ("KAFKA_BROKER_RACK", "Köln = #1: $x", "broker.rack", "Köln = #1: $x"),
+        ("KAFKA_SSL_KEYSTORE_KEY", "a\\nb\r\nnode.id=9", "ssl.keystore.key", "a\nb\nnode.id=9"),
+        ("KAFKA_SASL_JAAS_CONFIG", "a \\\n  b\\\\\nc", "sasl.jaas.config", "a b\\\nc"),
+    ] {
+        assert_eq!(written(&sources(&[(variable, value)]), name).as_deref(), Some(expected), "{variable}");
+    }
+}
+
+#[test]
+fn each_variable_without_effect_gets_one_warning() {
+    let warned = [
+        ("KAFKA_CFG_NODE_ID", "did you mean KAFKA_NODE_ID?"),
+        ("KAFKA_CLUSTER_ID", "did you mean CLUSTER_ID?"),
+        ("KAFKA_HEAP_OPTS", "no JVM"),
+        ("KAFKA_JMX_PORT", "no JMX"),
+        ("KAFKA_NUM_PARTITONS", "did you mean KAFKA_NUM_PARTITIONS?"),
+        ("KAFKA_OPTS", "reads only -Djava.security.auth.login.config"),
+        ("KAFKA_PORT", "Kubernetes"),
+        ("KAFKA_PORT_9092_TCP_ADDR", "Kubernetes"),
+        ("KAFKA_SERVICE_HOST", "Kubernetes"),
+        ("KAFKA_SSL_KEYSTORE_CREDENTIAL", "did you mean KAFKA_SSL_KEYSTORE_CREDENTIALS?"),
+        ("KAFKA_ZOOKEEPER_CONNECT", "no ZooKeeper"),
+        ("ODRADEK_NODE_ID", "did you mean KAFKA_NODE_ID?"),
+        ("KAFKA_SSL_KEY_CREDENTIALS", "names no file"),
+    ];
+    let names = warned.iter().map(|(name, _)| *name).chain(["PATH", "ODRADEK_BOOTSTRAP", "KUBERNETES_SERVICE_HOST"]);
+    let sources = sources(&names.map(|name| (name, "hunter2")).collect::<Vec<_>>());
+    let warnings = ContainerSettings::read(&sources).expect("valid").warnings;
+    assert_eq!(warnings.len(), warned.len(), "{warnings:#?}");
+    for (warning, (name, part)) in warnings.iter().zip(warned) {
+        assert!(warning.starts_with(name) && warning.contains(part) && !warning.contains("hunter2"), "{warning}");
+    }
+    assert!(node(&sources).is_ok());
+}
+
+#[test]
+fn variables_override_the_file_and_name_files_of_secrets() {
+    let dir = tempfile::tempdir().expect("a directory");
+    fs::write(dir.path().join("file"), "\u{feff}num.partitions=2\r\nbroker.rack=a\r\nlog.segment.bytes=many\r\n")
+        .unwrap();
+    fs::write(dir.path().join("password"), "a\\b c\r\n").unwrap();
+    fs::write(dir.path().join("store"), "").unwrap();
+    let variables = [
+        ("KAFKA_NUM_PARTITIONS", "3"),
+        ("KAFKA_SSL_KEY_CREDENTIALS", "password"),
+        ("KAFKA_SSL_KEYSTORE_FILENAME", "store"),
+    ];
+    let (config, secrets) = (Some(dir.path().join("file")), dir.path().to_owned());
+    let sources = ContainerSources { config, secrets, ..sources(&variables) };
+    let store = dir.path().join("store").display().to_string();
+    for (name, expected) in [
+        ("num.partitions", "3"),
+        ("broker.rack", "a"),
+        ("ssl.key.password", "a\\b c"),
+        ("ssl.keystore.location", &store),
+    ] {
+        assert_eq!(written(&sources, name).as_deref(), Some(expected));
+    }
+    let error = node(&sources).err().expect("invalid");
+    assert!(error.contains("/file:3: Invalid value many"), "{error}");
+}
+
+#[test]
+fn errors_name_the_variable() {
+    for (variables, expected) in [
+        (&[("KAFKA_NUM_PARTITIONS", "x")][..], "KAFKA_NUM_PARTITIONS: Invalid value x"),
+        (&[("KAFKA_PROCESS_ROLES", "both")], "set KAFKA_PROCESS_ROLES to"),
+        (&[COMBINED[2]], "set KAFKA_PROCESS_ROLES to"),
+        (&COMBINED[..2], "KAFKA_CONTROLLER_QUORUM_VOTERS: controller.quorum.voters: is missing"),
+        (&COMBINED[1..], "KAFKA_NODE_ID: "),
+        (&[("KAFKA_SSL_KEY_PASSWORD", "a\\uhunter2")], "KAFKA_SSL_KEY_PASSWORD has an invalid"),
+        (
+            &[("KAFKA_LISTENERS", "SSL://:1"), ("KAFKA_SSL_KEY_CREDENTIALS", "hunter2")],
+            "KAFKA_SSL_KEY_CREDENTIALS names",
+        ),
+    ] {
+        let error = node(&sources(variables)).err().expect(expected);
+        assert!(error.starts_with(expected) && !error.contains("hunt"), "{error}");
+    }
+    assert!(volume::cluster_id(&sources(&[("CLUSTER_ID", "a\nnode.id=2")])).is_err());
+}
+
+#[test]
+fn log_levels_become_directives() {
+    let loggers = "kafka.controller=debug, odradek_node=WARN,state.change.logger=INFO,kafka=LOUD";
+    let variables = [(levels::ROOT_LEVEL, "FATAL"), (levels::LOGGERS, loggers), ("RUST_LOG", "h2=info")];
+    let (directives, warnings) = levels::directives(&sources(&variables));
+    assert_eq!(directives.as_deref(), Some("error,odradek_controller=debug,odradek_node=warn,h2=info"));
+    assert!(
+        matches!(&warnings[..], [only] if only.starts_with("state.change.logger=INFO,kafka=LOUD of")),
+        "{warnings:?}"
+    );
+    assert_eq!(levels::directives(&sources(&[])), (None, Vec::new()));
+}
+
+/// Returns the number of directories that were formatted.
+fn prepare(dir: &Path, variables: &[(&str, &str)]) -> Result<usize, String> {
+    let sources = sources(&[&COMBINED[..], &[("KAFKA_LOG_DIRS", dir.to_str().expect("UTF-8"))], variables].concat());
+    let cluster_id = volume::cluster_id(&sources).expect("valid");
+    let formatted = volume::prepare(&World::real(), &node(&sources)?, cluster_id);
+    formatted.map(|dirs| dirs.len()).map_err(|error| error.message)
+}
+
+#[tokio::test]
+async fn only_new_storage_is_formatted() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let dir = dir.path();
+    let refused = |variables: &[(&str, &str)], expected: &str| {
+        let error = prepare(dir, variables).expect_err(expected);
+        assert!(error.contains(expected), "{error}");
+    };
+    fs::create_dir(dir.join("lost+found")).unwrap();
+    assert_eq!((prepare(dir, &[]), prepare(dir, &[])), (Ok(2), Ok(0)));
+    refused(&[("CLUSTER_ID", "other")], "or set CLUSTER_ID=5L6g3nShT-eMCtK--X86sw");
+    refused(&[("KAFKA_NODE_ID", "3")], "or set KAFKA_NODE_ID=2");
+    refused(&[("KAFKA_PROCESS_ROLES", "controller"), ("KAFKA_LISTENERS", "CONTROLLER://:9093")], "with both roles");
+    fs::remove_dir_all(dir.join("controller")).unwrap();
+    refused(&[], "the controller's directory");
+    fs::create_dir(dir.join("__cluster_metadata-0")).unwrap();
+    refused(&[], "odradek adopt");
+    fs::write(dir.join("__cluster_metadata-0/0.log"), "").unwrap();
+    fs::remove_file(dir.join("meta.properties")).unwrap();
+    refused(&[], "but no meta.properties");
+    assert!(!dir.join("controller").exists() && !dir.join("meta.properties").exists());
+}

@@ -1,0 +1,158 @@
+//! The meaning of each environment variable: a config, a file of secrets, or nothing.
+//!
+//! A warning names its variable and never quotes the value, which may be a password under a mistyped name.
+
+use std::collections::BTreeMap;
+
+use odradek_common::config::{Properties, broker_definitions, dynamic_definition};
+
+use super::levels;
+use crate::names::near_misses;
+
+const KAFKA_PREFIX: &str = "KAFKA_";
+const OWN_PREFIX: &str = "ODRADEK_";
+
+/// Variables that name a store in the directory of secrets, with the config of its path.
+pub const STORE_FILES: [(&str, &str); 2] = [
+    ("KAFKA_SSL_KEYSTORE_FILENAME", "ssl.keystore.location"),
+    ("KAFKA_SSL_TRUSTSTORE_FILENAME", "ssl.truststore.location"),
+];
+
+/// Variables that name a file in the directory of secrets, with the config of its content.
+pub const PASSWORD_FILES: [(&str, &str); 3] = [
+    ("KAFKA_SSL_KEY_CREDENTIALS", "ssl.key.password"),
+    ("KAFKA_SSL_KEYSTORE_CREDENTIALS", "ssl.keystore.password"),
+    ("KAFKA_SSL_TRUSTSTORE_CREDENTIALS", "ssl.truststore.password"),
+];
+
+/// Variables of the command line and the console, which may run in the same container.
+const OF_TOOLS: [&str; 7] = [
+    "ODRADEK_ADMIN",
+    "ODRADEK_ALARM_SECRET",
+    "ODRADEK_ALARM_URL",
+    "ODRADEK_BOOTSTRAP",
+    "ODRADEK_COMMAND_CONFIG",
+    "ODRADEK_PROFILE",
+    "ODRADEK_SCHEMA_REGISTRY",
+];
+
+const OF_JVM: [&str; 9] = [
+    "JAVA_OPTS",
+    "JAVA_TOOL_OPTIONS",
+    "KAFKA_DEBUG",
+    "KAFKA_GC_LOG_OPTS",
+    "KAFKA_HEAP_OPTS",
+    "KAFKA_JVM_PERFORMANCE_OPTS",
+    "KAFKA_LOG4J_OPTS",
+    "KAFKA_TOOLS_LOG4J_LOGLEVEL",
+    "KAFKA_VERSION",
+];
+
+/// The effect of one variable.
+#[derive(PartialEq, Eq, Debug)]
+pub enum VariableEffect {
+    /// Sets the config of this name.
+    Config(String),
+    /// Has no effect, for this reason.
+    Ignored(String),
+    /// Is read elsewhere, or is not meant for a node.
+    None,
+}
+
+pub fn effect(name: &str, variables: &BTreeMap<String, String>) -> VariableEffect {
+    let ignored = |reason: &str| VariableEffect::Ignored(format!("{name} is ignored: {reason}"));
+    if OF_JVM.contains(&name) {
+        return ignored("Odradek runs no JVM");
+    }
+    if name.starts_with("KAFKA_JMX_") || name == "JMX_PORT" {
+        return ignored("Odradek has no JMX; ODRADEK_METRICS_LISTENER=:9404 serves the metrics to Prometheus");
+    }
+    if name == "KAFKA_OPTS" {
+        let is_read = |word: &str| word.starts_with("-D");
+        let options = variables.get(name).map_or("", String::as_str);
+        return match (options.contains("-Djava.security.auth.login.config="), options.split_whitespace().all(is_read)) {
+            (true, true) => VariableEffect::None,
+            (true, false) => ignored("except for its JAAS file, because Odradek runs no JVM"),
+            (false, _) => ignored("Odradek runs no JVM, and reads only -Djava.security.auth.login.config=FILE from it"),
+        };
+    }
+    let Some(config) = config_name(name).filter(|_| !special_names().any(|special| special == name)) else {
+        return VariableEffect::None;
+    };
+    if is_service_link(name, variables) {
+        return ignored("Kubernetes sets it for a service; enableServiceLinks: false in the pod removes it");
+    }
+    if is_config(&config) {
+        return VariableEffect::Config(config);
+    }
+    if config.starts_with("zookeeper.") {
+        return ignored("there is no ZooKeeper; KAFKA_CONTROLLER_QUORUM_VOTERS names the controllers");
+    }
+    match nearest(name, &config) {
+        Some(near) => ignored(&format!("it names no config; did you mean {near}?")),
+        None => ignored("it names no config"),
+    }
+}
+
+/// Variables with one of the prefixes that set no config directly.
+fn special_names() -> impl Iterator<Item = &'static str> {
+    let files = STORE_FILES.into_iter().chain(PASSWORD_FILES).map(|(variable, _)| variable);
+    files.chain([levels::ROOT_LEVEL, levels::LOGGERS]).chain(OF_TOOLS)
+}
+
+/// Kafka's mapping: `_` is a dot, `__` an underscore and `___` a hyphen.
+fn config_name(variable: &str) -> Option<String> {
+    let own = variable.starts_with(OWN_PREFIX).then_some(variable);
+    let words = variable.strip_prefix(KAFKA_PREFIX).or(own)?;
+    Some(words.to_lowercase().replace('_', ".").replace("...", "-").replace("..", "_"))
+}
+
+/// The variable that sets a config.
+pub fn variable_name(config: &str) -> String {
+    let words = config.to_uppercase().replace('_', "__").replace('-', "___").replace('.', "_");
+    if words.starts_with(OWN_PREFIX) { words } else { format!("{KAFKA_PREFIX}{words}") }
+}
+
+/// The node itself checks the names of providers and listeners, which users choose.
+fn is_config(name: &str) -> bool {
+    dynamic_definition(name).is_some() || name.starts_with("config.providers") || name.starts_with("listener.name.")
+}
+
+/// Kubernetes describes a service NAME by `NAME_SERVICE_HOST`, `NAME_SERVICE_PORT*` and `NAME_PORT*`.
+fn is_service_link(name: &str, variables: &BTreeMap<String, String>) -> bool {
+    let services = variables.keys().filter_map(|other| other.strip_suffix("_SERVICE_HOST"));
+    let mut rests = services.filter_map(|service| name.strip_prefix(service));
+    rests.any(|rest| rest == "_PORT" || rest.starts_with("_PORT_") || rest.starts_with("_SERVICE_"))
+}
+
+fn nearest(variable: &str, config: &str) -> Option<String> {
+    if config == "cluster.id" {
+        return Some("CLUSTER_ID".to_owned());
+    }
+    // Other images write KAFKA_CFG_NAME, and Kafka's own configs do not take the prefix ODRADEK_.
+    let shorter = config.strip_prefix("cfg.").or(config.strip_prefix("odradek.")).map(str::to_owned);
+    let mut spellings = shorter.into_iter().chain([format!("odradek.{config}")]);
+    if let Some(meant) = spellings.find(|name| is_config(name)) {
+        return Some(variable_name(&meant));
+    }
+    let configs = broker_definitions().iter().map(|definition| variable_name(definition.name));
+    near_misses(variable, configs.chain(special_names().map(str::to_owned))).into_iter().next()
+}
+
+/// Reads the escapes of a value, because Kafka's image writes it into a properties file. A line break stays part of the value.
+pub fn unescaped(value: &str) -> Result<String, &'static str> {
+    if value.contains(char::REPLACEMENT_CHARACTER) {
+        return Err("is not UTF-8");
+    }
+    let (mut line, mut follows_backslash) = ("value=".to_owned(), false);
+    for character in value.replace("\r\n", "\n").chars() {
+        match character {
+            '\n' | '\r' if !follows_backslash => line.push_str("\\n"),
+            other => line.push(other),
+        }
+        follows_backslash = character == '\\' && !follows_backslash;
+    }
+    let properties =
+        Properties::parse(&line, "").map_err(|_| "has an invalid \\u escape; write a backslash as \\\\")?;
+    Ok(properties.get("value").map(|entry| entry.value.clone()).unwrap_or_default())
+}

@@ -1,0 +1,127 @@
+//! Formats the directories of a new node, and refuses those on which a start would lose data.
+//!
+//! A controller without its metadata starts an empty cluster, whose brokers set their logs aside. Each way into that state is
+//! refused here. All directories are checked before the first one is written.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use odradek_broker_storage::KAFKAS_METADATA_DIR;
+use odradek_common::fs::Fs;
+use odradek_common::meta_properties::{self, FILE_NAME, MetaProperties, MetaPropertiesError};
+use odradek_metadata::bootstrap;
+use odradek_node::World;
+use rustix::fs::{Access, access};
+
+use super::ContainerSources;
+use super::roles::{CONTROLLER_SUBDIR, ContainerNode};
+use super::settings::user_id;
+use crate::error::CliError;
+
+/// The default of Kafka's image, so that its volumes and its other nodes match.
+const DEFAULT_CLUSTER_ID: &str = "5L6g3nShT-eMCtK--X86sw";
+const CLUSTER_ID_BYTES_MAX: usize = 255;
+
+/// Kafka accepts any text as the id, and compose files use that freedom.
+pub fn cluster_id(sources: &ContainerSources) -> Result<&str, CliError> {
+    let id = sources.variable("CLUSTER_ID").unwrap_or(DEFAULT_CLUSTER_ID);
+    let is_fit = |letter: char| letter.is_ascii_alphanumeric() || "-_.+/=".contains(letter);
+    match id.len() <= CLUSTER_ID_BYTES_MAX && id.chars().all(is_fit) {
+        true => Ok(id),
+        false => Err(CliError::failed(format!(
+            "CLUSTER_ID takes up to {CLUSTER_ID_BYTES_MAX} letters, digits and the characters -_.+/=; \
+             `odradek storage random-uuid` prints one"
+        ))),
+    }
+}
+
+/// Returns the directories that were formatted.
+pub fn prepare(world: &World, node: &ContainerNode, cluster_id: &str) -> Result<Vec<PathBuf>, CliError> {
+    let fs = &*world.fs;
+    // The controller's directory is first, so that an interrupted format leaves no broker without its controller.
+    let dirs: Vec<PathBuf> = node.controller.iter().chain(&node.broker).flat_map(|role| role.dirs.clone()).collect();
+    let mut formatted = Vec::new();
+    for dir in &dirs {
+        match MetaProperties::read(fs, dir).map_err(explained)? {
+            Some(found) => {
+                found.check(dir, node.node_id, Some(cluster_id)).map_err(explained)?;
+                formatted.push(dir.as_path());
+            }
+            None => check_without_logs(fs, dir)?,
+        }
+    }
+    if let Some(dir) = node.controller.as_ref().and_then(|controller| controller.dirs.first()) {
+        check_metadata(fs, dir, &dirs, &formatted).map_err(CliError::failed)?;
+    }
+    // A broker continues without a failed disk, so only a node without any writable directory is refused.
+    if let Some(dir) = formatted.first().filter(|_| formatted.iter().all(|dir| access(*dir, Access::WRITE_OK).is_err()))
+    {
+        return Err(CliError::failed(format!("{} is not writable{}", dir.display(), access_remedy())));
+    }
+    meta_properties::format_all(fs, &dirs, cluster_id, node.node_id, true, &mut world.rng()).map_err(explained)
+}
+
+/// Refuses a directory that has lost its `meta.properties`, because its logs may belong to any cluster.
+fn check_without_logs(fs: &dyn Fs, dir: &Path) -> Result<(), CliError> {
+    let entries = |dir: &Path| fs.read_dir(dir).unwrap_or_default().into_iter().map(|entry| entry.name);
+    let is_partition = |name: &String| name.rsplit_once('-').is_some_and(|(_, index)| index.parse::<u32>().is_ok());
+    let is_log = |name: &String| entries(&dir.join(name)).any(|file| file.ends_with(".log"));
+    match entries(dir).filter(is_partition).find(is_log) {
+        None => Ok(()),
+        Some(log) => Err(CliError::failed(format!(
+            "{} has the log {log} but no {FILE_NAME}, so it is not formatted: restore the file, or mount an empty volume",
+            dir.display()
+        ))),
+    }
+}
+
+fn check_metadata(fs: &dyn Fs, dir: &Path, dirs: &[PathBuf], formatted: &[&Path]) -> Result<(), String> {
+    let exists = |path: PathBuf| fs.exists(&path).unwrap_or(false);
+    let is_adopted = || bootstrap::read(fs, dir).ok().flatten().is_some_and(|image| bootstrap::is_adopted(&image));
+    if let Some(kafka) = dirs.iter().find(|dir| exists(dir.join(KAFKAS_METADATA_DIR))).filter(|_| !is_adopted()) {
+        return Err(format!(
+            "{} has the metadata of Apache Kafka, and is left untouched: convert the cluster with `odradek adopt`, or mount an \
+             empty volume",
+            kafka.display()
+        ));
+    }
+    let of_combined = dir.join(CONTROLLER_SUBDIR);
+    if exists(of_combined.join(FILE_NAME)) {
+        return Err(format!(
+            "{} belongs to a node with both roles: set KAFKA_METADATA_LOG_DIR to {}, which has the controller's metadata",
+            dir.display(),
+            of_combined.display()
+        ));
+    }
+    match formatted.first().filter(|_| !formatted.contains(&dir)) {
+        None => Ok(()),
+        Some(used) => Err(format!(
+            "{} is formatted, but the controller's directory {} is not: mount its volume, or correct KAFKA_METADATA_LOG_DIR and \
+             KAFKA_PROCESS_ROLES. Only a controller whose quorum has the metadata may start empty, after `odradek storage format`",
+            used.display(),
+            dir.display()
+        )),
+    }
+}
+
+fn access_remedy() -> String {
+    format!("; mount a volume that user {} can write, or correct KAFKA_LOG_DIRS", user_id())
+}
+
+fn explained(error: MetaPropertiesError) -> CliError {
+    let remedy = match &error {
+        MetaPropertiesError::OtherCluster { found, .. } => {
+            format!(". Mount the volume of this cluster, or set CLUSTER_ID={found}")
+        }
+        MetaPropertiesError::OtherNode { found, .. } => {
+            format!(". Mount the volume of this node, or set KAFKA_NODE_ID={found}")
+        }
+        MetaPropertiesError::Io { source, .. }
+            if matches!(source.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
+        {
+            access_remedy()
+        }
+        _ => String::new(),
+    };
+    CliError::failed(format!("{error}{remedy}"))
+}
