@@ -1,1 +1,253 @@
-//! `odradek dev`: a cluster in one process.
+//! `odradek dev`: its features, its ports, and its data in memory and in a directory.
+
+mod command;
+mod page;
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::path::Path;
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::{Client, Connection, NewTopic};
+use odradek_tests::cluster::{Permit, program};
+use odradek_tests::process::{run, run_ok, spawn};
+use odradek_tests::{real, wait_for};
+use rdkafka::Message;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::producer::{BaseProducer, Producer};
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
+
+use crate::transactions::{LIMIT, send};
+use crate::values;
+
+/// `odradek dev`, without the developer's profiles.
+fn dev(flags: &str) -> Command {
+    let mut command = program("odradek");
+    command.arg("dev").args(flags.split_whitespace()).env("XDG_CONFIG_HOME", "/nonexistent");
+    command
+}
+
+/// A process of `odradek dev` with pipes for its input and output. It is killed when dropped.
+struct DevProcess {
+    child: Child,
+    lines: mpsc::Receiver<String>,
+}
+
+impl DevProcess {
+    fn start(mut command: Command) -> anyhow::Result<Self> {
+        command.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let (mut child, (sender, lines)) = (spawn(command)?, mpsc::channel());
+        let output = BufReader::new(child.stdout.take().context("a pipe")?);
+        std::thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
+        Ok(Self { child, lines })
+    }
+
+    /// Starts a cluster on free ports, and returns it with its line of readiness.
+    fn ready(mut command: Command) -> anyhow::Result<(Self, Value)> {
+        command.args(["--port", "0", "--output", "json"]);
+        let process = Self::start(command)?;
+        let ready = serde_json::from_str(&process.line()?)?;
+        Ok((process, ready))
+    }
+
+    fn line(&self) -> anyhow::Result<String> {
+        self.lines.recv_timeout(LIMIT).context("the next line of `odradek dev`")
+    }
+
+    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+        Ok(kill_process(Pid::from_child(&self.child), signal)?)
+    }
+
+    fn end(&mut self) -> anyhow::Result<ExitStatus> {
+        wait_for("`odradek dev` ends", LIMIT, || Ok(self.child.try_wait()?))
+    }
+
+    fn anonymous_kib(&self) -> anyhow::Result<u64> {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).context("RssAnon")?;
+        Ok(line.trim_end_matches("kB").trim().parse()?)
+    }
+}
+
+impl Drop for DevProcess {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn bootstrap(ready: &Value) -> &str {
+    ready["bootstrap"].as_str().unwrap_or_default()
+}
+
+fn odradek(ready: &Value, words: &str) -> anyhow::Result<String> {
+    let mut command = program("odradek");
+    command.args(["-b", bootstrap(ready), "--admin", ready["admin"].as_str().unwrap_or_default()]);
+    command.args(words.split_whitespace()).env("XDG_CONFIG_HOME", "/nonexistent");
+    run_ok(command, LIMIT)
+}
+
+fn stored(ready: &Value, topic: &str) -> anyhow::Result<Vec<String>> {
+    Ok(odradek(ready, &format!("consume {topic} --from earliest --exit-at-end"))?.lines().map(str::to_owned).collect())
+}
+
+#[test]
+fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    for brokers in [1, 3] {
+        let (mut process, ready) =
+            DevProcess::ready(dev(&format!("--brokers {brokers} --topic orders:2 --stop-on-eof")))?;
+        // The line of readiness holds for every broker, without a retry.
+        for address in bootstrap(&ready).split(',') {
+            let metadata = Connection::open(address)?.metadata(None, false)?;
+            assert_eq!((metadata.brokers.len(), metadata.topics["orders"].partitions.len()), (brokers, 2));
+            assert_eq!(ready["cluster_id"], metadata.cluster_id);
+        }
+        let producer: BaseProducer = real::config(bootstrap(&ready)).set("transactional.id", "shop").create()?;
+        producer.init_transactions(LIMIT)?;
+        for (value, commits) in [("aborted", false), ("committed", true)] {
+            producer.begin_transaction()?;
+            send(&producer, "orders", 0, value)?;
+            producer.flush(LIMIT)?;
+            if commits { producer.commit_transaction(LIMIT)? } else { producer.abort_transaction(LIMIT)? }
+        }
+        for protocol in ["classic", "consumer"] {
+            let mut config = real::config(bootstrap(&ready));
+            config.set("group.id", protocol).set("group.protocol", protocol).set("auto.offset.reset", "earliest");
+            let consumer: BaseConsumer = config.set("fetch.wait.max.ms", "20").create()?;
+            consumer.subscribe(&["orders"])?;
+            let message = consumer.poll(LIMIT).context("a record")??;
+            assert_eq!(message.payload(), Some(&b"committed"[..]), "{protocol}");
+            consumer.commit_message(&message, CommitMode::Sync)?;
+        }
+        drop(process.child.stdin.take());
+        assert!(process.end()?.success());
+        assert!(process.line().is_err(), "nothing follows the line of readiness");
+    }
+    Ok(())
+}
+
+#[test]
+fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
+    let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
+    let (_process, ready) = DevProcess::ready(dev("--brokers 2"))?;
+    let archive = dir.path().join("report.tar.gz");
+    odradek(&ready, &format!("report --file {}", archive.display()))?;
+    let mut unpack = Command::new("tar");
+    unpack.arg("-xzOf").arg(archive);
+    let report = run_ok(unpack, LIMIT)?;
+    for setting in
+        ["log.dirs=/in-memory/broker-1", "log.dirs=/in-memory/broker-2", "metadata.log.dir=/in-memory/controller"]
+    {
+        assert!(report.lines().any(|line| line == setting), "{setting}");
+    }
+    let loggers = odradek(&ready, "config get broker-logger/1")?;
+    assert!(loggers.contains("odradek_broker.replica") && loggers.contains("odradek_controller.raft"), "{loggers}");
+    Ok(())
+}
+
+#[test]
+fn memory_is_compacted_and_freed_and_leaves_no_file() -> anyhow::Result<()> {
+    let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
+    let mut command = dev("--set log.retention.check.interval.ms=50 --set log.initial.task.delay.ms=0");
+    command.args(["--set", "log.segment.delete.delay.ms=0", "--set", "log.cleaner.backoff.ms=50"]);
+    command.current_dir(dir.path()).env("TMPDIR", dir.path()).env("HOME", dir.path());
+    let (mut process, ready) = DevProcess::ready(command)?;
+    let created = Connection::open(bootstrap(&ready))?.metadata(Some(&["large"]), true)?;
+    assert_eq!(created.topics["large"].error, 0, "the first response has the new topic");
+
+    let mut client = Client::new(bootstrap(&ready));
+    let table = NewTopic::new("table", 1, 1).config("cleanup.policy", "compact").config("segment.ms", 1);
+    client.create_topic(&table.config("min.cleanable.dirty.ratio", 0))?;
+    let producer: BaseProducer = real::config(bootstrap(&ready)).create()?;
+    let put = |key: &str, value: &str| {
+        producer
+            .send(rdkafka::producer::BaseRecord::to("table").key(key).payload(value))
+            .map_err(|(error, _)| error)?;
+        producer.flush(LIMIT)
+    };
+    put("a", "old").and_then(|()| put("a", "new"))?;
+    wait_for("the old value is compacted", LIMIT, || {
+        // Each record starts a segment, and the active one is never compacted.
+        put("b", "other")?;
+        Ok(stored(&ready, "table")?.first().is_some_and(|value| value == "new").then_some(()))
+    })?;
+
+    // More than a container's /dev/shm.
+    let (record, mib) = (values("large", 1, 1_000_000), 80);
+    (0..mib).try_for_each(|_| client.produce("large", 0, &record).map(drop))?;
+    let full_kib = process.anonymous_kib()?;
+    odradek(&ready, "config set topic/large retention.ms=1 --execute")?;
+    wait_for("retention frees the memory", LIMIT, || {
+        Ok((process.anonymous_kib()? + mib * 800 < full_kib).then_some(()))
+    })?;
+
+    for descriptor in fs::read_dir(format!("/proc/{}/fd", process.child.id()))? {
+        let (number, path) = descriptor.map(|it| (it.file_name(), fs::read_link(it.path()).unwrap_or_default()))?;
+        ensure!(number == "2" || !path.is_absolute() || path.starts_with("/proc"), "{} is open", path.display());
+    }
+    process.signal(Signal::KILL)?;
+    process.end()?;
+    assert!(fs::read_dir(dir.path())?.next().is_none() && !Path::new("/in-memory").exists());
+    Ok(())
+}
+
+#[test]
+fn a_directory_is_reopened_after_a_stop_and_after_a_kill_by_one_process() -> anyhow::Result<()> {
+    let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
+    let in_dir = |flags: &str| {
+        let mut command = dev(flags);
+        command.args(["--dir", "my data"]).current_dir(dir.path());
+        command
+    };
+    let (mut ids, mut expected) = (Vec::new(), Vec::new());
+    for (flags, signal) in
+        [("--topic orders", Signal::TERM), ("--topic orders --brokers 2", Signal::KILL), ("", Signal::INT)]
+    {
+        let (mut process, ready) = DevProcess::ready(in_dir(flags))?;
+        assert_eq!(stored(&ready, "orders")?, expected);
+        assert_eq!(ready["brokers"], if expected.is_empty() { 1 } else { 2 });
+        let second = run(in_dir("--port 0"), LIMIT)?;
+        assert!(second.status.code() == Some(1) && second.output.contains("is in use by another"), "{second:?}");
+        expected.push(format!("before {signal:?}"));
+        Client::new(bootstrap(&ready)).produce("orders", 0, &[format!("before {signal:?}").into_bytes()])?;
+        process.signal(signal)?;
+        assert_eq!(process.end()?.success(), signal != Signal::KILL);
+        ids.push(ready["cluster_id"].clone());
+    }
+    assert!(ids.iter().all(|id| *id == ids[0]), "{ids:?}");
+    Ok(())
+}
+
+#[test]
+fn mistakes_are_refused_in_one_line_before_anything_is_written() -> anyhow::Result<()> {
+    let (taken, dir) = (TcpListener::bind("127.0.0.1:0")?, tempfile::tempdir()?);
+    fs::write(dir.path().join("notes.txt"), "mine")?;
+    for (flags, status, expected) in [
+        (format!("--dir new --port {}", taken.local_addr()?.port()).as_str(), 1, "is in use; choose another --port"),
+        ("--dir new --port 0 --set num.partitions=many", 1, "num.partitions"),
+        ("--dir new --port 0 --set log.dirs=x", 1, "use --dir"),
+        ("--dir . --port 0", 1, "holds other files, such as notes.txt"),
+        ("--port 0 --topic a/b", 1, "--topic"),
+        ("--topic a:0", 2, "NAME:PARTITIONS"),
+        ("--brokers 0", 2, "--brokers"),
+        ("--stop-on-eof -- true", 2, "--stop-on-eof"),
+        ("-b 127.0.0.1:1", 2, "--host and --port"),
+    ] {
+        let mut command = dev(flags);
+        command.current_dir(dir.path());
+        let ended = run(command, LIMIT)?;
+        let is_one_line = ended.output.lines().count() == 1 && ended.output.starts_with("odradek: ");
+        assert!(
+            ended.status.code() == Some(status) && is_one_line && ended.output.contains(expected),
+            "{flags}: {ended:?}"
+        );
+    }
+    assert_eq!(fs::read_dir(dir.path())?.count(), 1);
+    Ok(())
+}
