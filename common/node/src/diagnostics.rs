@@ -143,6 +143,7 @@ async fn answer(world: World, node: (NodeRole, i32), query: NodeQuery, peers: Ve
     let hosted = HOSTED_NODES.get().into_iter().flatten().find(|program| (program.role, program.node_id) == node);
     let program = hosted.or(NodeProgram::current());
     let program = program.ok_or_else(|| io::Error::other("this node has no process of its own"))?;
+    let sampler = NodeProgram::current().or(HOSTED_NODES.get().and_then(|nodes| nodes.first())).unwrap_or(program);
     match query {
         NodeQuery::Identity => {
             let (role, node_id, version) = (program.role, program.node_id, version::text().to_owned());
@@ -159,6 +160,11 @@ async fn answer(world: World, node: (NodeRole, i32), query: NodeQuery, peers: Ve
             blocking(&LOG_THREADS, move |_| encode_log_page(&read_log_page(Path::new(file), before)?)).await
         }
         NodeQuery::RecentLog => Ok(Output::stderr()?.recent()),
+        // A report asks all nodes at once, and a process has one sampler.
+        NodeQuery::Stacks { .. } if !std::ptr::eq(program, sampler) => {
+            Ok(format!("[in the stacks of {} {}, which has the same process] 0\n", sampler.role, sampler.node_id)
+                .into())
+        }
         NodeQuery::Stacks { seconds: seconds @ ..=STACK_SECONDS_MAX } => {
             blocking(&STACK_THREADS, move |is_wanted| sample_stacks(Duration::from_secs(seconds), is_wanted)).await
         }
