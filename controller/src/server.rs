@@ -196,7 +196,7 @@ struct Front {
 impl Front {
     async fn run(self, on_active: oneshot::Sender<()>) -> anyhow::Result<()> {
         let tls = ControllerSecurity::open_tls(&self.world, &self.config.security).await?;
-        let address = &self.config.listener.address;
+        let address = self.config.listener.bind_address(&[]);
         let listener = self.world.net.bind(&address.host, address.port).await;
         let listener = listener.with_context(|| format!("cannot listen on {}", self.config.listener))?;
         let ControllerConfig { metrics_listener, security, otlp, .. } = &self.config;

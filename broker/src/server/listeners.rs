@@ -22,7 +22,8 @@ pub async fn bind_all(
             gate.is_some() || listener.protocol == SecurityProtocol::Plaintext,
             "{listener} has no security settings"
         );
-        let socket = network::bind(world, &listener.name, &listener.address, backlog, gate).await;
+        let socket =
+            network::bind(world, &listener.name, &listener.bind_address(&config.listeners), backlog, gate).await;
         bound.push(socket.with_context(|| format!("cannot listen on {listener}"))?);
     }
     Ok(bound)

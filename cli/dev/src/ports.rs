@@ -69,8 +69,10 @@ impl ReservingNet {
             // This fails at once. A node's `bind` waits for a port that is taken.
             std::net::TcpListener::bind((ip, port))?;
         }
-        let listener = self.inner.bind(&ip.to_string(), port).await?;
-        let address = HostPort { host: ip.to_string(), port: listener.local_addr()?.port() };
+        // A node binds 0.0.0.0 as the empty host, which includes IPv6.
+        let host = if ip == Ipv4Addr::UNSPECIFIED { String::new() } else { ip.to_string() };
+        let listener = self.inner.bind(&host, port).await?;
+        let address = HostPort { host, port: listener.local_addr()?.port() };
         self.reserved.lock().unwrap_or_else(PoisonError::into_inner).insert(address.clone(), listener);
         Ok(address)
     }
