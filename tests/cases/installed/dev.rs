@@ -9,7 +9,6 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
-use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, Connection, NewTopic};
@@ -137,7 +136,7 @@ fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
     let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
     let (_process, ready) = DevProcess::ready(dev("--brokers 2"))?;
     let archive = dir.path().join("report.tar.gz");
-    odradek(&ready, &format!("report --file {}", archive.display()))?;
+    odradek(&ready, &format!("report {} --stack-seconds 1", archive.display()))?;
     let mut unpack = Command::new("tar");
     unpack.arg("-xzOf").arg(archive);
     let report = run_ok(unpack, LIMIT)?;
@@ -146,7 +145,8 @@ fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
     {
         assert!(report.lines().any(|line| line == setting), "{setting}");
     }
-    let loggers = odradek(&ready, "config get broker-logger/1")?;
+    assert!(!report.contains("another report"), "the nodes share the sampler of stacks");
+    let loggers = odradek(&ready, "log-level --node 1 --all")?;
     assert!(loggers.contains("odradek_broker.replica") && loggers.contains("odradek_controller.raft"), "{loggers}");
     Ok(())
 }
@@ -154,7 +154,7 @@ fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
 #[test]
 fn memory_is_compacted_and_freed_and_leaves_no_file() -> anyhow::Result<()> {
     let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
-    let mut command = dev("--set log.retention.check.interval.ms=50 --set log.initial.task.delay.ms=0");
+    let mut command = dev("--set log.retention.check.interval.ms=50");
     command.args(["--set", "log.segment.delete.delay.ms=0", "--set", "log.cleaner.backoff.ms=50"]);
     command.current_dir(dir.path()).env("TMPDIR", dir.path()).env("HOME", dir.path());
     let (mut process, ready) = DevProcess::ready(command)?;
@@ -182,7 +182,7 @@ fn memory_is_compacted_and_freed_and_leaves_no_file() -> anyhow::Result<()> {
     let (record, mib) = (values("large", 1, 1_000_000), 80);
     (0..mib).try_for_each(|_| client.produce("large", 0, &record).map(drop))?;
     let full_kib = process.anonymous_kib()?;
-    odradek(&ready, "config set topic/large retention.ms=1 --execute")?;
+    odradek(&ready, "config set topic/large retention.ms=1")?;
     wait_for("retention frees the memory", LIMIT, || {
         Ok((process.anonymous_kib()? + mib * 800 < full_kib).then_some(()))
     })?;
