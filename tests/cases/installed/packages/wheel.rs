@@ -1,0 +1,58 @@
+//! The Python wheel, in a new virtual environment. The tests of its fixtures are in `project`.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+use odradek_tests::cluster::repository;
+use odradek_tests::install::install;
+use odradek_tests::is_long_or_say;
+
+use super::page::{UserShell, quoted};
+use super::{package, portable_package};
+use crate::guide::GuidePage;
+
+#[test]
+fn a_python_project_tests_itself_with_the_wheel() -> anyhow::Result<()> {
+    check_wheel(|out| package("wheel", out))
+}
+
+#[test]
+fn the_portable_wheel_is_manylinux_2_28() -> anyhow::Result<()> {
+    if !is_long_or_say("the portable wheel") {
+        return Ok(());
+    }
+    check_wheel(|out| {
+        let [wheel, again] = [out, &out.join("again")].map(|out| portable_package("wheel", out));
+        assert!(wheel.to_string_lossy().ends_with("-py3-none-manylinux_2_28_x86_64.whl"), "{}", wheel.display());
+        assert!(std::fs::read(&wheel).ok() == std::fs::read(again).ok(), "two wheels of the same program differ");
+        wheel
+    })
+}
+
+fn check_wheel(build: impl FnOnce(&Path) -> PathBuf) -> anyhow::Result<()> {
+    if install("python").is_none() {
+        return Ok(());
+    }
+    let mut shell = UserShell::start()?;
+    let wheel = build(shell.dir());
+    let section = GuidePage::read("installing.md")?.section("Python wheel")?;
+    shell.follow_if(&section, |command| command.contains("venv") || command.starts_with("pip install"))?;
+
+    // pytest and the clients come from the environment that other cases use, which saves their download.
+    let libraries = quoted(&repository().join("target/interop/python"));
+    shell.run(&format!(
+        "echo {libraries}/lib/python*/site-packages >\"$(echo .venv/lib/python*/site-packages)/clients.pth\""
+    ))?;
+    shell.follow("The first record")?;
+    shell.follow("pytest fixtures")?;
+    shell.follow("Without pytest")?;
+    let project = quoted(&repository().join("tests/cases/installed/packages/project"));
+    shell.run(&format!(
+        "cp -r {project} project && WHEEL={} python -m pytest -n 2 -W error --basetemp=temporary project",
+        quoted(&wheel)
+    ))?;
+    shell.follow("Removing the wheel")?;
+    let left = shell.run("find .venv -iname '*odradek*'")?;
+    ensure!(left.is_empty(), "pip uninstall leaves:\n{left}");
+    Ok(())
+}
