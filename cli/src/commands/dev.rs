@@ -92,7 +92,7 @@ async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyRep
     if plan.is_exposed {
         output::note(&format!("other machines can reach --host {}, and need no login by default", args.host));
     }
-    let cluster_id = format_unformatted(&plan.world, &plan.properties.iter().collect::<Vec<_>>(), None)?;
+    let cluster_id = format_unformatted(&plan.world, &plan.properties)?;
     let report = ReadyReport {
         bootstrap: joined(&plan.bootstrap),
         admin: plan.admin.to_string(),

@@ -61,7 +61,11 @@ struct NodeLocation {
 }
 
 fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError> {
-    let cluster_id = parse_cluster_id(&command.cluster_id, "--cluster-id")?;
+    let cluster_id: Uuid =
+        command.cluster_id.parse().map_err(|error| CliError::usage(format!("--cluster-id: {error}")))?;
+    if cluster_id.is_zero() || cluster_id == Uuid::ONE {
+        return Err(CliError::usage(format!("--cluster-id: {cluster_id} is reserved")));
+    }
     // All files are read before anything is written.
     let nodes: Vec<NodeLocation> =
         command.config.iter().map(|file| directories(context, file, &command.set)).collect::<Result<_, _>>()?;
@@ -107,36 +111,19 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
     })
 }
 
-fn parse_cluster_id(text: &str, source: &str) -> Result<Uuid, CliError> {
-    match text.parse::<Uuid>().map_err(|error| CliError::usage(format!("{source}: {error}")))? {
-        id if id.is_zero() || id == Uuid::ONE => Err(CliError::usage(format!("{source}: {id} is reserved"))),
-        id => Ok(id),
-    }
-}
-
-/// Formats the directories of these nodes that lack `meta.properties`, and returns the cluster's id. Without `cluster_id`, the
-/// cluster is that of the formatted directories, or a new one. If any belongs to another cluster or node, none is written.
-pub(super) fn format_unformatted(
-    world: &World,
-    nodes: &[&Properties],
-    cluster_id: Option<&str>,
-) -> Result<String, CliError> {
+/// Formats the directories of these nodes that lack `meta.properties`, and returns the cluster's id: that of the formatted
+/// directories, or a new one. If any belongs to another cluster or node, none is written.
+pub(super) fn format_unformatted(world: &World, nodes: &[Properties]) -> Result<String, CliError> {
     let failed = |error: MetaPropertiesError| CliError::failed(error.to_string());
     let nodes: Vec<NodeLocation> = nodes.iter().map(|node| Ok(locate(node)?.0)).collect::<Result<_, CliError>>()?;
-    let mut cluster_id = cluster_id.map(str::to_owned);
-    let mut is_new = true;
+    let mut cluster_id: Option<String> = None;
     for (node, dir) in nodes.iter().flat_map(|node| node.dirs.iter().map(move |dir| (node, dir))) {
         if let Some(found) = MetaProperties::read(&*world.fs, dir).map_err(failed)? {
             found.check(dir, node.node_id, cluster_id.as_deref()).map_err(failed)?;
-            (cluster_id, is_new) = (Some(found.cluster_id), false);
+            cluster_id = Some(found.cluster_id);
         }
     }
-    let cluster_id = match cluster_id {
-        Some(given) if is_new => parse_cluster_id(&given, "the cluster id")?.to_string(),
-        Some(found) => found,
-        None => world.random_uuid().to_string(),
-    };
-    let mut rng = world.rng();
+    let (cluster_id, mut rng) = (cluster_id.unwrap_or_else(|| world.random_uuid().to_string()), world.rng());
     for NodeLocation { node_id, dirs, .. } in &nodes {
         meta_properties::format_all(&*world.fs, dirs, &cluster_id, *node_id, true, &mut rng).map_err(failed)?;
     }
