@@ -73,8 +73,8 @@ impl ClusterLayout {
 
     fn of_all_nodes(&self) -> String {
         let replicas = self.brokers.len().min(3);
-        // The partitions of the coordinators are few, because a client waits for their creation. All brokers stop together, so none
-        // could take over a leadership.
+        // The partitions of the coordinators are few, because a client waits for their creation. Deleted files free their memory
+        // soon. All brokers stop together, so none could take over a leadership.
         format!(
             "controller.quorum.voters={CONTROLLER_ID}@{}\n\
              default.replication.factor={replicas}\n\
@@ -84,6 +84,7 @@ impl ClusterLayout {
              transaction.state.log.min.isr={}\n\
              transaction.state.log.num.partitions=3\n\
              group.initial.rebalance.delay.ms=0\n\
+             log.segment.delete.delay.ms=1000\n\
              controlled.shutdown.enable=false\n",
             self.controller,
             replicas.div_ceil(2)
