@@ -1,0 +1,124 @@
+//! Reads the facts. Only this module and its parts touch the machine, and they leave nothing behind.
+//!
+//! Each directory and each name has a thread of its own, because a dead file server or resolver blocks a call for minutes. A
+//! thread that misses the deadline is abandoned, and ends with the process.
+
+mod certificates;
+mod network;
+mod process;
+mod storage;
+mod system;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::time::{Duration, Instant};
+
+use odradek_common::config::is_secret_config;
+
+pub use self::network::look_up;
+use crate::facts::{ExpectedLoad, Facts, Lookup, NodeFacts};
+use crate::node::{Node, NodeFile};
+
+/// Reads the machine and these configs. Waits at most `limit` for disks and resolvers.
+pub fn gather(files: Vec<NodeFile>, load: ExpectedLoad, limit: Duration) -> Facts {
+    let deadline = Deadline { began: Instant::now(), limit };
+    let (files, nodes): (Vec<_>, Vec<_>) = files.into_iter().map(NodeFile::load).unzip();
+    let nodes: Vec<Node> = nodes.into_iter().flatten().collect();
+    let mut facts = Facts { machine: system::read(), files, load, ..Facts::default() };
+    let start_dirs = |node: &Node| -> Vec<_> {
+        node.dirs().iter().cloned().map(|dir| (dir.clone(), start(move || storage::read(&dir)))).collect()
+    };
+    let pending_dirs: Vec<_> = nodes.iter().map(start_dirs).collect();
+    facts.lookups = look_up_all(&nodes, &facts.machine.host_name, deadline);
+    let addresses = facts.lookups.values().flat_map(Lookup::addresses).copied();
+    facts.own_addresses = addresses.filter(|address| network::is_own(*address)).collect();
+    for (node, dirs) in nodes.into_iter().zip(pending_dirs) {
+        let dirs = dirs.into_iter().map(|(path, pending)| (path, deadline.wait(&pending).ok_or(limit))).collect();
+        let mut of_node = NodeFacts {
+            dirs,
+            ports: network::read_ports(&node, &facts.lookups),
+            stores: certificates::read(&node, &facts),
+            exposed_files: exposed_files(&node).into_iter().map(Path::to_owned).collect(),
+            log_file_fault: node.logging().file.as_deref().and_then(|file| storage::append_fault(Path::new(file))),
+            running: None,
+            node,
+        };
+        let holder = of_node.usable_dirs().find_map(|(_, dir)| dir.holder_as(of_node.node.identity().id));
+        of_node.running = holder.map(|holder| process::read_running(holder.pid));
+        facts.nodes.push(of_node);
+    }
+    // Last, so that no file of a running node is newer than this time.
+    facts.machine.clock = system::read_clock();
+    facts
+}
+
+fn look_up_all(nodes: &[Node], host_name: &str, deadline: Deadline) -> BTreeMap<String, Lookup> {
+    let mut hosts = BTreeSet::new();
+    for node in nodes {
+        let own = [node.bound(), node.advertised()].concat().into_iter().map(|(_, address)| address);
+        hosts.extend(own.chain(node.controllers()).map(|address| address.host.as_str()));
+    }
+    hosts.remove("");
+    // The machine's name matters only to a broker that advertises it.
+    if nodes.is_empty() || nodes.iter().flat_map(Node::advertised).any(|(_, address)| address.host.is_empty()) {
+        hosts.insert(host_name);
+    }
+    let start_one = |host: String| (host.clone(), start(move || look_up(&host)));
+    let pending: Vec<_> = hosts.into_iter().map(str::to_owned).map(start_one).collect();
+    let silence = || Lookup { outcome: None, time: deadline.limit };
+    pending.into_iter().map(|(host, pending)| (host, deadline.wait(&pending).unwrap_or_else(silence))).collect()
+}
+
+fn exposed_files(node: &Node) -> Vec<&Path> {
+    let has_secret = node.properties.entries().iter().any(|entry| {
+        let is_known = odradek_common::config::dynamic_definition(&entry.name).is_some();
+        let is_public = entry.name.ends_with("certificates") || entry.name.ends_with("certificate.chain");
+        let is_literal = entry.position.line.is_some() && !entry.as_written().contains("${");
+        is_known && !is_public && is_literal && !entry.as_written().is_empty() && is_secret_config(&entry.name)
+    });
+    let mut files = certificates::open_key_files(node);
+    files.extend(has_secret.then_some(node.path.as_path()));
+    files.retain(|file| storage::is_readable_by_all(file));
+    files
+}
+
+#[derive(Clone, Copy)]
+struct Deadline {
+    began: Instant,
+    limit: Duration,
+}
+
+impl Deadline {
+    fn wait<T>(self, pending: &Receiver<T>) -> Option<T> {
+        pending.recv_timeout(self.limit.saturating_sub(self.began.elapsed())).ok()
+    }
+}
+
+/// Starts work on a thread. Without a thread, as under a low limit of processes, the work runs at once.
+fn start<T: Send + 'static>(work: impl Fn() -> T + Send + Sync + 'static) -> Receiver<T> {
+    let (sender, receiver) = mpsc::channel();
+    let run = Arc::new(move || drop(sender.send(work())));
+    let of_thread = run.clone();
+    if std::thread::Builder::new().name("doctor".to_owned()).spawn(move || of_thread()).is_err() {
+        run();
+    }
+    receiver
+}
+
+/// The trimmed text of a file of the kernel.
+fn text(path: impl AsRef<Path>) -> Option<String> {
+    std::fs::read(path).ok().map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned())
+}
+
+/// `None` also for `max` and `-1`, which stand for no limit.
+fn number(path: impl AsRef<Path>) -> Option<u64> {
+    text(path)?.parse().ok()
+}
+
+/// A size in a table such as `/proc/meminfo`, in bytes.
+fn size_in(table: &str, name: &str) -> Option<u64> {
+    let value = table.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))?;
+    value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}

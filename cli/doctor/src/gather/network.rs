@@ -1,0 +1,124 @@
+//! Looks up names, and finds out whether a node could bind its ports. Sends nothing to any port.
+//!
+//! A probe binds with `SO_REUSEADDR`, as the nodes do, and never listens. It fails where a node would fail, and does not keep a
+//! starting node from its port.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::path::Path;
+use std::time::Instant;
+
+use rustix::io::Errno;
+use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
+
+use super::{process, text};
+use crate::facts::{Holder, Lookup, PortFacts, PortState};
+use crate::node::Node;
+
+/// The state LISTEN in `/proc/net/tcp`.
+const LISTENING: &str = "0A";
+
+/// Asks the system's resolver. Blocks for as long as that takes.
+pub fn look_up(host: &str) -> Lookup {
+    let began = Instant::now();
+    let outcome = (host, 0).to_socket_addrs().map(|found| {
+        let mut addresses = Vec::new();
+        for address in found.map(|address| address.ip()) {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+        addresses
+    });
+    let reason = |error: std::io::Error| error.to_string().replace("failed to lookup address information: ", "");
+    Lookup { outcome: Some(outcome.map_err(reason)), time: began.elapsed() }
+}
+
+pub fn is_own(address: IpAddr) -> bool {
+    address.to_canonical().is_loopback() || bind(SocketAddr::new(address, 0)).is_ok()
+}
+
+/// Leaves out a listener whose host has no address.
+pub fn read_ports(node: &Node, lookups: &BTreeMap<String, Lookup>) -> Vec<PortFacts> {
+    let each = node.bound().into_iter().filter_map(|(listener, address)| {
+        let addresses = match address.host.as_str() {
+            "" if bind((Ipv6Addr::UNSPECIFIED, 0).into()).is_ok() => &[IpAddr::V6(Ipv6Addr::UNSPECIFIED)],
+            "" => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED)],
+            host => lookups.get(host)?.addresses(),
+        };
+        let states: Vec<_> = addresses.iter().map(|one| state(SocketAddr::new(*one, address.port))).collect();
+        // A node needs one address of the host, but clients would reach another listener at the others.
+        let rank = |state: &PortState| match state {
+            PortState::Listening(_) => 0,
+            PortState::Free => 1,
+            PortState::HeldByConnection | PortState::Privileged => 2,
+            PortState::NotOfThisMachine | PortState::Failed(_) => 3,
+        };
+        let state = states.into_iter().min_by_key(rank)?;
+        Some(PortFacts { listener: listener.to_owned(), host: address.host.clone(), port: address.port, state })
+    });
+    each.collect()
+}
+
+fn state(address: SocketAddr) -> PortState {
+    match bind(address) {
+        Ok(()) => PortState::Free,
+        Err(Errno::ADDRINUSE) => listener(address).map_or(PortState::HeldByConnection, PortState::Listening),
+        Err(Errno::ACCESS) => listener(address).map_or(PortState::Privileged, PortState::Listening),
+        Err(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT) => PortState::NotOfThisMachine,
+        Err(error) => PortState::Failed(error.to_string()),
+    }
+}
+
+fn bind(address: SocketAddr) -> Result<(), Errno> {
+    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
+    let socket = rustix::net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    if address.is_ipv6() {
+        sockopt::set_ipv6_v6only(&socket, false)?;
+    }
+    rustix::net::bind(&socket, &address)
+}
+
+fn listener(address: SocketAddr) -> Option<Holder> {
+    let Some(table) = text("/proc/net/tcp") else { return Some(Holder::default()) };
+    let table = format!("{table}\n{}", text("/proc/net/tcp6").unwrap_or_default());
+    let (user, inode) = listener_in(&table, address)?;
+    let pid = process::with_descriptor(Path::new(&format!("socket:[{inode}]")));
+    Some(Holder { user: Some(process::user_name(user)), ..process::holder(pid) })
+}
+
+/// The user and the inode of a socket that listens at an address. `proc_net(5)` defines the table.
+fn listener_in(table: &str, wanted: SocketAddr) -> Option<(u32, &str)> {
+    table.lines().find_map(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, LISTENING, _, _, _, user, _, inode, ..] = *fields.as_slice() else { return None };
+        let (address, port) = local.split_once(':')?;
+        // The address is printed in words of 32 bits, in the machine's byte order.
+        let words = (0..address.len()).step_by(8).map(|at| u32::from_str_radix(address.get(at..at + 8)?, 16).ok());
+        let bytes: Vec<u8> = words.collect::<Option<Vec<_>>>()?.into_iter().flat_map(u32::to_ne_bytes).collect();
+        let of_version_4 = <[u8; 4]>::try_from(bytes.as_slice()).map(IpAddr::from);
+        let address = of_version_4.or_else(|_| <[u8; 16]>::try_from(bytes.as_slice()).map(IpAddr::from)).ok()?;
+        let overlaps =
+            address.is_unspecified() || wanted.ip().is_unspecified() || address.to_canonical() == wanted.ip();
+        (overlaps && u16::from_str_radix(port, 16) == Ok(wanted.port())).then_some((user.parse().ok()?, inode))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn a_listener_is_found_at_its_address_and_by_the_wildcard() {
+        let socket = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = socket.local_addr().unwrap();
+        for wanted in [address, (Ipv4Addr::UNSPECIFIED, address.port()).into()] {
+            let PortState::Listening(holder) = state(wanted) else { panic!("{wanted} is not taken") };
+            assert_eq!(holder.user.unwrap().id, rustix::process::geteuid().as_raw());
+        }
+        assert!(matches!(state(([127, 0, 0, 2], address.port()).into()), PortState::Free));
+    }
+}

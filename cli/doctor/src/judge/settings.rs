@@ -1,0 +1,259 @@
+//! Findings about settings that the loader accepts, and that contradict each other.
+//!
+//! Fetch sizes below `message.max.bytes` are no fault: a fetch always returns its first batch.
+
+use std::time::Duration;
+
+use odradek_common::config::{BrokerConfig, ControllerConfig};
+use odradek_node::connection::RESPONSE_BYTES_MAX;
+
+use super::files::is_one_cluster;
+use crate::diagnosis::Diagnosis;
+use crate::facts::Facts;
+use crate::node::{Node, NodeConfig};
+
+/// Brokers send heartbeats at least this often (`broker/src/life/liveness.rs`).
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_millis(400);
+/// The defaults of Java's clients and of librdkafka.
+const CLIENT_SESSION_TIMEOUT: Duration = Duration::from_secs(45);
+const CLIENT_TRANSACTION_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub fn judge(facts: &Facts, node: &Node, out: &mut Diagnosis) {
+    match &node.config {
+        NodeConfig::Broker(config) => {
+            judge_replication(facts, node, config, out);
+            judge_sizes(node, config, out);
+            judge_retention(node, out);
+            judge_timeouts(config, out);
+        }
+        NodeConfig::Controller(config) => judge_controller(node, config, out),
+    }
+    if !["log.dirs", "log.dir", "metadata.log.dir"].iter().any(|name| node.sets(name)) {
+        out.warning(
+            "config.default_dir",
+            "no data directory is set, so the data goes below /tmp",
+            "the system deletes files there, at a reboot or after some days",
+            "set log.dirs for a broker, and metadata.log.dir for a controller",
+        );
+    }
+    out.pass("config", node.path.display().to_string());
+}
+
+fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis) {
+    let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
+    judge_minimum(("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
+    let voters = config.voters.len();
+    if voters.is_multiple_of(2) {
+        out.warning(
+            "config.even_quorum",
+            &format!("controller.quorum.voters names {voters} controllers"),
+            &format!(
+                "the quorum needs {} of them, and so survives no more failures than one of {}",
+                voters / 2 + 1,
+                voters - 1
+            ),
+            "start a new cluster with one, three or five controllers; the list of a running one cannot change",
+        );
+    }
+    let session = config.brokers.session_timeout;
+    if session < 2 * config.brokers.heartbeat_interval.min(HEARTBEAT_INTERVAL_MAX) {
+        out.warning(
+            "config.session_timeout",
+            &format!("broker.session.timeout.ms is {}, less than two heartbeats", session.as_millis()),
+            "one late heartbeat fences a healthy broker, and its leaderships move",
+            "remove the setting: a dead process is detected by its connections, without this timeout",
+        );
+    }
+}
+
+/// Leaders and controllers lower the minimum to the number of replicas (`controller/core/src/effective.rs`).
+fn judge_minimum((name, minimum): (&str, i32), (factor_name, factor): (&str, i16), out: &mut Diagnosis) {
+    let problem = format!("{name} is {minimum}, and {factor_name} is {factor}");
+    if minimum > factor.into() {
+        let effect =
+            format!("acks=all is acknowledged with {factor} in place of {minimum} copies, and needs every replica");
+        out.warning("config.min_insync", &problem, &effect, &format!("raise {factor_name}, or lower {name}"));
+    } else if minimum == i32::from(factor) && factor > 1 {
+        let effect = "writes with acks=all fail whenever one replica is down, also in a rolling restart";
+        out.warning("config.min_insync", &problem, effect, &format!("keep {name} one below {factor_name}"));
+    }
+}
+
+fn judge_replication(facts: &Facts, node: &Node, config: &BrokerConfig, out: &mut Diagnosis) {
+    // A broker without a factor of its own leaves it to the controllers.
+    if node.sets("default.replication.factor") {
+        let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
+        judge_minimum(("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
+    }
+    let (minimum, factor) = ("transaction.state.log.min.isr", "transaction.state.log.replication.factor");
+    let transactions = &config.transactions;
+    if node.sets(minimum) || transactions.topic_replication_factor > 1 {
+        let factor = (factor, transactions.topic_replication_factor);
+        judge_minimum((minimum, transactions.topic_insync_replicas_min), factor, out);
+    }
+    // The number of brokers is known only if no other machine can reach the controllers, and their file is among the given.
+    let cluster = || facts.nodes.iter().map(|other| &other.node).filter(|other| is_one_cluster(node, other));
+    let is_closed = node.controllers().iter().all(|address| facts.is_loopback(&address.host));
+    let brokers = cluster().filter(|other| other.broker().is_some()).count();
+    let needed = config.offsets.topic_replication_factor;
+    if is_closed
+        && cluster().any(|other| other.controller().is_some())
+        && usize::try_from(needed).is_ok_and(|needed| needed > brokers)
+    {
+        out.warning(
+            "config.too_few_brokers",
+            &format!("offsets.topic.replication.factor is {needed}, and the files describe {brokers} broker(s)"),
+            "without further brokers __consumer_offsets cannot be created, and no consumer group works",
+            &format!("start more brokers, or set offsets.topic.replication.factor and {factor} to {brokers}"),
+        );
+    }
+}
+
+fn judge_sizes(node: &Node, config: &BrokerConfig, out: &mut Diagnosis) {
+    let (topics, replication) = (node.topic_defaults(), &config.replication);
+    let batch = u64::try_from(topics.max_message_bytes).unwrap_or(0);
+    let segment = u64::try_from(topics.segment_bytes()).unwrap_or(0);
+    let exceeded = [
+        ("socket.request.max.bytes", config.network.request_bytes_max as u64, "closes its producer's connection"),
+        // The default batch exceeds the smallest segment by its header.
+        (
+            "log.segment.bytes",
+            if node.sets("message.max.bytes") { segment } else { u64::MAX },
+            "is refused with RECORD_LIST_TOO_LARGE",
+        ),
+    ];
+    for (name, limit, effect) in exceeded.into_iter().filter(|(_, limit, _)| batch > *limit) {
+        out.warning(
+            "config.message_size",
+            &format!("message.max.bytes is {batch}, and {name} is only {limit}"),
+            &format!("a batch between the two sizes {effect}"),
+            &format!("raise {name} above message.max.bytes"),
+        );
+    }
+    let fetched = u64::from(replication.fetch_response_bytes_max.min(config.network.fetch_bytes_max));
+    let (name, response) =
+        if batch > fetched { ("message.max.bytes", batch) } else { ("replica.fetch.response.max.bytes", fetched) };
+    if response >= RESPONSE_BYTES_MAX as u64 {
+        out.warning(
+            "config.response_size",
+            &format!("{name} allows responses of {}", out.bytes(response)),
+            &format!("followers refuse responses above {}, and stop replicating", out.bytes(RESPONSE_BYTES_MAX as u64)),
+            &format!("lower {name}"),
+        );
+    }
+    if u64::from(replication.fetch_bytes_min) > fetched {
+        out.warning(
+            "config.fetch_size",
+            &format!(
+                "replica.fetch.min.bytes is {}, and a response has at most {fetched}",
+                replication.fetch_bytes_min
+            ),
+            "followers wait for replica.fetch.wait.max.ms in most fetches, and acks=all waits with them",
+            "remove replica.fetch.min.bytes",
+        );
+    }
+}
+
+/// Retention removes whole segments (`broker/storage/src/log/retention.rs`).
+fn judge_retention(node: &Node, out: &mut Diagnosis) {
+    let topics = node.topic_defaults();
+    if !topics.cleanup_policy.delete {
+        return;
+    }
+    let segment = i64::from(topics.segment_bytes());
+    if (0..segment).contains(&topics.retention_bytes) {
+        out.warning(
+            "config.retention_size",
+            &format!("log.retention.bytes is {}, and log.segment.bytes is {segment}", topics.retention_bytes),
+            &format!(
+                "only whole segments are deleted, so each partition grows to more than {}",
+                out.bytes(segment.unsigned_abs())
+            ),
+            "lower log.segment.bytes to a fraction of log.retention.bytes",
+        );
+    }
+    if (0..topics.segment_ms).contains(&topics.retention_ms) {
+        let [kept, rolled] =
+            [topics.retention_ms, topics.segment_ms].map(|ms| Duration::from_millis(ms.unsigned_abs()));
+        out.note(
+            "config.retention_time",
+            &format!("retention is {}, and a segment stays open for up to {}", out.span(kept), out.span(rolled)),
+            &format!("a partition with few writes keeps records for up to {}", out.span(kept.saturating_add(rolled))),
+            "if records must be gone in time, lower log.roll.ms",
+        );
+    }
+}
+
+fn judge_timeouts(config: &BrokerConfig, out: &mut Diagnosis) {
+    let groups = &config.groups;
+    if !(groups.session_timeout_min..=groups.session_timeout_max).contains(&CLIENT_SESSION_TIMEOUT) {
+        out.warning(
+            "config.group_timeout",
+            "group.min.session.timeout.ms and group.max.session.timeout.ms exclude 45 s, the default of consumers",
+            "consumers with the default session.timeout.ms cannot join a classic group (INVALID_SESSION_TIMEOUT)",
+            "widen the range, or set session.timeout.ms in each consumer",
+        );
+    }
+    if config.transactions.timeout_max < CLIENT_TRANSACTION_TIMEOUT {
+        out.warning(
+            "config.transaction_timeout",
+            "transaction.max.timeout.ms is below 60 s, the default of producers",
+            "producers with the default transaction.timeout.ms are refused (INVALID_TRANSACTION_TIMEOUT)",
+            "raise it, or set transaction.timeout.ms in each producer",
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{BROKER, CONTROLLER, check_configs};
+
+    #[test]
+    fn contradictions_of_a_broker() {
+        for (lines, expected) in [
+            ("min.insync.replicas=2", ""),
+            ("min.insync.replicas=2\ndefault.replication.factor=3", ""),
+            ("min.insync.replicas=2\ndefault.replication.factor=1", "warning config.min_insync"),
+            ("min.insync.replicas=3\ndefault.replication.factor=3", "warning config.min_insync"),
+            ("transaction.state.log.replication.factor=1", ""),
+            ("transaction.state.log.replication.factor=2", "warning config.min_insync"),
+            ("message.max.bytes=20000000", ""),
+            ("message.max.bytes=20000000\nsocket.request.max.bytes=10000000", "warning config.message_size"),
+            ("message.max.bytes=20000000\nlog.segment.bytes=10000000", "warning config.message_size"),
+            ("log.segment.bytes=1048576", ""),
+            ("message.max.bytes=300000000\nsocket.request.max.bytes=400000000", "warning config.response_size"),
+            ("replica.fetch.response.max.bytes=300000000", ""),
+            ("replica.fetch.response.max.bytes=300000000\nfetch.max.bytes=300000000", "warning config.response_size"),
+            ("replica.fetch.min.bytes=20000000", "warning config.fetch_size"),
+            ("log.retention.bytes=1000000", "warning config.retention_size"),
+            ("log.retention.bytes=1000000\nlog.cleanup.policy=compact", ""),
+            ("log.retention.hours=1", "note config.retention_time"),
+            ("log.retention.ms=-1", ""),
+            ("group.max.session.timeout.ms=30000", "warning config.group_timeout"),
+            ("transaction.max.timeout.ms=30000", "warning config.transaction_timeout"),
+        ] {
+            check_configs(&[&format!("{BROKER}{lines}")], expected);
+        }
+        check_configs(&[&BROKER.replace("log.dirs", "#")], "warning config.default_dir");
+    }
+
+    #[test]
+    fn contradictions_of_a_controller() {
+        for (lines, expected) in [
+            ("min.insync.replicas=2", "warning config.min_insync"),
+            ("controller.quorum.voters=101@10.0.0.1:9093,102@10.0.0.2:9093", "warning config.even_quorum"),
+            ("broker.session.timeout.ms=500", "warning config.session_timeout"),
+            ("broker.session.timeout.ms=1000", ""),
+        ] {
+            check_configs(&[&format!("{CONTROLLER}{lines}")], expected);
+        }
+    }
+
+    #[test]
+    fn only_a_cluster_of_one_machine_has_a_known_number_of_brokers() {
+        let [controller, broker] = [CONTROLLER, BROKER].map(|text| text.replace("10.0.0.1", "localhost"));
+        check_configs(&[&controller, &broker], "warning config.too_few_brokers");
+        check_configs(&[&broker], "");
+        check_configs(&[CONTROLLER, BROKER], "");
+    }
+}

@@ -1,0 +1,181 @@
+//! A node's config as the node itself would load it, and the parts of it that brokers and controllers have in common.
+
+use std::path::PathBuf;
+
+use odradek_common::config::{
+    BrokerConfig, ConfigError, ConfigErrors, ConfigWarning, ControllerConfig, HostPort, LoggingConfig, Properties,
+    SecurityConfig, TopicConfig, Voter,
+};
+use odradek_common::security::{NodeKind, NodeName};
+
+/// The config file of one node.
+#[derive(Clone, Debug)]
+pub struct NodeFile {
+    pub path: PathBuf,
+    /// The node's role and its resolved properties, or the reason why the file cannot be read.
+    pub content: Result<(NodeKind, Properties), String>,
+}
+
+/// The outcome of loading a file.
+#[derive(Clone, Debug, Default)]
+pub struct LoadedFile {
+    pub path: PathBuf,
+    pub unreadable: Option<String>,
+    pub errors: Vec<ConfigError>,
+    /// Errors of secrets that come from config providers. The node's own environment may provide them.
+    pub unfilled: Vec<ConfigError>,
+    pub warnings: Vec<ConfigWarning>,
+}
+
+#[derive(Clone, Debug)]
+pub enum NodeConfig {
+    Broker(Box<BrokerConfig>),
+    Controller(Box<ControllerConfig>),
+}
+
+#[derive(Clone, Debug)]
+pub struct Node {
+    pub path: PathBuf,
+    pub properties: Properties,
+    pub config: NodeConfig,
+    /// False if the config is valid only without its secrets. Its key stores cannot be opened then.
+    pub has_secrets: bool,
+}
+
+impl NodeFile {
+    /// Returns no node for a file with errors other than those of secrets.
+    pub(crate) fn load(self) -> (LoadedFile, Option<Node>) {
+        let mut loaded = LoadedFile { path: self.path.clone(), ..LoadedFile::default() };
+        let (kind, properties) = match self.content {
+            Ok(content) => content,
+            Err(reason) => return (LoadedFile { unreadable: Some(reason), ..loaded }, None),
+        };
+        let mut result = NodeConfig::read(kind, &properties);
+        let has_secrets = result.is_ok();
+        if let Err(ConfigErrors(errors)) = result {
+            result = NodeConfig::read(kind, &properties.clone().without_need_of_secrets());
+            let is_provided = |error: &ConfigError| {
+                result.is_ok() && properties.get(&error.name).is_some_and(|entry| entry.value.contains("${"))
+            };
+            (loaded.unfilled, loaded.errors) = errors.into_iter().partition(is_provided);
+        }
+        let Ok((config, warnings)) = result else { return (loaded, None) };
+        let is_reported = |name: &String| loaded.errors.iter().chain(&loaded.unfilled).any(|error| error.name == *name);
+        loaded.warnings = warnings.into_iter().filter(|warning| !is_reported(&warning.name)).collect();
+        (loaded, Some(Node { path: self.path, properties, config, has_secrets }))
+    }
+}
+
+impl NodeConfig {
+    fn read(kind: NodeKind, properties: &Properties) -> Result<(Self, Vec<ConfigWarning>), ConfigErrors> {
+        match kind {
+            NodeKind::Broker => BrokerConfig::from_properties(properties)
+                .map(|(config, warnings)| (Self::Broker(Box::new(config)), warnings)),
+            NodeKind::Controller => ControllerConfig::from_properties(properties)
+                .map(|(config, warnings)| (Self::Controller(Box::new(config)), warnings)),
+        }
+    }
+}
+
+impl Node {
+    pub fn broker(&self) -> Option<&BrokerConfig> {
+        match &self.config {
+            NodeConfig::Broker(config) => Some(config),
+            NodeConfig::Controller(_) => None,
+        }
+    }
+
+    pub fn controller(&self) -> Option<&ControllerConfig> {
+        match &self.config {
+            NodeConfig::Broker(_) => None,
+            NodeConfig::Controller(config) => Some(config),
+        }
+    }
+
+    pub fn identity(&self) -> NodeName {
+        match &self.config {
+            NodeConfig::Broker(config) => NodeName { kind: NodeKind::Broker, id: config.node_id.0 },
+            NodeConfig::Controller(config) => NodeName { kind: NodeKind::Controller, id: config.node_id.0 },
+        }
+    }
+
+    /// As `broker 1`.
+    pub fn name(&self) -> String {
+        format!("{} {}", self.role(), self.identity().id)
+    }
+
+    pub fn role(&self) -> &'static str {
+        self.identity().kind.name()
+    }
+
+    pub fn dirs(&self) -> &[PathBuf] {
+        match &self.config {
+            NodeConfig::Broker(config) => &config.log_dirs,
+            NodeConfig::Controller(config) => std::slice::from_ref(&config.metadata_log_dir),
+        }
+    }
+
+    /// The addresses that the node binds, each with the name of its listener.
+    pub fn bound(&self) -> Vec<(&str, &HostPort)> {
+        let (listeners, metrics) = match &self.config {
+            NodeConfig::Broker(config) => (config.listeners.as_slice(), &config.metrics_listener),
+            NodeConfig::Controller(config) => (std::slice::from_ref(&config.listener), &config.metrics_listener),
+        };
+        let listeners = listeners.iter().map(|listener| (listener.name.as_str(), &listener.address));
+        listeners.chain(metrics.iter().map(|address| ("odradek.metrics.listener", address))).collect()
+    }
+
+    /// The addresses at which others look for the node, each with the name of its listener. An empty host is this machine's name.
+    pub fn advertised(&self) -> Vec<(&str, &HostPort)> {
+        match &self.config {
+            NodeConfig::Broker(config) => {
+                config.advertised_listeners.iter().map(|listener| (listener.name.as_str(), &listener.address)).collect()
+            }
+            NodeConfig::Controller(config) => {
+                let own = config.voters.iter().filter(|voter| voter.id == config.node_id.0);
+                own.map(|voter| (config.listener.name.as_str(), &voter.address)).collect()
+            }
+        }
+    }
+
+    /// Empty for a broker that names its controllers without their ids.
+    pub fn voters(&self) -> &[Voter] {
+        match &self.config {
+            NodeConfig::Broker(config) => &config.voters,
+            NodeConfig::Controller(config) => &config.voters,
+        }
+    }
+
+    pub fn controllers(&self) -> Vec<&HostPort> {
+        match &self.config {
+            NodeConfig::Broker(config) => config.controllers.iter().collect(),
+            NodeConfig::Controller(config) => config.voters.iter().map(|voter| &voter.address).collect(),
+        }
+    }
+
+    pub fn security(&self) -> &SecurityConfig {
+        match &self.config {
+            NodeConfig::Broker(config) => &config.security,
+            NodeConfig::Controller(config) => &config.security,
+        }
+    }
+
+    pub fn logging(&self) -> &LoggingConfig {
+        match &self.config {
+            NodeConfig::Broker(config) => &config.logging,
+            NodeConfig::Controller(config) => &config.logging,
+        }
+    }
+
+    pub fn topic_defaults(&self) -> &TopicConfig {
+        match &self.config {
+            NodeConfig::Broker(config) => config.topics.config(),
+            NodeConfig::Controller(config) => config.topics.config(),
+        }
+    }
+
+    /// Whether the file or the command line sets this config.
+    pub fn sets(&self, name: &str) -> bool {
+        self.properties.get(name).is_some()
+    }
+}

@@ -1,0 +1,260 @@
+//! `odradek doctor client`: follows a client from the bootstrap to every broker, its topics and its group.
+//!
+//! Every request only reads. FindCoordinator is not among them, because it creates `__consumer_offsets`; each broker is asked to
+//! describe the group instead, which only the coordinator does.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_doctor::client::{self, ClientFacts, GroupFacts, GroupState, PartitionFacts, Route, TopicFacts};
+use odradek_node::World;
+use odradek_proto::admin::ConfigResourceType;
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_wire::metadata_request::MetadataRequestTopic;
+use odradek_wire::{
+    ApiKey, ApiVersionsRequest, DescribeConfigsRequest, DescribeGroupsRequest, ListOffsetsRequest, MetadataRequest, Str,
+};
+
+use super::route::{BrokerSession, StepDeadline, follow};
+use super::{Examination, WORDING};
+use crate::args::doctor::DoctorClientArgs;
+use crate::commands::{Context, denials};
+use crate::credentials::ClientSettings;
+use crate::error::{CliError, Exit};
+use crate::kafka::BrokerConnection;
+use crate::output::counted;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// The timestamp of ListOffsets for the first offset, which a new leader knows at once.
+const EARLIEST: i64 = -2;
+/// The authorized operations of a response that does not report them.
+const NOT_REPORTED: i32 = i32::MIN;
+
+pub async fn examine(context: &Context, args: &DoctorClientArgs) -> Result<Examination, CliError> {
+    // A timeout of centuries would overflow the clock.
+    let deadline = StepDeadline(context.world.instant() + context.global.timeout.min(Duration::from_secs(86_400)));
+    let context = context.clone().with_credentials().await?;
+    let (world, settings) = (&context.world, context.client_settings());
+    let mut facts = ClientFacts {
+        protocol: settings.map_or("PLAINTEXT", ClientSettings::protocol),
+        settings: settings.map(|settings| settings.path.display().to_string()),
+        grant: denials::command(&context, "").trim_end().to_owned(),
+        ..Default::default()
+    };
+    let phase = deadline.part(world, 50);
+    let routes = join_all(context.bootstrap()?.into_iter().map(|address| follow(world, address, phase))).await;
+    let (routes, sessions): (Vec<_>, Vec<_>) = routes.into_iter().unzip();
+    facts.bootstrap = routes;
+    if let Some(entry) = sessions.into_iter().flatten().next() {
+        let phase = deadline.part(world, if args.topic.is_empty() && args.group.is_none() { 100 } else { 75 });
+        let brokers = follow_advertised(world, &entry, phase, &mut facts).await;
+        let mut probe = ClusterProbe { world, entry: entry.connection, brokers, deadline };
+        for topic in &args.topic {
+            facts.topics.push(probe.topic(topic).await);
+        }
+        if let Some(name) = &args.group {
+            facts.group = Some(GroupFacts { name: name.clone(), state: probe.group(name).await });
+        }
+    }
+    let diagnosis = client::judge(&facts, WORDING);
+    let summary = match client::failed_step(&diagnosis) {
+        Some(step) => format!("a client fails at {step}"),
+        None => {
+            let (brokers, cluster) = (counted(facts.advertised.len(), "broker"), facts.cluster_id().unwrap_or("-"));
+            format!("a client reaches {brokers} of the cluster {cluster} by {}", facts.protocol)
+        }
+    };
+    Ok(Examination {
+        diagnosis,
+        summary,
+        failure: if facts.is_unreachable() { Exit::Unreachable } else { Exit::Failed },
+    })
+}
+
+/// Fills `facts.advertised`, and returns the connections that lead to the right brokers.
+async fn follow_advertised(
+    world: &World,
+    entry: &BrokerSession,
+    deadline: StepDeadline,
+    facts: &mut ClientFacts,
+) -> Vec<(i32, BrokerConnection)> {
+    let mut listed: Vec<_> = entry.metadata.brokers.iter().collect();
+    listed.sort_by_key(|broker| broker.node_id);
+    let ids: Vec<i32> = listed.iter().map(|broker| broker.node_id).collect();
+    let ids = &ids;
+    let each = listed.into_iter().map(|broker| async move {
+        let address = HostPort { host: broker.host.to_string(), port: u16::try_from(broker.port).unwrap_or(0) };
+        let (mut route, mut session): (Route, _) = follow(world, address, deadline.part(world, 85)).await;
+        if let (Some(Ok(responder)), Some(session)) = (&mut route.session, &mut session)
+            && session.metadata.cluster_id == entry.metadata.cluster_id
+        {
+            responder.node_id = responding_id(world, session, broker.node_id, ids, deadline).await;
+        }
+        ((broker.node_id, route), session.map(|session| (broker.node_id, session.connection)))
+    });
+    let (routes, connections): (Vec<_>, Vec<_>) = join_all(each).await.into_iter().unzip();
+    facts.advertised = routes;
+    connections.into_iter().flatten().filter(|(id, _)| facts.reaches(*id)).collect()
+}
+
+/// The id of the broker behind a connection. No response contains it, but a broker refuses requests that name another.
+async fn responding_id(
+    world: &World,
+    session: &mut BrokerSession,
+    expected: i32,
+    ids: &[i32],
+    deadline: StepDeadline,
+) -> Option<i32> {
+    let BrokerSession { connection, metadata } = session;
+    // Version 5 names the addressee (KIP-1242), and needs no permission.
+    if connection.version(ApiKey::ApiVersions, 5, 5).is_err() {
+        return Some(own_config(world, connection, ids, "node.id", deadline).await?.0);
+    }
+    for node_id in std::iter::once(expected).chain(ids.iter().copied().filter(|id| *id != expected)) {
+        let request = ApiVersionsRequest {
+            client_software_name: Str::from_static("odradek-cli"),
+            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
+            cluster_id: metadata.cluster_id.clone(),
+            node_id,
+            ..Default::default()
+        };
+        let response = connection.call(world, deadline.share(world, 100), 5, 5, &request).await.ok()?;
+        match ErrorCode::from_code(response.error_code) {
+            ErrorCode::None => return Some(node_id),
+            ErrorCode::RebootstrapRequired => {}
+            _ => return None,
+        }
+    }
+    None
+}
+
+/// The id of the connected broker, and its value of a config. It describes itself and refuses the other ids.
+async fn own_config(
+    world: &World,
+    connection: &mut BrokerConnection,
+    ids: &[i32],
+    name: &'static str,
+    deadline: StepDeadline,
+) -> Option<(i32, Option<Str>)> {
+    let resources = ids.iter().map(|id| DescribeConfigsResource {
+        resource_type: ConfigResourceType::Broker as i8,
+        resource_name: id.to_string().into(),
+        configuration_keys: Some(vec![Str::from_static(name)]),
+        ..Default::default()
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    let results = connection.call(world, deadline.share(world, 100), 1, 4, &request).await.ok()?.results;
+    let own = results.into_iter().find(|result| result.error_code == 0)?;
+    Some((own.resource_name.parse().ok()?, own.configs.into_iter().next().and_then(|config| config.value)))
+}
+
+/// The connections for the last steps.
+struct ClusterProbe<'a> {
+    world: &'a World,
+    entry: BrokerConnection,
+    brokers: Vec<(i32, BrokerConnection)>,
+    deadline: StepDeadline,
+}
+
+impl ClusterProbe<'_> {
+    async fn describe(&mut self, name: &str) -> TopicFacts {
+        let request = MetadataRequest {
+            topics: Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]),
+            allow_auto_topic_creation: false,
+            include_topic_authorized_operations: self.entry.version(ApiKey::Metadata, 8, 12).is_ok(),
+            ..Default::default()
+        };
+        let response = self.entry.call(self.world, self.deadline.share(self.world, 50), 4, 12, &request).await;
+        let topic = response.map_err(|error| error.to_string());
+        let topic =
+            topic.and_then(|response| response.topics.into_iter().next().ok_or("it lacks the topic".to_owned()));
+        let partitions = topic.iter().flat_map(|topic| &topic.partitions).map(|partition| PartitionFacts {
+            index: partition.partition_index,
+            leader: Some(partition.leader_id).filter(|id| *id >= 0),
+            error: ErrorCode::from_code(partition.error_code),
+        });
+        TopicFacts {
+            name: name.to_owned(),
+            partitions: partitions.collect(),
+            operations: topic
+                .as_ref()
+                .ok()
+                .map(|topic| topic.topic_authorized_operations)
+                .filter(|bits| *bits != NOT_REPORTED),
+            outcome: topic.map(|topic| ErrorCode::from_code(topic.error_code)),
+        }
+    }
+
+    /// Describes a topic, and asks each leader for the first offsets of its partitions.
+    async fn topic(&mut self, name: &str) -> TopicFacts {
+        let mut topic = self.describe(name).await;
+        let (world, limit, partitions) = (self.world, self.deadline.share(self.world, 50), &topic.partitions);
+        let asked = self.brokers.iter_mut().map(|(id, connection)| async move {
+            let led: Vec<i32> = partitions.iter().filter(|one| one.leader == Some(*id)).map(|one| one.index).collect();
+            if led.is_empty() {
+                return Vec::new();
+            }
+            let partition = |index: &i32| ListOffsetsPartition {
+                partition_index: *index,
+                timestamp: EARLIEST,
+                ..Default::default()
+            };
+            let topic = ListOffsetsTopic {
+                name: name.into(),
+                partitions: led.iter().map(partition).collect(),
+                ..Default::default()
+            };
+            let request = ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
+            match connection.call(world, limit, 1, 7, &request).await {
+                Ok(response) => {
+                    let answers = response.topics.into_iter().flat_map(|topic| topic.partitions);
+                    answers.map(|answer| (answer.partition_index, ErrorCode::from_code(answer.error_code))).collect()
+                }
+                Err(_) => led.into_iter().map(|index| (index, ErrorCode::RequestTimedOut)).collect(),
+            }
+        });
+        let errors: HashMap<i32, ErrorCode> = join_all(asked).await.into_iter().flatten().collect();
+        for partition in &mut topic.partitions {
+            partition.error = errors.get(&partition.index).copied().unwrap_or(partition.error);
+        }
+        topic
+    }
+
+    async fn group(&mut self, name: &str) -> GroupState {
+        let (world, limit) = (self.world, self.deadline.share(self.world, 50));
+        let asked = self.brokers.iter_mut().map(|(id, connection)| async move {
+            let request = DescribeGroupsRequest {
+                groups: vec![name.into()],
+                include_authorized_operations: true,
+                ..Default::default()
+            };
+            // From version 6 on, a group that does not exist yet is an error without permissions.
+            let group = connection.call(world, limit, 3, 5, &request).await.ok()?.groups.into_iter().next()?;
+            match ErrorCode::from_code(group.error_code) {
+                ErrorCode::GroupAuthorizationFailed => Some(GroupState::Denied),
+                ErrorCode::None | ErrorCode::CoordinatorLoadInProgress | ErrorCode::GroupIdNotFound => {
+                    let operations = Some(group.authorized_operations).filter(|bits| *bits != NOT_REPORTED);
+                    Some(GroupState::Coordinated { broker: *id, operations })
+                }
+                _ => None,
+            }
+        });
+        if let Some(state) = join_all(asked).await.into_iter().flatten().next() {
+            return state;
+        }
+        match self.describe(OFFSETS_TOPIC).await.outcome {
+            Ok(ErrorCode::None) => GroupState::NoCoordinator,
+            Ok(ErrorCode::UnknownTopicOrPartition) => {
+                let ids: Vec<i32> = self.brokers.iter().map(|(id, _)| *id).collect();
+                let config =
+                    own_config(world, &mut self.entry, &ids, "offsets.topic.replication.factor", self.deadline).await;
+                GroupState::NoOffsetsTopic { replication_factor: config.and_then(|(_, value)| value?.parse().ok()) }
+            }
+            _ => GroupState::Unknown,
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Takes a client's steps to one address, each by itself: lookup, a connection to each of its addresses, and a session.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_doctor::Lookup;
+use odradek_doctor::client::{ConnectOutcome, Responder, Route, SessionFailure};
+use odradek_node::World;
+use odradek_node::security::sasl::{DialRefusal, RefusalKind};
+use odradek_node::world::process::on_own_thread;
+use odradek_node::world::{BoxFuture, Listener, Net, Socket};
+use odradek_wire::{ApiKey, MetadataRequest, MetadataResponse};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::cluster::identity::{NodeRole, identify, wrong_protocol};
+use crate::kafka::BrokerConnection;
+
+/// Long enough for the kernel to repeat a lost attempt once.
+const CONNECT_MAX: Duration = Duration::from_secs(3);
+/// The addresses of one name that are tried.
+const ADDRESSES_MAX: usize = 16;
+
+/// The end of a group of steps.
+#[derive(Clone, Copy)]
+pub struct StepDeadline(pub Instant);
+
+impl StepDeadline {
+    /// A part of the remaining time, so that a step that hangs leaves time for the next.
+    pub fn share(self, world: &World, percent: u32) -> Duration {
+        self.0.saturating_since(world.instant()) / 100 * percent
+    }
+
+    pub fn part(self, world: &World, percent: u32) -> Self {
+        Self(world.instant() + self.share(world, percent))
+    }
+}
+
+/// A connection to a broker, with the broker's first Metadata.
+pub struct BrokerSession {
+    pub connection: BrokerConnection,
+    pub metadata: MetadataResponse,
+}
+
+pub async fn follow(world: &World, address: HostPort, deadline: StepDeadline) -> (Route, Option<BrokerSession>) {
+    let (host, limit) = (address.host.clone(), deadline.share(world, 85));
+    let lookup = world.timeout(limit, on_own_thread(move |_| Ok(odradek_doctor::look_up(&host)))).await;
+    let lookup = match lookup {
+        Ok(Ok(lookup)) => lookup,
+        Ok(Err(error)) => Lookup { outcome: Some(Err(error.to_string())), time: Duration::ZERO },
+        Err(_) => Lookup { outcome: None, time: limit },
+    };
+    let limit = deadline.share(world, 50).min(CONNECT_MAX);
+    let attempts = lookup.addresses().iter().take(ADDRESSES_MAX).map(|ip| connect(world, *ip, address.port, limit));
+    let connections = join_all(attempts).await;
+    let mut route = Route { address, lookup, connections, session: None };
+    let Some(ip) = route.connected() else { return (route, None) };
+    let net =
+        Arc::new(PinnedNet { inner: world.net.clone(), host: route.address.host.clone(), address: ip.to_string() });
+    let world = World { net, ..world.clone() };
+    match open(&world, &route.address, deadline).await {
+        Ok(session) => {
+            let cluster_id = session.metadata.cluster_id.as_ref().map(ToString::to_string);
+            (Route { session: Some(Ok(Responder { cluster_id, node_id: None })), ..route }, Some(session))
+        }
+        Err(failure) => {
+            route.session = Some(Err(explain(&world, &route.address, failure, deadline).await));
+            (route, None)
+        }
+    }
+}
+
+async fn connect(world: &World, ip: IpAddr, port: u16, limit: Duration) -> (IpAddr, ConnectOutcome) {
+    let outcome = match world.timeout(limit, world.net.connect(&ip.to_string(), port)).await {
+        Ok(Ok(_)) => ConnectOutcome::Connected,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => ConnectOutcome::Refused,
+        Ok(Err(error)) => ConnectOutcome::Failed(error.to_string()),
+        Err(_) => ConnectOutcome::Silent(limit),
+    };
+    (ip, outcome)
+}
+
+async fn open(world: &World, address: &HostPort, deadline: StepDeadline) -> Result<BrokerSession, SessionFailure> {
+    let opened = world.timeout(deadline.share(world, 60), BrokerConnection::open(world, address)).await;
+    let opened = opened.unwrap_or_else(|elapsed| Err(elapsed.into()));
+    let mut connection = opened.map_err(|error| failure(&error, SessionFailure::ApiVersions))?;
+    if !connection.serves(ApiKey::Metadata) {
+        return Err(SessionFailure::Controller);
+    }
+    let request = MetadataRequest { topics: Some(Vec::new()), allow_auto_topic_creation: false, ..Default::default() };
+    let metadata = connection.call(world, deadline.share(world, 60), 4, 12, &request).await;
+    Ok(BrokerSession { metadata: metadata.map_err(|error| failure(&error, SessionFailure::Metadata))?, connection })
+}
+
+fn failure(error: &io::Error, of_step: fn(String) -> SessionFailure) -> SessionFailure {
+    match DialRefusal::of(error).cloned() {
+        Some(DialRefusal { kind: RefusalKind::Protocol, message }) => SessionFailure::Protocol(message),
+        Some(DialRefusal { kind: RefusalKind::Certificate, message }) => SessionFailure::Certificate(message),
+        Some(DialRefusal { kind: RefusalKind::Login, message }) => SessionFailure::Login(message),
+        None => of_step(match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset => "the connection is closed".to_owned(),
+            io::ErrorKind::TimedOut => "the time is up".to_owned(),
+            _ => error.to_string(),
+        }),
+    }
+}
+
+/// Looks for the cause of a failure that states none: another kind of port, or another security protocol.
+async fn explain(world: &World, address: &HostPort, failure: SessionFailure, deadline: StepDeadline) -> SessionFailure {
+    let (limit, addresses) = (deadline.share(world, 100), std::slice::from_ref(address));
+    let service =
+        async { world.timeout(limit, other_service(world, address)).await.ok()?.map(SessionFailure::OtherService) };
+    let protocol = async {
+        let refusal = world.timeout(limit, Box::pin(wrong_protocol(world, addresses))).await.ok()??;
+        let message = refusal.message.strip_prefix(&format!("{address}: ")).unwrap_or(&refusal.message);
+        Some(SessionFailure::Protocol(message.to_owned()))
+    };
+    // A controller of an older release responds only to gRPC.
+    let controller = async {
+        let nodes =
+            world.timeout(limit, Box::pin(identify(world, NodeRole::Controller, addresses, limit))).await.ok()?;
+        (!nodes.is_empty()).then_some(SessionFailure::Controller)
+    };
+    let cause = match failure {
+        SessionFailure::Protocol(_) => service.await,
+        SessionFailure::Metadata(_) => protocol.await,
+        SessionFailure::ApiVersions(_) => {
+            let (service, controller, protocol) = tokio::join!(service, controller, protocol);
+            service.or(controller).or(protocol)
+        }
+        _ => None,
+    };
+    cause.unwrap_or(failure)
+}
+
+/// Sends a request of HTTP without any credentials, and recognises the start of the response.
+async fn other_service(world: &World, address: &HostPort) -> Option<&'static str> {
+    let mut socket = world.net.connect(&address.host, address.port).await.ok()?;
+    socket.write_all(b"HEAD / HTTP/1.0\r\n\r\n").await.ok()?;
+    let mut start = [0; 4];
+    socket.read_exact(&mut start).await.ok()?;
+    match &start {
+        b"HTTP" => Some("an HTTP server, such as a metrics listener or a console,"),
+        b"SSH-" => Some("an SSH server"),
+        _ => None,
+    }
+}
+
+/// Connects to the address that was found for a host. TLS still checks the name, and no step waits for the resolver again.
+struct PinnedNet {
+    inner: Arc<dyn Net>,
+    host: String,
+    address: String,
+}
+
+impl Net for PinnedNet {
+    fn bind(&self, host: &str, port: u16) -> BoxFuture<io::Result<Box<dyn Listener>>> {
+        self.inner.bind(host, port)
+    }
+
+    fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
+        self.inner.connect(if host == self.host { &self.address } else { host }, port)
+    }
+}
