@@ -41,20 +41,14 @@ pub fn is_own(address: IpAddr) -> bool {
 /// Leaves out a listener whose host has no address.
 pub fn read_ports(node: &Node, lookups: &BTreeMap<String, Lookup>) -> Vec<PortFacts> {
     let each = node.bound().into_iter().filter_map(|(listener, address)| {
-        let addresses = match address.host.as_str() {
-            "" if bind((Ipv6Addr::UNSPECIFIED, 0).into()).is_ok() => &[IpAddr::V6(Ipv6Addr::UNSPECIFIED)],
-            "" => &[IpAddr::V4(Ipv4Addr::UNSPECIFIED)],
-            host => lookups.get(host)?.addresses(),
+        let mut addresses = match address.host.as_str() {
+            "" => vec![Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()],
+            host => lookups.get(host)?.addresses().to_vec(),
         };
-        let states: Vec<_> = addresses.iter().map(|one| state(SocketAddr::new(*one, address.port))).collect();
-        // A node needs one address of the host, but clients would reach another listener at the others.
-        let rank = |state: &PortState| match state {
-            PortState::Listening(_) => 0,
-            PortState::Free => 1,
-            PortState::HeldByConnection | PortState::Privileged => 2,
-            PortState::NotOfThisMachine | PortState::Failed(_) => 3,
-        };
-        let state = states.into_iter().min_by_key(rank)?;
+        // As a node: the IPv4 addresses of a name come first, and one that this machine lacks is skipped.
+        addresses.sort_by_key(|one| one.is_ipv6() && !address.host.is_empty());
+        let states = addresses.iter().map(|one| state(SocketAddr::new(*one, address.port)));
+        let state = states.min_by_key(|state| matches!(state, PortState::NotOfThisMachine | PortState::Failed(_)))?;
         Some(PortFacts { listener: listener.to_owned(), host: address.host.clone(), port: address.port, state })
     });
     each.collect()
