@@ -1,1 +1,151 @@
-//! `deploy/hosts`, on machines that are network namespaces with an `sshd`.
+//! `deploy/hosts`, on machines that are network namespaces with an `sshd`. `hosts/lab` builds them.
+
+use std::env;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use odradek_tests::cluster::{Permit, bin_dir, repository};
+use odradek_tests::install::tool;
+use odradek_tests::process::{run, run_ok};
+use odradek_tests::{is_long, skip};
+
+use crate::guide::{GuidePage, GuideReader, reader_bash};
+
+/// For one command of the page, or one whole trouble.
+const LIMIT: Duration = Duration::from_secs(600);
+
+fn helper(name: &str) -> PathBuf {
+    repository().join("tests/cases/installed/hosts").join(name)
+}
+
+fn succeeds(program: &str, arguments: &[&str]) -> bool {
+    let mut command = Command::new(program);
+    command.args(arguments);
+    run(command, LIMIT).is_ok_and(|ended| ended.status.success())
+}
+
+fn has_python() -> bool {
+    let has_python = succeeds("python3", &["--version"]);
+    if !has_python {
+        skip("python3 is not installed: deploy/hosts is not tested");
+    }
+    has_python
+}
+
+/// The operator's shell among five machines.
+struct Lab {
+    // The machines end before their files are deleted.
+    shell: GuideReader,
+    dir: tempfile::TempDir,
+    _permit: Permit,
+}
+
+impl Lab {
+    /// `None` has logged the skip.
+    fn enter(further_tools: &[&str]) -> anyhow::Result<Option<Self>> {
+        if !succeeds("unshare", &["--mount", "--net", "--pid", "--fork", "--mount-proc", "true"]) {
+            skip("no privilege to create namespaces (it takes root): deploy/hosts is not tested on machines");
+            return Ok(None);
+        }
+        let names = ["sshd", "ssh", "ssh-keygen", "ip"].iter().chain(further_tools);
+        let tools: Option<Vec<PathBuf>> = names.copied().map(tool).collect();
+        let Some(tools) = tools.filter(|_| has_python()) else { return Ok(None) };
+        let mut path: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
+        path.extend(tools.iter().filter_map(|tool| tool.parent()).map(Path::to_owned));
+        let (permit, dir) = (Permit::take(), tempfile::Builder::new().prefix("odradek-hosts-").tempdir()?);
+        let words = [helper("lab"), "enter".into(), dir.path().to_owned(), bin_dir().canonicalize()?];
+        let words = words.map(|word| word.display().to_string());
+        let mut bash = reader_bash(&words.each_ref().map(String::as_str));
+        bash.current_dir(dir.path()).env("PATH", env::join_paths(path)?).env("REPOSITORY", repository());
+        let mut shell = GuideReader::start(bash)?;
+        shell.set_limit(LIMIT);
+        Ok(Some(Self { shell, dir, _permit: permit }))
+    }
+}
+
+impl Drop for Lab {
+    /// The processes of a killed namespace may still write while its directory is deleted.
+    fn drop(&mut self) {
+        let _ = self.shell.run("lab power-off-all");
+    }
+}
+
+#[test]
+fn inventories_are_read_and_nodes_are_placed() -> anyhow::Result<()> {
+    if has_python() {
+        let mut command = Command::new("python3");
+        command.arg("-B").arg(helper("hosts_decisions.py"));
+        run_ok(command, LIMIT)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn one_machine_fails_one_joins_and_one_retires_as_the_page_shows() -> anyhow::Result<()> {
+    let Some(mut lab) = Lab::enter(&[])? else { return Ok(()) };
+    let (page, shell) = (GuidePage::read("machines.md")?, &mut lab.shell);
+    shell.run(
+        r#"deploy/hosts() { lab twice "$REPOSITORY/deploy/hosts" "$@"; }
+        ARCHIVE=first.tar.gz NEW_ARCHIVE=second.tar.gz
+        lab archive $ARCHIVE first && lab archive $NEW_ARCHIVE second"#,
+    )?;
+    if is_long() {
+        std::fs::rename(super::packages::package("tar", lab.dir.path()), lab.dir.path().join("first.tar.gz"))?;
+    }
+    shell.follow(&page.section("Create the cluster")?)?;
+    // A cut link is noticed only after the brokers' session timeout.
+    shell.run(&format!("lab write orders && lab power-off node4 {}", if is_long() { "silently" } else { "" }))?;
+    shell.follow(&page.section("A machine fails")?)?;
+    shell.run("lab await-writes && lab power-on node4")?;
+    for section in ["The machine returns", "A machine joins", "A machine retires", "Upgrade, or change a config"] {
+        shell.follow(&page.section(section)?)?;
+        shell.run("lab await-writes")?;
+    }
+    shell.run("lab check-writes orders")?;
+    shell.follow(&page.section("Stop")?)?;
+    let left = shell.run("grep -hs '^odradek' /proc/[0-9]*/comm || true")?;
+    anyhow::ensure!(left.is_empty(), "these still run:\n{left}");
+    Ok(())
+}
+
+/// Runs one test of `hosts/hosts_troubles.py`, in long runs only.
+fn trouble(name: &str, further_tools: &[&str]) -> anyhow::Result<()> {
+    if is_long()
+        && let Some(mut lab) = Lab::enter(further_tools)?
+    {
+        let script = "\"$REPOSITORY/tests/cases/installed/hosts/hosts_troubles.py\"";
+        lab.shell.run(&format!("python3 -B {script} TroubleTest.test_{name}"))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn mistakes_and_a_second_operator_create_no_second_cluster() -> anyhow::Result<()> {
+    trouble("first_start", &[])
+}
+
+#[test]
+fn lost_disks_are_formatted_only_on_request() -> anyhow::Result<()> {
+    trouble("lost_disks", &[])
+}
+
+#[test]
+fn a_dead_machine_retires_and_its_id_stays_unused() -> anyhow::Result<()> {
+    trouble("retirements", &[])
+}
+
+#[test]
+fn a_roll_refuses_stops_and_resumes() -> anyhow::Result<()> {
+    trouble("rolls", &[])
+}
+
+#[test]
+fn a_secure_cluster_runs_with_odd_names() -> anyhow::Result<()> {
+    trouble("secure_cluster_with_odd_names", &[])
+}
+
+#[test]
+fn nodes_become_units_where_systemd_runs() -> anyhow::Result<()> {
+    trouble("systemd_units", &["systemd-analyze"])
+}
