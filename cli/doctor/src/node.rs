@@ -125,6 +125,20 @@ impl Node {
         listeners.chain(metrics.iter().map(|address| ("odradek.metrics.listener", address))).collect()
     }
 
+    /// As [`Self::bound`], with the hosts that the kernel gets: `0.0.0.0` usually stands for both families.
+    pub fn sockets(&self) -> Vec<(&str, HostPort)> {
+        let listeners = self.broker().map_or(&[][..], |config| &config.listeners);
+        let own = self.controller().map(|config| &config.listener);
+        let socket = |name: &str| {
+            let listener = listeners.iter().chain(own).find(|listener| listener.name == name)?;
+            Some(listener.bind_address(listeners))
+        };
+        self.bound()
+            .into_iter()
+            .map(|(name, address)| (name, socket(name).unwrap_or_else(|| address.clone())))
+            .collect()
+    }
+
     /// The addresses at which others look for the node, each with the name of its listener. An empty host is this machine's name.
     pub fn advertised(&self) -> Vec<(&str, &HostPort)> {
         match &self.config {

@@ -40,16 +40,17 @@ pub fn is_own(address: IpAddr) -> bool {
 
 /// Leaves out a listener whose host has no address.
 pub fn read_ports(node: &Node, lookups: &BTreeMap<String, Lookup>) -> Vec<PortFacts> {
-    let each = node.bound().into_iter().filter_map(|(listener, address)| {
+    let each = node.sockets().into_iter().filter_map(|(listener, address)| {
         let mut addresses = match address.host.as_str() {
             "" => vec![Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()],
+            "0.0.0.0" => vec![Ipv4Addr::UNSPECIFIED.into()],
             host => lookups.get(host)?.addresses().to_vec(),
         };
         // As a node: the IPv4 addresses of a name come first, and one that this machine lacks is skipped.
         addresses.sort_by_key(|one| one.is_ipv6() && !address.host.is_empty());
         let states = addresses.iter().map(|one| state(SocketAddr::new(*one, address.port)));
         let state = states.min_by_key(|state| matches!(state, PortState::NotOfThisMachine | PortState::Failed(_)))?;
-        Some(PortFacts { listener: listener.to_owned(), host: address.host.clone(), port: address.port, state })
+        Some(PortFacts { listener: listener.to_owned(), host: address.host, port: address.port, state })
     });
     each.collect()
 }

@@ -1,5 +1,7 @@
 //! Findings about the ports that a node binds. `common/node/src/world/ports.rs` has the behaviour of a node.
 
+use std::net::{IpAddr, Ipv6Addr};
+
 use super::cannot_start;
 use crate::diagnosis::Diagnosis;
 use crate::facts::{Facts, Holder, NodeFacts, PortFacts, PortState, RunningNode};
@@ -30,10 +32,17 @@ pub fn judge(facts: &Facts, node: &NodeFacts, earlier: &[NodeFacts], out: &mut D
 }
 
 fn overlap(facts: &Facts, one: &PortFacts, other: &PortFacts) -> bool {
-    let addresses = |port: &PortFacts| facts.lookups.get(&port.host).map(|found| found.addresses()).unwrap_or_default();
-    let is_wildcard =
-        |port: &PortFacts| port.host.is_empty() || addresses(port).iter().any(|address| address.is_unspecified());
-    let shares = is_wildcard(one) || is_wildcard(other) || addresses(one).first() == addresses(other).first();
+    let address = |port: &PortFacts| match port.host.as_str() {
+        "" => Some(IpAddr::V6(Ipv6Addr::UNSPECIFIED)),
+        host => host
+            .parse()
+            .ok()
+            .or_else(|| facts.lookups.get(host)?.addresses().iter().copied().min_by_key(IpAddr::is_ipv6)),
+    };
+    // The wildcard of IPv6 includes IPv4, and not the reverse.
+    let covers =
+        |wide: IpAddr, narrow: IpAddr| wide == narrow || wide.is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
+    let shares = address(one).zip(address(other)).is_some_and(|(one, other)| covers(one, other) || covers(other, one));
     one.port != 0 && one.port == other.port && shares
 }
 
@@ -142,6 +151,9 @@ mod tests {
         check(&at(39092), |facts| facts.machine.kernel.reserved_ports.push(39000..=39100), "");
         check_configs(&[&format!("{BROKER}odradek.metrics.listener=:9092")], "error port.twice");
         check_configs(&[&format!("{BROKER}odradek.metrics.listener=localhost:9092")], "");
+        let families = "listeners=PLAINTEXT://0.0.0.0:9092,SIX://[::1]:9092\nadvertised.listeners=PLAINTEXT://here:9092\n\
+            listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SIX:PLAINTEXT";
+        check_configs(&[&format!("{BROKER}{families}")], "");
         check_configs(&[BROKER, &format!("{SECOND_BROKER}odradek.metrics.listener=10.0.0.1:9092")], "error port.twice");
     }
 }

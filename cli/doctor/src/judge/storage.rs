@@ -224,6 +224,11 @@ fn judge_mount(path: &Path, Mount { kind, options, .. }: &Mount, out: &mut Diagn
     if let Some((effect, remedy)) = unfit {
         out.warning("storage.file_system", &format!("{} is on {kind}", path.display()), effect, remedy);
     }
+    if kind == "zfs" {
+        let effect = "a broker takes all data for cached, so a consumer of old records delays its other clients";
+        let remedy = "if consumers often read old records, use ext4 or XFS";
+        out.note("storage.file_system", &format!("{} is on ZFS", path.display()), effect, remedy);
+    }
     for option in options {
         let effect = match option.as_str() {
             "nobarrier" | "barrier=0" | "volatile" | "fsync=volatile" => {
@@ -364,6 +369,7 @@ mod tests {
             ("tmpfs", "rw", "warning storage.file_system"),
             ("overlay", "rw", "warning storage.file_system"),
             ("fuse.s3fs", "rw", "warning storage.file_system"),
+            ("zfs", "rw", "note storage.file_system"),
             ("vfat", "rw", "warning storage.file_system"),
             ("nfs4", "soft", "warning storage.file_system, warning storage.mount_option"),
         ] {

@@ -101,9 +101,9 @@ fn sound_node(node: Node) -> NodeFacts {
         let (real_path, device, meta) = (path.clone(), path.display().to_string(), Some(Ok(meta.clone())));
         (path.clone(), Ok(DirFacts { real_path, device, meta, exists: true, ..Default::default() }))
     });
-    let ports = node.bound().into_iter().map(|(listener, address)| PortFacts {
+    let ports = node.sockets().into_iter().map(|(listener, address)| PortFacts {
         listener: listener.into(),
-        host: address.host.clone(),
+        host: address.host,
         port: address.port,
         state: PortState::Free,
     });

@@ -137,7 +137,11 @@ fn the_guide_runs_as_printed() -> anyhow::Result<()> {
     // The page leaves a healthy cluster. Its listener has no host, so it serves both addresses of a name.
     machine.examine("odradek doctor client -b both:9092 --timeout 60")?.errors(&[]);
     machine.shell.run("kill -9 $!; wait $! || true")?;
-    machine.shell.run("odradek-broker --config broker.properties --set listeners=PLAINTEXT://0.0.0.0:9092 --set advertised.listeners=PLAINTEXT://localhost:9092 2> log &")?;
+    let listeners = "listeners=PLAINTEXT://10.9.0.1:9092,LOCAL://127.0.0.1:9094 \
+        advertised.listeners=PLAINTEXT://localhost:9094,LOCAL://localhost:9094 \
+        listener.security.protocol.map=PLAINTEXT:PLAINTEXT,LOCAL:PLAINTEXT";
+    machine.shell.run(&format!("printf '%s\\n' {listeners} >> broker.properties"))?;
+    machine.shell.run("odradek-broker --config broker.properties 2> broker.log &")?;
     machine.shell.run("until odradek -b kafka1:9092 broker ls | grep localhost; do sleep 0.05; done")?;
     let local = machine.examine("odradek doctor client -b kafka1:9092 --timeout 60")?;
     local.errors(&[]).finds("client.loopback", "works only because");
