@@ -28,6 +28,8 @@ use std::time::Duration;
 use anyhow::{Context as _, anyhow};
 use odradek_cli::commands::Context;
 use odradek_cli::error::CliError;
+use odradek_node::metrics::Readiness;
+use odradek_node::world::process::service;
 use odradek_node::world::{LogFile, LogFileLimits, Output};
 use odradek_node::{program, telemetry, version};
 use tracing::Level;
@@ -139,7 +141,10 @@ async fn serve(args: ConsoleArgs, context: Context, dir: &Path) -> anyhow::Resul
         );
     }
     let logins = needs_login.then(|| login::Logins::start(&console));
-    WebServer::new(console.clone(), AccessPolicy::new(&args.web)?, logins, pages::routes()).serve(listener, tls).await;
+    let server = WebServer::new(console.clone(), AccessPolicy::new(&args.web)?, logins, pages::routes());
+    service::start(Duration::ZERO).context("cannot start the thread that notifies the service manager")?;
+    service::on_started(move || Readiness::Ready(format!("the console is at {home}")));
+    server.serve(listener, tls).await;
     console.history.close().await;
     console.await_tasks().await;
     tracing::info!(event = "console.stopped", "the console has stopped");
