@@ -6,6 +6,7 @@ import email.utils
 import hashlib
 import io
 import shutil
+import time
 from pathlib import Path, PurePosixPath
 
 from .archive import File, compressed, gzipped, tree, write_tar
@@ -30,7 +31,7 @@ event streaming servers for the Apache Kafka protocol
 
 COPYRIGHT = """\
 Odradek
-Copyright the authors of Odradek.
+Copyright {year} the authors of Odradek.
 
 Licensed under the Apache License, Version 2.0. On Debian systems its text is
 in /usr/share/common-licenses/Apache-2.0.
@@ -69,7 +70,7 @@ def contents(release: Release) -> list[File]:
             for path, text in completions
         ),
         File("usr/share/lintian/overrides/odradek", SOURCES / "lintian-overrides"),
-        File(f"{DOCS}/copyright", COPYRIGHT.encode()),
+        File(f"{DOCS}/copyright", COPYRIGHT.format(year=time.gmtime(release.epoch).tm_year).encode()),
         File(f"{DOCS}/THIRD-PARTY-NOTICES.gz", gzipped(release.notices())),
         File(f"{DOCS}/changelog.gz", gzipped(changelog(release).encode())),
         *(File(f"{DOCS}/{name}", root / name) for name in ("README.md", "CHANGELOG.md")),

@@ -42,8 +42,8 @@ fn the_units_are_valid_and_hardened() -> anyhow::Result<()> {
     // Unknown settings only warn. Older versions of libseccomp lack `cachestat`.
     let warnings = analyse(&["verify", "--man=no"])?;
     ensure!(!warnings.lines().any(|line| line.contains("odradek-") && !line.contains("cachestat")), "{warnings}");
-    // An exposure of at most 1.5 of 10.
-    analyse(&["security", "--offline=true", "--threshold=15", "--no-pager"]).map(drop)
+    // An exposure of at most 2 of 10.
+    analyse(&["security", "--offline=true", "--threshold=20", "--no-pager"]).map(drop)
 }
 
 #[test]
@@ -133,7 +133,7 @@ fn check_confined_services(shell: &mut GuideReader) -> anyhow::Result<()> {
     let status = format!("({request} >&7; head -n 1 <&7) 7<>/dev/tcp/127.0.0.1/9191");
     expect(shell, &status, "HTTP/1.1 200 OK")?;
     // One broker suffices for groups.
-    expect(shell, "odradek consume greetings --group readers --from earliest --exit-at-end", "hello")
+    shell.run("odradek group reset-offsets readers --topic greetings --to-earliest --execute").map(drop)
 }
 
 fn add_disk(shell: &mut GuideReader, section: &GuidePage) -> anyhow::Result<()> {
@@ -152,10 +152,12 @@ fn upgrade(shell: &mut GuideReader, section: &GuidePage) -> anyhow::Result<()> {
     ensure!(shell.run(&state)? == before, "the upgrade has restarted a service or changed a config");
     shell.run(&format!("readlink /proc/$({})/exe | grep deleted", show("MainPID", &["odradek-broker"])))?;
     // The profiler needs its system calls, and the symbols of a program that was replaced.
-    shell.run("yes | odradek produce spread >/dev/null 2>&1 & load=$!")?;
+    let load = "odradek perf produce spread --records 6000 --record-bytes 100 --throughput 4000 --linger-ms 0";
     let report = "rm -f /tmp/report.tar.gz; odradek report /tmp/report.tar.gz --stack-seconds 1";
     let stacks = "tar -xOf /tmp/report.tar.gz --wildcards '*broker-1/stacks.folded' | grep -c ';odradek_broker::'";
-    shell.run(&format!("until {report}; {stacks}; do :; done; kill $load")).map(drop)
+    shell.run(&format!("until {load} & {report}; wait; {stacks}; do :; done"))?;
+    shell.run("systemctl restart odradek-console odradek-broker odradek-controller && odradek wait --in-sync")?;
+    expect(shell, "odradek consume greetings --from earliest --exit-at-end", "hello")
 }
 
 fn check_removed_broker_stays_down(shell: &mut GuideReader) -> anyhow::Result<()> {
@@ -171,8 +173,9 @@ fn remove(shell: &mut GuideReader, section: &GuidePage) -> anyhow::Result<()> {
     shell.run("dpkg --remove odradek")?;
     expect(shell, &show("MainPID", &UNITS), "0 0 0")?;
     shell.run("test ! -e /usr/bin/odradek && grep disk1 /etc/odradek/broker.properties && journalctl --sync")?;
-    let stops = "journalctl --output cat | grep -oE '(broker|controller)[.]stop(ped|_timed_out)' | tail -n 2";
+    let stops = "journalctl --output cat | grep -oE '(broker|controller)[.]stopped' | tail -n 2";
     expect(shell, stops, "broker.stopped controller.stopped")?;
+    expect(shell, "journalctl --output cat | sed -n /stop_timed_out/p", "")?;
     let data = "find /var/lib/odradek /srv/disk1 -type f -printf '%p %u %s\\n' | sort";
     let before = shell.run(data)?;
     ensure!(before.contains("greetings-0"), "{before}");

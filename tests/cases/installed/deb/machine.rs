@@ -66,7 +66,9 @@ impl PrivateMachine {
         let mut shell = GuideReader::start(reader_bash(&wrapper))?;
         shell.set_limit(LIMIT);
         shell.run("test -e /run/private-root").context("the shell is not on the private machine")?;
-        shell.run(r#"sudo() { "$@"; }; cd /mnt; systemctl is-system-running --wait"#)?;
+        // This machine may lack sudo.
+        shell.run(r#"sudo() { if [[ $1 == -u ]]; then runuser -u "$2" -- "${@:3}"; else "$@"; fi; }"#)?;
+        shell.run("cd /mnt; systemctl is-system-running --wait")?;
         Ok(shell)
     }
 
