@@ -1,9 +1,25 @@
-//! `odradek pod`.
+//! `odradek pod`: the steps of the Helm chart that need Kubernetes' API or the cluster. The image has no shell and no kubectl.
+//!
+//! `place` runs in a broker's init container, `broker` starts and probes the broker, and `check` is the hook before an upgrade or a
+//! rollback, with its parts `volumes` and `departure`. `api` is their client of Kubernetes. The chart names the cluster and the
+//! client settings in `ODRADEK_*` variables.
+
+mod api;
+mod broker;
+mod check;
+mod departure;
+mod place;
+mod volumes;
 
 use super::Context;
-use crate::args::pod::PodArgs;
+use crate::args::pod::{PodArgs, PodCommand};
 use crate::error::CliError;
 
-pub async fn execute(_context: &Context, _args: PodArgs) -> Result<(), CliError> {
-    Err(CliError::failed("this build lacks `odradek pod`"))
+pub async fn execute(context: &Context, args: PodArgs) -> Result<(), CliError> {
+    match args.command {
+        PodCommand::Locate(command) => place::locate(context, &command).await,
+        PodCommand::Run { config, state } => broker::run(context, config, &state.state).await,
+        PodCommand::Ready { url, state } => broker::probe(context, &url, &state.state).await,
+        PodCommand::Check { plan, rollback } => check::execute(context, &plan, rollback).await,
+    }
 }

@@ -1,0 +1,169 @@
+//! A client of the API server of the Kubernetes cluster in which this process runs.
+//!
+//! It uses only the variables and the service account of its pod, and reads no kubeconfig. Objects are plain JSON.
+
+use std::path::Path;
+use std::time::Duration;
+
+use odradek_common::config::{HostPort, StoreFormat, TlsSettings, TrustStoreSettings};
+use odradek_node::World;
+use odradek_node::http::{HttpClient, HttpRequest, HttpResponse, HttpUrl};
+use odradek_node::security::tls::TlsConnector;
+use serde_json::{Value, json};
+
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::input::read_text;
+
+const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+const FILE_BYTES_MAX: u64 = 64 * 1024;
+/// etcd stores objects of at most 1.5 MiB, and their JSON is larger.
+const BODY_BYTES_MAX: usize = 8 << 20;
+const PAUSE: Duration = Duration::from_millis(250);
+
+/// The kinds of objects that the chart's steps use.
+#[derive(Clone, Copy)]
+pub enum ObjectKind {
+    Claim,
+    ConfigMap,
+    Node,
+    Service,
+    StatefulSet,
+}
+
+pub struct KubernetesClient {
+    pub namespace: String,
+    world: World,
+    http: HttpClient,
+    server: HttpUrl,
+    timeout: Duration,
+}
+
+impl KubernetesClient {
+    pub fn of_pod(context: &Context) -> Result<Self, CliError> {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let port = variable("KUBERNETES_SERVICE_PORT").and_then(|port| port.parse().ok());
+        let (Some(host), Some(port)) = (variable("KUBERNETES_SERVICE_HOST"), port) else {
+            return Err(CliError::usage(
+                "this command runs only in a pod, where KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT name the API server",
+            ));
+        };
+        let server = format!("https://{}", HostPort { host, port }).parse();
+        let server = server.map_err(|error| CliError::usage(format!("KUBERNETES_SERVICE_HOST: {error}")))?;
+        let world = context.world.clone();
+        let path = Path::new(ACCOUNT_DIR).join("ca.crt");
+        let trust_store = TrustStoreSettings::File { path, format: StoreFormat::Pem, password: None };
+        let connector = TlsConnector::load(&world, "kubernetes", &TlsSettings { trust_store, ..Default::default() })
+            .map_err(|error| CliError::failed(format!("the pod's service account has no authority: {error}")))?;
+        let http = HttpClient::new(&world).connecting_by(connector);
+        Ok(Self { namespace: account_file(&world, "namespace")?, world, http, server, timeout: context.global.timeout })
+    }
+
+    /// `None` if the object does not exist.
+    pub async fn get(&self, kind: ObjectKind, name: &str) -> Result<Option<Value>, CliError> {
+        self.send(HttpRequest::get(&self.url(kind, name, "")?), &format!("read {name}")).await
+    }
+
+    pub async fn existing(&self, kind: ObjectKind, name: &str) -> Result<Value, CliError> {
+        self.get(kind, name).await?.ok_or_else(|| CliError::failed(format!("Kubernetes has no object {name}")))
+    }
+
+    /// Merges `change` into the object. A dry run passes all checks of the API server, and stores nothing.
+    pub async fn patch(&self, kind: ObjectKind, name: &str, change: &Value, is_dry_run: bool) -> Result<(), CliError> {
+        let url = self.url(kind, name, if is_dry_run { "?dryRun=All" } else { "" })?;
+        let request = HttpRequest::patch(&url, "application/merge-patch+json", change.to_string());
+        self.send(request, &format!("change {name}")).await.map(drop)
+    }
+
+    /// Deletes the object with this uid without the objects that it owns, and waits until it is gone.
+    pub async fn delete_alone(&self, kind: ObjectKind, name: &str, uid: &Value) -> Result<(), CliError> {
+        let options = json!({
+            "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Orphan", "preconditions": { "uid": uid },
+        });
+        let request = HttpRequest::delete(&self.url(kind, name, "")?, "application/json", options.to_string());
+        self.send(request, &format!("delete {name}")).await?;
+        let deadline = self.world.instant() + self.timeout;
+        while self.get(kind, name).await?.is_some_and(|object| object["metadata"]["uid"] == *uid) {
+            if self.world.instant() >= deadline {
+                return Err(CliError::failed(format!("Kubernetes has not released the pods of {name} yet; try again")));
+            }
+            self.world.sleep(PAUSE).await;
+        }
+        Ok(())
+    }
+
+    fn url(&self, kind: ObjectKind, name: &str, query: &str) -> Result<HttpUrl, CliError> {
+        let namespace = &self.namespace;
+        let collection = match kind {
+            ObjectKind::Claim => format!("api/v1/namespaces/{namespace}/persistentvolumeclaims"),
+            ObjectKind::ConfigMap => format!("api/v1/namespaces/{namespace}/configmaps"),
+            ObjectKind::Node => "api/v1/nodes".to_owned(),
+            ObjectKind::Service => format!("api/v1/namespaces/{namespace}/services"),
+            ObjectKind::StatefulSet => format!("apis/apps/v1/namespaces/{namespace}/statefulsets"),
+        };
+        let is_name =
+            !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+        let url = self.server.join(&format!("{collection}/{name}{query}")).ok().filter(|_| is_name);
+        url.ok_or_else(|| CliError::usage(format!("`{name}` is no name of an object in Kubernetes")))
+    }
+
+    /// Repeats a request after a failure that may pass, for at most `--timeout`. All requests here are safe to repeat.
+    async fn send(&self, request: HttpRequest, action: &str) -> Result<Option<Value>, CliError> {
+        let deadline = self.world.instant() + self.timeout;
+        loop {
+            // The kubelet replaces the token before it expires.
+            let bearer = format!("Bearer {}", account_file(&self.world, "token")?);
+            let attempt = request.clone().header("authorization", bearer).header("accept", "application/json");
+            let obstacle = match self.http.send(attempt.body_limit(BODY_BYTES_MAX)).await {
+                Ok(response) if response.status == 429 || response.status >= 500 => refusal(&response),
+                Ok(response) => return outcome(&response, action),
+                Err(error) => error.to_string(),
+            };
+            if self.world.instant() >= deadline {
+                return Err(CliError::unreachable(format!(
+                    "Kubernetes does not answer the request to {action}: {obstacle}"
+                )));
+            }
+            self.world.sleep(PAUSE).await;
+        }
+    }
+}
+
+fn account_file(world: &World, name: &str) -> Result<String, CliError> {
+    Ok(read_text(&*world.fs, &Path::new(ACCOUNT_DIR).join(name), FILE_BYTES_MAX)?.trim().to_owned())
+}
+
+fn outcome(response: &HttpResponse, action: &str) -> Result<Option<Value>, CliError> {
+    match (response.status, serde_json::from_slice::<Value>(&response.body)) {
+        (200..300, Ok(object)) => Ok(Some(object)),
+        // The 404 of a proxy does not prove that the object is absent.
+        (404, Ok(status)) if status["reason"] == "NotFound" => Ok(None),
+        _ => Err(CliError::failed(format!("Kubernetes refuses to {action}: {}", refusal(response)))),
+    }
+}
+
+fn refusal(response: &HttpResponse) -> String {
+    let status: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+    format!(
+        "{} (HTTP {})",
+        status["message"].as_str().unwrap_or("the response is no object of its API"),
+        response.status
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_api_servers_own_answer_means_absent() {
+        let check = |status, body: &'static str| {
+            let response = HttpResponse { status, headers: Default::default(), body: body.into() };
+            outcome(&response, "read it").map_err(|error| error.message)
+        };
+        assert_eq!(check(200, "{}"), Ok(Some(json!({}))));
+        assert_eq!(check(404, r#"{"reason":"NotFound"}"#), Ok(None));
+        assert!(check(404, "not found").is_err() && check(200, "<html>").is_err());
+        assert_eq!(check(403, r#"{"message":"no"}"#), Err("Kubernetes refuses to read it: no (HTTP 403)".to_owned()));
+    }
+}

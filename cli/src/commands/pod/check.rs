@@ -1,0 +1,131 @@
+//! `odradek pod check`: the hook before an upgrade or a rollback.
+//!
+//! It compares the coming revision with the objects in Kubernetes, makes all checks, and only then changes anything. It asks the
+//! cluster only if brokers are to leave, so an upgrade can still repair a cluster that is down. Each step is safe to repeat.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::api::{KubernetesClient, ObjectKind};
+use super::departure::BrokerDeparture;
+use super::volumes::{self, VolumeGrowth};
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::input::read_text;
+use crate::output;
+
+const PLAN_VERSION: u64 = 1;
+const PLAN_BYTES_MAX: u64 = 1 << 20;
+
+/// The coming revision, from `templates/hooks.yaml`.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RevisionPlan {
+    pub cluster_id: String,
+    /// The ConfigMap with the installed values of `fixed`.
+    record: String,
+    /// The values that a cluster keeps for life, by their names in `values.yaml`.
+    fixed: BTreeMap<String, String>,
+    pub controllers: StatefulSetPlan,
+    pub brokers: StatefulSetPlan,
+}
+
+#[derive(Deserialize)]
+pub struct StatefulSetPlan {
+    pub name: String,
+    pub replicas: i32,
+    /// The size of each volume, as `10Gi`.
+    pub size: String,
+}
+
+impl RevisionPlan {
+    fn parse(text: &str) -> Result<Self, String> {
+        let plan: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+        if plan["version"] != PLAN_VERSION {
+            return Err("the chart and the image are of different releases; use the chart of this image".to_owned());
+        }
+        serde_json::from_value(plan).map_err(|error| error.to_string())
+    }
+}
+
+pub async fn execute(context: &Context, path: &Path, is_rollback: bool) -> Result<(), CliError> {
+    let plan = RevisionPlan::parse(&read_text(&*context.world.fs, path, PLAN_BYTES_MAX)?)
+        .map_err(|problem| CliError::usage(format!("{}: {problem}", path.display())))?;
+    let api = KubernetesClient::of_pod(context)?;
+    let (departure, growths) = examine(context, &api, &plan, is_rollback)
+        .await
+        .map_err(|error| CliError::new(error.exit, format!("nothing was changed: {}", error.message)))?;
+    if let Some(departure) = departure {
+        departure.complete(context).await?;
+    }
+    for growth in growths {
+        growth.apply(&api).await?;
+    }
+    output::note("the cluster is ready for this revision");
+    Ok(())
+}
+
+async fn examine<'a>(
+    context: &Context,
+    api: &KubernetesClient,
+    plan: &'a RevisionPlan,
+    is_rollback: bool,
+) -> Result<(Option<BrokerDeparture<'a>>, [VolumeGrowth<'a>; 2]), CliError> {
+    if let Some(record) = api.get(ObjectKind::ConfigMap, &plan.record).await? {
+        check_fixed(&plan.fixed, &record["data"]).map_err(CliError::failed)?;
+    }
+    let controllers = api.get(ObjectKind::StatefulSet, &plan.controllers.name).await?;
+    let brokers = api.get(ObjectKind::StatefulSet, &plan.brokers.name).await?;
+    let may_shrink = match &brokers {
+        Some(set) => set["spec"]["replicas"].as_i64().is_none_or(|present| present > plan.brokers.replicas.into()),
+        // An interrupted upgrade has left the pods without their StatefulSet, or this is the first deployment.
+        None => api.get(ObjectKind::Claim, &volumes::claim_name(&plan.brokers, plan.brokers.replicas)).await?.is_some(),
+    };
+    let growths = [
+        VolumeGrowth::examine(api, "controllers", &plan.controllers, controllers, is_rollback).await?,
+        VolumeGrowth::examine(api, "brokers", &plan.brokers, brokers, is_rollback).await?,
+    ];
+    let departure = match may_shrink {
+        true => Some(BrokerDeparture::examine(context, plan, &api.namespace).await?),
+        false => None,
+    };
+    Ok((departure, growths))
+}
+
+fn check_fixed(coming: &BTreeMap<String, String>, installed: &Value) -> Result<(), String> {
+    for (name, value) in coming {
+        let Some(old) = installed[name].as_str().filter(|old| old != value) else { continue };
+        let reason = match name.as_str() {
+            "controllers.replicas" | "clusterDomain" => "the quorum is fixed, with the addresses of its controllers",
+            "clusterId" => "the volumes are formatted for that cluster",
+            "security.enabled" => "a restarted node would not reach the others",
+            _ => "a volume cannot change it",
+        };
+        return Err(format!("{name} cannot change from \"{old}\" to \"{value}\", because {reason}; set it back"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_fixed_value_is_compared_if_it_was_recorded() {
+        let coming = BTreeMap::from([("controllers.replicas".to_owned(), "5".to_owned())]);
+        assert_eq!(check_fixed(&coming, &json!({ "controllers.replicas": "5" })), Ok(()));
+        assert_eq!(check_fixed(&coming, &json!({ "clusterId": "a" })), Ok(()));
+        let refusal = check_fixed(&coming, &json!({ "controllers.replicas": "3" })).unwrap_err();
+        assert!(refusal.starts_with("controllers.replicas cannot change from \"3\" to \"5\""), "{refusal}");
+    }
+
+    #[test]
+    fn a_plan_of_another_version_is_refused() {
+        assert!(RevisionPlan::parse(r#"{"version":2}"#).err().unwrap().contains("different releases"));
+    }
+}

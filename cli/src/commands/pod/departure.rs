@@ -1,0 +1,136 @@
+//! The brokers that a smaller StatefulSet removes.
+//!
+//! Each must be without replicas. It is then decommissioned before its pod stops: a broker that merely stops stays registered, and
+//! receives replicas of new topics. A cluster that does not answer counts as a refusal.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use odradek_proto::admin::{BrokerDescription, DecommissionBrokerRequest, ListBrokersRequest, QuorumStatusRequest};
+
+use super::check::RevisionPlan;
+use crate::admin::Admin;
+use crate::commands::Context;
+use crate::error::{CliError, Exit};
+use crate::output;
+
+/// A broker's id is the ordinal of its pod. Ids from here on belong to brokers outside the chart.
+const CHART_IDS_END: i32 = 1000;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Brokers that held no replica when they were examined.
+pub struct BrokerDeparture<'a> {
+    admin: Admin,
+    cluster_id: &'a str,
+    registered: Vec<i32>,
+}
+
+impl<'a> BrokerDeparture<'a> {
+    pub async fn examine(context: &Context, plan: &'a RevisionPlan, namespace: &str) -> Result<Self, CliError> {
+        let unanswered = |error: CliError| {
+            let message = format!("brokers leave only if the cluster confirms that they are empty: {}", error.message);
+            CliError::new(error.exit, message)
+        };
+        let leaving = plan.brokers.replicas..CHART_IDS_END;
+        let context = context.clone().with_credentials().await?;
+        let mut admin = context.controllers("pod check").await?;
+        let brokers = registered_brokers(&mut admin, &plan.cluster_id).await.map_err(unanswered)?;
+        let mut held = unregistered_replicas(&context, &brokers).await.map_err(unanswered)?;
+        held.extend(brokers.iter().map(|broker| (broker.broker_id, broker.replicas)));
+        let prefix = format!("kubectl exec -n {namespace} {}-0 -- odradek", plan.controllers.name);
+        let registered: Vec<i32> =
+            brokers.iter().map(|broker| broker.broker_id).filter(|id| leaving.contains(id)).collect();
+        check_empty(&held, &registered, leaving, &prefix).map_err(CliError::failed)?;
+        Ok(Self { admin, cluster_id: &plan.cluster_id, registered })
+    }
+
+    /// The controllers move a replica away that has arrived since the examination.
+    pub async fn complete(mut self, context: &Context) -> Result<(), CliError> {
+        for &id in &self.registered {
+            self.admin.renew();
+            let request = DecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
+            match self.admin.call(&format!("broker {id}"), request).await {
+                Err(error) if error.exit != Exit::NotFound => return Err(error),
+                _ => output::note(&format!("broker {id} holds no replica, and is being decommissioned")),
+            }
+        }
+        let deadline = context.world.instant() + context.global.timeout;
+        loop {
+            let brokers = registered_brokers(&mut self.admin, self.cluster_id).await?;
+            let Some(left) = brokers.iter().find(|broker| self.registered.contains(&broker.broker_id)) else {
+                return Ok(());
+            };
+            if context.world.instant() >= deadline {
+                let id = left.broker_id;
+                return Err(CliError::failed(format!(
+                    "broker {id} has received replicas meanwhile; try again when `odradek broker decommission {id}` has ended"
+                )));
+            }
+            context.world.sleep(PAUSE).await;
+        }
+    }
+}
+
+/// The present registrations. A plain request would accept the old metadata of a controller without a quorum.
+pub async fn registered_brokers(admin: &mut Admin, cluster_id: &str) -> Result<Vec<BrokerDescription>, CliError> {
+    admin.renew();
+    let quorum = admin.call("quorum", QuorumStatusRequest { local: false }).await?;
+    if quorum.cluster_id != cluster_id {
+        return Err(CliError::failed(format!(
+            "the controllers belong to cluster {}, not {cluster_id}",
+            quorum.cluster_id
+        )));
+    }
+    if quorum.leader_id < 0 {
+        return Err(CliError::unreachable("no controller is active"));
+    }
+    Ok(admin.call("brokers", ListBrokersRequest { min_metadata_offset: Some(quorum.high_watermark) }).await?.brokers)
+}
+
+/// Counts the replicas of brokers that `odradek broker unregister` has removed from the list.
+async fn unregistered_replicas(
+    context: &Context,
+    registered: &[BrokerDescription],
+) -> Result<BTreeMap<i32, i32>, CliError> {
+    let mut held = BTreeMap::new();
+    let metadata = context.brokers().await?.metadata(None).await?;
+    for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
+        partition.replica_nodes.iter().for_each(|id| *held.entry(*id).or_default() += 1);
+    }
+    held.retain(|id, _| registered.iter().all(|broker| broker.broker_id != *id));
+    Ok(held)
+}
+
+/// `held` has the number of replicas of each broker. `prefix` is the reader's way to run `odradek`.
+fn check_empty(held: &BTreeMap<i32, i32>, registered: &[i32], leaving: Range<i32>, prefix: &str) -> Result<(), String> {
+    let holders = held.iter().rev().filter(|(id, replicas)| leaving.contains(id) && **replicas > 0);
+    let reasons: Vec<String> = holders
+        .map(|(id, replicas)| {
+            let noun = if *replicas == 1 { "replica" } else { "replicas" };
+            let remedy = match registered.contains(id) {
+                true => "empty it with",
+                false => "it is not registered, so delete its pod to start it, and empty it with",
+            };
+            format!("broker {id} still holds {replicas} {noun}; {remedy} `{prefix} broker decommission {id}`")
+        })
+        .collect();
+    if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_leaving_brokers_with_replicas_are_refused() {
+        let held = BTreeMap::from([(2, 9), (3, 1), (4, 0), (5, 7), (1000, 9)]);
+        let check = |replicas| check_empty(&held, &[3, 4], replicas..CHART_IDS_END, "odradek");
+        assert_eq!(check(6), Ok(()));
+        assert_eq!(
+            check(3).unwrap_err(),
+            "broker 5 still holds 7 replicas; it is not registered, so delete its pod to start it, and empty it with \
+             `odradek broker decommission 5`; broker 3 still holds 1 replica; empty it with `odradek broker decommission 3`"
+        );
+    }
+}
