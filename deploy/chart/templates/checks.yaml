@@ -1,0 +1,27 @@
+{{- /* Refuses combinations of values that values.schema.json cannot describe with a helpful message. Renders no object. */ -}}
+{{- $name := include "odradek.name" . }}
+{{- if not (regexMatch "^[a-z]([-a-z0-9]{0,38}[a-z0-9])?$" $name) }}
+{{- fail (printf "%s cannot begin the names of pods and services; set fullnameOverride to at most 40 small letters, digits and hyphens, with a letter first" $name) }}
+{{- end }}
+{{- with .Values.security }}
+{{- if and .enabled (not (and .brokerSecret .controllerSecret)) }}
+{{- fail "security.enabled needs security.brokerSecret and security.controllerSecret, with the files of `odradek cert issue`" }}
+{{- end }}
+{{- if and (not .enabled) (or .brokerSecret .controllerSecret) }}
+{{- fail "security.brokerSecret and security.controllerSecret protect nothing without security.enabled=true" }}
+{{- end }}
+{{- end }}
+{{- with .Values.external }}
+{{- if and .firstNodePort (ne .type "NodePort") }}
+{{- fail "external.firstNodePort needs external.type=NodePort" }}
+{{- end }}
+{{- if and (or .sourceRanges .loadBalancerClass) (ne .type "LoadBalancer") }}
+{{- fail "external.sourceRanges and external.loadBalancerClass need external.type=LoadBalancer" }}
+{{- end }}
+{{- if and (eq .type "LoadBalancer") .host (not (contains "{id}" .host)) (gt (int $.Values.brokers.replicas) 1) }}
+{{- fail "each broker has its own load balancer, so external.host needs {id}, as kafka-{id}.example.org" }}
+{{- end }}
+{{- end }}
+{{- if and .Values.console.enabled (not .Values.console.clientSecret) (ne (include "odradek.protocol" (list . .Values.clients)) "PLAINTEXT") }}
+{{- fail "the console needs console.clientSecret, a Secret with the client.properties of its user" }}
+{{- end }}
