@@ -1,0 +1,699 @@
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "shop-odradek-fixed"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+data:
+  brokers.storage.className: fast
+  clusterDomain: cluster.local
+  clusterId: q1Sh-9_ISia_zwGINzRvyQ
+  controllers.replicas: "1"
+  controllers.storage.className: '-'
+  security.enabled: "true"
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "shop-odradek-controller"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+data:
+  client.properties: |
+    security.protocol=SSL
+    config.providers=env
+    config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
+    ssl.keystore.type=PEM
+    ssl.keystore.location=${env:KAFKA_SSL_KEYSTORE_LOCATION}
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/odradek/tls/ca.pem
+  server.properties: |
+    process.roles=controller
+    controller.quorum.voters=9000@shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093
+    controller.listener.names=CONTROLLER
+    inter.broker.listener.name=INTERNAL
+    odradek.metrics.listener=:9404
+    default.replication.factor=1
+    min.insync.replicas=1
+    listeners=CONTROLLER://:9093
+    listener.security.protocol.map=CONTROLLER:SSL,INTERNAL:SSL
+    metadata.log.dir=/var/lib/kafka/data/log
+    ssl.keystore.type=PEM
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/odradek/tls/ca.pem
+    listener.name.controller.ssl.client.auth=requested
+    odradek.node.certificates=true
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+    super.users=User:admin
+    config.providers=secrets
+    config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
+    config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
+    log.cleanup.policy=compact,delete
+    log.segment.bytes=1073741824
+    odradek.metrics.password=${secrets:/etc/odradek/secrets/metrics:password}
+    ssl.principal.mapping.rules=RULE:^CN=(\\w+)$/$1/,\nDEFAULT
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+data:
+  client.properties: |
+    security.protocol=SSL
+    config.providers=env
+    config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
+    ssl.keystore.type=PEM
+    ssl.keystore.location=${env:KAFKA_SSL_KEYSTORE_LOCATION}
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/odradek/tls/ca.pem
+  server.properties: |
+    process.roles=broker
+    controller.quorum.voters=9000@shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093
+    controller.listener.names=CONTROLLER
+    inter.broker.listener.name=INTERNAL
+    odradek.metrics.listener=:9404
+    default.replication.factor=1
+    min.insync.replicas=1
+    listeners=CLIENTS://:9092,INTERNAL://:9091,EXTERNAL://:9094
+    listener.security.protocol.map=CONTROLLER:SSL,INTERNAL:SSL,CLIENTS:SASL_SSL,EXTERNAL:SASL_SSL
+    log.dirs=/var/lib/kafka/data/log
+    offsets.topic.replication.factor=1
+    transaction.state.log.replication.factor=1
+    transaction.state.log.min.isr=1
+    odradek.controlled.shutdown.timeout.ms=60000
+    sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256
+    listener.name.clients.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+    listener.name.clients.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+    listener.name.external.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+    listener.name.external.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
+    ssl.keystore.type=PEM
+    ssl.truststore.type=PEM
+    ssl.truststore.location=/etc/odradek/tls/ca.pem
+    listener.name.internal.ssl.client.auth=required
+    odradek.node.certificates=true
+    authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
+    super.users=User:admin
+    config.providers=secrets
+    config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
+    config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
+    log.cleanup.policy=compact,delete
+    log.segment.bytes=1073741824
+    odradek.metrics.password=${secrets:/etc/odradek/secrets/metrics:password}
+    ssl.principal.mapping.rules=RULE:^CN=(\\w+)$/$1/,\nDEFAULT
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+rules:
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [get]
+    resourceNames:
+      - shop-odradek-external-0
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: shop-odradek-broker }
+subjects: [{"kind":"ServiceAccount","name":"shop-odradek-broker","namespace":"kafka"}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek-console"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: console
+spec:
+  selector: {"app.kubernetes.io/component":"console","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+  ports:
+    - { name: http, port: 9191 }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek-controller"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {"app.kubernetes.io/component":"controller","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+  ports:
+    - { name: tcp-controller, port: 9093 }
+    - { name: metrics, port: 9404 }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+  ports:
+    - { name: tcp-internal, port: 9091 }
+    - { name: tcp-clients, port: 9092 }
+    - { name: metrics, port: 9404 }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+spec:
+  selector: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+  ports:
+    - { name: tcp-clients, port: 9092 }
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek-external-bootstrap"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+  annotations: {"example.org/hostname":"kafka-bootstrap.example.org"}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Cluster
+  loadBalancerSourceRanges: ["192.0.2.0/24"]
+  selector: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+  ports:
+    - name: tcp-external
+      port: 9094
+      targetPort: external
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: "shop-odradek-external-0"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+  annotations: {"example.org/hostname":"kafka-0.example.org"}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Cluster
+  loadBalancerSourceRanges: ["192.0.2.0/24"]
+  publishNotReadyAddresses: true
+  selector: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek","apps.kubernetes.io/pod-index":"0"}
+  ports:
+    - name: tcp-external
+      port: 9094
+      targetPort: external
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: "shop-odradek-console"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: console
+spec:
+  replicas: 1
+  strategy: { type: Recreate }
+  selector: { matchLabels: {"app.kubernetes.io/component":"console","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"} }
+  template:
+    metadata:
+      labels: {"app.kubernetes.io/component":"console","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      containers:
+        - name: console
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"50m","memory":"128Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command:
+            - odradek-console
+            - --name=shop
+            - --listen=0.0.0.0:9191
+            - --allow-host=shop-odradek-console,shop-odradek-console.kafka,shop-odradek-console.kafka.svc.cluster.local
+            - --dir=/var/lib/kafka/data/console
+            - --bootstrap=shop-odradek.kafka.svc.cluster.local:9092
+            - --admin=shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093
+            - --command-config=/etc/odradek/client/client.properties
+            - "--user-header=$$(X)"
+          ports:
+            - { name: http, containerPort: 9191 }
+          livenessProbe: { httpGet: { path: /live, port: http }, timeoutSeconds: 10, failureThreshold: 6 }
+          readinessProbe: { httpGet: { path: /ready, port: http }, timeoutSeconds: 5 }
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/kafka/data }
+            - { name: client, mountPath: /etc/odradek/client, readOnly: true }
+      volumes:
+        - { name: data, persistentVolumeClaim: { claimName: "history" } }
+        - { name: client, secret: { secretName: "console" } }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: "shop-odradek-controller"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: controller
+spec:
+  replicas: 1
+  serviceName: shop-odradek-controller
+  podManagementPolicy: Parallel
+  minReadySeconds: 30
+  selector: { matchLabels: {"app.kubernetes.io/component":"controller","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"} }
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: controller
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: odradek
+      annotations:
+        checksum/config: b5aa2af3f8485ac94df7cbf1a8129cc84c3b60516493bf3793bda1118e47d2e2
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      terminationGracePeriodSeconds: 30
+      containers:
+        - name: controller
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"100m","memory":"256Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [odradek, container, --config=/etc/odradek/config/server.properties]
+          env:
+            - { name: POD_INDEX, valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } } }
+            - { name: CLUSTER_ID, value: "q1Sh-9_ISia_zwGINzRvyQ" }
+            - { name: KAFKA_NODE_ID, value: "900$(POD_INDEX)" }
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/controller-900$(POD_INDEX).pem" }
+          ports:
+            - { name: controller, containerPort: 9093 }
+            - { name: metrics, containerPort: 9404 }
+          startupProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /ready, port: metrics }
+            timeoutSeconds: 5
+            periodSeconds: 5
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/kafka/data }
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+            - { name: secret-0, mountPath: /etc/odradek/secrets/metrics, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: shop-odradek-controller } }
+        - { name: tls, secret: { secretName: "controllers" } }
+        - { name: secret-0, secret: { secretName: "metrics" } }
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        storageClassName: ""
+        resources: { requests: { storage: "5Gi" } }
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: "shop-odradek-broker"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: broker
+spec:
+  replicas: 1
+  serviceName: shop-odradek-broker
+  podManagementPolicy: Parallel
+  minReadySeconds: 30
+  selector: { matchLabels: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"} }
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: broker
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: odradek
+        team: "123"
+      annotations:
+        checksum/config: acdddf46eaa7cb5cd9ee189dc65049cec6b52debdb7a06bf19d9ed78631d8caa
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      nodeSelector: {"disk":"nvme"}
+      terminationGracePeriodSeconds: 120
+      topologySpreadConstraints:
+        - {"labelSelector":{"matchLabels":{"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}},"maxSkew":2,"topologyKey":"kubernetes.io/hostname","whenUnsatisfiable":"DoNotSchedule"}
+      serviceAccountName: shop-odradek-broker
+      initContainers:
+        - name: locate
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"500m","memory":"1Gi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command:
+            - odradek
+            - pod
+            - locate
+            - --state=/run/odradek
+            - --timeout=600
+            - --node=$(NODE_NAME)
+            - --service=shop-odradek-external-$(POD_INDEX)
+            - "--host=kafka-$(POD_INDEX).example.org"
+          env:
+            - { name: POD_INDEX, valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } } }
+            - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
+          volumeMounts:
+            - { name: state, mountPath: /run/odradek }
+            - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+      containers:
+        - name: broker
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"500m","memory":"1Gi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [odradek, pod, run, --config=/etc/odradek/config/server.properties, --state=/run/odradek]
+          env:
+            - { name: POD_INDEX, valueFrom: { fieldRef: { fieldPath: "metadata.labels['apps.kubernetes.io/pod-index']" } } }
+            - { name: CLUSTER_ID, value: "q1Sh-9_ISia_zwGINzRvyQ" }
+            - { name: KAFKA_NODE_ID, value: "$(POD_INDEX)" }
+            - { name: KAFKA_ADVERTISED_LISTENERS, value: "CLIENTS://shop-odradek-broker-$(POD_INDEX).shop-odradek-broker.kafka.svc.cluster.local:9092,INTERNAL://shop-odradek-broker-$(POD_INDEX).shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker-$(POD_INDEX).shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/broker-$(POD_INDEX).pem" }
+            - {"name":"RUST_LOG","value":"info"}
+          ports:
+            - { name: internal, containerPort: 9091 }
+            - { name: clients, containerPort: 9092 }
+            - { name: external, containerPort: 9094 }
+            - { name: metrics, containerPort: 9404 }
+          startupProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 2
+            timeoutSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: { path: /live, port: metrics }
+            periodSeconds: 10
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            exec: { command: [odradek, pod, ready, "--url=http://127.0.0.1:9404/ready", --state=/run/odradek, --timeout=10] }
+            timeoutSeconds: 30
+            periodSeconds: 5
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/kafka/data }
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: state, mountPath: /run/odradek }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+            - { name: secret-0, mountPath: /etc/odradek/secrets/metrics, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: shop-odradek-broker } }
+        - { name: state, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, expirationSeconds: 3600 }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
+              - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
+        - { name: tls, secret: { secretName: "brokers" } }
+        - { name: secret-0, secret: { secretName: "metrics" } }
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        storageClassName: "fast"
+        resources: { requests: { storage: "50Gi" } }
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  labels:
+    app.kubernetes.io/component: metrics
+    app.kubernetes.io/instance: shop
+    app.kubernetes.io/name: odradek
+    release: prometheus
+  name: shop-odradek
+  namespace: kafka
+spec:
+  selector:
+    matchLabels: { app.kubernetes.io/name: odradek, app.kubernetes.io/instance: "shop" }
+    matchExpressions: [{ key: app.kubernetes.io/component, operator: In, values: [broker, controller] }]
+  podMetricsEndpoints:
+    - port: metrics
+      interval: 15s
+      relabelings:
+        - { targetLabel: job, replacement: "odradek/kafka/shop" }
+        - { targetLabel: role, sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component] }
+        - { targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name] }
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "shop-odradek-check"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations: {"helm.sh/hook":"pre-upgrade,pre-rollback","helm.sh/hook-delete-policy":"before-hook-creation,hook-succeeded","helm.sh/hook-weight":"-1"}
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: "shop-odradek-check"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations: {"helm.sh/hook":"pre-upgrade,pre-rollback","helm.sh/hook-delete-policy":"before-hook-creation,hook-succeeded","helm.sh/hook-weight":"-1"}
+data:
+  plan.json: '{"brokers":{"name":"shop-odradek-broker","replicas":1,"size":"50Gi"},"clusterId":"q1Sh-9_ISia_zwGINzRvyQ","controllers":{"name":"shop-odradek-controller","replicas":1,"size":"5Gi"},"fixed":{"brokers.storage.className":"fast","clusterDomain":"cluster.local","clusterId":"q1Sh-9_ISia_zwGINzRvyQ","controllers.replicas":"1","controllers.storage.className":"-","security.enabled":"true"},"record":"shop-odradek-fixed","version":1}'
+  client.properties: "security.protocol=SSL\nconfig.providers=env\nconfig.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider\nssl.keystore.type=PEM\nssl.keystore.location=${env:KAFKA_SSL_KEYSTORE_LOCATION}\nssl.truststore.type=PEM\nssl.truststore.location=/etc/odradek/tls/ca.pem\n"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: "shop-odradek-check"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations: {"helm.sh/hook":"pre-upgrade,pre-rollback","helm.sh/hook-delete-policy":"before-hook-creation,hook-succeeded","helm.sh/hook-weight":"-1"}
+rules:
+  - { apiGroups: [""], resources: [configmaps], verbs: [get], resourceNames: [shop-odradek-fixed] }
+  - { apiGroups: [apps], resources: [statefulsets], verbs: [get, delete], resourceNames: [shop-odradek-controller, shop-odradek-broker] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, patch], resourceNames: ["data-shop-odradek-controller-0","data-shop-odradek-broker-0"] }
+  - { apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get], resourceNames: [data-shop-odradek-broker-1] }
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: "shop-odradek-check"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations: {"helm.sh/hook":"pre-upgrade,pre-rollback","helm.sh/hook-delete-policy":"before-hook-creation,hook-succeeded","helm.sh/hook-weight":"-1"}
+roleRef: { apiGroup: rbac.authorization.k8s.io, kind: Role, name: shop-odradek-check }
+subjects: [{ kind: ServiceAccount, name: shop-odradek-check, namespace: "kafka" }]
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: "shop-odradek-check-upgrade"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: hook
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: odradek
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      restartPolicy: Never
+      serviceAccountName: shop-odradek-check
+      containers:
+        - name: check
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"50m","memory":"64Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [odradek, pod, check, --plan=/etc/odradek/config/plan.json, --timeout=60]
+          env:
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/controller-9000.pem" }
+          volumeMounts:
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: shop-odradek-check } }
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, expirationSeconds: 3600 }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
+              - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
+        - { name: tls, secret: { secretName: "controllers" } }
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: "shop-odradek-check-rollback"
+  namespace: "kafka"
+  labels:
+    app.kubernetes.io/name: odradek
+    app.kubernetes.io/instance: "shop"
+    app.kubernetes.io/component: hook
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
+spec:
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 86400
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/component: hook
+        app.kubernetes.io/instance: shop
+        app.kubernetes.io/name: odradek
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext: {"fsGroup":1000,"fsGroupChangePolicy":"OnRootMismatch","runAsGroup":1000,"runAsNonRoot":true,"runAsUser":1000,"seccompProfile":{"type":"RuntimeDefault"}}
+      imagePullSecrets:
+        - name: "registry"
+      restartPolicy: Never
+      serviceAccountName: shop-odradek-check
+      containers:
+        - name: check
+          image: "registry.example.org/odradek:VERSION"
+          imagePullPolicy: IfNotPresent
+          securityContext: {"allowPrivilegeEscalation":false,"capabilities":{"drop":["ALL"]},"readOnlyRootFilesystem":true}
+          resources: {"requests":{"cpu":"50m","memory":"64Mi"}}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [odradek, pod, check, --plan=/etc/odradek/config/plan.json, --timeout=60, --rollback]
+          env:
+            - { name: ODRADEK_BOOTSTRAP, value: "shop-odradek-broker.kafka.svc.cluster.local:9091" }
+            - { name: ODRADEK_ADMIN, value: "shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093" }
+            - { name: ODRADEK_COMMAND_CONFIG, value: /etc/odradek/config/client.properties }
+            - { name: KAFKA_SSL_KEYSTORE_LOCATION, value: "/etc/odradek/tls/controller-9000.pem" }
+          volumeMounts:
+            - { name: config, mountPath: /etc/odradek/config, readOnly: true }
+            - { name: account, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true }
+            - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
+      volumes:
+        - { name: config, configMap: { name: shop-odradek-check } }
+        - name: account
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, expirationSeconds: 3600 }
+              - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
+              - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
+        - { name: tls, secret: { secretName: "controllers" } }

@@ -1,0 +1,31 @@
+# Every optional part of the chart, on the smallest cluster.
+image: { repository: registry.example.org/odradek, pullSecrets: [registry] }
+clusterId: q1Sh-9_ISia_zwGINzRvyQ
+config:
+  log.segment.bytes: 1073741824
+  log.cleanup.policy: [compact, delete]
+  ssl.principal.mapping.rules: "RULE:^CN=(\\w+)$/$1/,\nDEFAULT"
+  odradek: { metrics: { password: "${secrets:/etc/odradek/secrets/metrics:password}" } }
+secrets: [metrics]
+controllers:
+  replicas: 1
+  storage: { className: "-" }
+  disruptionBudget: { enabled: false }
+  spread: []
+brokers:
+  replicas: 1
+  storage: { className: fast }
+  disruptionBudget: { enabled: false }
+  spread: [{ topologyKey: kubernetes.io/hostname, whenUnsatisfiable: DoNotSchedule, maxSkew: 2 }]
+  nodeSelector: { disk: nvme }
+  podLabels: { team: "123", app.kubernetes.io/component: other }
+  env: [{ name: RUST_LOG, value: info }]
+rack: { label: "" }
+external:
+  type: LoadBalancer
+  host: kafka-{id}.example.org
+  sourceRanges: [192.0.2.0/24]
+  annotations: { example.org/hostname: "kafka-{id}.example.org" }
+security: { enabled: true, brokerSecret: brokers, controllerSecret: controllers }
+metrics: { annotations: false, podMonitor: { enabled: true, labels: { release: prometheus } } }
+console: { enabled: true, clientSecret: console, existingClaim: history, flags: ["--user-header=$(X)"] }
