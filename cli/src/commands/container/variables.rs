@@ -68,13 +68,13 @@ pub fn effect(name: &str, variables: &BTreeMap<String, String>) -> VariableEffec
         return ignored("Odradek has no JMX; ODRADEK_METRICS_LISTENER=:9404 serves the metrics to Prometheus");
     }
     if name == "KAFKA_OPTS" {
-        let is_read = |word: &str| word.starts_with("-D");
         let options = variables.get(name).map_or("", String::as_str);
-        return match (options.contains("-Djava.security.auth.login.config="), options.split_whitespace().all(is_read)) {
-            (true, true) => VariableEffect::None,
-            (true, false) => ignored("except for its JAAS file, because Odradek runs no JVM"),
-            (false, _) => ignored("Odradek runs no JVM, and reads only -Djava.security.auth.login.config=FILE from it"),
-        };
+        let has_only_properties = options.split_whitespace().all(|word| word.starts_with("-D"));
+        if has_only_properties && options.contains("-Djava.security.auth.login.config=") {
+            return VariableEffect::None;
+        }
+        let warning = "KAFKA_OPTS has options for a JVM; Odradek reads only -Djava.security.auth.login.config=FILE";
+        return VariableEffect::Ignored(warning.to_owned());
     }
     let Some(config) = config_name(name).filter(|_| !special_names().any(|special| special == name)) else {
         return VariableEffect::None;
