@@ -6,7 +6,7 @@ mod page;
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc;
 
@@ -91,6 +91,11 @@ fn odradek(ready: &Value, words: &str) -> anyhow::Result<String> {
     run_ok(command, LIMIT)
 }
 
+fn open_files(pid: u32) -> anyhow::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(format!("/proc/{pid}/fd"))?.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok());
+    Ok(paths.filter(|path| path.is_absolute() && !path.starts_with("/proc") && !path.starts_with("/sys")).collect())
+}
+
 fn stored(ready: &Value, topic: &str) -> anyhow::Result<Vec<String>> {
     Ok(odradek(ready, &format!("consume {topic} --from earliest --exit-at-end"))?.lines().map(str::to_owned).collect())
 }
@@ -120,7 +125,8 @@ fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> an
             config.set("group.id", protocol).set("group.protocol", protocol).set("auto.offset.reset", "earliest");
             let consumer: BaseConsumer = config.set("fetch.wait.max.ms", "20").create()?;
             consumer.subscribe(&["orders"])?;
-            let message = consumer.poll(LIMIT).context("a record")??;
+            // A poll also returns after a rebalance.
+            let message = wait_for("a record", LIMIT, || Ok(consumer.poll(LIMIT).transpose()?))?;
             assert_eq!(message.payload(), Some(&b"committed"[..]), "{protocol}");
             consumer.commit_message(&message, CommitMode::Sync)?;
         }
@@ -187,9 +193,9 @@ fn memory_is_compacted_and_freed_and_leaves_no_file() -> anyhow::Result<()> {
         Ok((process.anonymous_kib()? + mib * 800 < full_kib).then_some(()))
     })?;
 
-    for descriptor in fs::read_dir(format!("/proc/{}/fd", process.child.id()))? {
-        let (number, path) = descriptor.map(|it| (it.file_name(), fs::read_link(it.path()).unwrap_or_default()))?;
-        ensure!(number == "2" || !path.is_absolute() || path.starts_with("/proc"), "{} is open", path.display());
+    let inherited = open_files(std::process::id())?;
+    for path in open_files(process.child.id())? {
+        ensure!(inherited.contains(&path), "{} is open", path.display());
     }
     process.signal(Signal::KILL)?;
     process.end()?;
