@@ -71,7 +71,7 @@ fn sound(configs: &[&str]) -> Facts {
     facts.lookups.insert("here".into(), lookup("here"));
     for (place, text) in configs.iter().enumerate() {
         let kind = if text.contains("process.roles=controller") { NodeKind::Controller } else { NodeKind::Broker };
-        let properties = Properties::parse(text, "file").unwrap();
+        let properties = Properties::parse(&without_overridden(text), "file").unwrap();
         let properties = properties.resolve(&ConfigSources { fs: &RealFs, variable: &|_| None }).unwrap();
         let (file, node) = NodeFile { path: format!("/file-{place}").into(), content: Ok((kind, properties)) }.load();
         facts.files.push(file);
@@ -82,6 +82,16 @@ fn sound(configs: &[&str]) -> Facts {
         facts.nodes.push(sound_node(node));
     }
     facts
+}
+
+/// Tests change a config by appending lines, and the loader would report each repeated name.
+fn without_overridden(text: &str) -> String {
+    let lines: Vec<&str> = text.lines().collect();
+    let is_last = |place: usize| {
+        let name = lines[place].split('=').next();
+        !lines[place + 1..].iter().any(|later| later.split('=').next() == name)
+    };
+    (0..lines.len()).filter(|place| is_last(*place)).map(|place| lines[place]).collect::<Vec<_>>().join("\n")
 }
 
 fn lookup(host: &str) -> Lookup {

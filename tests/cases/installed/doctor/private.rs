@@ -132,7 +132,7 @@ fn resolvers_and_firewalls_end_within_the_timeout() -> anyhow::Result<()> {
 fn the_guide_runs_as_printed() -> anyhow::Result<()> {
     let Some(mut machine) = PrivateMachine::start()? else { return Ok(()) };
     machine.shell.replace("/home/you", machine.dir.path());
-    machine.shell.follow_if(&GuidePage::read("doctor.md")?, |command| !command.starts_with("kill "))?;
+    machine.shell.follow_if(&GuidePage::read("doctor.md")?, |command| !command.starts_with("kill $(jobs"))?;
 
     // The page leaves a healthy cluster. Its listener has no host, so it serves both addresses of a name.
     machine.examine("odradek doctor client -b both:9092 --timeout 60")?.errors(&[]);
