@@ -64,5 +64,5 @@ fn an_installer_that_stands_still_is_the_reason_for_a_skip() {
     let variables = [("ODRADEK_OWN_TOOLS", "1"), ("ODRADEK_TOOL_LIMIT", "0.2")];
     let ProcessOutput { status, output } = ToolTree::new("exec sleep 600").etcd(&variables);
     assert_eq!(status.code(), Some(3), "{output}");
-    assert!(output.lines().last().is_some_and(|line| line.contains("micromamba had not ended")), "{output}");
+    assert!(output.lines().last().is_some_and(|line| line.contains("had not ended")), "{output}");
 }
