@@ -9,7 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use odradek_node::World;
-use odradek_node::world::{BoxFuture, Listener, Net, Socket};
+use odradek_node::world::{BoxFuture, Listener, Net, Socket, connect_to_any};
 
 /// The text of the error for a forbidden address.
 pub const FORBIDDEN: &str = "the address is forbidden";
@@ -60,16 +60,7 @@ impl Net for GuardedNet {
 
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
         let (net, host) = (self.0.clone(), host.to_owned());
-        Box::pin(async move {
-            let mut failure = io::Error::other(UNRESOLVED);
-            for address in resolve(&*net, &host).await? {
-                match net.connect(&address.to_string(), port).await {
-                    Ok(socket) => return Ok(socket),
-                    Err(error) => failure = error,
-                }
-            }
-            Err(failure)
-        })
+        Box::pin(async move { connect_to_any(&*net, &resolve(&*net, &host).await?, port).await })
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each part is read by itself, so that the page still shows the others during an outage.
 
 use odradek_cli::insight::quorum::QuorumHealth;
+use odradek_common::config::HostPort;
 use odradek_proto::admin::{
     BrokerDescription, ControllerStatus, ListBrokersRequest, QuorumStatusRequest, QuorumStatusResponse,
 };
@@ -154,7 +155,7 @@ fn quorum_table(v: &Visit, status: &QuorumStatusResponse) -> Markup {
         .text(v.t("Controller", "控制器"), |one| {
             html! {
                 b { (one.controller_id) }
-                @if one.port > 0 { " " span.soft { (ui::text(&one.host)) ":" (one.port) } }
+                @if one.port > 0 { " " span.soft { (ui::text(HostPort::text(&one.host, one.port))) } }
             }
         })
         .text(v.t("Role", "角色"), |one| state_cell(role(one)))

@@ -2,6 +2,7 @@
 
 use odradek_cli::insight::disks::{DAY_MS, FORECAST_DAYS};
 use odradek_cli::insight::skew::BrokerSkew;
+use odradek_common::config::HostPort;
 use odradek_proto::admin::ControllerStatus;
 
 use crate::prelude::*;
@@ -154,7 +155,7 @@ pub fn controllers(v: &Visit, snapshot: &ClusterSnapshot, quorum: &QuorumSummary
         _ => html! { span.soft { (v.t("standby", "备用")) } },
     };
     let name = |one: &ControllerStatus| {
-        html! { (one.controller_id) " " @if !one.host.is_empty() { span.faint { (ui::text(format!("{}:{}", one.host, one.port))) } } }
+        html! { (one.controller_id) " " @if !one.host.is_empty() { span.faint { (ui::text(HostPort::text(&one.host, one.port))) } } }
     };
     let lag =
         move |one: &ControllerStatus| if is_fresh && one.lag >= 0 { v.number(one.lag) } else { UNKNOWN.to_owned() };
