@@ -235,7 +235,8 @@ impl LogDirs {
                 continue;
             }
             let Some(partition) = parse_partition(&entry.name) else {
-                if !entry.name.starts_with('.') && entry.name != "lost+found" {
+                // A container with both roles keeps its metadata in `controller`.
+                if !entry.name.starts_with('.') && !matches!(entry.name.as_str(), "lost+found" | "controller") {
                     tracing::warn!(
                         event = "log.stray",
                         "{} is not a partition's directory: leaving it alone",
