@@ -65,7 +65,7 @@ const UPKEEP_THREADS: usize = 4;
 /// Removal competes with everything else for the disk's journal.
 const REMOVAL_THREADS: usize = 1;
 
-/// Threads outside the lanes: the system's resolver uses one for each host name that is looked up.
+/// Threads outside the lanes, for blocking work of libraries. Name lookups have threads of their own.
 const OTHER_THREADS: usize = 4;
 
 /// The number of threads of the lanes.
