@@ -198,7 +198,10 @@ mod tests {
             ("", ""),
             ("node.id=1", "error config.same_id"),
             ("node.id=1\ncontroller.quorum.voters=102@10.0.0.1:9193", ""),
-            ("advertised.listeners=PLAINTEXT://10.0.0.1:9092", "error config.same_address"),
+            (
+                "advertised.listeners=PLAINTEXT://10.0.0.1:9092",
+                "error config.same_address, warning name.advertised_port",
+            ),
             ("message.max.bytes=2000000", "warning config.differs"),
             ("controller.quorum.voters=102@10.0.0.1:9093", "warning config.voters_differ"),
             (
