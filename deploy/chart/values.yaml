@@ -132,7 +132,7 @@ metrics:
 
 console:
   enabled: false
-  # Further flags, as --read-only or --url=https://ops.example.org/kafka.
+  # Further flags, as --read-only or --url=https://ops.example.org/kafka. With logins, that or --tls-store=FILE is required.
   flags: []
   # A Secret with client.properties. Required unless clients use PLAINTEXT.
   clientSecret: ""

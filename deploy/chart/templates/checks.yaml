@@ -25,3 +25,7 @@
 {{- if and .Values.console.enabled (not .Values.console.clientSecret) (ne (include "odradek.protocol" (list . .Values.clients)) "PLAINTEXT") }}
 {{- fail "the console needs console.clientSecret, a Secret with the client.properties of its user" }}
 {{- end }}
+{{- $protocol := include "odradek.protocol" (list . .Values.clients) }}
+{{- if and .Values.console.enabled (hasPrefix "SASL" $protocol) (not (regexMatch "--tls-store|--url[= ]https:|--no-login" (join " " .Values.console.flags))) }}
+{{- fail "the console's login needs HTTPS; add --tls-store=/etc/odradek/client/FILE.pem to console.flags, or --url=https://... for a proxy" }}
+{{- end }}

@@ -3,6 +3,7 @@
 {{- $values := .Values.console }}
 {{- $metadata := include "odradek.metadata" (list . "-console" "console") }}
 {{- $selector := include "odradek.selector" (list . "console") | fromYaml | toJson }}
+{{- $scheme := ternary "HTTPS" "HTTP" (contains "--tls-store" (join " " $values.flags)) }}
 {{- $service := printf "%s-console" (include "odradek.name" .) }}
 apiVersion: v1
 kind: Service
@@ -45,8 +46,8 @@ spec:
             {{- end }}
           ports:
             - { name: http, containerPort: 9191 }
-          livenessProbe: { httpGet: { path: /live, port: http }, timeoutSeconds: 10, failureThreshold: 6 }
-          readinessProbe: { httpGet: { path: /ready, port: http }, timeoutSeconds: 5 }
+          livenessProbe: { httpGet: { path: /live, port: http, scheme: {{ $scheme }} }, timeoutSeconds: 10, failureThreshold: 6 }
+          readinessProbe: { httpGet: { path: /ready, port: http, scheme: {{ $scheme }} }, timeoutSeconds: 5 }
           volumeMounts:
             - { name: data, mountPath: /var/lib/kafka/data }
             {{- if $values.clientSecret }}

@@ -294,11 +294,12 @@ spec:
             - --bootstrap=shop-odradek.kafka.svc.cluster.local:9092
             - --admin=shop-odradek-controller-0.shop-odradek-controller.kafka.svc.cluster.local:9093
             - --command-config=/etc/odradek/client/client.properties
+            - "--url=https://ops.example.org"
             - "--user-header=$$(X)"
           ports:
             - { name: http, containerPort: 9191 }
-          livenessProbe: { httpGet: { path: /live, port: http }, timeoutSeconds: 10, failureThreshold: 6 }
-          readinessProbe: { httpGet: { path: /ready, port: http }, timeoutSeconds: 5 }
+          livenessProbe: { httpGet: { path: /live, port: http, scheme: HTTP }, timeoutSeconds: 10, failureThreshold: 6 }
+          readinessProbe: { httpGet: { path: /ready, port: http, scheme: HTTP }, timeoutSeconds: 5 }
           volumeMounts:
             - { name: data, mountPath: /var/lib/kafka/data }
             - { name: client, mountPath: /etc/odradek/client, readOnly: true }

@@ -28,4 +28,4 @@ external:
   annotations: { example.org/hostname: "kafka-{id}.example.org" }
 security: { enabled: true, brokerSecret: brokers, controllerSecret: controllers }
 metrics: { annotations: false, podMonitor: { enabled: true, labels: { release: prometheus } } }
-console: { enabled: true, clientSecret: console, existingClaim: history, flags: ["--user-header=$(X)"] }
+console: { enabled: true, clientSecret: console, existingClaim: history, flags: ["--url=https://ops.example.org", "--user-header=$(X)"] }

@@ -17,6 +17,7 @@ import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import tempfile
 import threading
@@ -282,11 +283,22 @@ class Pod:
             done = self.execute(*probe["exec"]["command"])
             self.obstacle = done.stderr
             return done.returncode == 0
-        connection = http.client.HTTPConnection(self.address, self.port(probe["httpGet"]["port"]), timeout=LIMIT)
-        with contextlib.closing(connection), contextlib.suppress(OSError):
-            connection.request("GET", probe["httpGet"]["path"])
-            return connection.getresponse().status == 200
+        with contextlib.suppress(OSError):
+            return self.get(probe["httpGet"])[0] == 200
         return False
+
+    def get(self, target: Object) -> tuple[int, bytes]:
+        """Sends the request of an `httpGet`. Like the kubelet, it does not check the certificate."""
+        port = self.port(target["port"])
+        connection = http.client.HTTPConnection(self.address, port, timeout=LIMIT)
+        if target.get("scheme") == "HTTPS":
+            tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+            connection = http.client.HTTPSConnection(self.address, port, timeout=LIMIT, context=tls)
+        with contextlib.closing(connection):
+            connection.request("GET", target["path"])
+            response = connection.getresponse()
+            return response.status, response.read()
 
     def port(self, name: str) -> int:
         return next(port["containerPort"] for port in self.main["ports"] if port["name"] == name)

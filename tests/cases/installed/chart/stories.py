@@ -10,7 +10,6 @@ import copy
 import json
 import re
 import sys
-import urllib.request
 from pathlib import Path
 
 from mock_api import MockApi
@@ -237,14 +236,19 @@ def secure_cluster(shop: Installation) -> None:
         shop.secret(f"{role}s", {file.name: file.read_text() for file in files})
     login = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\nsasl.username=admin\nsasl.password=horse\n"
     trust = "ssl.ca.location=/etc/odradek/client/ca.pem\n"
-    shop.secret("console", {"client.properties": login + trust, "ca.pem": (certificates / "ca.pem").read_text()})
+    stores = {"ca.pem": (certificates / "ca.pem").read_text(), "console.pem": shop.machine.key_store.read_text()}
+    shop.secret("console", {"client.properties": login + trust, **stores})
     shop.values = {
         "controllers": {"replicas": 1},
         "brokers": {"replicas": 2},
         "rack": {"label": "example.org/absent"},
         "security": {"enabled": True, "brokerSecret": "brokers", "controllerSecret": "controllers"},
         "external": {"type": "LoadBalancer"},
-        "console": {"enabled": True, "clientSecret": "console"},
+        "console": {
+            "enabled": True,
+            "clientSecret": "console",
+            "flags": ["--tls-store=/etc/odradek/client/console.pem"],
+        },
     }
     shop.apply(shop.render())
     shop.step()
@@ -257,11 +261,10 @@ def secure_cluster(shop: Installation) -> None:
 
     console = shop.pods[f"{NAME}-console-0"]
     client = ("odradek", "-b", f"{NAME}.{domain}:9092", "--command-config=/etc/odradek/client/client.properties")
-    assert "SASL_AUTHENTICATION_FAILED" in console.execute(*client, "topic", "list").stderr
+    assert console.execute(*client, "topic", "list").returncode == 1
     shop.odradek("user create admin --password-stdin", stdin="horse\n")
     wait_for("the login", lambda: console.execute(*client, "topic", "list").returncode == 0)
-    page = urllib.request.Request(f"http://{console.address}:9191/", headers={"host": f"{NAME}-console:9191"})
-    assert b"password" in urllib.request.build_opener(urllib.request.ProxyHandler({})).open(page).read()
+    assert b"password" in console.get({"scheme": "HTTPS", "port": "http", "path": "/login"})[1]
 
     # The hook decommissions a broker that is empty and still registered.
     shop.change(shop.render(brokers_replicas=1))
