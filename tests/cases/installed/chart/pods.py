@@ -148,7 +148,9 @@ class Machine:
                 if port["nodePort"] not in self.routes:
                     listener = socket.create_server((GATEWAY, port["nodePort"]))
                     threading.Thread(target=self.forward, args=(listener,), daemon=True).start()
-                self.routes[port["nodePort"]] = [(pod.address, pod.port(port["targetPort"])) for pod in selected]
+                # A pod of an earlier revision may lack the port.
+                targets = [(pod.address, pod.ports.get(port["targetPort"], 0)) for pod in selected]
+                self.routes[port["nodePort"]] = [target for target in targets if target[1]]
 
     def forward(self, listener: socket.socket) -> None:
         def copy(source: socket.socket, target: socket.socket) -> None:
@@ -180,6 +182,7 @@ class Pod:
         self.log = self.directory / "log"
         self.log.touch()
         self.main = self.spec["containers"][0]
+        self.ports = {port["name"]: port["containerPort"] for port in self.main.get("ports", [])}
         self.waiting = [*self.spec.get("initContainers", []), self.main]
         self.process: subprocess.Popen[bytes] | None = None
         self.exit_code: int | None = None
@@ -289,7 +292,7 @@ class Pod:
 
     def get(self, target: Object) -> tuple[int, bytes]:
         """Sends the request of an `httpGet`. Like the kubelet, it does not check the certificate."""
-        port = self.port(target["port"])
+        port = self.ports[target["port"]]
         connection = http.client.HTTPConnection(self.address, port, timeout=LIMIT)
         if target.get("scheme") == "HTTPS":
             tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -299,9 +302,6 @@ class Pod:
             connection.request("GET", target["path"])
             response = connection.getresponse()
             return response.status, response.read()
-
-    def port(self, name: str) -> int:
-        return next(port["containerPort"] for port in self.main["ports"] if port["name"] == name)
 
     def execute(self, *command: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         words = [*self.entrance(self.main), *command]

@@ -53,7 +53,7 @@ class Installation:
             if new["kind"] in ("StatefulSet", "Deployment"):
                 wanted += [self.provide_pod(new, ordinal) for ordinal in range(new["spec"]["replicas"])]
         for name in set(self.pods) - set(wanted):
-            assert self.pods.pop(name).stop() == 0
+            self.pods.pop(name).stop()
 
     def provide_pod(self, owner: Object, ordinal: int) -> str:
         name, pod = f"{owner['metadata']['name']}-{ordinal}", copy.deepcopy(owner["spec"]["template"])
@@ -218,6 +218,7 @@ def scale_down(shop: Installation, smaller: list[Object], installed: list[Object
         return "stays stopped" in leaving.log.read_text()
 
     wait_for("the restart of the container", stays_out)
+    assert leaving.stop() == 0
     shop.change(smaller)
     assert [broker["broker_id"] for broker in shop.brokers()] == [0, 1]
 
