@@ -68,7 +68,8 @@ pub use undo::UndoArgs;
     version = odradek_node::version::text(),
     after_help = "\
 The first of these chooses the cluster: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or ODRADEK_PROFILE in the
-environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above.
+environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above; a
+running `odradek dev`.
 
 A secured cluster needs a client.properties: from --command-config or ODRADEK_COMMAND_CONFIG, or the one that the profile or
 .odradek/env names. Its bootstrap.servers names the cluster unless flags do.

@@ -349,7 +349,7 @@ fn scan(path: &Path, events: &mut BTreeSet<String>, unnamed: &mut Vec<String>) -
 #[test]
 fn the_guide_lists_exactly_the_events_of_the_code() -> anyhow::Result<()> {
     let (mut events, mut unnamed) = (BTreeSet::new(), Vec::new());
-    for top in ["broker", "common", "controller"] {
+    for top in ["broker", "common", "controller", "cli/dev", "cli/src"] {
         scan(&repository().join(top), &mut events, &mut unnamed)?;
     }
     let documented = documented_events()?;
