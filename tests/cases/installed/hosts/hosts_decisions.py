@@ -122,6 +122,7 @@ class NewClusterTest(unittest.TestCase):
         self.assertEqual((values["broker.rack"], values["a.b"]), ("x\\\\y", "2"))
         self.assertEqual(values["controller.quorum.voters"], "101@[::1]:9192")
         self.assertIn(r'"/a \"b\" $$c %%d/machine.sh" run broker', configs.unit(found.hosts[0], BROKER, "user"))
+        self.assertIn("NotifyAccess=main\nRestartPreventExitStatus=78\n", configs.unit(found.hosts[0], BROKER, "user"))
 
 
 class ExistingClusterTest(unittest.TestCase):
