@@ -16,6 +16,8 @@ from .tools import PackageError, note, run
 TARGET = "x86_64-unknown-linux-gnu"
 # Debian 10, Ubuntu 20.04 and RHEL 8 have this version or a later one.
 GLIBC = (2, 28)
+# The crates of the programs whose stacks `odradek report` samples.
+SAMPLED_CRATES = ("odradek-cli", "odradek-controller", "odradek-broker")
 TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
 
 
@@ -32,6 +34,9 @@ def build(root: Path, directory: Path, crates: Mapping[str, str]) -> Path:
         target = "--target={}.{}.{}".format(TARGET, *GLIBC)
         packages = [f"--package={crate}" for crate in crates.values()]
         command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", "--release", "--locked", target, *packages]
+        # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
+        # does not inherit CARGO_PROFILE_RELEASE_STRIP.
+        command += [f"--config=profile.release.package.{crate}.strip='none'" for crate in SAMPLED_CRATES]
         run(command, cwd=root, env=environment(root, directory, tools, sysroot), stdout=sys.stderr, stderr=None)
     programs = directory / TARGET / "release"
     for name in crates:
@@ -68,7 +73,6 @@ def environment(root: Path, directory: Path, tools: Path, sysroot: str) -> dict[
         "CFLAGS": shlex.join(f"-ffile-prefix-map={prefix}" for prefix in prefixes),
         "CC_SHELL_ESCAPED_FLAGS": "1",
         "CARGO_PROFILE_RELEASE_DEBUG": "false",
-        # Zig would remove the symbol table together with the debug sections.
         "CARGO_PROFILE_RELEASE_STRIP": "none",
         "CARGO_ZIGBUILD_PYTHON_PATH": str(tools / "bin/python"),
         "CARGO_ZIGBUILD_CACHE_DIR": str(directory / "cache"),
