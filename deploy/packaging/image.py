@@ -15,8 +15,10 @@ from typing import Any
 
 from .archive import File, compressed, write_tar
 from .image_base import base_files
-from .release import PROGRAMS, Release, note
+from .release import Release, note
 
+# `odradek` contains broker and controller, whose own programs would double the size.
+PROGRAMS = ("odradek", "odradek-console")
 USER_ID = 1000
 HOME = "/home/odradek"
 DATA_DIR = "/var/lib/kafka/data"

@@ -15,8 +15,7 @@ use odradek_node::{Shutdown, World, diagnostics, telemetry};
 /// The process logs as `odradek-broker` does, with the broker's settings, and logs its own failure. The call blocks. It may come
 /// from a task of another runtime.
 pub fn run_combined(controller: &Properties, broker: &Properties) -> ExitCode {
-    let run = || program::run(load(controller, broker), serve);
-    std::thread::scope(|scope| scope.spawn(run).join()).unwrap_or(ExitCode::FAILURE)
+    crate::on_own_thread(|| program::run(load(controller, broker), serve))
 }
 
 fn load(

@@ -37,7 +37,12 @@ pub enum ContainerCommand {
         #[arg(long)]
         live: bool,
     },
-    /// Run a controller and a broker in this process, from two complete files.
+    /// Run a controller, a broker or both in this process, each from a complete file.
     #[command(hide = true)]
-    Combined { controller_file: PathBuf, broker_file: PathBuf },
+    Node {
+        #[arg(long, value_name = "FILE")]
+        controller: Option<PathBuf>,
+        #[arg(long, value_name = "FILE")]
+        broker: Option<PathBuf>,
+    },
 }

@@ -1,8 +1,8 @@
 //! `odradek container`: the image's entry point, which accepts the variables of Apache Kafka's image.
 //!
 //! `variables` maps the environment to configs, `settings` lays them over the mounted file and the defaults, and `roles` divides
-//! the result between a controller and a broker. `volume` formats new storage. The node's program then replaces this process, so
-//! that the node receives the container's signals itself.
+//! the result between a controller and a broker. `volume` formats new storage. `odradek container node` then replaces this
+//! process, so that the node starts with its own environment, and receives the container's signals itself.
 //!
 //! The configs reach the node in a file in memory. The root file system can therefore be read-only, and `ps` shows no secret.
 
@@ -73,7 +73,7 @@ pub async fn execute(context: &Context, args: ContainerArgs) -> Result<(), CliEr
         None => start(&sources),
         Some(ContainerCommand::Config) => show(context, &sources),
         Some(ContainerCommand::Health { live }) => health::check(context, &sources, live).await,
-        Some(ContainerCommand::Combined { controller_file, broker_file }) => combined(&controller_file, &broker_file),
+        Some(ContainerCommand::Node { controller, broker }) => run_node(controller.as_deref(), broker.as_deref()),
     }
 }
 
@@ -109,18 +109,16 @@ fn refusal(problems: Vec<String>) -> CliError {
 
 fn exec(node: &ContainerNode, settings: &ContainerSettings, levels: Option<String>) -> Result<(), CliError> {
     let own = std::env::current_exe().map_err(|error| CliError::failed(format!("/proc must be mounted: {error}")))?;
-    let mut command = match (&node.controller, &node.broker) {
-        (Some(_), Some(_)) => Command::new(own),
-        (Some(_), None) => Command::new(own.with_file_name("odradek-controller")),
-        (None, _) => Command::new(own.with_file_name("odradek-broker")),
-    };
-    let texts = node.controller.iter().map(|part| &part.text).chain(node.broker.iter().map(|part| &part.text));
-    let files: Vec<File> = texts
-        .map(|text| file_in_memory(text))
-        .collect::<Result<_, _>>()
-        .map_err(|error| CliError::failed(format!("cannot create the node's config file in memory: {error}")))?;
-    command.args(if files.len() > 1 { &["container", "combined"][..] } else { &["--config"] });
-    command.args(files.iter().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd())));
+    let mut command = Command::new(own);
+    command.args(["container", "node"]);
+    let mut files = Vec::new();
+    for (flag, part) in [("--controller", &node.controller), ("--broker", &node.broker)] {
+        let Some(part) = part else { continue };
+        let file = file_in_memory(&part.text)
+            .map_err(|error| CliError::failed(format!("cannot create the node's config file in memory: {error}")))?;
+        command.arg(flag).arg(format!("/proc/self/fd/{}", file.as_raw_fd()));
+        files.push(file);
+    }
     command.envs(levels.map(|levels| ("RUST_LOG", levels)));
     // `ps e` shows the environment. A config provider may still need any variable.
     if settings.get("config.providers").is_none() {
@@ -141,10 +139,15 @@ fn file_in_memory(text: &str) -> io::Result<File> {
     Ok(file)
 }
 
-fn combined(controller_file: &Path, broker_file: &Path) -> Result<(), CliError> {
-    let controller = read_properties(&RealFs, controller_file, &[])?;
-    let broker = read_properties(&RealFs, broker_file, &[])?;
-    match odradek_dev::run_combined(&controller, &broker) == ExitCode::SUCCESS {
+fn run_node(controller: Option<&Path>, broker: Option<&Path>) -> Result<(), CliError> {
+    let read = |file: Option<&Path>| file.map(|file| read_properties(&RealFs, file, &[])).transpose();
+    let code = match (read(controller)?, read(broker)?) {
+        (Some(controller), Some(broker)) => odradek_dev::run_combined(&controller, &broker),
+        (Some(controller), None) => odradek_dev::run_controller(&controller),
+        (None, Some(broker)) => odradek_dev::run_broker(&broker),
+        (None, None) => return Err(CliError::usage("give --controller, --broker or both")),
+    };
+    match code == ExitCode::SUCCESS {
         true => Ok(()),
         false => Err(CliError::reported()),
     }

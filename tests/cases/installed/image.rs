@@ -234,7 +234,7 @@ fn secured_roles(engine: &Engine) -> anyhow::Result<()> {
     let shown = broker.exec("odradek container config")?;
     ensure_has(&shown, &["listeners=SASL_SSL://:9092", "ssl.keystore.password=[hidden]"])?;
     let process = broker.process_file("cmdline")? + &broker.process_file("environ")?;
-    ensure_has(&process, &["/usr/bin/odradek-broker --config", "RUST_LOG=odradek_broker=debug"])?;
+    ensure_has(&process, &["/usr/bin/odradek container node --broker", "RUST_LOG=odradek_broker=debug"])?;
     let log = broker.stop()?;
     ensure!(log.lines().all(|line| serde_json::from_str::<Value>(line).is_ok()), "{log}");
     for text in [shown, process, log, controller.stop()?] {

@@ -33,7 +33,7 @@ T = TypeVar("T")
 GATEWAY = "10.0.0.1"
 API_PORT = 6443
 LIMIT = 120
-PROGRAMS = ("odradek", "odradek-broker", "odradek-controller", "odradek-console")
+PROGRAMS = ("odradek", "odradek-console")
 MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC = 1, 32, 4096, 16384
 
 
