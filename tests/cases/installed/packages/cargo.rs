@@ -56,7 +56,10 @@ fn cargo(subcommand: &str, dir: &Path) -> anyhow::Result<Command> {
         std::fs::copy(config, shared.join("home/config.toml"))?;
     }
     // Optimisation would add many minutes, and other cases cover it.
-    command.env("CARGO_PROFILE_RELEASE_OPT_LEVEL", "0").env("CARGO_PROFILE_RELEASE_DEBUG", "false");
+    if subcommand == "install" {
+        command.args(["--debug", "--config=profile.dev.debug=false", "--config=profile.dev.package.'*'.opt-level=0"]);
+        command.env("CARGO_INCREMENTAL", "0");
+    }
     Ok(command)
 }
 
