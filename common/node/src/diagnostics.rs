@@ -27,6 +27,9 @@ const QUERY_BYTES_MAX: usize = 1024;
 /// The nodes that this process runs besides that of `NodeProgram::current`.
 static HOSTED_NODES: OnceLock<Vec<NodeProgram>> = OnceLock::new();
 
+/// The threads of each kind that a further node in the process adds.
+const THREADS_PER_NODE: usize = 2;
+
 // A hanging disk keeps the threads that wait for it, so each kind of work has its own.
 static PROCESS_THREADS: Semaphore = Semaphore::const_new(4);
 static DISK_THREADS: Semaphore = Semaphore::const_new(2);
@@ -117,7 +120,13 @@ impl fmt::Display for NodeRole {
 
 /// Describes the nodes of a process that runs several. A second call has no effect.
 pub fn declare_nodes(nodes: Vec<NodeProgram>) {
-    let _ = HOSTED_NODES.set(nodes);
+    let count = nodes.len();
+    if HOSTED_NODES.set(nodes).is_ok() {
+        // A report asks all nodes at once.
+        for threads in [&PROCESS_THREADS, &DISK_THREADS, &LOG_THREADS] {
+            threads.add_permits(count * THREADS_PER_NODE);
+        }
+    }
 }
 
 /// Adds the answer of the node with this role and id to a response. The caller has checked the client's permission.

@@ -140,7 +140,7 @@ fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> an
 #[test]
 fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
     let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
-    let (_process, ready) = DevProcess::ready(dev("--brokers 2"))?;
+    let (_process, ready) = DevProcess::ready(dev("--brokers 8"))?;
     let archive = dir.path().join("report.tar.gz");
     odradek(&ready, &format!("report {} --stack-seconds 1", archive.display()))?;
     let mut unpack = Command::new("tar");
@@ -151,7 +151,7 @@ fn each_node_answers_a_report_for_itself() -> anyhow::Result<()> {
     {
         assert!(report.lines().any(|line| line == setting), "{setting}");
     }
-    assert!(!report.contains("another report"), "the nodes share the sampler of stacks");
+    assert!(!report.contains("another report"), "the nodes share the sampler and the threads of reports");
     let loggers = odradek(&ready, "log-level --node 1 --all")?;
     assert!(loggers.contains("odradek_broker.replica") && loggers.contains("odradek_controller.raft"), "{loggers}");
     Ok(())
