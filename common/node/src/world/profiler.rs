@@ -96,6 +96,7 @@ mod tests {
     }
 
     #[test]
+    #[inline(never)]
     fn a_busy_function_is_named_with_its_caller() {
         let is_found = |line: &str| line.contains("with_its_caller;") && line.contains("tests::allocate_and_unwind");
         let sampling = std::thread::spawn(move || {
