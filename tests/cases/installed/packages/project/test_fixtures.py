@@ -160,3 +160,9 @@ def test_record_lists_every_file() -> None:
             assert row == [f"sha256={digest}", str(len(content))]
     licences = metadata.metadata("odradek").get_all("License-File") or []
     assert {"odradek/py.typed", *(f"{info}/licenses/{name}" for name in licences)} < set(rows)
+
+
+def test_a_generated_grpc_client_stays_importable(tmp_path: Path) -> None:
+    (tmp_path / "odradek").mkdir()
+    (tmp_path / "odradek" / "admin_pb2.py").touch()
+    subprocess.run([sys.executable, "-c", "from odradek import Cluster, admin_pb2"], cwd=tmp_path, check=True)
