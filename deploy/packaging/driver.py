@@ -24,7 +24,7 @@ EPILOG = """kinds:
 {kinds}
 
 Without --programs, the programs are built for x86-64 Linux with glibc 2.28 or newer.
-The first build takes some minutes, and installs cargo-zigbuild and Zig from PyPI below
+The first build takes many minutes, and installs cargo-zigbuild and Zig from PyPI below
 target/portable. All kinds share that build.
 
 The files in a package carry the time of the commit, or SOURCE_DATE_EPOCH."""
