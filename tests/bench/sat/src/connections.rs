@@ -5,8 +5,8 @@ use std::io::Read;
 use std::time::{Duration, Instant};
 
 use crate::{
-    Args, Buf, Conn, Cur, Res, UNKNOWN_TOPIC_OR_PARTITION, create, filler, produce_answer, produce_frame, record_batch,
-    say, usage,
+    Args, Buf, Conn, Cur, Histogram, Res, UNKNOWN_TOPIC_OR_PARTITION, create, filler, produce_answer, produce_frame,
+    record_batch, report, say, usage,
 };
 
 /// A broker that does not answer one connection within it is late with all of them.
@@ -18,7 +18,8 @@ fn greet(conn: &mut Conn) -> Res<()> {
     if error == 0 { Ok(()) } else { Err(format!("ApiVersions: error {error}").into()) }
 }
 
-/// Opens the connections, prints READY, and holds them until standard input ends; then each must answer still.
+/// Opens the connections, prints READY, and holds them until standard input ends; then each must answer still. With `--rate`,
+/// they take turns to produce a record before the end.
 pub fn idle(a: &Args) -> Res<()> {
     let bootstrap = a.str("bootstrap", "127.0.0.1:9092");
     let brokers: Vec<&str> = bootstrap.split(',').collect();
@@ -34,9 +35,35 @@ pub fn idle(a: &Args) -> Res<()> {
     let opened = begun.elapsed().as_secs_f64();
     say("READY");
     std::io::stdin().read_to_end(&mut Vec::new())?;
+    if let rate @ 1.. = a.num("rate", 0) {
+        take_turns(a, &mut open, brokers.len(), rate.unsigned_abs())?;
+    }
     let errors = open.iter_mut().map(greet).filter(Result::is_err).count();
     say(&format!("{{\"run\":\"idle\",\"connections\":{count},\"opened_s\":{opened:.3},\"errors\":{errors}}}"));
     if errors > 0 { Err(format!("{errors} of {count} connections were lost").into()) } else { Ok(()) }
+}
+
+/// Produces `rate` records a second, each on the next connection. Connection `n` leads to broker `n % brokers`.
+fn take_turns(a: &Args, open: &mut [Conn], brokers: usize, rate: u64) -> Res<()> {
+    let topic = a.str("topic", "sat-idle");
+    let (homes, batch) = (create(a, &topic)?, record_batch(1, |_| filler(100, 1)));
+    let frame_for = |broker: &str| -> Res<Vec<u8>> {
+        let partition = homes.iter().position(|home| home == broker).ok_or(format!("{broker} leads no partition"))?;
+        Ok(produce_frame(&topic, partition as i32, &batch, -1, 0))
+    };
+    let frames: Vec<_> = a.str("bootstrap", "127.0.0.1:9092").split(',').map(frame_for).collect::<Res<_>>()?;
+    let (records, pids) = (rate * a.num("seconds", 10).unsigned_abs(), a.pids());
+    let (mut latencies, mut errors) = (Histogram::new(), 0);
+    let (cpu_before, begun) = (usage(&pids).0, Instant::now());
+    for (record, turn) in (0..records).zip((0..open.len()).cycle()) {
+        std::thread::sleep(Duration::from_micros(record * 1_000_000 / rate).saturating_sub(begun.elapsed()));
+        let sent = Instant::now();
+        open[turn].send(&frames[turn % brokers])?;
+        errors += u64::from(produce_answer(open[turn].recv()?).0 != 0);
+        latencies.add(sent.elapsed().as_micros() as u64);
+    }
+    let (took, cpu) = (begun.elapsed().as_secs_f64(), usage(&pids).0 - cpu_before);
+    report("turns", records * batch.len() as u64, records, took, &latencies, &pids, cpu, errors)
 }
 
 /// Opens the connections, some at a time, and produces one record on each. They stay open until the last one has its response.

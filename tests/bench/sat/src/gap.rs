@@ -1,12 +1,25 @@
-//! `sat gap`: for how long nothing is acknowledged while a broker dies.
+//! `sat gap`: for how long nothing is acknowledged while a broker dies, and when the client learns of each step.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::{Args, Conn, Res, create, filler, leaders, produce_answer, produce_frame, record_batch, say};
+use crate::{Args, Conn, Res, create, filler, leaders_anywhere, produce_answer, produce_frame, record_batch, say};
 
-/// Any broker that answers tells where partition 0 is led.
-fn find_leader(bootstrap: &str, topic: &str) -> Option<String> {
-    bootstrap.split(',').find_map(|b| leaders(b, topic).ok()?.first()?.clone())
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// With `--once`, the run ends when the new leader has acknowledged records for this long.
+const AFTERMATH: Duration = Duration::from_millis(200);
+
+/// The moments of the first change of the leader, in microseconds since 1970, as nodes log theirs. 0: not seen.
+#[derive(Default)]
+struct ClientTimeline {
+    lost: u128,
+    named: u128,
+    acknowledged: u128,
+}
+
+fn note(moment: &mut u128) {
+    if *moment == 0 {
+        *moment = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
+    }
 }
 
 pub fn gap(a: &Args) -> Res<()> {
@@ -15,14 +28,21 @@ pub fn gap(a: &Args) -> Res<()> {
     one.0.insert("partitions".into(), "1".into());
     one.0.entry("rf".into()).or_insert("3".into());
     one.0.entry("min-isr".into()).or_insert("2".into());
-    say(&format!("LEADER {}", create(&one, &topic)?[0]));
+    let first_leader = create(&one, &topic)?.remove(0);
+    say(&format!("LEADER {first_leader}"));
     let frame = produce_frame(&topic, 0, &record_batch(1, |_| filler(100, 1)), -1, 1);
-    let until = Instant::now() + Duration::from_secs(a.num("seconds", 20) as u64);
+    let mut until = Instant::now() + Duration::from_secs(a.num("seconds", 20) as u64);
     let (mut acked, mut errors, mut longest, mut last) = (0u64, 0u64, Duration::ZERO, Instant::now());
+    let (mut timeline, mut failover) = (ClientTimeline::default(), Duration::ZERO);
     let mut conn: Option<Conn> = None;
     while Instant::now() < until {
-        if conn.is_none() {
-            conn = find_leader(&bootstrap, &topic).and_then(|l| Conn::open(&l).ok());
+        if conn.is_none()
+            && let Some(Some(leader)) = leaders_anywhere(&bootstrap, &topic).first()
+        {
+            if *leader != first_leader {
+                note(&mut timeline.named);
+            }
+            conn = Conn::open(leader).ok();
             if let Some(c) = &conn {
                 c.stream.set_read_timeout(Some(Duration::from_millis(1000)))?;
             }
@@ -31,14 +51,29 @@ pub fn gap(a: &Args) -> Res<()> {
         if let Some(Ok(0)) = answer {
             acked += 1;
             longest = longest.max(last.elapsed());
+            if timeline.named == 0 {
+                timeline.lost = 0;
+            } else if timeline.acknowledged == 0 {
+                note(&mut timeline.acknowledged);
+                failover = last.elapsed();
+                if a.num("once", 0) == 1 {
+                    until = Instant::now() + AFTERMATH;
+                }
+            }
             last = Instant::now();
         } else {
+            note(&mut timeline.lost);
             errors += 1;
             conn = None;
-            std::thread::sleep(Duration::from_millis(5));
+            std::thread::sleep(RETRY_PAUSE);
         }
     }
-    longest = longest.max(last.elapsed());
-    say(&format!("{{\"run\":\"gap\",\"acked\":{acked},\"errors\":{errors},\"longest_ms\":{}}}", longest.as_millis()));
+    let longest_ms = longest.max(last.elapsed()).as_millis();
+    let ClientTimeline { lost, named, acknowledged } = timeline;
+    say(&format!(
+        "{{\"run\":\"gap\",\"acked\":{acked},\"errors\":{errors},\"longest_ms\":{longest_ms},\"failover_us\":{},\
+         \"lost_at_us\":{lost},\"named_at_us\":{named},\"acknowledged_at_us\":{acknowledged}}}",
+        failover.as_micros()
+    ));
     Ok(())
 }

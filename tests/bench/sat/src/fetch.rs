@@ -1,0 +1,175 @@
+//! `sat fetch`, which reads a topic as fast as it can, and `sat e2e`, which times records from producer to consumer.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use crate::{
+    Args, Conn, Histogram, Res, batches, create, fetch_answer, fetch_frame, filler, leaders, log_ends, produce_frame,
+    record_batch, report, usage,
+};
+
+pub fn fetch(a: &Args) -> Res<()> {
+    let topic = a.str("topic", "sat");
+    let homes: Vec<String> = leaders(&a.str("bootstrap", "127.0.0.1:9092"), &topic)?.into_iter().flatten().collect();
+    let connections = a.num("connections", 4) as usize;
+    let max_bytes = a.num("max-bytes", 1 << 20) as i32;
+    let once = a.num("once", 0) == 1;
+    let pids = a.pids();
+    let stop = Arc::new(AtomicBool::new(false));
+    let (cpu0, t0) = (usage(&pids).0, Instant::now());
+    let threads: Vec<_> = (0..connections)
+        .map(|n| {
+            let mut all = homes.clone();
+            all.sort();
+            all.dedup();
+            let home = all[n % all.len()].clone();
+            let mine: Vec<i32> = homes.iter().enumerate().filter(|(_, h)| **h == home).map(|(p, _)| p as i32).collect();
+            let (stop, topic) = (stop.clone(), topic.clone());
+            std::thread::spawn(move || -> Res<(u64, u64, u64, Histogram)> {
+                let mut conn = Conn::open(&home)?;
+                let (mut bytes, mut records, mut errors, mut h) = (0u64, 0u64, 0u64, Histogram::new());
+                // Each connection reads from the start, over and over: what a new consumer that catches up does.
+                let mut at: Vec<(i32, i64)> = mine.iter().map(|p| (*p, 0)).collect();
+                while !stop.load(Relaxed) {
+                    let started = Instant::now();
+                    conn.send(&fetch_frame(&topic, &at, max_bytes, 1, 100))?;
+                    let mut got = 0u64;
+                    let body = conn.recv()?;
+                    let mut next = at.clone();
+                    let whole = fetch_answer(body, |p, error, data| {
+                        errors += u64::from(error != 0);
+                        batches(data, |base, count, batch| {
+                            got += batch.len() as u64;
+                            records += count as u64;
+                            if let Some(slot) = next.iter_mut().find(|(q, _)| *q == p) {
+                                slot.1 = base + i64::from(count);
+                            }
+                        });
+                    });
+                    errors += u64::from(whole != 0);
+                    next.rotate_left(1);
+                    at = next;
+                    h.add(started.elapsed().as_micros() as u64);
+                    bytes += got;
+                    if got == 0 {
+                        if once {
+                            break;
+                        }
+                        at.iter_mut().for_each(|s| s.1 = 0);
+                    }
+                }
+                Ok((bytes, records, errors, h))
+            })
+        })
+        .collect();
+    let until = t0 + Duration::from_secs(a.num("seconds", 10) as u64);
+    while Instant::now() < until && !threads.iter().all(std::thread::JoinHandle::is_finished) {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    stop.store(true, Relaxed);
+    let (mut bytes, mut records, mut errors, mut h) = (0, 0, 0, Histogram::new());
+    for t in threads {
+        let (b, r, e, part) = t.join().unwrap()?;
+        bytes += b;
+        records += r;
+        errors += e;
+        h.merge(&part);
+    }
+    let took = t0.elapsed().as_secs_f64();
+    let cpu = usage(&pids).0 - cpu0;
+    report("fetch", bytes, records, took, &h, &pids, cpu, errors)
+}
+
+pub fn e2e(a: &Args) -> Res<()> {
+    let topic = a.str("topic", "sat-e2e");
+    let homes = create(a, &topic)?;
+    let (rate, record_bytes) = (a.num("rate", 1000) as u64, a.num("record-bytes", 1024).max(24) as usize);
+    let seconds = a.num("seconds", 10) as u64;
+    let pids = a.pids();
+    let total = rate * seconds;
+    let run = u64::from(std::process::id()).to_be_bytes(); // records of earlier runs do not count
+    let epoch = Instant::now();
+    let stop = Arc::new(AtomicBool::new(false));
+    let received = Arc::new(AtomicU64::new(0));
+    let mut brokers = homes.clone();
+    brokers.sort();
+    brokers.dedup();
+    let consumers: Vec<_> = brokers
+        .iter()
+        .map(|home| {
+            let mine: Vec<i32> = homes.iter().enumerate().filter(|(_, h)| *h == home).map(|(p, _)| p as i32).collect();
+            let (home, topic, stop, received) = (home.clone(), topic.clone(), stop.clone(), received.clone());
+            std::thread::spawn(move || -> Res<Histogram> {
+                let mut conn = Conn::open(&home)?;
+                let mut h = Histogram::new();
+                let mut at = log_ends(&mut conn, &topic, &mine)?;
+                while !stop.load(Relaxed) {
+                    conn.send(&fetch_frame(&topic, &at, 1 << 20, 1, 500))?;
+                    let body = conn.recv()?;
+                    let now = epoch.elapsed().as_micros() as u64;
+                    let mut next = at.clone();
+                    fetch_answer(body, |p, _, data| {
+                        batches(data, |base, count, batch| {
+                            next.iter_mut().filter(|(q, _)| *q == p).for_each(|s| s.1 = base + i64::from(count));
+                            // The value starts with a magic word, the run, and the time that it was due.
+                            if let Some(i) = batch.windows(16).position(|w| w[..8] == *b"sat-due:" && w[8..] == run) {
+                                let due = u64::from_be_bytes(batch[i + 16..i + 24].try_into().unwrap());
+                                if due <= now {
+                                    h.add(now - due);
+                                    received.fetch_add(1, Relaxed);
+                                }
+                            }
+                        });
+                    });
+                    at = next;
+                }
+                Ok(h)
+            })
+        })
+        .collect();
+    std::thread::sleep(Duration::from_millis(300));
+    let cpu0 = usage(&pids).0;
+    let mut producers: HashMap<String, Conn> = HashMap::new();
+    for home in &brokers {
+        let conn = Conn::open(home)?;
+        if conn.tls.is_some() {
+            return Err("e2e reads and writes a connection from two threads, which its TLS does not support".into());
+        }
+        let mut drain = Conn { stream: conn.stream.try_clone()?, tls: None, buf: Vec::new() };
+        std::thread::spawn(move || while drain.recv().is_ok() {});
+        producers.insert(home.clone(), conn);
+    }
+    let t0 = Instant::now();
+    let start = epoch.elapsed().as_micros() as u64;
+    for i in 0..total {
+        let due = start + i * 1_000_000 / rate;
+        let now = epoch.elapsed().as_micros() as u64;
+        if due > now {
+            std::thread::sleep(Duration::from_micros(due - now));
+        }
+        let p = (i as usize) % homes.len();
+        let batch = record_batch(1, |_| {
+            let mut v = b"sat-due:".to_vec();
+            v.extend(run);
+            v.extend(due.to_be_bytes());
+            v.extend(filler(record_bytes - 24, i));
+            v
+        });
+        producers.get_mut(&homes[p]).unwrap().send(&produce_frame(&topic, p as i32, &batch, -1, i as i32))?;
+    }
+    let deadline = Instant::now() + Duration::from_secs(10);
+    while received.load(Relaxed) < total && Instant::now() < deadline {
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    stop.store(true, Relaxed);
+    let took = t0.elapsed().as_secs_f64();
+    let mut h = Histogram::new();
+    for c in consumers {
+        h.merge(&c.join().unwrap()?);
+    }
+    let got = received.load(Relaxed);
+    let cpu = usage(&pids).0 - cpu0;
+    report("e2e", got * record_bytes as u64, got, took, &h, &pids, cpu, total.saturating_sub(got))
+}
