@@ -1,7 +1,9 @@
 """What the measuring scripts beside this share: a cluster of Odradek's, another one by a script, what their processes use."""
 
+import contextlib
 import json
 import os
+import platform
 import re
 import shutil
 import signal
@@ -10,9 +12,17 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
 MIB = 1 << 20
+# The class Side of `compare`, which is a script and cannot be imported.
+Side = Any
+Figures = dict[str, float]
+
+
+class Failed(Exception):
+    """A run that counts for nothing, and why."""
 
 
 def run(command, **options):
@@ -63,8 +73,10 @@ class Cluster:
         self.ended[node] = [os.fsdecode(word) for word in words], (proc / "cwd").resolve()
         begun = time.monotonic()
         os.kill(pid, signal.SIGKILL if kill else signal.SIGTERM)
-        while proc.exists() and (proc / "stat").read_text().rsplit(")", 1)[1].split()[0] != "Z":
-            time.sleep(0.002)
+        # The process may be collected between two calls.
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+            while (proc / "stat").read_text().rsplit(")", 1)[1].split()[0] != "Z":
+                time.sleep(0.002)
         return time.monotonic() - begun
 
     def again(self, node):
@@ -76,6 +88,9 @@ class Cluster:
 
     def pids(self):
         return {path.parent.name: int(path.read_text()) for path in sorted(self.dir.glob("*/pid"))}
+
+    def broker_at(self, address):
+        return f"broker-{self.bootstrap.split(',').index(address) + 1}"
 
     def revive(self, node):
         self.script("start", node)
@@ -121,3 +136,16 @@ def usage(pids):
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
         out[node] = ((int(fields[11]) + int(fields[12])) / tick, int(status["VmRSS"].split()[0]) / 1024)
     return out
+
+
+def machine():
+    found = re.search(r"model name\s*:\s*(.+)", Path("/proc/cpuinfo").read_text())
+    memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
+    control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+    processor = found[1].strip() if found else platform.machine()
+    return f"{os.cpu_count()} cores ({processor}), {memory:.0f} GiB, Linux {platform.release()}, congestion control {control}"
+
+
+def commit():
+    git = lambda *words: subprocess.run(["git", *words], cwd=ROOT, capture_output=True, text=True).stdout.strip()
+    return (git("rev-parse", "--short=12", "HEAD") or "unknown") + (" with changes" if git("status", "--porcelain") else "")

@@ -16,19 +16,21 @@ COLUMNS = {
     "p99_us": ("p99 ms", 1e-3, 2),
     "p999_us": ("p99.9 ms", 1e-3, 2),
     "worst_us": ("worst ms", 1e-3, 1),
+    "clients_share": ("clients' share of CPU, %", 100, 0),
+    "gap_us": ("gap ms", 1e-3, 0),
     "join_cpu_s": ("CPU-s", 1, 2),
     "join_s": ("s until all", 1, 2),
     "connection_kib": ("KiB/connection", 1, 1),
     "times_open": ("CPU, times that without security", 1, 3),
 }
 
-# What is to be reached: what it says, load, figure, bound on the ratio to the peer, bound on the ratio to the kernel's floor.
+# What is to be reached: what it says, load, figure, bound on the ratio to the peer, bound on the ratio to the load's floor.
 # A bound above 1 on the ratio to the peer is one from below.
 TARGETS = [
-    ("produce 64 KiB, RF 1: CPU per GiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", 1 / 3, 1.5),
-    ("the same, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", 1 / 3, 1.6),
-    ("produce 4 KiB batches, RF 1: CPU per GiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", 1 / 6, None),
-    ("produce single 100-byte records: CPU per record", "produce/single/p6/all/rf1", "cpu_s_per_million", 1 / 6, None),
+    ("produce 64 KiB, RF 1: CPU per GiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", 1 / 3, 1.2),
+    ("the same, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", 1 / 3, None),
+    ("produce 4 KiB batches, RF 1: CPU per GiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", 1 / 6, 1.3),
+    ("produce single 100-byte records: CPU per record", "produce/single/p6/all/rf1", "cpu_s_per_million", 1 / 8, 1.5),
     ("produce 64 KiB, RF 3, acks=all: CPU of all brokers per GiB", "produce/64k/p6/all/rf3", "cpu_s_per_gib", 1 / 3, None),
     ("the same: throughput", "produce/64k/p6/all/rf3", "mib_s", 2.5, None),
     ("fetch, hot: CPU per GiB", "fetch/hot/1", "cpu_s_per_gib", 0.6, None),
@@ -39,6 +41,9 @@ TARGETS = [
     ("end to end RF 3, 1,000/s: p50", "e2e/rf3", "p50_us", 1 / 3, None),
     ("end to end RF 3, 1,000/s: p99", "e2e/rf3", "p99_us", 1 / 3, None),
     ("end to end RF 3, 1,000/s: p99.9", "e2e/rf3", "p999_us", 1 / 3, None),
+    ("the mix at full speed: throughput", "mix/full", "records_s", 3, None),
+    ("the mix at 500 records/s: CPU per record", "mix/steady", "cpu_s_per_million", 1 / 4, None),
+    ("the same: p99 from producer to consumer", "mix/steady", "p99_us", 1 / 5, None),
     ("produce over TLS, 64 KiB, RF 1: CPU per GiB", "secure/produce", "cpu_s_per_gib", 1 / 2, None),
     ("fetch over TLS: CPU per GiB", "secure/fetch", "cpu_s_per_gib", 1 / 2, None),
     ("1,000 new connections with TLS and SCRAM: CPU", "secure/join", "join_cpu_s", 1 / 3, None),
@@ -47,9 +52,20 @@ TARGETS = [
 # Bounds on Odradek's figure alone: text, load, figure, summary of the rounds, bound. A later round reuses the memory that an
 # earlier one freed, so the largest growth counts.
 OWN_TARGETS = [
+    ("produce 64 KiB, RF 3, acks=all: CPU of all brokers per GiB", "produce/64k/p6/all/rf3", "cpu_s_per_gib", median, 3.6),
+    ("kill -9 of a leader under full load: median gap", "failover", "gap_us", median, 150_000),
+    ("the same: worst gap", "failover", "gap_us", max, 300_000),
     ("plaintext produce of 64 KiB with 10,000 ACLs and quotas", "secure/acls/64k", "times_open", median, 1.03),
     ("the same with 4 KiB batches", "secure/acls/4k", "times_open", median, 1.03),
     ("memory of an idle TLS connection (the peer's: its live heap)", "secure/idle", "connection_kib", max, 32),
+]
+# The steps of a failover: name in the JSON, text.
+FAILOVER_STEPS = [
+    ("lost_us", "the client loses its connection"),
+    ("decided_us", "detection: the controller fences the broker and elects leaders"),
+    ("published_us", "commit and publication: the first broker leads"),
+    ("named_us", "the client's metadata names the new leader"),
+    ("acknowledged_us", "the new leader acknowledges the first record"),
 ]
 PEAK_MAX = 1 / 20
 # A peak of the last round beyond the first's by more than this is growth.
@@ -76,18 +92,23 @@ def ratio(run, load, name):
     return own / other if own and other else None
 
 
+def floor_of(run, load, name):
+    values = [one[name] for one in run.get("floors", {}).get(load, []) if name in one]
+    return median(values) if values else None
+
+
 def targets(run):
     """Rows of the table of what is to be reached; each closes with True, False, or None where it was not measured."""
     rows = []
-    floor = median(run["floor"]["produce"]) if run["floor"]["produce"] else None
     for what, load, name, bound, above_floor in TARGETS:
         own, other = (middle(run, load, side, name) for side in SIDES)
         if own is None:
             continue
         texts = [figure(name, value) if value else "-" for value in (own, other)]
         heading = COLUMNS[name][0]
+        floor = floor_of(run, load, name)
         if above_floor and floor:
-            rows.append((f"{what}, beside the kernel's", heading, texts[0], f"{floor:.2f}", f"{own / floor:.2f}",
+            rows.append((f"{what}, beside its floor", heading, texts[0], f"{floor:.2f}", f"{own / floor:.2f}",
                          f"<= {above_floor:g} x", own / floor <= above_floor))
         share = own / other if other else None
         good = None if share is None else share >= bound if bound > 1 else share <= bound
@@ -97,7 +118,8 @@ def targets(run):
         own, other = (middle(run, load, side, name, summary) for side in SIDES)
         if own:
             texts = [figure(name, value) if value else "-" for value in (own, other)]
-            rows.append((what, COLUMNS[name][0], *texts, f"{own / other:.3f}" if other else "-", f"<= {bound:g}", own <= bound))
+            heading, factor, _ = COLUMNS[name]
+            rows.append((what, heading, *texts, f"{own / other:.3f}" if other else "-", f"<= {bound * factor:g}", own <= bound))
     rows.extend(memory(run))
     return rows
 
@@ -130,10 +152,11 @@ def target_table(run):
 
 def load_table(run):
     """A cell is Odradek's figure, the peer's, and the first as a share of the second."""
-    names = [name for name in COLUMNS if any(middle(run, load, side, name) for load in run["loads"] for side in SIDES)]
+    loads = [load for load in run["loads"] if load != "failover"]
+    names = [name for name in COLUMNS if any(middle(run, load, side, name) for load in loads for side in SIDES)]
     head = ["load (Odradek / peer, ratio)", *[COLUMNS[name][0] for name in names]]
     rows = []
-    for load in run["loads"]:
+    for load in loads:
         cells = []
         for name in names:
             pair = [middle(run, load, side, name) for side in SIDES]
@@ -141,6 +164,18 @@ def load_table(run):
             share = ratio(run, load, name)
             cells.append("-" if pair == [None, None] else texts + (f", {share:.2f}" if share else ""))
         rows.append([load, *cells])
+    return [head, *rows]
+
+
+def failover_table(run):
+    """The time from the kill to each step: the median of all kills, and the one kill with the longest gap."""
+    kills, of_peer = (run["loads"]["failover"][side] for side in SIDES)
+    worst = max(kills, key=lambda kill: kill["gap_us"])
+    head = ["ms after kill -9", f"median of {len(kills)}", "the longest gap", f"{run['peer']['name']}, median of {len(of_peer)}"]
+    rows = []
+    for name, step in FAILOVER_STEPS:
+        values = [middle(run, "failover", "odradek", name), worst.get(name), middle(run, "failover", "peer", name)]
+        rows.append([step, *(f"{value / 1000:,.0f}" if value else "-" for value in values)])
     return [head, *rows]
 
 
@@ -163,13 +198,14 @@ def page(run, markdown):
         f"Command: {'`' + run['command'] + '`' if markdown else run['command']}; {run['took_s'] / 60:.0f} minutes from "
         f"{run['started']}; rounds: {rounds}; each figure is a median over them.",
     ]
-    for what, values in run["floor"].items():
-        if values:
-            out.append(f"The kernel alone, {what}: {median(values):.2f} CPU-s/GiB.")
+    for load in run.get("floors", {}):
+        out.append(f"The floor of {load}: {floor_of(run, load, 'cpu_s_per_gib'):.2f} CPU-s/GiB.")
     if run.get("syscalls"):
         calls = ", ".join(f"{name} {count:,}" for name, count in run["syscalls"].items())
         out.append(f"Calls of the broker while hot records leave, by `strace -c`: {calls}.")
     out.extend(["", table(target_table(run)), "", table(load_table(run)), ""])
+    if run["loads"].get("failover", {}).get("odradek"):
+        out.extend([table(failover_table(run)), ""])
     if run["discarded"]:
         out.append("Discarded, since there were errors:")
         out.extend(f"- {one['load']}, {one['side']}, round {one['round']}: {one['why']}" for one in run["discarded"])

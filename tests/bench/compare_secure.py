@@ -14,13 +14,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import median
-from typing import Any
 
-from clusters import MIB, run
-
-# The class Side of `compare`, which is a script and cannot be imported.
-Side = Any
-Figures = dict[str, float]
+from clusters import MIB, Figures, Side, run
 
 USER = "bench"
 # Every topic of these loads begins with it.

@@ -212,7 +212,9 @@ pub async fn consumers(bootstrap: Rc<Vec<String>>, groups: usize, count: usize, 
     }
     let (took, log) = (begun.elapsed().as_secs_f64(), log.borrow());
     let errors: u64 = log.errors.values().sum();
-    eprintln!("{:?}", log.errors);
+    if errors > 0 {
+        eprintln!("{:?}", log.errors);
+    }
     let of = |group| log.members.iter().enumerate().filter(move |(number, _)| number % groups == group);
     let same = (0..groups).all(|group| owners(of(group), parts).as_ref() == before.get(group));
     say(&format!(

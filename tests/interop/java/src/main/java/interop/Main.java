@@ -48,6 +48,7 @@ import org.apache.kafka.common.serialization.StringSerializer;
  * copies BOOTSTRAP                  what {@link Copies} says; prints OK
  * chaos BOOTSTRAP TOPIC PARTITIONS WRITER GROUP DIRECTORY    what {@link Chaos} says, told by files in the directory
  * not-served BOOTSTRAP              what {@link NotServed} says; prints OK
+ * mix BOOTSTRAP TOPICS COUNT        the producers of {@link Mix}
  * </pre>
  */
 public final class Main {
@@ -70,6 +71,7 @@ public final class Main {
             case "copies" -> Copies.run(args[1]);
             case "chaos" -> Chaos.run(args[1], args[2], Integer.parseInt(args[3]), Integer.parseInt(args[4]), args[5], Path.of(args[6]));
             case "not-served" -> NotServed.run(args[1]);
+            case "mix" -> Mix.run(args[1], args[2].split(","), Integer.parseInt(args[3]));
             default -> {
                 System.err.println("roundtrip|groups|consumers|consumer-protocol|producers|admin|transactions|copies|not-served BOOTSTRAP, or survive|gap BOOTSTRAP TOPIC SECONDS");
                 System.exit(2);
