@@ -6,7 +6,10 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::cell::Cell;
 use std::io::{self, Read, Write};
+
+use zstd::zstd_safe::{DCtx, ResetDirective};
 
 /// A codec. Its discriminant is the number in a batch's attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -91,6 +94,14 @@ const XERIAL_BLOCK_BYTES: usize = 32 * 1024;
 /// A snappy element of 3 bytes expands to at most 64, so a block that claims a higher ratio is invalid.
 const SNAPPY_RATIO_MAX: usize = 64;
 
+/// A thread keeps a zstd decoder up to this size: enough for the window of the default level, 2 MiB.
+const ZSTD_KEPT_BYTES_MAX: usize = 3 << 20;
+
+thread_local! {
+    /// A new decoder and its window cost more than the decompression of a small batch.
+    static ZSTD_CONTEXT: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
+
 /// Compresses `bytes` and appends the result to `out`.
 pub fn compress(compression: Compression, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
     let codec = compression.codec;
@@ -149,7 +160,8 @@ fn compress_xerial(bytes: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
 /// Decompresses `bytes`. Fails if the result is longer than `bytes_max`.
 pub fn decompress(codec: Codec, bytes: &[u8], bytes_max: usize) -> Result<Vec<u8>, CompressionError> {
     let mut out = Vec::new();
-    reader(codec, bytes)?.take(bytes_max as u64 + 1).read_to_end(&mut out).map_err(|error| damaged(codec, &error))?;
+    let read = with_reader(codec, bytes, |stream| stream.take(bytes_max as u64 + 1).read_to_end(&mut out))?;
+    read.map_err(|error| damaged(codec, &error))?;
     if out.len() > bytes_max { Err(CompressionError::TooLarge { bytes_max }) } else { Ok(out) }
 }
 
@@ -157,19 +169,30 @@ pub(crate) fn damaged(codec: Codec, error: &io::Error) -> CompressionError {
     CompressionError::Damaged { codec: codec.name(), message: error.to_string() }
 }
 
-/// Returns a stream of the decompressed bytes, without a bound.
-pub(crate) fn reader(codec: Codec, bytes: &[u8]) -> Result<Box<dyn Read + '_>, CompressionError> {
+/// Calls `read` with a stream of the decompressed bytes, which has no bound.
+pub(crate) fn with_reader<T>(
+    codec: Codec,
+    mut bytes: &[u8],
+    read: impl FnOnce(&mut dyn Read) -> T,
+) -> Result<T, CompressionError> {
+    let refused = |message: &str| CompressionError::Damaged { codec: codec.name(), message: message.to_owned() };
     Ok(match codec {
-        Codec::None => Box::new(bytes),
-        Codec::Gzip => Box::new(flate2::bufread::MultiGzDecoder::new(bytes)),
-        Codec::Snappy => Box::new(SnappyReader::new(bytes)),
+        Codec::None => read(&mut bytes),
+        Codec::Gzip => read(&mut flate2::bufread::MultiGzDecoder::new(bytes)),
+        Codec::Snappy => read(&mut SnappyReader::new(bytes)),
         Codec::Lz4 => {
-            check_lz4_frame(bytes)
-                .map_err(|message| CompressionError::Damaged { codec: codec.name(), message: message.to_owned() })?;
-            Box::new(lz4_flex::frame::FrameDecoder::new(bytes))
+            check_lz4_frame(bytes).map_err(refused)?;
+            read(&mut lz4_flex::frame::FrameDecoder::new(bytes))
         }
         Codec::Zstd => {
-            Box::new(zstd::stream::read::Decoder::with_buffer(bytes).map_err(|error| damaged(codec, &error))?)
+            let context = ZSTD_CONTEXT.take().or_else(DCtx::try_create);
+            let mut context = context.ok_or_else(|| refused("no memory is left for a decoder"))?;
+            let result = read(&mut zstd::stream::read::Decoder::with_context(bytes, &mut context));
+            // The stream may have ended inside a frame.
+            if context.sizeof() <= ZSTD_KEPT_BYTES_MAX && context.reset(ResetDirective::SessionOnly).is_ok() {
+                ZSTD_CONTEXT.set(Some(context));
+            }
+            result
         }
     })
 }
@@ -350,6 +373,28 @@ mod tests {
         for level in [None, Some(1), Some(LZ4_LEVEL_FAST), Some(12), Some(17)] {
             assert_eq!(packed(Codec::Lz4, level)[..6], [0x04, 0x22, 0x4d, 0x18, 0x60, 0x40], "{level:?}");
         }
+    }
+
+    #[test]
+    fn a_zstd_stream_that_was_left_or_damaged_does_not_affect_the_next() {
+        let content: Vec<u8> = (0..100_000u32).flat_map(|n| (n / 7).to_le_bytes()).collect();
+        let mut frame = Vec::new();
+        compress(Codec::Zstd.into(), &content, &mut frame).unwrap();
+        let mut damaged = frame.clone();
+        damaged[frame.len() / 2..].fill(0xff);
+        for (bytes, bytes_max) in [(&frame[..], 10), (&frame[..frame.len() / 2], 1 << 20), (&damaged[..], 1 << 20)] {
+            decompress(Codec::Zstd, bytes, bytes_max).unwrap_err();
+            assert_eq!(decompress(Codec::Zstd, &frame, 1 << 20).unwrap(), content);
+        }
+        assert!(ZSTD_CONTEXT.take().is_some());
+    }
+
+    #[test]
+    fn a_zstd_decoder_with_a_large_window_is_not_kept() {
+        let mut frame = Vec::new();
+        compress(Compression { codec: Codec::Zstd, level: Some(12) }, b"small", &mut frame).unwrap();
+        assert_eq!(decompress(Codec::Zstd, &frame, 100).unwrap(), b"small");
+        assert!(ZSTD_CONTEXT.take().is_none());
     }
 
     #[test]

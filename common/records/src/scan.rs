@@ -9,6 +9,7 @@ use odradek_common::time::Timestamp;
 use crate::compression::{self, Codec, CompressionError};
 use crate::header::BatchHeader;
 use crate::record::{DECOMPRESSED_BYTES_MAX, RecordError, codec, skip_headers, skip_nullable};
+use crate::summary::take_plain;
 use crate::varint::{ByteSource, read_varint, read_varlong};
 
 /// Size of the buffer between decompressor and record parser.
@@ -54,7 +55,16 @@ pub fn scan_records<E: From<RecordError>>(
         }
         return if input.is_empty() { Ok(()) } else { Err(RecordError::TrailingBytes(header.record_count).into()) };
     }
-    let stream = compression::reader(codec, payload).map_err(RecordError::from)?;
+    let scan = |stream: &mut dyn Read| scan_stream(header, (codec, stream), limits, visit);
+    compression::with_reader(codec, payload, scan).map_err(RecordError::from)?
+}
+
+fn scan_stream<E: From<RecordError>>(
+    header: &BatchHeader,
+    (codec, stream): (Codec, &mut dyn Read),
+    limits: UnpackedLimits,
+    mut visit: impl FnMut(RecordSummary) -> Result<(), E>,
+) -> Result<(), E> {
     let mut input = BoundedSource {
         stream: BufReader::with_capacity(STREAM_BUFFER_BYTES, stream.take(limits.batch_bytes_max as u64 + 1)),
         codec,
@@ -64,6 +74,16 @@ pub fn scan_records<E: From<RecordError>>(
     };
     for found in 0..header.record_count {
         input.left = usize::MAX;
+        // Most records lie wholly in the buffer.
+        let mut rest = input.stream.buffer();
+        if let Some(summary) = take_plain(header, &mut rest)
+            && let bytes = input.stream.buffer().len() - rest.len()
+            && bytes <= limits.record_bytes_max
+        {
+            input.take(bytes)?;
+            visit(summary)?;
+            continue;
+        }
         let claimed = match read_varint(&mut input) {
             Err(RecordError::Truncated) => {
                 return Err(RecordError::Count { claimed: header.record_count, found }.into());
@@ -202,6 +222,32 @@ mod tests {
         raw_records(header, payload)
             .map(|record| record.map(|record| (record.offset.0, record.timestamp, record.key.is_some())))
             .collect()
+    }
+
+    #[test]
+    fn compressed_records_are_scanned_as_plain_ones() {
+        let mut rng = SplitMix64::new(11);
+        for _ in 0..200 {
+            let mut builder = RecordBatchBuilder::new();
+            // Records of these sizes cross the end of the stream's buffer at different fields.
+            for time in 0..1 + rng.below(300) as i64 {
+                builder.append_with_headers(
+                    Timestamp(time),
+                    Some(b"key"),
+                    Some(&vec![2; rng.below(200) as usize]),
+                    &[],
+                );
+            }
+            let bytes = builder.build().expect("built");
+            let plain = BatchHeader::parse(&bytes).expect("sound");
+            let mut payload = bytes[HEADER_BYTES..].to_vec();
+            let at = rng.below(payload.len() as u64) as usize;
+            payload[at] = rng.next_u64() as u8;
+            let mut packed = Vec::new();
+            compression::compress(Codec::Snappy.into(), &payload, &mut packed).expect("compressed");
+            let header = BatchHeader { attributes: crate::BatchAttributes(Codec::Snappy.id().into()), ..plain };
+            assert_eq!(scanned(&header, &packed).ok(), scanned(&plain, &payload).ok());
+        }
     }
 
     #[test]

@@ -74,7 +74,7 @@ const NULL: u32 = 1;
 
 /// Reads a typical record, which has short numbers and no headers. Returns `None` for all others, valid or not.
 #[inline(always)]
-fn take_plain(header: &BatchHeader, rest: &mut &[u8]) -> Option<RecordSummary> {
+pub(crate) fn take_plain(header: &BatchHeader, rest: &mut &[u8]) -> Option<RecordSummary> {
     let bytes = *rest;
     let head = u128::from_le_bytes(*bytes.first_chunk()?);
     let (length, length_bits) = number(head as u32)?;
