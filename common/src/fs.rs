@@ -20,6 +20,7 @@ mod layer;
 mod lock;
 mod page_cache;
 mod real;
+mod writeback;
 
 pub use layer::{FileLayer, FsLayer};
 pub use real::RealFs;
@@ -237,7 +238,10 @@ fn replace_file(fs: &dyn Fs, path: &Path, write: impl FnOnce(&Path) -> io::Resul
 /// Writes a file that will be renamed. On a full disk the incomplete file is removed, to free its space.
 pub fn write_temporary(fs: &dyn Fs, path: &Path, bytes: &[u8], sync: bool) -> io::Result<()> {
     let file = fs.open(path, OpenMode::Create)?;
-    file.set_len(0)?;
+    // ext4 writes a file to the disk at once if it is closed after a truncation to 0, even if it was empty.
+    if file.len()? > 0 {
+        file.set_len(0)?;
+    }
     match file.write_all_at(&[IoSlice::new(bytes)], 0) {
         Err(error) if is_full(&error) => {
             drop(file);

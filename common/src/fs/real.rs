@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
+use super::writeback::WrittenRange;
 use super::{Advice, DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs, cached_pages, kernel};
 use crate::time::Timestamp;
 
@@ -19,11 +20,11 @@ const WILL_NEED_BYTES: usize = 128 * 1024;
 pub struct RealFs;
 
 #[derive(Debug)]
-struct RealFile(std::fs::File, PageCacheView);
+struct RealFile(std::fs::File, PageCacheView, WrittenRange);
 
 impl RealFile {
     fn shared(file: std::fs::File) -> Arc<dyn File> {
-        Arc::new(Self(file, PageCacheView::default()))
+        Arc::new(Self(file, PageCacheView::default(), WrittenRange::default()))
     }
 }
 
@@ -219,6 +220,7 @@ impl File for RealFile {
         const BUFFERS_MAX: usize = 1024;
         for chunk in buffers.chunks(BUFFERS_MAX) {
             let mut left: usize = chunk.iter().map(|buffer| buffer.len()).sum();
+            self.2.note(offset..offset.saturating_add(left as u64));
             let mut skip = 0;
             while left > 0 {
                 // After a short write (rare: a signal, a nearly full disk) the next call continues where it ended.
@@ -256,6 +258,7 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
+        self.2.write_back(&self.0)?;
         self.0.sync_data()
     }
 
