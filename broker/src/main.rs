@@ -37,5 +37,6 @@ fn load(arguments: &Arguments) -> anyhow::Result<(NodeProgram, BrokerConfig)> {
 fn serve(mut config: BrokerConfig) -> anyhow::Result<()> {
     telemetry::declare_loggers(&[odradek_broker::LOGGERS]);
     let threads = odradek_broker::share_process(std::slice::from_mut(&mut config));
-    NodeRuntime::start("broker", threads)?.serve(|world, stop| odradek_broker::run(world, config, stop))
+    NodeRuntime::with_workers("broker", config.network.threads, threads)?
+        .serve(|world, stop| odradek_broker::run(world, config, stop))
 }

@@ -30,7 +30,8 @@ pub fn run_broker(properties: &Properties) -> ExitCode {
         program::run(odradek_broker::load(properties).map_err(Into::into), |mut config| {
             telemetry::declare_loggers(&[odradek_broker::LOGGERS]);
             let threads = odradek_broker::share_process(std::slice::from_mut(&mut config));
-            NodeRuntime::start("broker", threads)?.serve(|world, stop| odradek_broker::run(world, config, stop))
+            NodeRuntime::with_workers("broker", config.network.threads, threads)?
+                .serve(|world, stop| odradek_broker::run(world, config, stop))
         })
     })
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use odradek_wire::frame::{FrameError, LENGTH_BYTES, ResponseFrame, check_length, encode_request};
 use odradek_wire::{MessagePart, Request, Str};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, BufReader};
 
 use self::renewal::{Recipient, SessionRenewal, SharedReader};
 use crate::security::sasl::{DialRefusal, Dialed, Dialer, login};
@@ -20,6 +20,9 @@ use crate::world::{Socket, SocketReader, SocketWriter, World, send_vectored};
 
 /// Larger responses are refused. The largest that `fetch.max.bytes` allows by default has 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// Bytes that are received together with a response's length, so that a small response costs one call.
+const AHEAD_BYTES: usize = 4096;
 
 /// The first byte of a TLS server's response to a client that speaks no TLS.
 pub(crate) const TLS_ALERT_BYTE: u8 = 0x15;
@@ -66,7 +69,7 @@ impl Connection {
         let Dialed { socket, session_lifetime } = dialer.dial_within(world, host, port, patience).await?;
         let Socket { reader, writer, .. } = socket;
         let (reader, renewal) = match session_lifetime {
-            None => (ResponseReader::Own(reader), None),
+            None => (ResponseReader::Own(Box::new(BufReader::with_capacity(AHEAD_BYTES, reader))), None),
             Some(lifetime) => {
                 let reader = SharedReader::new(reader);
                 (

@@ -7,8 +7,7 @@ use tokio::runtime::{Builder, Runtime};
 use crate::world::{BoxFuture, DiskThreads};
 use crate::{Shutdown, World, program};
 
-/// A broker's workers serve sockets; on the measured machines more of them only handed work over to each other. A controller's
-/// run the decider and the Raft log's writer.
+/// A controller's workers run the decider and the Raft log's writer. A broker's config sets their number.
 const WORKERS: usize = 2;
 
 /// The largest object on a broker's stack is a receive buffer of 16 KiB. A controller's deepest stack, a decision's, fits several
@@ -26,8 +25,13 @@ pub struct NodeRuntime {
 
 impl NodeRuntime {
     pub fn start(thread_name: &str, threads: DiskThreads) -> anyhow::Result<Self> {
+        Self::with_workers(thread_name, WORKERS, threads)
+    }
+
+    /// As [`NodeRuntime::start`], with at least one worker.
+    pub fn with_workers(thread_name: &str, workers: usize, threads: DiskThreads) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread()
-            .worker_threads(WORKERS)
+            .worker_threads(workers.max(1))
             .max_blocking_threads(threads.max())
             .thread_stack_size(STACK_BYTES)
             .thread_name(thread_name)

@@ -244,6 +244,13 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
     ),
     own("odradek.metrics.user", ConfigType::String, "metrics", "", "The user of odradek.metrics.password."),
     own(
+        "odradek.network.threads",
+        ConfigType::Int,
+        "2",
+        "[1,...,256]",
+        "The threads of a broker that serve connections and handle their requests.",
+    ),
+    own(
         "odradek.node.certificates",
         ConfigType::Boolean,
         "false",

@@ -98,7 +98,7 @@ const BROKER: &[SupportRow] = &[
     // Network.
     (
         "num.network.threads",
-        WithoutEffect("two threads serve all sockets; more only passed work around when measured"),
+        WithoutEffect("odradek.network.threads sets the threads that serve sockets and handle requests"),
         "",
     ),
     (

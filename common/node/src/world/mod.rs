@@ -9,6 +9,7 @@ pub mod log_clock;
 mod log_file;
 mod names;
 mod output;
+mod pacing;
 mod ports;
 pub mod process;
 #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
@@ -94,6 +95,10 @@ pub trait Listener: Send + Sync {
 /// The clocks and timers of this node.
 pub trait Clock: Send + Sync {
     fn now(&self) -> Now;
+    /// The monotonic clock alone, which requests read several times each.
+    fn instant(&self) -> Instant {
+        self.now().instant
+    }
     /// Completes at or after `deadline`.
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<()>;
 }
@@ -181,7 +186,7 @@ impl World {
     }
 
     pub fn instant(&self) -> Instant {
-        self.clock.now().instant
+        self.clock.instant()
     }
 
     pub fn timestamp(&self) -> Timestamp {

@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{
     BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
-    names, ports, task_table,
+    names, pacing, ports, task_table,
 };
 
 pub(super) fn world(threads: DiskThreads) -> World {
@@ -79,6 +79,9 @@ impl Listener for RealListener {
 fn socket(stream: TcpStream) -> io::Result<Socket> {
     stream.set_nodelay(true)?;
     let (peer, local) = (unmapped(stream.peer_addr()?), unmapped(stream.local_addr()?));
+    if peer.ip().is_loopback() || peer.ip() == local.ip() {
+        pacing::avoid(&stream);
+    }
     let (reader, writer) = stream.into_split();
     Ok(Socket { reader: Box::new(reader), writer: Box::new(RealWriter(writer)), peer, local })
 }
@@ -173,10 +176,11 @@ struct RealClock {
 impl Clock for RealClock {
     fn now(&self) -> Now {
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        Now {
-            instant: Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX)),
-            wall: Timestamp(i64::try_from(wall.as_millis()).unwrap_or(i64::MAX)),
-        }
+        Now { instant: self.instant(), wall: Timestamp(i64::try_from(wall.as_millis()).unwrap_or(i64::MAX)) }
+    }
+
+    fn instant(&self) -> Instant {
+        Instant(u64::try_from(self.start.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
     fn sleep_until(&self, deadline: Instant) -> BoxFuture<()> {
