@@ -29,7 +29,7 @@ use super::response::{self, Envelope};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
-use crate::replica::{AppendEntry, AppendResult, UnverifiedBatch};
+use crate::replica::{AppendEntry, AppendResult, CurrentLeader, UnverifiedBatch};
 
 /// The client id of Kafka's own admin tools, which alone may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -113,6 +113,8 @@ struct EntryPlace {
     bytes: usize,
     topic_index: usize,
     partition_index: usize,
+    /// The leader, if the replica has named one with its result.
+    current_leader: Option<CurrentLeader>,
 }
 
 impl Api {
@@ -194,9 +196,11 @@ impl Api {
                 results = (0..count).filter_map(|place| refused.remove(&place).or_else(|| appended.next())).collect();
             }
             api.count_traffic(&context, FlowDirection::Produced, draft.volumes(&results));
-            let image = api.cache.image();
-            draft.fill(results, Leaders::new(&image, &context.listener));
-            context.log_refused_writes(&image, &draft.topics);
+            if draft.fill(results) {
+                let image = api.cache.image();
+                draft.name_leaders(Leaders::new(&image, &context.listener));
+                context.log_refused_writes(&image, &draft.topics);
+            }
             draft.finish(acks)
         })
     }
@@ -273,7 +277,13 @@ impl Api {
                 match found.and_then(|topic| entry(topic, version, data)) {
                     Ok(entry) => {
                         let (partition, bytes) = (entry.partition, entry.records.len());
-                        draft.places.push(EntryPlace { partition, bytes, topic_index, partition_index });
+                        draft.places.push(EntryPlace {
+                            partition,
+                            bytes,
+                            topic_index,
+                            partition_index,
+                            current_leader: None,
+                        });
                         entries.push(entry);
                     }
                     Err((error, message)) => {
@@ -453,9 +463,10 @@ impl ResponseDraft {
         })
     }
 
-    fn fill(&mut self, results: Vec<AppendResult>, mut leaders: Leaders<'_>) {
-        for (result, EntryPlace { partition, topic_index, partition_index, .. }) in
-            results.into_iter().zip(&self.places)
+    /// Returns whether any partition of the response has an error.
+    fn fill(&mut self, results: Vec<AppendResult>) -> bool {
+        for (result, EntryPlace { topic_index, partition_index, current_leader, .. }) in
+            results.into_iter().zip(&mut self.places)
         {
             let response =
                 self.topics.get_mut(*topic_index).and_then(|topic| topic.partition_responses.get_mut(*partition_index));
@@ -470,9 +481,19 @@ impl ResponseDraft {
                 BatchIndexAndErrorMessage { batch_index, batch_index_error_message, ..Default::default() }
             });
             response.record_errors = record_errors.collect();
-            if result.error == ErrorCode::NotLeaderOrFollower
+            *current_leader = result.current_leader;
+        }
+        self.topics.iter().flat_map(|topic| &topic.partition_responses).any(|response| response.error_code != 0)
+    }
+
+    /// Names the leaders of the partitions that this broker does not lead (KIP-951).
+    fn name_leaders(&mut self, mut leaders: Leaders<'_>) {
+        for EntryPlace { partition, topic_index, partition_index, current_leader, .. } in &self.places {
+            if let Some(topic) = self.topics.get_mut(*topic_index)
+                && let Some(response) = topic.partition_responses.get_mut(*partition_index)
+                && response.error_code == ErrorCode::NotLeaderOrFollower.code()
                 && self.version >= 10
-                && let Some(current) = leaders.name(*partition, result.current_leader)
+                && let Some(current) = leaders.name(*partition, *current_leader)
             {
                 response.current_leader = LeaderIdAndEpoch {
                     leader_id: current.leader.0,

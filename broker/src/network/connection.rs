@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_node::world::{BoxFuture, SocketReader, SocketWriter};
+use odradek_node::world::{BoxFuture, SocketReader, SocketWriter, send_vectored};
 use odradek_wire::ApiKey;
 
 use super::frame_reader::{Frame, FrameReader, ReadError};
@@ -21,7 +21,7 @@ use super::gate::AdmittedClient;
 use super::limits::LastActivity;
 use super::meter::{RequestMeter, TimedRequest};
 use super::reauthentication::Reauthentication;
-use super::sending::{WritePatience, send_bytes, send_range};
+use super::sending::{WritePatience, gather, send_bytes, send_range};
 use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response};
 use crate::memory::{RequestMemory, ResponseMemory};
 
@@ -185,7 +185,7 @@ impl Connection {
             // Other requests are answered, because their client may have closed only its sending half.
             self.queue.push_back(QueueEntry::Ready(RequestOutcome::Nothing));
             self.meter.on_queued(None, false);
-        } else if self.response_memory.is_pressed() && may_have_large_response(&frame.bytes) {
+        } else if may_have_large_response(&frame.bytes) && self.response_memory.is_pressed() {
             self.held_back = Some(frame);
             self.meter.on_held_back();
         } else {
@@ -373,26 +373,27 @@ impl Connection {
             held,
             busy: client.busy_time(),
         };
-        // The kernel then cuts headers and file ranges into segments as one stream.
-        let is_held = parts.iter().any(|part| matches!(part, Part::File(_)));
-        if is_held {
-            writer.set_corked(true);
+        if !parts.iter().any(|part| matches!(part, Part::File(_))) {
+            return Ok(patience.with(send_bytes(&mut **writer, parts)).await?);
         }
-        while let Some(first) = parts.first() {
+        let mut is_corked = false;
+        while let Some((first, later)) = parts.split_first() {
+            let (gathered, rest) = gather(parts)?;
+            // The kernel then cuts the writes into segments as one stream.
+            if !rest.is_empty() && !std::mem::replace(&mut is_corked, true) {
+                writer.set_corked(true);
+            }
+            let is_gathered = rest.len() < parts.len();
+            parts = if is_gathered { rest } else { later };
             match first {
-                Part::File(range) => {
-                    parts = parts.split_first().map_or(&[], |(_, rest)| rest);
-                    patience.with(send_range(world, &mut **writer, range)).await?;
-                }
-                Part::Bytes(_) | Part::Shared(_) => {
-                    let count = parts.iter().take_while(|part| part.as_bytes().is_some()).count();
-                    let (bytes, rest) = parts.split_at_checked(count).unwrap_or((parts, &[]));
-                    parts = rest;
-                    patience.with(send_bytes(&mut **writer, bytes)).await?;
+                _ if is_gathered => patience.with(send_vectored(&mut **writer, &[&gathered])).await?,
+                Part::File(range) => patience.with(send_range(world, &mut **writer, range)).await?,
+                Part::Bytes(bytes) | Part::Shared(bytes) => {
+                    patience.with(send_vectored(&mut **writer, &[bytes])).await?;
                 }
             }
         }
-        if is_held {
+        if is_corked {
             writer.set_corked(false);
         }
         Ok(())

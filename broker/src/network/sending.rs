@@ -27,12 +27,56 @@ const WARM_BYTES: usize = 256 * 1024;
 /// Pages this close to each other are read together.
 const READ_STEP_BYTES: usize = 64 * 1024;
 
+/// A file range up to this size is copied beside its neighbours. `sendfile` takes three more system calls for each range.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
+
+/// The copies of one write. A connection holds no more than these while its peer does not read.
+const GATHERED_BYTES_MAX: usize = 32 * 1024;
+
 /// Time for a peer to receive a response while responses hold more memory than they may.
 const PRESSED_PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn send_bytes(writer: &mut dyn SocketWriter, parts: &[Part]) -> io::Result<()> {
     let slices: Vec<&[u8]> = parts.iter().filter_map(Part::as_bytes).map(Bytes::as_ref).collect();
     send_vectored(writer, &slices).await
+}
+
+/// Copies parts from the front into one buffer, and returns it with the other parts. It stops at a part that does not fit, and at
+/// a file range that is large or not in memory.
+pub(super) fn gather(mut parts: &[Part]) -> io::Result<(Vec<u8>, &[Part])> {
+    let is_small = |part: &Part| match part {
+        Part::File(range) => range.len <= COPIED_BYTES_MAX && range.stream.is_none(),
+        Part::Bytes(_) | Part::Shared(_) => true,
+    };
+    let ends = parts.iter().take_while(|part| is_small(part)).scan(0, |end, part| {
+        *end += part.sent_bytes();
+        Some(*end)
+    });
+    let bytes_max = ends.take_while(|end| *end <= GATHERED_BYTES_MAX).last().unwrap_or(0);
+    let mut buffer = Vec::with_capacity(bytes_max);
+    while let Some((part, rest)) = parts.split_first().filter(|_| buffer.len() < bytes_max) {
+        match part {
+            Part::Bytes(bytes) | Part::Shared(bytes) => buffer.extend_from_slice(bytes),
+            Part::File(range) if copy_cached(range, &mut buffer)? => {}
+            Part::File(_) => break,
+        }
+        parts = rest;
+    }
+    Ok((buffer, parts))
+}
+
+/// Appends a range to the buffer if all of it is in memory.
+fn copy_cached(range: &FilePart, buffer: &mut Vec<u8>) -> io::Result<bool> {
+    let start = buffer.len();
+    buffer.resize(start + range.len, 0);
+    match range.file.read_at_now(buffer.get_mut(start..).unwrap_or_default(), range.offset) {
+        Ok(read) if read == range.len => return Ok(true),
+        Err(error) if !matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
+            return Err(error);
+        }
+        Ok(_) | Err(_) => buffer.truncate(start),
+    }
+    Ok(false)
 }
 
 pub(super) async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePart) -> io::Result<()> {
@@ -167,5 +211,85 @@ impl WritePatience<'_> {
                 () = pressed => {}
             }
         })
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, clippy::indexing_slicing)]
+mod tests {
+    use std::io::IoSlice;
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// Byte `n` is `n % 251`. Only the first `CACHED` bytes are in memory, and a read at `BROKEN` fails.
+    #[derive(Debug)]
+    struct PatternFile;
+
+    const CACHED: u64 = 100_000;
+    const BROKEN: u64 = 200_000;
+
+    impl File for PatternFile {
+        fn read_at(&self, _: &mut [u8], _: u64) -> io::Result<usize> {
+            panic!("a connection's task waits for the disk")
+        }
+
+        fn read_at_now(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+            match offset {
+                BROKEN => Err(io::Error::other("a bad sector")),
+                CACHED.. => Err(io::ErrorKind::WouldBlock.into()),
+                _ => Ok(buffer.iter_mut().zip(offset..CACHED).map(|(byte, at)| *byte = (at % 251) as u8).count()),
+            }
+        }
+
+        fn write_all_at(&self, _: &[IoSlice<'_>], _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn len(&self) -> io::Result<u64> {
+            Ok(2 * BROKEN)
+        }
+
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    fn range(offset: u64, len: usize) -> Part {
+        Part::File(FilePart { file: Arc::new(PatternFile), offset, len, stream: None })
+    }
+
+    fn bytes(len: usize) -> Part {
+        Part::Bytes(vec![255; len].into())
+    }
+
+    #[test]
+    fn small_ranges_are_copied_between_their_headers() {
+        let parts = [bytes(1), range(250, 3), bytes(2), range(7, 1)];
+        let (buffer, rest) = gather(&parts).unwrap();
+        assert_eq!((buffer, rest.len()), (vec![255, 250, 0, 1, 255, 255, 7], 0));
+    }
+
+    #[test]
+    fn gathering_stops_before_a_part_that_is_large_or_not_in_memory() {
+        for (why, stopper) in [
+            ("a large range", range(0, COPIED_BYTES_MAX + 1)),
+            ("a full buffer", bytes(GATHERED_BYTES_MAX)),
+            ("on disk", range(CACHED, 10)),
+            ("partly on disk", range(CACHED - 5, 10)),
+        ] {
+            let parts = [bytes(2), stopper, bytes(1)];
+            let (buffer, rest) = gather(&parts).unwrap();
+            assert_eq!((buffer, rest.len()), (vec![255; 2], 2), "{why}");
+        }
+    }
+
+    #[test]
+    fn a_failed_read_fails_the_response() {
+        assert!(gather(&[bytes(2), range(BROKEN, 10)]).is_err());
     }
 }

@@ -63,7 +63,8 @@ impl Appends {
             return Outcome::Done(vec![refused; entries.len()]);
         }
         let image = self.registry.image();
-        let began = self.world.instant();
+        let mut context = self.registry.context(&image);
+        let began = context.now.instant;
         self.load.note(began);
         let in_place_max = self.large.in_place_max(began);
         let largest_bytes = largest_bytes(&entries);
@@ -81,8 +82,11 @@ impl Appends {
                 (origin, _) => origin,
             };
             let append = Append { records: &entry.records, origin, leader_epoch: LeaderEpoch::NONE, acks };
+            if part > 0 {
+                context.now = self.world.now();
+            }
             let part = ProducePart { part, join: &mut join };
-            let (outcome, effects) = partition.append(&append, part, in_place_max, self.registry.context(&image));
+            let (outcome, effects) = partition.append(&append, part, in_place_max, context);
             self.flusher.carry_out(&partition, effects);
             match outcome {
                 AppendOutcome::Done(result) => results.push(Some(result)),
@@ -101,16 +105,15 @@ impl Appends {
                 join.settle(part, result);
             }
         }
-        join.outcome(receiver, guard, self.world.clone(), timeout)
+        join.outcome(receiver, guard, &self.world, timeout)
     }
 
     /// Where on the disk pool these appends are to be made, as one is large, or has to wait until another large one is written.
     /// `None`: in place.
     pub fn lane(&self, entries: &[AppendEntry]) -> Option<Lane> {
         let has_to_wait = |entry: &AppendEntry| self.registry.get(entry.partition).is_some_and(|at| at.is_writing());
-        let in_place_max = self.large.in_place_max(self.world.instant());
-        let waits =
-            largest_bytes(entries) > in_place_max || (self.large.are_under_way() && entries.iter().any(has_to_wait));
+        let waits = self.large.is_large(largest_bytes(entries), || self.world.instant())
+            || (self.large.are_under_way() && entries.iter().any(has_to_wait));
         let dir = |entry: &AppendEntry| Some(self.registry.get(entry.partition)?.saved_dir()?.id);
         waits.then(|| Lane { work: DiskWork::Request, disk: entries.iter().find_map(dir) })
     }

@@ -76,16 +76,19 @@ impl Assignments {
         delta: &Delta,
         departed: &mut Vec<DepartedLog>,
     ) -> Vec<Arc<Partition>> {
-        let mut to_open = Vec::new();
+        let (mut to_open, mut elected) = (Vec::new(), 0_usize);
+        let local = self.registry.local();
         for (topic_id, changed) in &delta.topics {
             let Some(topic) = image.topic(*topic_id) else { continue };
             let mut config = None;
             for index in &changed.partitions {
                 let Some(registration) = topic.partition(*index) else { continue };
                 let id = TopicIdPartition { topic_id: *topic_id, partition: *index };
-                if !registration.replicas.contains(&self.registry.local()) {
+                if !registration.replicas.contains(&local) {
                     departed.extend(self.remove(id, image));
                 } else if let Some(partition) = self.registry.get(id) {
+                    let former = delta.before.partition(*topic_id, *index).map(|before| before.leader);
+                    elected += usize::from(registration.leader == local && former != Some(local));
                     let effects = partition.on_metadata(registration, self.registry.context(image));
                     self.fetchers.on_role_changed(&partition, effects);
                     if let Some(directory) = partition.saved_dir() {
@@ -101,6 +104,9 @@ impl Assignments {
                 }
             }
         }
+        if elected > 0 {
+            tracing::info!(event = "leaders.elected", partitions = elected, "this broker leads further partitions");
+        }
         to_open
     }
 
@@ -113,9 +119,10 @@ impl Assignments {
     }
 
     fn apply_brokers(&self, image: &Image) {
-        for partition in self.registry.all() {
-            let effects = partition.on_brokers_changed(self.registry.context(image));
-            self.flusher.carry_out(&partition, effects);
+        let context = self.registry.context(image);
+        for partition in self.registry.all().iter() {
+            let effects = partition.on_brokers_changed(context);
+            self.flusher.carry_out(partition, effects);
         }
     }
 
@@ -152,11 +159,11 @@ impl Assignments {
     pub fn apply_topic_defaults(&self, configured: &Image) {
         let image = self.registry.image();
         let mut by_topic = HashMap::new();
-        for partition in self.registry.all() {
+        for partition in self.registry.all().iter() {
             let topic = partition.name.topic.clone();
             let config = by_topic.entry(topic).or_insert_with_key(|topic| self.configs.of_topic(topic, configured));
             let effects = partition.set_config(config.clone(), self.registry.context(&image));
-            self.fetchers.on_role_changed(&partition, effects);
+            self.fetchers.on_role_changed(partition, effects);
         }
     }
 

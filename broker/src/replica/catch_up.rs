@@ -5,11 +5,12 @@
 //! pauses after each piece for a multiple of the time that the piece took. The multiple halves, down to zero, while the
 //! replicas gain too slowly on their leaders. So they catch up under any load.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_common::Offset;
 use odradek_common::time::Instant;
+
+use super::last_moment::LastMoment;
 
 /// The size of a response while the broker is busy. Its transfer takes some milliseconds.
 pub(super) const PIECE_BYTES: u32 = 1 << 20;
@@ -31,17 +32,16 @@ const GAIN_PERCENT: u64 = 150;
 /// The time at which the broker last appended records that a client or an acknowledgement waits for.
 #[derive(Debug, Default)]
 pub(super) struct RecentAppends {
-    last: AtomicU64,
+    last: LastMoment,
 }
 
 impl RecentAppends {
     pub fn note(&self, now: Instant) {
-        self.last.store(now.0, Ordering::Relaxed);
+        self.last.note(now);
     }
 
     pub fn is_busy(&self, now: Instant) -> bool {
-        let last = self.last.load(Ordering::Relaxed);
-        last != 0 && now.saturating_since(Instant(last)) < BUSY_FOR
+        self.last.is_within(BUSY_FOR, now)
     }
 }
 

@@ -45,7 +45,7 @@ impl DirectoryCheckpoints {
     ) -> Result<(), StorageError> {
         let _order = dir.order_checkpoints();
         let mut lines = Vec::new();
-        for partition in self.registry.all() {
+        for partition in self.registry.all().iter() {
             lines.extend(partition.saved_checkpoint(dir));
         }
         lines.extend(self.found.checkpoints(dir));
@@ -87,7 +87,7 @@ impl DirectoryCheckpoints {
 
     /// Whether no checkpoint is owed any more.
     fn write_owed(&self, dir: &LogDir) -> bool {
-        let mut owing = self.registry.all();
+        let mut owing = self.registry.all().to_vec();
         owing.retain(|partition| partition.owes_checkpoint(dir));
         if owing.is_empty() {
             return true;
@@ -149,7 +149,7 @@ impl DirectoryCheckpoints {
         key: impl Fn(&CheckpointOffsets) -> K,
     ) -> Option<u64> {
         let mut digest = 0_u64;
-        for partition in self.registry.in_dir(dir.id) {
+        for partition in self.registry.all().iter().filter(|partition| partition.is_saved_in(dir.id)) {
             // It may have moved just now.
             let Some((_, offsets)) = partition.refresh_checkpoint().filter(|(of, _)| *of == dir.id) else { continue };
             let mut line = DefaultHasher::new();

@@ -191,19 +191,20 @@ impl LogCleaner {
         let _one_at_a_time = self.choosing.lock().unwrap_or_else(PoisonError::into_inner);
         self.schedule().retain(|id| self.registry.get(id).is_some());
         let now = self.world.now();
-        let mut dirtiest: Option<(Dirt, Arc<Partition>)> = None;
+        let all = self.registry.all();
+        let mut dirtiest: Option<(Dirt, &Arc<Partition>)> = None;
         let mut ratio_max: f64 = 0.0;
-        for partition in self.registry.all() {
+        for partition in all.iter() {
             if !partition.is_cleanable() || !self.schedule().is_free(partition.id, now.instant) {
                 continue;
             }
             match partition.dirtiness(now.wall) {
                 Ok(found) => {
                     if found.was_reset {
-                        self.write_cleaned_to(&partition);
+                        self.write_cleaned_to(partition);
                     }
                     if found.needs_flush {
-                        self.flusher.flush_later(&partition);
+                        self.flusher.flush_later(partition);
                     }
                     ratio_max = ratio_max.max(found.dirt.map_or(0.0, |dirt| dirt.ratio));
                     if let Some(dirt) = found.dirt.filter(Dirt::is_due)
@@ -212,11 +213,11 @@ impl LogCleaner {
                         dirtiest = Some((dirt, partition));
                     }
                 }
-                Err(error) => self.note_failure(&partition, &error, now.instant),
+                Err(error) => self.note_failure(partition, &error, now.instant),
             }
         }
         *self.last_look.lock().unwrap_or_else(PoisonError::into_inner) = (now.instant, ratio_max);
-        CleaningClaim::take(self, &dirtiest?.1)
+        CleaningClaim::take(self, dirtiest?.1)
     }
 
     /// Whether there was something to clean.
@@ -369,9 +370,9 @@ impl LogCleaner {
     fn delete_old_compacted_segments(self: &Arc<Self>) -> Vec<DeferredDelete> {
         let now = self.world.timestamp();
         let mut all = Vec::new();
-        for partition in self.registry.all() {
+        for partition in self.registry.all().iter() {
             // A log that is being cleaned has its turn after that.
-            let Some(claim) = partition.is_compacted().then(|| CleaningClaim::take(self, &partition)).flatten() else {
+            let Some(claim) = partition.is_compacted().then(|| CleaningClaim::take(self, partition)).flatten() else {
                 continue;
             };
             all.extend(self.retention.delete_old_segments(&claim.partition, now));

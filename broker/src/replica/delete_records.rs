@@ -59,6 +59,6 @@ impl ReplicaManager {
                 join.settle(part, DeletedRecords::failed(error.code));
             }
         }
-        join.outcome(receiver, guard, self.world.clone(), timeout)
+        join.outcome(receiver, guard, &self.world, timeout)
     }
 }

@@ -49,7 +49,7 @@ impl ReplicaManager {
             replicas.entry(replica.log_dir.clone()).or_default().push(replica);
         }
         let mut futures: HashMap<PathBuf, Vec<FutureDescription>> = HashMap::new();
-        for partition in self.registry.all() {
+        for partition in self.registry.all().iter() {
             let Some((dir, size_bytes, offset_lag)) = partition.describe_future() else { continue };
             let (topic, index) = (partition.name.topic.clone(), partition.name.partition.0);
             let described = FutureDescription { topic, index, size_bytes, offset_lag };

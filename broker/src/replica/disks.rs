@@ -146,10 +146,10 @@ impl DiskWatcher {
 
     fn take_offline(&self, dir: Uuid, reason: &str) {
         let mut count = 0;
-        for partition in self.registry.all() {
-            self.moves.abandon_move_to(&partition, dir);
-            if partition.saved_dir().is_some_and(|of| of.id == dir) {
-                count += usize::from(self.opener.take_offline(&partition, reason));
+        for partition in self.registry.all().iter() {
+            self.moves.abandon_move_to(partition, dir);
+            if partition.is_saved_in(dir) {
+                count += usize::from(self.opener.take_offline(partition, reason));
             }
         }
         tracing::error!(

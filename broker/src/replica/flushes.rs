@@ -217,11 +217,12 @@ impl LogFlusher {
         loop {
             self.world.sleep(Duration::from_millis(interval.max(1))).await;
             let now = self.world.timestamp();
-            for partition in self.registry.all() {
+            let flush_if_due = |partition: &Arc<Partition>| {
                 if partition.is_flush_due(now) {
-                    self.flush_later(&partition);
+                    self.flush_later(partition);
                 }
-            }
+            };
+            self.registry.visit_all(flush_if_due).await;
         }
     }
 

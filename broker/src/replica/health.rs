@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::{DiskProgress, LogDir};
+use odradek_common::time::Instant;
 use odradek_common::{BrokerId, Uuid};
 use odradek_node::telemetry::{self, LogWatch};
 
@@ -40,6 +41,7 @@ impl ReplicaManager {
 #[derive(Default)]
 struct ReplicaHealth {
     checks: u64,
+    next_pass: Instant,
     disks: BTreeMap<Uuid, DiskProgress>,
     lagging: BTreeSet<BrokerId>,
 }
@@ -55,7 +57,9 @@ impl ReplicaHealth {
     fn check(&mut self, replicas: &ReplicaManager) {
         replicas.dirs.dirs().for_each(|dir| self.check_disk(replicas, dir));
         self.checks += 1;
-        if self.checks.is_multiple_of(CHECKS_PER_PASS) {
+        let now = replicas.world.instant();
+        if self.checks.is_multiple_of(CHECKS_PER_PASS) && now >= self.next_pass {
+            self.next_pass = now + replicas.registry.pass_interval();
             self.check_partitions(replicas);
         }
     }
@@ -77,7 +81,7 @@ impl ReplicaHealth {
     fn check_partitions(&mut self, replicas: &ReplicaManager) {
         let (all, image, now) = (replicas.registry.all(), replicas.registry.image(), replicas.world.instant());
         let (mut lags, mut offline, mut is_complete) = (BTreeMap::new(), None, true);
-        for partition in &all {
+        for partition in all.iter() {
             is_complete &= partition.try_problems(now, LAG_LOGGED, |problem| match problem {
                 ReplicaProblem::Offline { cause } => {
                     offline.get_or_insert_with(|| (0, partition, cause.to_owned())).0 += 1

@@ -7,11 +7,12 @@
 //! while. On a disk that keeps up they are written in place, since the detour over another thread costs as much as the
 //! write. They are also written in place while no client sends small batches, as no client would gain by the detour.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
 
+use super::last_moment::LastMoment;
 use super::partition::LARGE_BYTES;
 use super::types::AppendEntry;
 
@@ -28,10 +29,10 @@ const SMALL_BATCHES_LAST: Duration = Duration::from_secs(2);
 pub(super) struct LargeAppends {
     /// Large appends under way. While there are none, small appends need not look at their partitions.
     count: AtomicUsize,
-    /// The time of the last blocked append, in nanoseconds of the world's clock; 0: none.
-    blocked: AtomicU64,
-    /// The time of the last small batches, likewise.
-    small: AtomicU64,
+    /// The last blocked append.
+    blocked: LastMoment,
+    /// The last small batches.
+    small: LastMoment,
 }
 
 /// A large append, counted until it is dropped.
@@ -41,21 +42,22 @@ pub(super) struct LargeAppend<'a>(&'a LargeAppends);
 impl LargeAppends {
     /// The largest batch that is written in place now.
     pub fn in_place_max(&self, now: Instant) -> usize {
-        let is_within = |at: &AtomicU64, time: Duration| {
-            let at = at.load(Ordering::Relaxed);
-            at != 0 && now.saturating_since(Instant(at)) < time
-        };
-        let is_slow = is_within(&self.blocked, SLOW_FOR) && is_within(&self.small, SMALL_BATCHES_LAST);
+        let is_slow = self.blocked.is_within(SLOW_FOR, now) && self.small.is_within(SMALL_BATCHES_LAST, now);
         if is_slow { LARGE_BYTES_ON_SLOW_DISK } else { LARGE_BYTES }
+    }
+
+    /// Whether a batch is not written in place now. Small batches need no clock.
+    pub fn is_large(&self, bytes: usize, now: impl FnOnce() -> Instant) -> bool {
+        bytes > LARGE_BYTES_ON_SLOW_DISK && bytes > self.in_place_max(now())
     }
 
     /// An append has ended. `client_bytes` is the largest batch of a client's append; `None`: a follower's.
     pub fn note(&self, client_bytes: Option<usize>, began: Instant, now: Instant) {
         if client_bytes.is_some_and(|bytes| bytes <= LARGE_BYTES_ON_SLOW_DISK) {
-            self.small.store(began.0, Ordering::Relaxed);
+            self.small.note(began);
         }
         if now.saturating_since(began) >= BLOCKED {
-            self.blocked.store(now.0, Ordering::Relaxed);
+            self.blocked.note(now);
         }
     }
 

@@ -42,7 +42,7 @@ impl ReplicaManager {
             let sample = partition.sample(local, now, late_after_ms);
             (partition, sample)
         };
-        let replicas: Vec<SampledReplica> = self.registry.all().into_iter().map(sampled).collect();
+        let replicas: Vec<SampledReplica> = self.registry.all().iter().cloned().map(sampled).collect();
         let config = self.configs.live();
         let mut metrics = replica_counts(&replicas);
         metrics.extend(self.replication_metrics());

@@ -62,6 +62,7 @@ mod health;
 mod held_logs;
 mod isr;
 mod large_appends;
+mod last_moment;
 mod loading;
 mod log_store;
 mod losses;

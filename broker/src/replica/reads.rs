@@ -233,7 +233,7 @@ impl Fetch {
         if !self.read_cold().await || self.is_complete() {
             return self.results;
         }
-        let world = self.reads.world.clone();
+        let world = &self.reads.world;
         let mut timer = world.clock.sleep_until(world.instant() + self.params.wait_max);
         loop {
             let bytes: usize = self.results.iter().map(|(_, _, result)| result.len()).sum();

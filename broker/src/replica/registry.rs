@@ -18,6 +18,11 @@ use super::partition::{Partition, PartitionContext};
 use super::traffic::{ReplicaCounters, TrafficLedger};
 use super::types::{CurrentLeader, FetchResult, PartitionError};
 
+/// Partitions that a task visits without a break: some tens of microseconds.
+const VISITED_AT_ONCE: usize = 256;
+/// A second for 20,000 partitions. A visit takes less than a hundredth of this.
+const PASS_INTERVAL_PER_PARTITION: Duration = Duration::from_micros(50);
+
 pub(super) struct PartitionRegistry {
     world: World,
     local: BrokerId,
@@ -25,8 +30,16 @@ pub(super) struct PartitionRegistry {
     local_epoch: AtomicI64,
     image: RwLock<Arc<Image>>,
     partitions: RwLock<HashMap<TopicIdPartition, Arc<Partition>>>,
+    listed: Mutex<ListedPartitions>,
     pub counters: Arc<ReplicaCounters>,
     ledger: Mutex<TrafficLedger>,
+}
+
+/// The result of [`PartitionRegistry::all`], kept until a partition is added or removed.
+#[derive(Default)]
+struct ListedPartitions {
+    list: Option<Arc<[Arc<Partition>]>>,
+    changes: u64,
 }
 
 impl PartitionRegistry {
@@ -38,6 +51,7 @@ impl PartitionRegistry {
             local_epoch: AtomicI64::new(BrokerEpoch::NONE.0),
             image: RwLock::new(Arc::new(Image::new())),
             partitions: RwLock::default(),
+            listed: Mutex::default(),
             counters: Arc::default(),
             ledger: Mutex::default(),
         }
@@ -94,21 +108,64 @@ impl PartitionRegistry {
 
     pub fn insert(&self, partition: Arc<Partition>) {
         self.partitions.write().unwrap_or_else(PoisonError::into_inner).insert(partition.id, partition);
+        self.forget_list();
     }
 
     pub fn take(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
-        self.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&id)
+        let taken = self.partitions.write().unwrap_or_else(PoisonError::into_inner).remove(&id)?;
+        self.forget_list();
+        Some(taken)
     }
 
-    pub fn all(&self) -> Vec<Arc<Partition>> {
-        self.partitions.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
+    fn listed(&self) -> MutexGuard<'_, ListedPartitions> {
+        self.listed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn forget_list(&self) {
+        let mut listed = self.listed();
+        listed.changes += 1;
+        let list = listed.list.take();
+        drop(listed);
+        drop(list);
+    }
+
+    /// All partitions, in the order of their ids. Those of one topic lie side by side in memory, so a pass in this order is quick.
+    pub fn all(&self) -> Arc<[Arc<Partition>]> {
+        let changes = match &*self.listed() {
+            ListedPartitions { list: Some(list), .. } => return list.clone(),
+            ListedPartitions { changes, .. } => *changes,
+        };
+        let partitions = self.partitions.read().unwrap_or_else(PoisonError::into_inner);
+        let mut entries: Vec<_> = partitions.iter().map(|(id, partition)| (*id, partition.clone())).collect();
+        drop(partitions);
+        entries.sort_unstable_by_key(|(id, _)| *id);
+        let list: Arc<[_]> = entries.into_iter().map(|(_, partition)| partition).collect();
+        let mut listed = self.listed();
+        if listed.changes == changes {
+            listed.list = Some(list.clone());
+        }
+        list
+    }
+
+    /// Visits all partitions from a task, and lets the thread's other tasks run in between.
+    pub async fn visit_all(&self, mut visit: impl FnMut(&Arc<Partition>)) {
+        for (number, some) in self.all().chunks(VISITED_AT_ONCE).enumerate() {
+            if number > 0 {
+                tokio::task::yield_now().await;
+            }
+            some.iter().for_each(&mut visit);
+        }
+    }
+
+    /// The least time between two passes of a check over all partitions, so that idle partitions cost little.
+    pub fn pass_interval(&self) -> Duration {
+        let count = self.partitions.read().unwrap_or_else(PoisonError::into_inner).len();
+        PASS_INTERVAL_PER_PARTITION * u32::try_from(count).unwrap_or(u32::MAX)
     }
 
     /// The partitions whose logs are in this log directory.
     pub fn in_dir(&self, dir: Uuid) -> Vec<Arc<Partition>> {
-        let mut partitions = self.all();
-        partitions.retain(|partition| partition.saved_dir().is_some_and(|of| of.id == dir));
-        partitions
+        self.all().iter().filter(|partition| partition.is_saved_in(dir)).cloned().collect()
     }
 
     /// # Errors

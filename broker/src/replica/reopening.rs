@@ -17,24 +17,25 @@ use odradek_node::world::{DiskWork, Lane};
 use super::opening::LogOpener;
 use super::partition::Partition;
 
-/// Between two comparisons.
+/// Between two comparisons, unless the broker has very many partitions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl LogOpener {
     /// Runs for as long as the broker.
     pub async fn reopen(self: Arc<Self>) {
         loop {
-            self.world.sleep(LOOK_INTERVAL).await;
+            self.world.sleep(LOOK_INTERVAL.max(self.registry.pass_interval())).await;
             let now = self.world.instant();
             self.attempts.retain(|id| self.registry.get(id).is_some());
-            for partition in self.registry.all() {
+            let reopen_if_due = |partition: &Arc<Partition>| {
                 let is_due = || !active(Bug::ClosedLogStaysClosed) && self.attempts.begin(partition.id, now);
                 if partition.is_to_be_reopened() && is_due() {
-                    let lane = Lane { work: DiskWork::Open, disk: self.store.found.dir_of(&partition) };
-                    let opener = self.clone();
+                    let lane = Lane { work: DiskWork::Open, disk: self.store.found.dir_of(partition) };
+                    let (opener, partition) = (self.clone(), partition.clone());
                     self.world.disk.execute(lane, Box::new(move || opener.try_to_reopen(&partition)));
                 }
-            }
+            };
+            self.registry.visit_all(reopen_if_due).await;
         }
     }
 

@@ -42,9 +42,8 @@ impl Upkeep {
     pub async fn watch_lag(self: Arc<Self>, lag_max: Duration) {
         loop {
             self.world.sleep(lag_max / 2).await;
-            let image = self.registry.image();
-            for partition in self.registry.all() {
-                let effects = partition.tick(self.registry.context(&image));
+            let tick = |partition: &Arc<Partition>| {
+                let effects = partition.tick(self.registry.context(&self.registry.image()));
                 if let Some(proposal) = &effects.proposal {
                     let isr: Vec<_> = proposal.isr.iter().map(|member| member.broker.0).collect();
                     tracing::info!(
@@ -52,8 +51,9 @@ impl Upkeep {
                         "the ISR is to shrink: its other members lag"
                     );
                 }
-                self.flusher.carry_out(&partition, effects);
-            }
+                self.flusher.carry_out(partition, effects);
+            };
+            self.registry.visit_all(tick).await;
         }
     }
 

@@ -79,18 +79,19 @@ impl<T: Clone + Send + 'static> Join<T> {
         self: Arc<Self>,
         mut receiver: oneshot::Receiver<Vec<T>>,
         guard: impl Send + 'static,
-        world: World,
+        world: &World,
         timeout: Duration,
     ) -> Outcome<Vec<T>> {
         if let Ok(results) = receiver.try_recv() {
             return Outcome::Done(results);
         }
+        let timer = world.clock.sleep_until(world.instant() + timeout);
         Outcome::Waiting(Box::pin(async move {
             let _guard = guard;
             let expired = tokio::select! {
                 biased;
                 Ok(results) = &mut receiver => return results,
-                () = world.sleep(timeout) => self.expire(),
+                () = timer => self.expire(),
             };
             match expired {
                 Some(results) => results,

@@ -14,6 +14,7 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::io;
 use std::path::Path;
 
@@ -103,7 +104,8 @@ pub fn write_offsets<'a>(
 ) -> io::Result<()> {
     let mut text = format!("0\n{}\n", offsets.len());
     for (partition, offset) in offsets {
-        text.push_str(&format!("{} {} {offset}\n", partition.topic, partition.partition));
+        // Writing to a string cannot fail.
+        let _ = writeln!(text, "{} {} {offset}", partition.topic, partition.partition);
     }
     write_file_atomically(fs, path, text.as_bytes())
 }

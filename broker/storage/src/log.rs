@@ -95,6 +95,11 @@ pub struct Log {
     recovery: Option<Box<RecoveryReport>>,
 }
 
+/// The active one of a log's segments, for a caller that borrows other fields of the log as well.
+fn last_mut(segments: &mut [Arc<Segment>]) -> &mut Segment {
+    Arc::make_mut(segments.last_mut().expect("a log has at least one segment"))
+}
+
 impl Log {
     pub fn partition(&self) -> &TopicPartition {
         &self.partition
@@ -266,7 +271,7 @@ impl Log {
     }
 
     fn active_mut(&mut self) -> &mut Segment {
-        Arc::make_mut(self.segments.last_mut().expect("a log has at least one segment"))
+        last_mut(&mut self.segments)
     }
 
     /// The index of the last segment whose base is not above `offset`.

@@ -28,7 +28,8 @@ impl ReadQueue {
 
     /// Removes and returns all partitions.
     pub fn take(&mut self) -> Vec<SessionSlot> {
-        self.members.clear();
+        // `clear` would cost by the table's capacity, which is that of the whole session after its first request.
+        self.order.iter().for_each(|slot| _ = self.members.remove(slot));
         self.order.drain(..).collect()
     }
 

@@ -24,6 +24,10 @@ impl Partition {
         self.saved().map(|(dir, _)| dir)
     }
 
+    pub fn is_saved_in(&self, dir: Uuid) -> bool {
+        self.saved.lock().unwrap_or_else(PoisonError::into_inner).as_ref().is_some_and(|(of, _)| of.id == dir)
+    }
+
     /// The lane of the disk pool for this kind of work on its log.
     pub fn lane(&self, work: DiskWork) -> Lane {
         Lane { work, disk: self.saved_dir().map(|dir| dir.id) }

@@ -14,7 +14,7 @@ use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 use crate::error::{AppendError, StorageError};
 use crate::log::batches::{AppendInfo, AppendOrigin, CheckedBatch, PlacedBatch, Placement, ReplicatedBatches};
 use crate::log::large::WrittenAhead;
-use crate::log::{Log, RECENT_BATCHES};
+use crate::log::{Log, RECENT_BATCHES, last_mut};
 use crate::segment::BatchPosition;
 use crate::validate::StampedBatch;
 
@@ -281,17 +281,16 @@ impl Log {
 
     /// Rolls the active segment if the batch must be in a new one.
     pub(super) fn maybe_roll(&mut self, header: &BatchHeader, now: Timestamp) -> Result<bool, StorageError> {
-        let dir = self.dir.clone();
-        let config = self.config.clone();
         let jitter_ms = self.segment_jitter_ms();
-        let active = self.active_mut();
+        let Self { dir, config, segments, .. } = self;
+        let active = last_mut(segments);
         let full = active.size > 0 && active.size + header.size as u64 > u64::from(config.segment_bytes);
         let overflows = !active.offset_index.can_hold(header.last_offset().0);
         let roll = full
             || overflows
-            || active.is_index_full(&dir, config.segment_index_bytes)?
+            || active.is_index_full(dir, config.segment_index_bytes)?
             || (active.size > 0
-                && active.waited_ms(&dir, now, header.max_timestamp)? > config.segment_ms_max() - jitter_ms);
+                && active.waited_ms(dir, now, header.max_timestamp)? > config.segment_ms_max() - jitter_ms);
         if roll {
             // The new segment starts at the log's end, so that there is no gap between segments, which recovery would take
             // for lost records. A follower of a compacted log skips offsets; only very distant ones need a base of their own.
