@@ -5,9 +5,13 @@
 use odradek_common::time::Timestamp;
 use odradek_proto::metadata::{Batch, Record};
 use prost::Message;
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// The only version so far. A reader refuses any other.
 pub const FORMAT_VERSION: u32 = 1;
+
+/// The number of the field `records`, in a `Batch` and in the messages of the brokers' metadata stream.
+pub const RECORDS_FIELD: u32 = 2;
 
 /// The bytes are not a batch that this version can read.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -42,4 +46,24 @@ pub fn decode(bytes: &[u8]) -> Result<Batch, BatchError> {
         Some(index) => Err(BatchError::UnknownRecord { index }),
         None => Ok(batch),
     }
+}
+
+/// The field `records` of an encoded batch, without decoding a record. The bytes can be appended to any encoded message whose
+/// records have the number [`RECORDS_FIELD`].
+///
+/// # Errors
+/// [`BatchError::Damaged`].
+pub fn encoded_records(bytes: &[u8]) -> Result<Vec<u8>, BatchError> {
+    let damaged = |error: prost::DecodeError| BatchError::Damaged(error.to_string());
+    let (mut records, mut rest) = (Vec::with_capacity(bytes.len()), bytes);
+    while !rest.is_empty() {
+        let field = rest;
+        let (number, wire_type) = decode_key(&mut rest).map_err(damaged)?;
+        skip_field(wire_type, number, &mut rest, DecodeContext::default()).map_err(damaged)?;
+        if number == RECORDS_FIELD {
+            records.extend_from_slice(field.split_at(field.len() - rest.len()).0);
+        }
+    }
+    records.shrink_to_fit();
+    Ok(records)
 }

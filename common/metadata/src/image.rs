@@ -22,6 +22,8 @@ pub struct Image {
     pub(crate) cluster_id: Arc<str>,
     pub(crate) topics: OrdMap<TopicId, Arc<Topic>>,
     pub(crate) topics_by_name: OrdMap<Arc<str>, TopicId>,
+    /// Invariant: the sum over `topics`.
+    pub(crate) partition_count: usize,
     pub(crate) brokers: OrdMap<BrokerId, Arc<BrokerRegistration>>,
     pub(crate) configs: OrdMap<ConfigResource, Arc<Configs>>,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
@@ -37,6 +39,7 @@ impl Default for Image {
             cluster_id: "".into(),
             topics: OrdMap::new(),
             topics_by_name: OrdMap::new(),
+            partition_count: 0,
             brokers: OrdMap::new(),
             configs: OrdMap::new(),
             features: Arc::default(),
@@ -73,6 +76,11 @@ impl Image {
         self.topics.values()
     }
 
+    /// The topics from this id on, ordered by id.
+    pub fn topics_from(&self, id: TopicId) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.range::<_, TopicId>(id..).map(|(_, topic)| topic)
+    }
+
     /// Ordered by name.
     pub fn topics_by_name(&self) -> impl Iterator<Item = &Arc<Topic>> {
         self.topics_by_name.values().filter_map(|id| self.topics.get(id))
@@ -80,6 +88,11 @@ impl Image {
 
     pub fn topic_count(&self) -> usize {
         self.topics.len()
+    }
+
+    /// The number of partitions of all topics.
+    pub fn partition_count(&self) -> usize {
+        self.partition_count
     }
 
     pub fn topic(&self, id: TopicId) -> Option<&Arc<Topic>> {

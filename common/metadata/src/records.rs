@@ -9,7 +9,7 @@ use crate::types::{BrokerRegistration, DirectoryId, PartitionRegistration, Repli
 impl Image {
     /// Replaying these records into [`Image::new`] at [`Image::offset`] gives an equal image. No record refers to a later one. The
     /// iterator is lazy, so that the snapshot of a large cluster is never in memory as a whole.
-    pub fn to_records(&self) -> impl Iterator<Item = Record> {
+    pub fn to_records(&self) -> impl Iterator<Item = Record> + Send {
         let cluster = (!self.cluster_id.is_empty())
             .then(|| Kind::Cluster(proto::ClusterRecord { cluster_id: self.cluster_id.to_string() }));
         let features = self.features.iter().map(|(name, level)| {

@@ -132,6 +132,7 @@ impl Image {
         let id = uuid("topic_id", &record.topic_id)?;
         let topic = self.topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
         self.topics_by_name.remove(&*topic.name);
+        self.partition_count -= topic.partitions.len();
         self.configs.remove(&ConfigResource::topic(topic.name.clone()));
         Ok(())
     }
@@ -157,7 +158,10 @@ impl Image {
         let count = topic.partitions.len();
         match index.cmp(&count) {
             std::cmp::Ordering::Less => drop(topic.partitions.set(index, registration)),
-            std::cmp::Ordering::Equal => topic.partitions.push_back(registration),
+            std::cmp::Ordering::Equal => {
+                topic.partitions.push_back(registration);
+                self.partition_count += 1;
+            }
             std::cmp::Ordering::Greater => return Err(ReplayError::PartitionGap { partition, count }),
         }
         Ok(())
@@ -328,7 +332,7 @@ fn directories(
     partition: TopicIdPartition,
     ids: &[Vec<u8>],
     replicas: usize,
-) -> Result<SmallVec<[Uuid; 1]>, ReplayError> {
+) -> Result<SmallVec<[Uuid; 3]>, ReplayError> {
     if ids.is_empty() {
         return Ok(SmallVec::from_elem(crate::directory::UNASSIGNED, replicas));
     }

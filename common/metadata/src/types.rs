@@ -1,6 +1,6 @@
 //! The values of an image: topics, partitions, brokers, controllers and configurable resources. They are plain data.
 //!
-//! A list of up to four replicas is stored in place, because there is one for each partition, and few partitions have more.
+//! Lists of up to four replicas and three directories are stored in place, because each partition has them, and few have more.
 
 use std::fmt;
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub struct PartitionRegistration {
     /// Invariant: not empty, no broker twice.
     pub replicas: Replicas,
     /// Invariant: as long as `replicas`, in their order.
-    pub directories: SmallVec<[DirectoryId; 1]>,
+    pub directories: SmallVec<[DirectoryId; 3]>,
     /// Invariant: a subset of `replicas`; holds `leader` if there is one.
     pub isr: Replicas,
     /// Eligible leader replicas (KIP-966). Invariant: disjoint from `isr`.

@@ -1,9 +1,12 @@
 //! Properties over arbitrary histories.
 
-use odradek_metadata::{Delta, DeltaTracker, Image, snapshot};
+use odradek_common::time::Timestamp;
+use odradek_metadata::proto::Batch;
+use odradek_metadata::{Delta, DeltaTracker, Image, batch, snapshot};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use prost::Message;
 
 use crate::generator;
 
@@ -30,7 +33,16 @@ proptest! {
         let records: Vec<_> = image.to_records().collect();
         let mut rebuilt = Image::new();
         rebuilt.apply_records(&records, image.offset()).expect("its own records");
+        prop_assert_eq!(image.partition_count(), image.partitions().count());
         prop_assert_eq!(rebuilt, image);
+    }
+
+    #[test]
+    fn the_encoded_records_of_a_batch_are_those_of_a_delta(numbers in vec(any::<u32>(), 0..80)) {
+        let records: Vec<_> = play(&numbers, 1000).0.to_records().collect();
+        let whole = Batch { offset: 7, reset: Some(vec![0x12, 0]), ..batch::new(records.clone(), Timestamp(5)) };
+        let encoded = batch::encoded_records(&batch::encode(&whole)).expect("a batch");
+        prop_assert_eq!(encoded, odradek_proto::broker::Delta { offset: 0, records }.encode_to_vec());
     }
 
     #[test]
@@ -75,6 +87,6 @@ proptest! {
     #[test]
     fn arbitrary_bytes_are_refused_without_panic(bytes in vec(any::<u8>(), 0..300)) {
         prop_assert!(snapshot::read(&mut bytes.as_slice()).is_err());
-        let _ = odradek_metadata::batch::decode(&bytes);
+        let _ = (batch::decode(&bytes), batch::encoded_records(&bytes));
     }
 }
