@@ -7,7 +7,7 @@ use odradek_common::{
 use odradek_metadata::{Image, LeaderRecoveryState, PartitionRegistration, Replicas};
 
 use crate::decider::{Context, Decider, Decision, Draft};
-use crate::effective::TopicSettings;
+use crate::effective::TopicSettingsCache;
 use crate::error::ApiError;
 use crate::partition_change::Election;
 use crate::settings::Settings;
@@ -66,14 +66,14 @@ impl Decider {
         if let Err(error) = self.check_broker_epoch(request.broker_id, request.broker_epoch) {
             return self.answer(Err(error));
         }
-        let mut draft = self.draft(context);
+        let (mut draft, mut cache) = (self.draft(context), TopicSettingsCache::default());
         let results = request
             .partitions
             .iter()
             .map(|change| IsrResult {
                 topic_id: change.topic_id,
                 partition: change.partition,
-                result: change_isr(&mut draft, request.broker_id, change, &self.settings),
+                result: change_isr(&mut draft, request.broker_id, change, &mut cache, &self.settings),
             })
             .collect();
         self.continue_decommissions(&mut draft, context.now.instant);
@@ -85,13 +85,14 @@ fn change_isr(
     draft: &mut Draft,
     broker: BrokerId,
     change: &IsrChange,
+    cache: &mut TopicSettingsCache,
     settings: &Settings,
 ) -> Result<IsrState, ErrorCode> {
     let at = TopicIdPartition { topic_id: change.topic_id, partition: change.partition };
     let topic = draft.image.topic(at.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
     let partition = topic.partition(at.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     check(&draft.image, broker, partition, change)?;
-    let topic_settings = TopicSettings::of(topic, &draft.image, settings);
+    let topic_settings = cache.get(at, &draft.image, settings).ok_or(ErrorCode::UnknownTopicId)?;
     let election = if topic_settings.unclean_leader_election { Election::Unclean } else { Election::Online };
     let isr: Replicas = change.new_isr.iter().map(|(id, _)| *id).collect();
     draft.change_partition(at, topic_settings, |builder| {

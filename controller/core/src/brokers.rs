@@ -1,12 +1,12 @@
 //! Registration of brokers: one live incarnation per id, of the right cluster, that supports the finalized features
 //! (Kafka's `ClusterControlManager.registerBroker`, KIP-631, KIP-866, KIP-966).
 
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId, Endpoint, FeatureRange, directory, register_broker_record};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::effective::TopicSettings;
+use crate::effective::TopicSettingsCache;
 use crate::error::ApiError;
 use crate::features;
 use crate::liveness::Verdict;
@@ -206,14 +206,12 @@ impl Draft {
         if had.contains(only) {
             return;
         }
-        let elsewhere = self.image.partitions().filter(|(_, _, partition)| {
+        let elsewhere = self.select_held(broker.id, |partition| {
             partition.directory(broker.id).is_some_and(|id| id != *only && !directory::is_reserved(id))
         });
-        let elsewhere: Vec<_> =
-            elsewhere.map(|(topic, index, _)| TopicIdPartition { topic_id: topic.id, partition: index }).collect();
+        let mut cache = TopicSettingsCache::default();
         for at in elsewhere {
-            let Some(topic) = self.image.topic(at.topic_id) else { continue };
-            let topic_settings = TopicSettings::of(topic, &self.image, settings);
+            let Some(topic_settings) = cache.get(at, &self.image, settings) else { continue };
             self.change_partition(at, topic_settings, |change| change.directory(broker.id, *only));
         }
     }

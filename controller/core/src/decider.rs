@@ -13,7 +13,7 @@ use std::fmt;
 
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now};
-use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex};
+use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
 
@@ -23,6 +23,7 @@ use crate::error::ApiError;
 use crate::liveness::{FenceReason, Liveness};
 use crate::losses::LogEnds;
 use crate::mutations::MutationQuotas;
+use crate::replica_index::{ImagePartition, ReplicaIndex};
 use crate::request_outcomes::RequestOutcomes;
 use crate::room::FullDirectories;
 use crate::settings::Settings;
@@ -177,8 +178,11 @@ impl fmt::Display for Event {
 pub struct Decider {
     pub(crate) settings: Settings,
     pub(crate) overlay: Image,
+    pub(crate) replicas: ReplicaIndex,
     pub(crate) liveness: Liveness,
     pub(crate) balance_due: Instant,
+    /// The partition at which an unfinished balancing of the leaders continues.
+    pub(crate) balance_from: Option<TopicIdPartition>,
     pub(crate) unclean_due: Instant,
     pub(crate) log_ends: LogEnds,
     pub(crate) full: FullDirectories,
@@ -205,9 +209,11 @@ impl Decider {
             token_index: TokenIndex::default(),
             token_check_due: now,
             settings,
+            replicas: ReplicaIndex::of(&image),
             overlay: image,
             liveness,
             balance_due,
+            balance_from: None,
             unclean_due,
             log_ends: LogEnds::default(),
             full: FullDirectories::default(),
@@ -235,11 +241,20 @@ impl Decider {
         self.overlay.set_offset(offset);
     }
 
+    /// Replaces the overlay by the applied image, if that has caught up with it. Both are equal then, but each has its own copy of
+    /// everything that has changed since they were last the same.
+    pub fn share_image(&mut self, applied: Image) {
+        if applied.offset() == self.overlay.offset() {
+            self.overlay = applied;
+        }
+    }
+
     /// Takes a decision on a copy of the state, and keeps only its response.
     pub fn dry_run<R>(&self, decide: impl FnOnce(&mut Self) -> Decision<R>) -> Decision<R> {
         let mut copy = Self {
             settings: self.settings.clone(),
             overlay: self.overlay.clone(),
+            replicas: self.replicas.clone(),
             liveness: self.liveness.clone(),
             log_ends: self.log_ends.clone(),
             full: self.full.clone(),
@@ -255,6 +270,7 @@ impl Decider {
     pub(crate) fn draft(&self, context: &Context<'_>) -> Draft {
         Draft {
             image: self.overlay.clone(),
+            replicas: self.replicas.clone(),
             records: Vec::new(),
             events: Vec::new(),
             offset: context.next_offset,
@@ -265,6 +281,7 @@ impl Decider {
     /// The draft becomes the overlay.
     pub(crate) fn decide<R>(&mut self, draft: Draft, response: R) -> Decision<R> {
         if !draft.records.is_empty() {
+            self.replicas.commit(draft.replicas, &draft.image);
             self.overlay = draft.image;
             self.overlay.set_offset(draft.offset);
         }
@@ -296,6 +313,7 @@ impl Decider {
 /// An image under change. Each record takes effect at once, so that the later steps of a decision see the earlier ones.
 pub(crate) struct Draft {
     pub(crate) image: Image,
+    pub(crate) replicas: ReplicaIndex,
     pub(crate) records: Vec<Record>,
     pub(crate) events: Vec<Event>,
     /// The offset of the entry with these records.
@@ -308,11 +326,17 @@ impl Draft {
     /// # Panics
     /// If the record does not fit the image. Such a decision must never reach the log, because it would stop every controller.
     pub(crate) fn push(&mut self, kind: Kind) {
+        self.replicas.note(&kind, &self.image);
         let record = Record { kind: Some(kind) };
         if let Err(error) = self.image.replay(&record, self.offset) {
             panic!("a decision wrote a record that does not fit the metadata: {error}: {record:?}");
         }
         self.records.push(record);
+    }
+
+    /// The partitions of which the broker is a replica, by topic id and index.
+    pub(crate) fn held(&self, broker: BrokerId) -> impl Iterator<Item = ImagePartition<'_>> {
+        self.replicas.held(&self.image, broker)
     }
 
     pub(crate) fn event(&mut self, event: Event) {

@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicPartition};
+use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration, Topic};
+use odradek_metadata::{BrokerRegistration, Image};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::error::ApiError;
 use crate::heartbeat::change_of;
 use crate::plan::Loads;
 use crate::reassignment::target_replicas;
+use crate::replica_index::ImagePartition;
 use crate::settings::Settings;
 
 /// Partitions that move away from a broker at a time: enough to keep disks and network busy, and few enough to leave capacity for
@@ -49,7 +50,8 @@ pub struct RemainingPartition {
 /// BROKER_ID_NOT_REGISTERED: the broker never registered, or its decommission is complete.
 pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, ApiError> {
     let broker = registered(image, id)?;
-    let left = held(image, id).map(|(topic, index, partition)| RemainingPartition {
+    let held = image.partitions().filter(|(_, _, partition)| partition.replicas.contains(&id));
+    let left = held.map(|(topic, index, partition)| RemainingPartition {
         partition: TopicPartition::new(&*topic.name, index.0),
         is_moving: partition.removing.contains(&id),
         waits_for: partition.adding.iter().copied().filter(|id| !partition.isr.contains(id)).collect(),
@@ -61,11 +63,6 @@ fn registered(image: &Image, id: BrokerId) -> Result<&BrokerRegistration, ApiErr
     image.broker(id).map(|broker| &**broker).ok_or_else(|| {
         ApiError::new(ErrorCode::BrokerIdNotRegistered, format!("Broker ID {id} is not currently registered"))
     })
-}
-
-fn held(image: &Image, id: BrokerId) -> impl Iterator<Item = (&Topic, PartitionIndex, &PartitionRegistration)> {
-    let held = image.partitions().filter(move |(_, _, partition)| partition.replicas.contains(&id));
-    held.map(|(topic, index, partition)| (&**topic, index, &**partition))
 }
 
 /// The brokers that can take replicas.
@@ -93,7 +90,7 @@ impl Decider {
         if !broker.decommissioning {
             draft.set_decommissioning(&broker, true);
         }
-        if let Err(error) = check_room(&draft.image, id) {
+        if let Err(error) = check_room(&draft, id) {
             return self.answer(Err(error));
         }
         if validate_only {
@@ -126,7 +123,7 @@ impl Decider {
         }
         let mut draft = self.draft(context);
         draft.set_decommissioning(&broker, false);
-        let moving: Vec<TopicPartition> = held(&draft.image, id)
+        let moving: Vec<TopicPartition> = (draft.held(id))
             .filter(|(_, _, partition)| partition.removing.contains(&id))
             .map(|(topic, index, _)| TopicPartition::new(&*topic.name, index.0))
             .collect();
@@ -140,7 +137,7 @@ impl Decider {
         let leaving = draft.image.brokers().filter(|broker| broker.decommissioning).cloned();
         let leaving: Vec<_> = leaving.collect();
         for broker in leaving {
-            let gone: Vec<BrokerId> = awaited_targets(&draft.image, broker.id)
+            let gone: Vec<BrokerId> = awaited_targets(draft, broker.id)
                 .into_iter()
                 .filter(|id| self.is_gone(&draft.image, *id, now))
                 .collect();
@@ -163,23 +160,24 @@ impl Decider {
 }
 
 /// The target brokers of moves away from `leaving` that have not caught up yet.
-fn awaited_targets(image: &Image, leaving: BrokerId) -> BTreeSet<BrokerId> {
-    held(image, leaving).filter(|(_, _, partition)| partition.removing.contains(&leaving)).flat_map(awaited).collect()
+fn awaited_targets(draft: &Draft, leaving: BrokerId) -> BTreeSet<BrokerId> {
+    draft.held(leaving).filter(|(_, _, partition)| partition.removing.contains(&leaving)).flat_map(awaited).collect()
 }
 
-fn awaited((_, _, partition): (&Topic, PartitionIndex, &PartitionRegistration)) -> Vec<BrokerId> {
+fn awaited((_, _, partition): ImagePartition<'_>) -> Vec<BrokerId> {
     let adding = target_replicas(partition).into_iter().filter(|id| partition.adding.contains(id));
     adding.filter(|id| !partition.isr.contains(id)).collect()
 }
 
 /// Checks that another broker can take each replica of this one.
-fn check_room(image: &Image, id: BrokerId) -> Result<(), ApiError> {
+fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
+    let image = &draft.image;
     if !image.brokers().any(|other| other.id != id && other.is_active() && !other.decommissioning) {
         let message = format!("Broker {id} cannot be decommissioned: no other broker serves.");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
     let mut loads = targets(image);
-    for (topic, index, partition) in held(image, id) {
+    for (topic, index, partition) in draft.held(id) {
         let target = target_replicas(partition);
         if target.contains(&id) && loads.replace(&target, id).is_none() {
             let message = format!(
@@ -210,7 +208,9 @@ impl Draft {
         }
         let image = self.image.clone();
         let mut loads = targets(&image);
-        for moving in held(&image, leaving).filter(|(_, _, partition)| partition.removing.contains(&leaving)) {
+        for moving in
+            self.replicas.held(&image, leaving).filter(|(_, _, partition)| partition.removing.contains(&leaving))
+        {
             let (topic, index, partition) = moving;
             let before = target_replicas(partition);
             let awaited = awaited(moving);
@@ -228,7 +228,7 @@ impl Draft {
     /// that would keep the replica here is replaced. A partition without a possible target is tried again later.
     fn move_away(&mut self, id: BrokerId, settings: &Settings) -> usize {
         let image = self.image.clone();
-        let (left, moving) = held(&image, id).fold((0, 0), |(left, moving), (_, _, partition)| {
+        let (left, moving) = self.held(id).fold((0, 0), |(left, moving), (_, _, partition)| {
             (left + 1, moving + usize::from(partition.removing.contains(&id)))
         });
         let mut room = MOVES_AT_ONCE.saturating_sub(moving);
@@ -236,8 +236,8 @@ impl Draft {
             return left;
         }
         let mut loads = targets(&image);
-        for (topic, index, partition) in held(&image, id).filter(|(_, _, partition)| !partition.removing.contains(&id))
-        {
+        let staying = self.replicas.held(&image, id).filter(|(_, _, partition)| !partition.removing.contains(&id));
+        for (topic, index, partition) in staying {
             if room == 0 {
                 break;
             }
@@ -246,6 +246,6 @@ impl Draft {
                 room -= 1;
             }
         }
-        held(&self.image, id).count()
+        self.held(id).count()
     }
 }

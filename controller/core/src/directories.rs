@@ -7,7 +7,7 @@ use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition};
 use odradek_metadata::DirectoryId;
 
 use crate::decider::{Context, Decider, Decision, Draft};
-use crate::effective::TopicSettings;
+use crate::effective::TopicSettingsCache;
 use crate::error::ApiError;
 use crate::settings::Settings;
 
@@ -33,12 +33,12 @@ impl Decider {
         if let Err(error) = self.check_broker_epoch(request.broker_id, request.broker_epoch) {
             return self.answer(Err(error));
         }
-        let mut draft = self.draft(context);
+        let (mut draft, mut cache) = (self.draft(context), TopicSettingsCache::default());
         let broker = request.broker_id;
         let mut codes = Vec::with_capacity(request.replicas.len());
         let mut offline = Vec::new();
         for (at, directory) in &request.replicas {
-            codes.push(match assign(&mut draft, broker, *at, *directory, &self.settings) {
+            codes.push(match assign(&mut draft, broker, *at, *directory, &mut cache, &self.settings) {
                 Ok(()) => ErrorCode::None,
                 Err(error) => error,
             });
@@ -59,6 +59,7 @@ fn assign(
     broker: BrokerId,
     at: TopicIdPartition,
     directory: DirectoryId,
+    cache: &mut TopicSettingsCache,
     settings: &Settings,
 ) -> Result<(), ErrorCode> {
     let topic = draft.image.topic(at.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
@@ -66,7 +67,7 @@ fn assign(
     if !partition.replicas.contains(&broker) {
         return Err(ErrorCode::NotLeaderOrFollower);
     }
-    let topic_settings = TopicSettings::of(topic, &draft.image, settings);
+    let topic_settings = cache.get(at, &draft.image, settings).ok_or(ErrorCode::UnknownTopicId)?;
     draft.change_partition(at, topic_settings, |change| change.directory(broker, directory));
     Ok(())
 }

@@ -1,8 +1,8 @@
 //! The effective settings of a topic: its own configs, else the cluster's dynamic defaults, else the controller's file. An invalid
 //! value is ignored, as on brokers.
 
-use odradek_common::PartitionIndex;
 use odradek_common::config::validate_topic_config;
+use odradek_common::{PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
 use odradek_metadata::{ConfigResource, Image, Topic};
 
@@ -37,5 +37,22 @@ impl TopicSettings {
                 .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
             elr_enabled: image.feature_level(ELIGIBLE_LEADER_REPLICAS) >= 1,
         }
+    }
+}
+
+/// The settings of the last topic, for a decision that changes many partitions and no config.
+#[derive(Default)]
+pub(crate) struct TopicSettingsCache(Option<(TopicId, TopicSettings)>);
+
+impl TopicSettingsCache {
+    /// The settings for a change of this partition. `None` if its topic does not exist.
+    pub fn get(&mut self, at: TopicIdPartition, image: &Image, settings: &Settings) -> Option<TopicSettings> {
+        let found = match self.0 {
+            Some((id, cached)) if id == at.topic_id => cached,
+            _ => TopicSettings::of(image.topic(at.topic_id)?, image, settings),
+        };
+        // The change of the first partition may change the replication factor, which limits `min_insync_replicas`.
+        self.0 = (at.partition != PartitionIndex(0)).then_some((at.topic_id, found));
+        Some(found)
     }
 }

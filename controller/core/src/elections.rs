@@ -3,16 +3,15 @@
 //!
 //! The caller pushes the broker's new state into the draft first, because the draft's image decides which brokers can lead.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, TopicId, TopicIdPartition};
+use odradek_common::{BrokerId, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::{DirectoryId, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Draft, Event};
-use crate::effective::TopicSettings;
+use crate::effective::{TopicSettings, TopicSettingsCache};
 use crate::partition_change::{BuiltChange, Elected, Election, PartitionChange};
 use crate::settings::Settings;
 use crate::topics::default_directory;
@@ -39,13 +38,13 @@ pub(crate) enum IsrDeparture {
 impl Draft {
     /// The broker is fenced or shuts down: it leaves every ISR, and its partitions get other leaders.
     pub(crate) fn leave_isrs(&mut self, broker: BrokerId, settings: &Settings) {
-        let affected = self.select(|partition| partition.isr.contains(&broker));
+        let affected = self.select_held(broker, |partition| partition.isr.contains(&broker));
         self.update(affected, IsrDeparture::Clean(broker), settings);
     }
 
     /// As [`Draft::leave_isrs`], for the broker's partitions in these directories.
     pub(crate) fn leave_isrs_in(&mut self, broker: BrokerId, directories: &[DirectoryId], settings: &Settings) {
-        let affected = self.select(|partition| {
+        let affected = self.select_held(broker, |partition| {
             partition.isr.contains(&broker) && partition.directory(broker).is_some_and(|id| directories.contains(&id))
         });
         self.update(affected, IsrDeparture::Clean(broker), settings);
@@ -53,20 +52,27 @@ impl Draft {
 
     /// The broker may have lost its last records: it leaves every ISR and ELR (KIP-966).
     pub(crate) fn leave_after_unclean_shutdown(&mut self, broker: BrokerId, settings: &Settings) {
-        let affected = self.select(|partition| partition.isr.contains(&broker) || partition.elr.contains(&broker));
+        let affected =
+            self.select_held(broker, |partition| partition.isr.contains(&broker) || partition.elr.contains(&broker));
         self.update(affected, IsrDeparture::Unclean(broker), settings);
     }
 
     /// The broker returned with an older copy of its directories: it leaves every ISR and ELR, and is no longer the last known leader
     /// of any partition.
     pub(crate) fn leave_after_restoration(&mut self, broker: BrokerId, settings: &Settings) {
-        let affected = self.select(|partition| {
+        let affected = self.select_held(broker, |partition| {
             [&partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(&broker))
         });
         self.update(affected, IsrDeparture::Restored(broker), settings);
     }
 
-    /// Elects leaders for the partitions without one, because a broker can lead again.
+    /// The broker can lead again: elects leaders for those of its partitions that have none.
+    pub(crate) fn elect_after_return(&mut self, broker: BrokerId, settings: &Settings) {
+        let affected = self.select_held(broker, |partition| !partition.has_leader());
+        self.update(affected, IsrDeparture::None, settings);
+    }
+
+    /// Elects leaders for all partitions without one, because a config may allow an unclean election.
     pub(crate) fn elect_for_leaderless(&mut self, settings: &Settings) {
         let affected = self.select(|partition| !partition.has_leader());
         self.update(affected, IsrDeparture::None, settings);
@@ -79,23 +85,37 @@ impl Draft {
         self.update(affected, IsrDeparture::None, settings);
     }
 
-    pub(crate) fn select(&self, wanted: impl Fn(&PartitionRegistration) -> bool) -> Vec<TopicIdPartition> {
+    /// Searches the partitions of which the broker is a replica.
+    pub(crate) fn select_held(
+        &self,
+        broker: BrokerId,
+        wanted: impl Fn(&PartitionRegistration) -> bool,
+    ) -> Vec<TopicIdPartition> {
+        let partitions = self.held(broker).filter(|(_, _, partition)| wanted(partition));
+        partitions.map(|(topic, index, _)| TopicIdPartition { topic_id: topic.id, partition: index }).collect()
+    }
+
+    /// Whether the broker leads any partition.
+    pub(crate) fn leads_any(&self, broker: BrokerId) -> bool {
+        self.held(broker).any(|(_, _, partition)| partition.leader == broker)
+    }
+
+    /// Whether the broker is the only member of some ISR, so that its fencing would take a partition offline.
+    pub(crate) fn is_last_in_some_isr(&self, broker: BrokerId) -> bool {
+        self.held(broker).any(|(_, _, partition)| partition.isr.as_slice() == [broker])
+    }
+
+    /// Searches all partitions.
+    fn select(&self, wanted: impl Fn(&PartitionRegistration) -> bool) -> Vec<TopicIdPartition> {
         let partitions = self.image.partitions().filter(|(_, _, partition)| wanted(partition));
         partitions.map(|(topic, index, _)| TopicIdPartition { topic_id: topic.id, partition: index }).collect()
     }
 
     /// Updates ISR and leader of these partitions after `departure`.
     pub(crate) fn update(&mut self, partitions: Vec<TopicIdPartition>, departure: IsrDeparture, settings: &Settings) {
-        let mut cached: Option<(TopicId, TopicSettings)> = None;
+        let mut cache = TopicSettingsCache::default();
         for at in partitions {
-            let topic_settings = match cached {
-                Some((id, topic_settings)) if id == at.topic_id => topic_settings,
-                _ => match self.image.topic(at.topic_id) {
-                    Some(topic) => TopicSettings::of(topic, &self.image, settings),
-                    None => continue,
-                },
-            };
-            cached = Some((at.topic_id, topic_settings));
+            let Some(topic_settings) = cache.get(at, &self.image, settings) else { continue };
             let election = if topic_settings.unclean_leader_election { Election::Unclean } else { Election::Online };
             self.change_partition(at, topic_settings, |change| {
                 let change = change.election(election);
@@ -132,6 +152,9 @@ impl Draft {
     }
 
     fn note_election(&mut self, at: TopicIdPartition, elected: Elected) {
+        if matches!(elected, Elected::Unchanged | Elected::Clean(_)) {
+            return;
+        }
         let Some(topic) = self.image.topic(at.topic_id) else { return };
         let (topic, partition) = (topic.name.to_string(), at.partition);
         match elected {
@@ -160,7 +183,8 @@ impl Decider {
             draft.elect_for_leaderless(&self.settings);
         }
         if self.settings.leader_rebalance_enable && now >= self.balance_due {
-            let more = balance_leaders(draft, &self.settings);
+            self.balance_from = balance_leaders(draft, self.balance_from, &self.settings);
+            let more = self.balance_from.is_some();
             // The elections beyond the limit follow with the next tick.
             let wait = if more { Duration::ZERO } else { self.settings.leader_imbalance_check_interval };
             self.balance_due = now + wait;
@@ -173,31 +197,24 @@ impl Decider {
     }
 }
 
-/// Elects the preferred replica of each partition with another leader. As in Kafka with KRaft,
-/// `leader.imbalance.per.broker.percentage` has no effect. Returns whether some elections are left for another entry.
-fn balance_leaders(draft: &mut Draft, settings: &Settings) -> bool {
-    let misplaced = draft.select(|partition| partition.has_leader() && !partition.has_preferred_leader());
-    let mut settings_of = BTreeMap::<TopicId, TopicSettings>::new();
-    let mut elections = 0;
-    for at in misplaced {
-        if elections == ELECTIONS_PER_BALANCE_MAX {
-            return true;
+/// Elects the preferred replica of each partition with another leader, starting at `from`. As in Kafka with KRaft,
+/// `leader.imbalance.per.broker.percentage` has no effect. Returns the partition at which another entry has to continue.
+fn balance_leaders(draft: &mut Draft, from: Option<TopicIdPartition>, settings: &Settings) -> Option<TopicIdPartition> {
+    let from = from.unwrap_or(TopicIdPartition { topic_id: TopicId::ZERO, partition: PartitionIndex(0) });
+    let (image, mut cache, mut elections) = (draft.image.clone(), TopicSettingsCache::default(), 0);
+    for topic in image.topics_from(from.topic_id) {
+        for (index, partition) in topic.partitions() {
+            let at = TopicIdPartition { topic_id: topic.id, partition: index };
+            if !partition.has_leader() || partition.has_preferred_leader() || at < from {
+                continue;
+            }
+            if elections == ELECTIONS_PER_BALANCE_MAX {
+                return Some(at);
+            }
+            let Some(topic_settings) = cache.get(at, &draft.image, settings) else { continue };
+            let change = draft.change_partition(at, topic_settings, |change| change.election(Election::Preferred));
+            elections += usize::from(change.is_some());
         }
-        let Some(topic) = draft.image.topic(at.topic_id) else { continue };
-        let topic_settings =
-            *settings_of.entry(at.topic_id).or_insert_with(|| TopicSettings::of(topic, &draft.image, settings));
-        let change = draft.change_partition(at, topic_settings, |change| change.election(Election::Preferred));
-        elections += usize::from(change.is_some());
     }
-    false
-}
-
-/// Whether `broker` leads any partition.
-pub(crate) fn leads_any(image: &Image, broker: BrokerId) -> bool {
-    image.partitions().any(|(_, _, partition)| partition.leader == broker)
-}
-
-/// Whether `broker` is the only member of some ISR, so that its fencing would take a partition offline.
-pub(crate) fn is_last_in_some_isr(image: &Image, broker: BrokerId) -> bool {
-    image.partitions().any(|(_, _, partition)| partition.isr.as_slice() == [broker])
+    None
 }

@@ -13,8 +13,7 @@ use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, DirectoryId};
 
-use crate::decider::{Context, Decider, Decision, Draft, Event};
-use crate::elections::{is_last_in_some_isr, leads_any};
+use crate::decider::{Context, Decider, Decision, Draft, Event, RECORDS_PER_REQUEST_MAX};
 use crate::error::ApiError;
 use crate::liveness::{FenceReason, StreamId, TICK_INTERVAL, TICK_INTERVAL_MAX, Verdict};
 use crate::settings::Settings;
@@ -85,7 +84,7 @@ impl Decider {
             // Unknown after a change of controller. A broker that has applied the current offset has applied the shutdown, too.
             let moved_at = shutdown_offset.unwrap_or(self.overlay.offset());
             self.liveness.entry(id, broker.epoch, now).shutdown_offset = Some(moved_at);
-            if !leads_any(&draft.image, id) && moved_at <= lowest {
+            if moved_at <= lowest && !draft.leads_any(id) {
                 draft.fence(&broker, FenceReason::ShutDown, &self.settings);
                 reply.should_shut_down = true;
             }
@@ -94,7 +93,7 @@ impl Decider {
             draft.fence(&broker, reason, &self.settings);
             reply.should_shut_down = message.want_shutdown;
         } else if message.want_shutdown {
-            if leads_any(&draft.image, id) {
+            if draft.leads_any(id) {
                 draft.begin_controlled_shutdown(&broker, &self.settings);
                 self.liveness.entry(id, broker.epoch, now).shutdown_offset = Some(draft.offset);
             } else {
@@ -103,7 +102,19 @@ impl Decider {
             }
         }
         reply.is_fenced = draft.image.broker(id).is_none_or(|broker| broker.fenced);
-        self.decide(draft, Ok(reply))
+        let decision = self.decide(draft, Ok(reply));
+        if let Some(liveness) = self.liveness.brokers.get_mut(&id) {
+            liveness.response_offset = decision.offset;
+        }
+        decision
+    }
+
+    /// Notes how far the log is applied. Called before each [`Decider::tick`].
+    ///
+    /// The response to a heartbeat waits for the decisions before it, and the broker's next heartbeat is read only after that. The
+    /// wait is therefore no silence of the broker.
+    pub fn excuse_waiting_brokers(&mut self, applied: i64, now: Instant) {
+        self.liveness.excuse_waiting(applied, now);
     }
 
     /// Notes that a liveness stream has ended. A later [`Decider::tick`] decides on the consequences.
@@ -124,6 +135,9 @@ impl Decider {
 
     /// Fences dead brokers, runs due elections and removes expired tokens. Called at [`Decider::tick_due`], before any other input that
     /// has waited as long, so that a stall of this process is detected first and not counted as the brokers' silence.
+    ///
+    /// One broker is always fenced in one entry. Further dead brokers wait for the next tick once the entry is large, because the
+    /// death of many brokers would exceed the largest entry that Raft can send. That tick is due at once.
     pub fn tick(&mut self, context: &mut Context<'_>) -> Decision<()> {
         let now = context.now.instant;
         let mut draft = self.draft(context);
@@ -137,9 +151,13 @@ impl Decider {
                 Verdict::ConnectionLost => FenceReason::ConnectionLost,
                 Verdict::ProcessGone => FenceReason::ProcessGone,
                 Verdict::Dead(silence) => FenceReason::Silent { millis: millis(silence) },
-                Verdict::Silent(_) if is_last_in_some_isr(&draft.image, broker.id) => continue,
+                Verdict::Silent(_) if draft.is_last_in_some_isr(broker.id) => continue,
                 Verdict::Silent(silence) => FenceReason::Silent { millis: millis(silence) },
             };
+            if draft.records.len() >= RECORDS_PER_REQUEST_MAX {
+                self.liveness.tick_due = now;
+                return self.decide(draft, ());
+            }
             draft.fence(&broker, reason, &self.settings);
         }
         self.move_leaders_to_room(&mut draft, now);
@@ -183,7 +201,7 @@ impl Draft {
             ..change_of(broker)
         }));
         self.event(Event::BrokerUnfenced { broker: broker.id });
-        self.elect_for_leaderless(settings);
+        self.elect_after_return(broker.id, settings);
     }
 
     fn begin_controlled_shutdown(&mut self, broker: &BrokerRegistration, settings: &Settings) {

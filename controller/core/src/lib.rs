@@ -50,6 +50,7 @@ pub mod queries;
 pub mod quorum;
 pub mod reassignment;
 mod record_level;
+mod replica_index;
 pub mod request_outcomes;
 mod room;
 mod settings;

@@ -8,8 +8,8 @@
 //!   machine sends later and must not be fenced for it. The last member of an ISR gets the whole session timeout, because no other
 //!   replica could replace it.
 //!
-//! Time in which the controller itself was suspended does not count as silence. A new leader restarts all clocks, and waits the whole
-//! session timeout for brokers that it has not heard yet.
+//! Time in which the controller itself was suspended, or owed the broker a response, does not count as silence. A new leader restarts
+//! all clocks, and waits the whole session timeout for brokers that it has not heard yet.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -83,6 +83,8 @@ pub(crate) struct BrokerLiveness {
     pub(crate) metadata_offset: i64,
     /// The metadata offset at which its leaders were moved away for a shutdown.
     pub(crate) shutdown_offset: Option<i64>,
+    /// The metadata offset that must be applied before its last message is answered.
+    pub(crate) response_offset: i64,
     pub(crate) full: BrokerFullDirectories,
 }
 
@@ -99,6 +101,7 @@ impl BrokerLiveness {
             gap_deviation: Duration::ZERO,
             metadata_offset: -1,
             shutdown_offset: None,
+            response_offset: -1,
             full: BrokerFullDirectories::default(),
         }
     }
@@ -226,6 +229,13 @@ impl Liveness {
             broker.lost = broker.lost.map(|(at, stream)| ((at + stalled).min(now), stream));
         }
         Some(stalled)
+    }
+
+    /// Restarts the silence of the brokers whose responses wait for an offset above `applied`.
+    pub(crate) fn excuse_waiting(&mut self, applied: i64, now: Instant) {
+        for broker in self.brokers.values_mut().filter(|broker| broker.response_offset > applied) {
+            broker.last_heard = broker.last_heard.max(now);
+        }
     }
 
     /// The time of this broker's next check.

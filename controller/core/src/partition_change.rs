@@ -167,11 +167,7 @@ impl<'a> PartitionChange<'a> {
 
     /// The record of the change; `None` when nothing changes.
     pub fn build(mut self) -> Option<BuiltChange> {
-        let mut record = proto::PartitionChangeRecord {
-            topic_id: self.at.topic_id.0.to_vec(),
-            partition: self.at.partition.0,
-            ..Default::default()
-        };
+        let mut record = proto::PartitionChangeRecord::default();
         self.complete_reassignment();
         self.populate_elr();
         let elected = self.elect(&mut record);
@@ -187,7 +183,11 @@ impl<'a> PartitionChange<'a> {
         if self.recovery_state != self.partition.leader_recovery_state {
             record.leader_recovery_state = Some(proto::LeaderRecoveryState::from(self.recovery_state).into());
         }
-        (!is_no_op(&record)).then_some(BuiltChange { record, elected })
+        if record == proto::PartitionChangeRecord::default() {
+            return None;
+        }
+        (record.topic_id, record.partition) = (self.at.topic_id.0.to_vec(), self.at.partition.0);
+        Some(BuiltChange { record, elected })
     }
 
     /// Step 1. The reassignment waits until the added replicas are in sync. The other remaining replicas may be offline (KAFKA-19975),
@@ -348,9 +348,9 @@ impl<'a> PartitionChange<'a> {
             Some((broker, directory)) if broker == *id => directory,
             _ => self.partition.directory(*id).unwrap_or_else(|| (self.default_directory)(*id)),
         };
-        let directories: Vec<DirectoryId> = self.replicas.iter().map(directory).collect();
-        if directories != self.partition.directories.as_slice() {
-            let ids = directories.iter().map(|id| id.0.to_vec()).collect();
+        let directories = self.replicas.iter().map(directory);
+        if directories.clone().ne(self.partition.directories.iter().copied()) {
+            let ids = directories.map(|id| id.0.to_vec()).collect();
             record.directories = Some(proto::Directories { ids });
         }
         if self.replicas != self.partition.replicas {
@@ -363,15 +363,6 @@ impl<'a> PartitionChange<'a> {
             record.adding_replicas = Some(ids(&self.adding));
         }
     }
-}
-
-fn is_no_op(record: &proto::PartitionChangeRecord) -> bool {
-    let nothing = proto::PartitionChangeRecord {
-        topic_id: record.topic_id.clone(),
-        partition: record.partition,
-        ..Default::default()
-    };
-    *record == nothing
 }
 
 fn ids(replicas: &Replicas) -> proto::Ids {

@@ -86,12 +86,17 @@ impl Decider {
         if draft.image.alive_brokers().any(|broker| !self.liveness.has_heard(broker.id)) {
             return;
         }
-        let image = draft.image.clone();
-        let has_room = |partition: &PartitionRegistration, id| self.full.has_room(&image, partition, id);
-        let mut stuck = draft.select(|partition| {
-            let can_take_over = |id: &BrokerId| has_room(partition, *id) && can_lead(&image, partition, *id);
-            partition.has_leader() && !has_room(partition, partition.leader) && partition.isr.iter().any(can_take_over)
-        });
+        let image = &draft.image;
+        let has_room = |partition: &PartitionRegistration, id| self.full.has_room(image, partition, id);
+        let stuck_at = |leader: BrokerId| {
+            draft.select_held(leader, |partition| {
+                let can_take_over = |id: &BrokerId| has_room(partition, *id) && can_lead(image, partition, *id);
+                partition.leader == leader && !has_room(partition, leader) && partition.isr.iter().any(can_take_over)
+            })
+        };
+        let full_brokers: BTreeSet<BrokerId> = self.full.0.iter().map(|(id, _)| *id).collect();
+        let mut stuck: Vec<_> = full_brokers.into_iter().flat_map(stuck_at).collect();
+        stuck.sort();
         if stuck.is_empty() {
             self.room_checked_at = Some(self.overlay.offset());
             return;

@@ -20,6 +20,8 @@ mod features;
 mod fencing;
 #[path = "main/histories.rs"]
 mod histories;
+#[path = "main/large.rs"]
+mod large;
 #[path = "main/liveness.rs"]
 mod liveness;
 #[path = "main/losses.rs"]

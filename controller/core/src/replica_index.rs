@@ -1,0 +1,146 @@
+//! The partitions of each broker, so that a decision on one broker costs as much as its replicas, not as all partitions.
+//!
+//! The index is soft state of the active controller. Brokers and standbys would pay for it in the image without using it.
+//!
+//! **Invariant:** a broker's list contains every partition of which it is a replica. It may contain further ones, and duplicates:
+//! nothing is removed when a replica moves away or a topic is deleted. Readers therefore check each partition in the image. The
+//! index is rebuilt when half of it is stale.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_metadata::proto::record::Kind;
+use odradek_metadata::{Image, PartitionRegistration, Topic};
+
+/// One partition of an image.
+pub(crate) type ImagePartition<'a> = (&'a Topic, PartitionIndex, &'a PartitionRegistration);
+
+/// See the module. A draft clones it cheaply, and collects its own additions.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaIndex {
+    by_broker: Arc<BTreeMap<BrokerId, Vec<TopicIdPartition>>>,
+    /// The replicas that a draft has added. Empty in the decider's index.
+    added: Vec<(BrokerId, TopicIdPartition)>,
+    entries: usize,
+    stale_entries: usize,
+}
+
+impl ReplicaIndex {
+    pub fn of(image: &Image) -> Self {
+        let (mut by_broker, mut entries) = (BTreeMap::<_, Vec<_>>::new(), 0);
+        for (topic, index, partition) in image.partitions() {
+            let at = TopicIdPartition { topic_id: topic.id, partition: index };
+            partition.replicas.iter().for_each(|id| by_broker.entry(*id).or_default().push(at));
+            entries += partition.replicas.len();
+        }
+        Self { by_broker: Arc::new(by_broker), entries, ..Self::default() }
+    }
+
+    /// Notes a record. `before` is the image without it.
+    pub fn note(&mut self, record: &Kind, before: &Image) {
+        let id = |bytes: &[u8]| bytes.try_into().ok().map(Uuid);
+        let (topic_id, index, replicas) = match record {
+            Kind::Partition(record) => (&record.topic_id, record.partition, &record.replicas),
+            Kind::PartitionChange(record) => match &record.replicas {
+                Some(replicas) => (&record.topic_id, record.partition, &replicas.ids),
+                None => return,
+            },
+            Kind::RemoveTopic(record) => {
+                let topic = id(&record.topic_id).and_then(|id| before.topic(id));
+                let partitions = topic.into_iter().flat_map(|topic| topic.partitions());
+                self.stale_entries += partitions.map(|(_, partition)| partition.replicas.len()).sum::<usize>();
+                return;
+            }
+            _ => return,
+        };
+        let Some(topic_id) = id(topic_id) else { return };
+        let at = TopicIdPartition { topic_id, partition: PartitionIndex(index) };
+        let former = before.partition(topic_id, at.partition).map_or(&[][..], |partition| &partition.replicas);
+        self.stale_entries += former.iter().filter(|id| !replicas.contains(&id.0)).count();
+        self.added.extend(replicas.iter().map(|id| (BrokerId(*id), at)).filter(|(id, _)| !former.contains(id)));
+    }
+
+    /// Takes over the additions of a draft's index, which is a clone of this one. `image` is the draft's.
+    pub fn commit(&mut self, draft: Self, image: &Image) {
+        // Dropped first, so that the lists are not shared when they grow.
+        drop(draft.by_broker);
+        (self.entries, self.stale_entries) = (self.entries + draft.added.len(), draft.stale_entries);
+        if self.stale_entries > self.entries / 2 {
+            *self = Self::of(image);
+            return;
+        }
+        for (broker, at) in draft.added {
+            Arc::make_mut(&mut self.by_broker).entry(broker).or_default().push(at);
+        }
+    }
+
+    /// The partitions of which the broker is a replica, in the order of [`Image::partitions`].
+    pub fn held<'a>(&self, image: &'a Image, broker: BrokerId) -> impl Iterator<Item = ImagePartition<'a>> + use<'a> {
+        let mut listed = self.by_broker.get(&broker).cloned().unwrap_or_default();
+        listed.extend(self.added.iter().filter(|(id, _)| *id == broker).map(|(_, at)| *at));
+        // The stable sort merges the runs that are in order already.
+        listed.sort();
+        listed.dedup();
+        let mut topic: Option<&Topic> = None;
+        listed.into_iter().filter_map(move |at| {
+            if topic.is_none_or(|topic| topic.id != at.topic_id) {
+                topic = image.topic(at.topic_id).map(|topic| &**topic);
+            }
+            let partition = topic?.partition(at.partition)?;
+            partition.replicas.contains(&broker).then_some((topic?, at.partition, &**partition))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::rng::{Rng, SplitMix64};
+    use odradek_metadata::proto::{self, Record};
+
+    use super::*;
+
+    /// Creates, grows or deletes one of four topics, or moves one of its partitions.
+    fn any_record(image: &Image, rng: &mut SplitMix64) -> Kind {
+        let id = Uuid([1 + rng.below(4) as u8; 16]);
+        let (topic_id, first) = (id.0.to_vec(), rng.below(5) as i32);
+        let replicas = vec![first, (first + 1 + rng.below(4) as i32) % 5];
+        match (image.topic(id).map(|topic| topic.partition_count()), rng.below(20)) {
+            (None, _) => Kind::Topic(proto::TopicRecord { name: id.to_string(), topic_id }),
+            (_, 0) => Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id }),
+            (Some(count @ 1..), 1..10) => Kind::PartitionChange(proto::PartitionChangeRecord {
+                topic_id,
+                partition: rng.below(count as u64) as i32,
+                replicas: Some(proto::Ids { ids: replicas }),
+                ..Default::default()
+            }),
+            (Some(partition), _) => {
+                Kind::Partition(proto::PartitionRecord { topic_id, partition, replicas, ..Default::default() })
+            }
+        }
+    }
+
+    #[test]
+    fn the_index_finds_what_a_scan_finds_and_stays_bounded() {
+        let (mut rng, mut image, mut index) = (SplitMix64::new(1), Image::new(), ReplicaIndex::default());
+        for offset in 0..500 {
+            let (mut drafted, mut draft) = (image.clone(), index.clone());
+            for _ in 0..3 {
+                let record = any_record(&drafted, &mut rng);
+                draft.note(&record, &drafted);
+                drafted.replay(&Record { kind: Some(record) }, offset).expect("a record that fits");
+                for broker in (0..5).map(BrokerId) {
+                    let scanned = drafted.partitions().filter(|(.., partition)| partition.replicas.contains(&broker));
+                    let held = draft.held(&drafted, broker).map(|(topic, index, _)| (topic.id, index));
+                    assert!(held.eq(scanned.map(|(topic, index, _)| (topic.id, index))), "offset {offset}");
+                }
+            }
+            // Some drafts are discarded.
+            if rng.below(4) > 0 {
+                index.commit(draft, &drafted);
+                image = drafted;
+            }
+            assert!(index.by_broker.values().map(Vec::len).sum::<usize>() <= 2 * (2 * image.partition_count()));
+        }
+    }
+}
