@@ -7,7 +7,6 @@ use odradek_common::ControllerId;
 use odradek_common::time::Instant;
 use odradek_controller_core::queries::BrokerProgress;
 use odradek_controller_core::quorum::{Controller, FollowerProgress, Observer, Quorum};
-use odradek_metadata::batch;
 use odradek_node::World;
 
 use crate::raft::RaftNode;
@@ -76,9 +75,9 @@ fn follower_progress(node: &RaftNode, offset: i64, last_fetch: i64) -> FollowerP
     }
     let last_caught_up = match node.view.next(offset + 1, SEARCH_BYTES_MAX) {
         LogTail::Entries(entries) => {
-            let written = entries.iter().find_map(|entry| batch::decode(entry.batch.as_ref()?).ok());
+            let written = entries.iter().find_map(|entry| entry.timestamp_ms);
             // A batch that was written after the node's last message does not make it late.
-            written.map_or(last_fetch, |batch| batch.timestamp_ms.min(last_fetch))
+            written.map_or(last_fetch, |written| written.min(last_fetch))
         }
         LogTail::Snapshot(_) => -1,
     };

@@ -296,10 +296,16 @@ impl Front {
             let (offset, applied) = (node.view.progress().offset, node.view.bytes_applied());
             let elapsed = self.world.instant().saturating_since(taken_at);
             let by_time = !quorum.snapshot_interval_max.is_zero() && elapsed >= quorum.snapshot_interval_max;
-            if applied - bytes < quorum.snapshot_bytes_between_max && !(by_time && offset > last) {
+            let by_size = applied - bytes >= quorum.snapshot_bytes_between_max;
+            if !(by_size || by_time && offset > last) {
                 continue;
             }
-            if node.raft.trigger().snapshot().await.is_err() {
+            let mut triggered = node.raft.trigger().snapshot().await;
+            // Raft keeps a number of entries before a snapshot, whatever their size. Large ones are kept for one interval only.
+            if by_size && let Ok(last) = u64::try_from(last) {
+                triggered = triggered.and(node.raft.trigger().purge_log(last).await);
+            }
+            if triggered.is_err() {
                 // Raft has stopped, which the decider reports.
                 return std::future::pending().await;
             }

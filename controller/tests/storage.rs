@@ -2,6 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::fs::{Fs as _, RealFs};
 use odradek_controller::raft::log_store::{LogChange, LogStore, RaftLog};
@@ -11,7 +12,7 @@ use odradek_controller::raft::state_machine::StateMachine;
 use odradek_controller::raft::types::{EncodedBatch, Entry, TypeConfig, Vote, log_id};
 use odradek_node::World;
 use openraft::testing::log::{StoreBuilder, Suite};
-use openraft::{EntryPayload, StorageError};
+use openraft::{EntryPayload, RaftLogReader, StorageError};
 
 struct Builder {
     sled: bool,
@@ -190,4 +191,33 @@ fn a_torn_tail_is_cut_and_damage_is_refused() {
         let recovered = reopen(&bytes).expect("a torn tail is cut");
         assert_eq!(recovered.last, Some(log_id(1, 3)), "sector {sector}");
     }
+}
+
+/// Counts the entries that are read.
+struct CountingStore(Arc<dyn LogStore>, AtomicU64);
+
+impl LogStore for CountingStore {
+    fn write(&self, changes: &[LogChange]) -> std::io::Result<()> {
+        self.0.write(changes)
+    }
+
+    fn read(&self, range: std::ops::Range<u64>) -> std::io::Result<Vec<Entry>> {
+        self.1.fetch_add(range.end - range.start, Ordering::Relaxed);
+        self.0.read(range)
+    }
+}
+
+#[tokio::test]
+async fn large_entries_are_read_once_each() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let entries: Vec<_> = (0..6).map(|index| entry(1, index, 1 << 20)).collect();
+    open(dir.path(), false).0.write(&[LogChange::Append(entries.clone())]).expect("written");
+    let (store, recovered) = open(dir.path(), false);
+    let store = Arc::new(CountingStore(store, AtomicU64::new(0)));
+    let mut log = RaftLog::new(World::real(), store.clone(), recovered);
+    for (index, entry) in (0..).zip(&entries) {
+        assert_eq!(log.limited_get_log_entries(index, 6).await.expect("read"), std::slice::from_ref(entry));
+    }
+    assert_eq!(store.1.load(Ordering::Relaxed), 6);
+    assert_eq!(log.try_get_log_entries(0..6).await.expect("read"), entries);
 }

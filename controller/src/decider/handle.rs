@@ -212,6 +212,11 @@ impl DeciderHandle {
         Ok((reply, applied))
     }
 
+    /// Whether this controller leads the quorum, as far as it knows.
+    pub fn is_leader(&self) -> bool {
+        self.node.raft.is_leader()
+    }
+
     /// Reports that a broker's liveness stream has ended. Never waits, so that a stream can call it while it is dropped. The
     /// queue is bounded by the number of streams.
     pub fn stream_closed(&self, broker: BrokerId, stream: StreamId) {

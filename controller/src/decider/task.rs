@@ -78,6 +78,9 @@ impl DeciderTask {
         let mut progress = self.node.view.subscribe();
         let mut leadership: Option<Leadership> = None;
         let mut last_tick = self.world.instant();
+        // The requests that go before the next tick. A series of ticks would otherwise keep heartbeats waiting, and take their
+        // brokers for silent.
+        let mut requests_first = 0usize;
         loop {
             let term = self.leading_term();
             if leadership.as_ref().is_some_and(|leadership| Some(leadership.term) != term) {
@@ -102,6 +105,7 @@ impl DeciderTask {
             };
             let accepts = leadership.as_ref().is_none_or(|leadership| leadership.waiting() < WAITING_MAX);
             let waits_for_offset = leadership.is_none() && term.is_some();
+            let may_tick = (leadership.is_some() || self.node.raft.is_leader()) && (requests_first == 0 || !accepts);
             tokio::select! {
                 // The order matters: a late tick reveals a stall of this process, and has to run before the signals that
                 // queued up during the stall are held against the brokers.
@@ -121,10 +125,14 @@ impl DeciderTask {
                 Some(outcome) = Leadership::next_outcome(&mut leadership) => {
                     self.settle(&mut leadership, outcome)?;
                 }
-                () = self.world.clock.sleep_until(due), if leadership.is_some() || self.node.raft.is_leader() => {
+                () = self.world.clock.sleep_until(due), if may_tick => {
                     last_tick = self.world.instant();
                     if let Some(leadership) = &mut leadership {
                         self.tick(leadership).await?;
+                        if leadership.decider.tick_due() <= self.world.instant() {
+                            tokio::task::yield_now().await;
+                            requests_first = self.requests.len();
+                        }
                     }
                 }
                 _ = progress.changed(), if waits_for_offset => {}
@@ -140,13 +148,16 @@ impl DeciderTask {
                         (None, _) => {}
                     }
                 }
-                Some(request) = self.requests.recv(), if accepts => match &mut leadership {
-                    Some(leadership) if self.leading_term() == Some(leadership.term) => {
-                        self.decide(leadership, request).await?;
+                Some(request) = self.requests.recv(), if accepts => {
+                    requests_first = requests_first.saturating_sub(1);
+                    match &mut leadership {
+                        Some(leadership) if self.leading_term() == Some(leadership.term) => {
+                            self.decide(leadership, request).await?;
+                        }
+                        // The leadership ends at the top of the loop.
+                        _ => drop(request.refuse.send(NotActive::of(&self.node))),
                     }
-                    // The leadership ends at the top of the loop.
-                    _ => drop(request.refuse.send(NotActive::of(&self.node))),
-                },
+                }
             }
         }
     }
@@ -235,6 +246,7 @@ impl DeciderTask {
 
     async fn tick(&mut self, leadership: &mut Leadership) -> Result<(), FatalError> {
         let start = self.world.instant();
+        leadership.decider.excuse_waiting_brokers(leadership.applied, start);
         let decision = self.with_context(leadership, |decider, context| decider.tick(context));
         self.commit(leadership, PendingDecision::without_caller(decision).0).await?;
         self.count_processing(start);
@@ -303,6 +315,7 @@ impl DeciderTask {
                     return Err(FatalError::OffsetMismatch { expected, found: offset });
                 }
                 current.advance(offset);
+                current.decider.share_image(self.node.view.image());
             }
             // The term has ended or is about to end, or it goes on without a word from the majority for a while.
             (Some(_), Err(())) => self.end(leadership),

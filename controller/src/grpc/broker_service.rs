@@ -28,7 +28,8 @@ use super::admin::lists::until;
 use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, uuid};
 use super::gate::CallGrant;
 use super::liveness_stream::LivenessStream;
-use super::metadata_stream;
+use super::metadata_frames::{EncodedMessages, WithEncodedMessages};
+use super::metadata_stream::MetadataStreams;
 use super::port_probe::PortProbe;
 use crate::decider::{BatchNotes, DeciderHandle};
 use crate::raft::RaftNode;
@@ -47,6 +48,7 @@ pub struct BrokerApi {
     listener: Arc<str>,
     /// Later liveness streams have greater ids.
     next_stream_id: AtomicU64,
+    metadata_streams: Arc<MetadataStreams>,
 }
 
 impl BrokerApi {
@@ -56,10 +58,11 @@ impl BrokerApi {
         decider: DeciderHandle,
         cluster_id: Arc<str>,
         listener: &str,
-    ) -> BrokerServiceServer<Self> {
+    ) -> WithEncodedMessages<BrokerServiceServer<Self>> {
         let (listener, next_stream_id) = (listener.into(), AtomicU64::new(1));
-        let service = Self { node, decider, cluster_id, world, listener, next_stream_id };
-        BrokerServiceServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX)
+        let metadata_streams = Arc::new(MetadataStreams::new(world.clone(), node.clone()));
+        let service = Self { node, decider, cluster_id, world, listener, next_stream_id, metadata_streams };
+        WithEncodedMessages(BrokerServiceServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
 }
 
@@ -124,8 +127,12 @@ impl BrokerService for BrokerApi {
             );
             return Err(Status::invalid_argument(message));
         }
-        let updates = metadata_stream::follow(self.world.clone(), self.node.clone(), request.next_offset);
-        Ok(Response::new(until(Box::pin(updates), grant.revoked())))
+        let (streams, next_offset) = (self.metadata_streams.clone(), request.next_offset);
+        let open = move || until(streams.clone().follow(next_offset), grant.clone().revoked());
+        // The encoded messages replace this empty stream.
+        let mut response = Response::new(Box::pin(futures::stream::empty()) as BoxStream<_>);
+        response.extensions_mut().insert(EncodedMessages(Arc::new(open)));
+        Ok(response)
     }
 
     async fn alter_partition(

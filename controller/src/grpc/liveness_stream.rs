@@ -59,7 +59,8 @@ impl LivenessStream {
         if self.broker.is_some_and(|broker| broker != message.broker_id) {
             return Err(Status::invalid_argument("a liveness stream belongs to one broker"));
         }
-        if self.broker.is_none() {
+        // During an election every broker opens streams that are refused at once.
+        if self.decider.is_leader() {
             self.probe.check_reachable(message.broker_id);
         }
         self.broker = Some(message.broker_id);

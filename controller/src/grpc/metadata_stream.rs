@@ -1,122 +1,135 @@
 //! The metadata stream to a broker: a snapshot if necessary, then every entry of the log. Any controller serves it.
 //!
 //! The broker pulls. Nothing is buffered for a broker that does not read, and one that falls too far behind starts over from a
-//! snapshot. A snapshot is generated chunk by chunk from the image, which costs a few pointers to keep.
+//! snapshot. Entries and snapshots are encoded once, and all streams share those bytes (`metadata_frames`, `shared_snapshot`).
+//!
+//! The streams run on Raft's thread. A thousand of them may be ready at once with megabytes each, so they take turns: the thread
+//! passes a bounded number of bytes to its connections before its other tasks run again.
 //!
 //! A controller that is cut off from its quorum ends its streams after a while, because the brokers may reach other controllers. It
 //! treats a new stream the same way, so that brokers without any quorum switch between controllers slowly.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::collections::VecDeque;
+use std::sync::Arc;
 
-use futures::Stream;
-use odradek_metadata::{Image, batch};
+use bytes::Bytes;
 use odradek_node::World;
-use odradek_proto::broker::{Delta, MetadataUpdate, SnapshotChunk, metadata_update::Kind};
-use prost::Message;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
+use super::metadata_frames::UpdateFrames;
+use super::shared_snapshot::{SharedSnapshot, SnapshotCache};
 use crate::raft::RaftNode;
-use crate::raft::view::{AppliedPosition, LogTail, RecentEntry};
+use crate::raft::view::{AppliedPosition, LogTail};
 
-/// A chunk is closed when it reaches this size.
-const CHUNK_BYTES_TARGET: usize = 512 * 1024;
 /// The size of the deltas that are taken from the view at a time.
 const DELTAS_BYTES_MAX: usize = 256 * 1024;
+/// The bytes that all streams together send in one round of the thread's tasks: about a millisecond of work.
+const ROUND_BYTES_MAX: usize = 1024 * 1024;
+/// The bytes that one stream sends in its turn.
+const TURN_BYTES_MAX: usize = 128 * 1024;
+/// Fewer bytes are sent without waiting for a turn.
+const TURN_BYTES_MIN: usize = 4 * 1024;
 
-struct MetadataStream {
+/// The state that the metadata streams of one controller share.
+pub(super) struct MetadataStreams {
     world: World,
     node: RaftNode,
-    progress: watch::Receiver<AppliedPosition>,
-    next_offset: i64,
-    /// A snapshot that is being sent, and the number of its records that have been sent.
-    snapshot: Option<(Image, usize)>,
-    recent: VecDeque<RecentEntry>,
+    snapshots: SnapshotCache,
+    /// One permit for each byte of a round.
+    round: Semaphore,
 }
 
-/// The metadata from `next_offset` on.
-pub fn follow(
-    world: World,
-    node: RaftNode,
-    next_offset: i64,
-) -> impl Stream<Item = Result<MetadataUpdate, Status>> + Send {
-    let progress = node.view.subscribe();
-    let stream = MetadataStream {
-        world,
-        node,
-        progress,
-        next_offset: next_offset.max(0),
-        snapshot: None,
-        recent: VecDeque::new(),
-    };
-    futures::stream::unfold(Some(stream), |stream| async move {
-        let mut stream = stream?;
-        match stream.next().await {
-            Ok(update) => Some((Ok(update), Some(stream))),
-            Err(status) => Some((Err(status), None)),
+impl MetadataStreams {
+    pub fn new(world: World, node: RaftNode) -> Self {
+        Self { world, node, snapshots: SnapshotCache::default(), round: Semaphore::new(ROUND_BYTES_MAX) }
+    }
+
+    /// The metadata from `next_offset` on, as the bytes of gRPC's messages.
+    pub fn follow(self: Arc<Self>, next_offset: i64) -> BoxStream<Bytes> {
+        let (progress, next_offset) = (self.node.view.subscribe(), next_offset.max(0));
+        let stream =
+            MetadataStream { shared: self, progress, next_offset, snapshot: None, frames: UpdateFrames::default() };
+        Box::pin(futures::stream::try_unfold(stream, |mut stream| async move {
+            stream.next().await.map(|bytes| Some((bytes, stream)))
+        }))
+    }
+
+    async fn wait_for_turn(&self, bytes: usize) {
+        if bytes >= TURN_BYTES_MIN {
+            // The semaphore is never closed. The permits are held for one round, and never while a broker does not read.
+            let _permits = self.round.acquire_many(bytes as u32).await;
+            tokio::task::yield_now().await;
         }
-    })
+    }
+}
+
+struct MetadataStream {
+    shared: Arc<MetadataStreams>,
+    progress: watch::Receiver<AppliedPosition>,
+    /// The first offset that is neither in `snapshot` nor in `frames`.
+    next_offset: i64,
+    /// A snapshot that is being sent, and the number of its next chunk.
+    snapshot: Option<(Arc<SharedSnapshot>, usize)>,
+    frames: UpdateFrames,
 }
 
 impl MetadataStream {
-    async fn next(&mut self) -> Result<MetadataUpdate, Status> {
+    async fn next(&mut self) -> Result<Bytes, Status> {
         loop {
-            if let Some((image, sent)) = self.snapshot.take() {
-                return Ok(self.chunk(image, sent));
+            if let Some(bytes) = self.frames.take(TURN_BYTES_MAX) {
+                self.shared.wait_for_turn(bytes.len()).await;
+                return Ok(bytes);
             }
-            if let Some(recent) = self.recent.pop_front() {
-                return self.delta(recent);
+            match self.snapshot.take() {
+                Some((snapshot, number)) => self.push_chunk(snapshot, number).await?,
+                None => self.push_entries().await?,
             }
-            let next_offset = self.next_offset;
-            tokio::select! {
-                biased;
-                // The view outlives every stream.
-                reached = self.progress.wait_for(|progress| progress.offset >= next_offset) => {
-                    reached.map_err(|_| Status::unavailable("this controller is stopping"))?;
+        }
+    }
+
+    async fn push_chunk(&mut self, snapshot: Arc<SharedSnapshot>, number: usize) -> Result<(), Status> {
+        let (records, is_last) = snapshot.chunk(number).await.ok_or_else(stopping)?;
+        self.frames.push_chunk(snapshot.offset, records, is_last, self.shared.node.view.progress().offset);
+        self.snapshot = (!is_last).then_some((snapshot, number + 1));
+        Ok(())
+    }
+
+    /// Waits for the next entries. Begins a snapshot if they are no longer kept.
+    async fn push_entries(&mut self) -> Result<(), Status> {
+        let (MetadataStreams { world, node, snapshots, .. }, next_offset) = (&*self.shared, self.next_offset);
+        tokio::select! {
+            biased;
+            // The view outlives every stream.
+            reached = self.progress.wait_for(|progress| progress.offset >= next_offset) => {
+                reached.map_err(|_| stopping())?;
+            }
+            () = node.is_cut_off(world) => {
+                return Err(Status::unavailable("this controller does not hear a majority of the controllers"));
+            }
+        }
+        match node.view.next(next_offset, DELTAS_BYTES_MAX) {
+            LogTail::Entries(entries) => {
+                let committed = node.view.progress().offset;
+                for entry in entries {
+                    self.next_offset = entry.offset + 1;
+                    // The view may be ahead of the position that it has announced.
+                    self.frames.push_delta(entry.offset, entry.records, committed.max(entry.offset));
                 }
-                () = self.node.is_cut_off(&self.world) => {
-                    return Err(Status::unavailable("this controller does not hear a majority of the controllers"));
-                }
             }
-            match self.node.view.next(next_offset, DELTAS_BYTES_MAX) {
-                LogTail::Entries(entries) => self.recent.extend(entries),
-                LogTail::Snapshot(image) => self.snapshot = Some((image, 0)),
+            LogTail::Snapshot(image) => {
+                let snapshot =
+                    snapshots.get(world, image, |offset| offset >= next_offset && node.view.continues(offset));
+                self.next_offset = snapshot.offset + 1;
+                self.snapshot = Some((snapshot, 0));
             }
         }
+        Ok(())
     }
+}
 
-    fn update(&self, kind: Kind) -> MetadataUpdate {
-        MetadataUpdate { kind: Some(kind), committed_offset: self.node.view.progress().offset }
-    }
-
-    fn delta(&mut self, recent: RecentEntry) -> Result<MetadataUpdate, Status> {
-        let records = match recent.batch {
-            Some(bytes) => batch::decode(&bytes).map_err(|error| Status::internal(error.to_string()))?.records,
-            None => Vec::new(),
-        };
-        self.next_offset = recent.offset + 1;
-        Ok(self.update(Kind::Delta(Delta { offset: recent.offset, records })))
-    }
-
-    fn chunk(&mut self, image: Image, sent: usize) -> MetadataUpdate {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        let mut rest = image.to_records().skip(sent).peekable();
-        while bytes < CHUNK_BYTES_TARGET
-            && let Some(record) = rest.next()
-        {
-            bytes += record.encoded_len();
-            records.push(record);
-        }
-        let is_last = rest.peek().is_none();
-        drop(rest);
-        let (last_offset, sent) = (image.offset(), sent + records.len());
-        if is_last {
-            self.next_offset = last_offset + 1;
-        } else {
-            self.snapshot = Some((image, sent));
-        }
-        self.update(Kind::Snapshot(SnapshotChunk { last_offset, records, is_last }))
-    }
+fn stopping() -> Status {
+    Status::unavailable("this controller is stopping")
 }

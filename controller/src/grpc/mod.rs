@@ -5,7 +5,7 @@
 //!
 //! - [`gate`]: authenticates every call, and checks it against the table in `permissions`
 //! - [`raft_service`]: the other controllers
-//! - [`broker_service`]: brokers, with `liveness_stream`, `port_probe` and [`metadata_stream`]
+//! - [`broker_service`]: brokers, with `liveness_stream`, `port_probe` and `metadata_stream`
 //! - [`admin`]: operators, with a module for each subject
 
 pub mod admin;
@@ -13,7 +13,9 @@ mod broker_messages;
 pub mod broker_service;
 pub mod gate;
 mod liveness_stream;
-pub mod metadata_stream;
+mod metadata_frames;
+mod metadata_stream;
 mod permissions;
 mod port_probe;
 pub mod raft_service;
+mod shared_snapshot;

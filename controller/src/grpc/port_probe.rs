@@ -13,6 +13,8 @@ use std::time::Duration;
 use odradek_common::BrokerId;
 use odradek_controller_core::StreamId;
 use odradek_node::World;
+use odradek_node::world::Socket;
+use tokio::io::AsyncReadExt;
 
 use crate::decider::DeciderHandle;
 use crate::raft::view::MetadataView;
@@ -28,17 +30,22 @@ const PAUSE_MAX: Duration = Duration::from_millis(300);
 pub(super) struct PortProbe {
     world: World,
     view: Arc<MetadataView>,
+    is_checked: bool,
     was_reachable: Arc<AtomicBool>,
 }
 
 impl PortProbe {
     pub fn new(world: World, view: Arc<MetadataView>) -> Self {
-        Self { world, view, was_reachable: Arc::default() }
+        Self { world, view, is_checked: false, was_reachable: Arc::default() }
     }
 
-    /// Finds out whether this controller can reach the broker's port at all.
-    pub fn check_reachable(&self, broker: BrokerId) {
+    /// Finds out whether this controller can reach the broker's port at all. Only the first call for a registered broker counts.
+    pub fn check_reachable(&mut self, broker: BrokerId) {
+        if self.is_checked {
+            return;
+        }
         let Some((host, port)) = self.address(broker) else { return };
+        self.is_checked = true;
         let (world, was_reachable) = (self.world.clone(), self.was_reachable.clone());
         self.world.spawn("port probe", async move {
             if connect(&world, &host, port).await.is_ok() {
@@ -49,23 +56,15 @@ impl PortProbe {
 
     /// Called when the stream has ended. Notifies the decider once the port refuses connections.
     pub fn watch(&self, decider: DeciderHandle, broker: BrokerId, stream: StreamId) {
-        if !self.was_reachable.load(Ordering::Relaxed) {
+        // All streams end with a leadership, and their ends then decide nothing.
+        if !self.was_reachable.load(Ordering::Relaxed) || !decider.is_leader() {
             return;
         }
         let Some((host, port)) = self.address(broker) else { return };
         let world = self.world.clone();
         self.world.spawn("port watch", async move {
-            let mut pause = PAUSE_MIN;
-            while pause < PAUSE_MAX {
-                if connect(&world, &host, port)
-                    .await
-                    .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-                {
-                    decider.process_gone(broker, stream);
-                    return;
-                }
-                world.sleep(pause).await;
-                pause *= 2;
+            if becomes_refused(&world, &host, port).await {
+                decider.process_gone(broker, stream);
             }
         });
     }
@@ -77,6 +76,56 @@ impl PortProbe {
     }
 }
 
-async fn connect(world: &World, host: &str, port: u16) -> io::Result<()> {
-    world.timeout(CONNECT_TIMEOUT, world.net.connect(host, port)).await?.map(drop)
+/// Returns true as soon as the port refuses a connection, and false if it does not within the pauses.
+async fn becomes_refused(world: &World, host: &str, port: u16) -> bool {
+    let mut pause = PAUSE_MIN;
+    while pause < PAUSE_MAX {
+        match connect(world, host, port).await {
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return true,
+            Err(_) => world.sleep(pause).await,
+            // The system resets the connection when it closes the listening socket, which ends the pause early.
+            Ok(mut socket) => drop(world.timeout(pause, socket.reader.read_u8()).await),
+        }
+        pause *= 2;
+    }
+    false
+}
+
+async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
+    world.timeout(CONNECT_TIMEOUT, world.net.connect(host, port)).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::time::{Instant, Now};
+    use odradek_node::world::{BoxFuture, Clock};
+
+    use super::*;
+
+    /// No pause ever ends.
+    struct StoppedClock;
+
+    impl Clock for StoppedClock {
+        fn now(&self) -> Now {
+            Now::default()
+        }
+
+        fn sleep_until(&self, _: Instant) -> BoxFuture<()> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test]
+    async fn the_end_of_a_process_is_noticed_without_a_pause() {
+        let real = World::real();
+        let listener = real.net.bind("127.0.0.1", 0).await.expect("bound");
+        let port = listener.local_addr().expect("an address").port();
+        let dies = async move {
+            let accepted = listener.accept().await.expect("the probe connects");
+            drop((listener, accepted));
+        };
+        let world = World { clock: Arc::new(StoppedClock), ..real.clone() };
+        let both = futures::future::join(becomes_refused(&world, "127.0.0.1", port), dies);
+        assert_eq!(real.timeout(Duration::from_secs(60), both).await, Ok((true, ())));
+    }
 }

@@ -225,8 +225,8 @@ impl RaftService for RaftApi {
         // Checked here, because openraft stops the node when the state machine refuses a snapshot.
         let announced = meta.last_log_id;
         let checked = file.clone();
-        let found = self.world.on_disk(move || snapshot::read(&checked)).await;
-        let (found, _) = found.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let found = self.world.on_disk(move || snapshot::read(&checked).map(|(meta, _)| meta)).await;
+        let found = found.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if found.last_log_id != announced {
             return Err(invalid(Malformed::Invalid("meta.last_log_id")));
         }

@@ -46,12 +46,13 @@ pub(super) fn reset_of(batch: &Batch) -> Option<GroupReset> {
 pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
     let records = || batch.records.iter().filter_map(|record| record.kind.as_ref());
     let mut changes: Vec<Change> = records().filter_map(|record| of_record(record, before, after)).collect();
+    let changed: Vec<&PartitionChangeRecord> = (records())
+        .filter_map(|record| if let Kind::PartitionChange(record) = record { Some(record) } else { None })
+        .collect();
     let mut partitions = BTreeMap::<&str, Vec<&PartitionChangeRecord>>::new();
-    for record in records() {
-        if let Kind::PartitionChange(record) = record
-            && let Some(topic) = topic(after, &record.topic_id)
-        {
-            partitions.entry(&topic.name).or_default().push(record);
+    for of_one_topic in changed.chunk_by(|a, b| a.topic_id == b.topic_id) {
+        if let Some(topic) = of_one_topic.first().and_then(|record| topic(after, &record.topic_id)) {
+            partitions.entry(&topic.name).or_default().extend(of_one_topic);
         }
     }
     changes.extend(
@@ -186,11 +187,9 @@ fn of_partitions(topics: &[(&str, Vec<&PartitionChangeRecord>)], before: &Image,
     ];
     let (mut total, mut counts) = (0, [0; EFFECTS.len()]);
     for (name, records) in topics {
+        let Some((before, after)) = before.topic_by_name(name).zip(after.topic_by_name(name)) else { continue };
         for index in BTreeSet::from_iter(records.iter().map(|record| PartitionIndex(record.partition))) {
-            let Some((old, new)) = before.partition_by_name(name, index).zip(after.partition_by_name(name, index))
-            else {
-                continue;
-            };
+            let Some((old, new)) = before.partition(index).zip(after.partition(index)) else { continue };
             let effects = [
                 old.leader != new.leader && new.leader == BrokerId::NONE,
                 old.leader != new.leader && new.leader != BrokerId::NONE,

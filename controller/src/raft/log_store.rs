@@ -241,12 +241,18 @@ impl RaftLog {
         let mut next = cold.start;
         while next < cold.end {
             let (store, piece) = (self.store.clone(), next..cold.end.min(next + READ_PIECE));
-            next = piece.end;
-            let read = self.world.on_disk(move || store.read(piece)).await;
+            let end = piece.end;
+            let read = self.world.on_disk(move || read_piece(&*store, piece)).await;
             match read {
-                Ok(read) => entries.extend(read),
+                Ok(read) => {
+                    next += read.len() as u64;
+                    entries.extend(read);
+                }
                 // The entries were purged meanwhile. Only the first ones of a range can be missing.
-                Err(_) if next <= self.state().first => entries.clear(),
+                Err(_) if end <= self.state().first => {
+                    next = end;
+                    entries.clear();
+                }
                 Err(error) => return Err(error),
             }
             if bytes_max.is_some_and(|max| entries.iter().map(cost).sum::<usize>() >= max) {
@@ -263,6 +269,21 @@ impl RaftLog {
 
 /// Entries in one read of the store.
 const READ_PIECE: u64 = 64;
+
+/// Reads the first entries of a range, until they reach [`READ_BYTES_MAX`]. A range of large entries would otherwise be read once
+/// for each of them.
+fn read_piece(store: &dyn LogStore, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    for index in range {
+        let entry = store.read(index..index + 1)?.pop().ok_or(io::ErrorKind::UnexpectedEof)?;
+        bytes += cost(&entry);
+        entries.push(entry);
+        if bytes >= READ_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(entries)
+}
 
 /// Keeps the first entries up to `bytes_max`, and at least one.
 fn limit(entries: &mut Vec<Entry>, bytes_max: Option<usize>) {

@@ -9,10 +9,12 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use odradek_metadata::proto::Record;
 use odradek_metadata::{Image, batch};
 use odradek_node::World;
+use odradek_node::world::DiskWork;
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
@@ -24,20 +26,29 @@ use crate::history::{self, MetadataHistory};
 
 pub type Snapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotFile>;
 
+/// A larger entry takes more than some milliseconds to apply, and is applied on the disk pool. Raft's heartbeats need this thread.
+const INLINE_BYTES_MAX: usize = 64 * 1024;
+
 /// See the module.
 pub struct StateMachine {
     world: World,
     dir: PathBuf,
-    view: Arc<MetadataView>,
-    image: Image,
+    metadata: AppliedMetadata,
     applied: Option<LogId>,
     membership: StoredMembership,
+    /// The newest snapshot. Shared with the builder, which replaces it.
+    current: Arc<Mutex<Option<StoredSnapshot>>>,
+}
+
+/// The part of the state that batches change.
+#[derive(Default)]
+struct AppliedMetadata {
+    view: Arc<MetadataView>,
+    image: Image,
     /// The time of the last batch, for the snapshot's header.
     timestamp_ms: i64,
     /// The time of the start. Older batches are replayed, and do not count as events in the metrics.
     opened_ms: i64,
-    /// The newest snapshot. Shared with the builder, which replaces it.
-    current: Arc<Mutex<Option<StoredSnapshot>>>,
 }
 
 impl StateMachine {
@@ -49,12 +60,9 @@ impl StateMachine {
         let mut machine = Self {
             world: world.clone(),
             dir: dir.clone(),
-            view: Arc::default(),
-            image: Image::new(),
+            metadata: AppliedMetadata { opened_ms: world.timestamp().0, ..AppliedMetadata::default() },
             applied: None,
             membership: StoredMembership::default(),
-            timestamp_ms: 0,
-            opened_ms: world.timestamp().0,
             current: Arc::default(),
         };
         let read = world
@@ -74,60 +82,84 @@ impl StateMachine {
 
     /// The applied metadata, for the rest of the controller.
     pub fn view(&self) -> Arc<MetadataView> {
-        self.view.clone()
+        self.metadata.view.clone()
     }
 
     fn adopt(&mut self, stored: StoredSnapshot, content: SnapshotContent) {
         self.applied = stored.meta.last_log_id;
         self.membership = stored.meta.last_membership.clone();
-        self.timestamp_ms = content.position.timestamp_ms;
-        self.image = content.image;
-        self.view.activity().on_snapshot_loaded(stored.snapshot.length, self.timestamp_ms);
-        self.view.reset(self.image.clone(), content.history, self.applied.map_or(0, |id| id.leader_id.term));
+        let metadata = &mut self.metadata;
+        (metadata.image, metadata.timestamp_ms) = (content.image, content.position.timestamp_ms);
+        metadata.view.activity().on_snapshot_loaded(stored.snapshot.length, metadata.timestamp_ms);
+        metadata.view.reset(metadata.image.clone(), content.history, self.applied.map_or(0, |id| id.leader_id.term));
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
     }
 
-    fn apply_payload(
+    async fn apply_payload(
         &mut self,
         id: LogId,
         payload: EntryPayload<super::types::EncodedBatch, u64, super::types::Peer>,
         is_own: bool,
     ) -> io::Result<Applied> {
-        let offset = i64::try_from(id.index).map_err(io::Error::other)?;
-        let mut applied = None;
-        match payload {
-            EntryPayload::Blank => {}
-            EntryPayload::Membership(membership) => self.membership = StoredMembership::new(Some(id), membership),
-            EntryPayload::Normal(bytes) => {
-                let cannot = |error: &dyn std::fmt::Display| {
-                    io::Error::new(io::ErrorKind::InvalidData, format!("metadata offset {offset}: {error}"))
-                };
-                let batch = batch::decode(&bytes.0).map_err(|error| cannot(&error))?;
-                if batch.offset == 0 || batch.offset == offset {
-                    let before = self.image.clone();
-                    self.image.apply(&batch, offset).map_err(|error| cannot(&error))?;
-                    self.timestamp_ms = batch.timestamp_ms;
-                    self.count(&batch.records, &before, is_own);
-                    let (changes, reversible) = history::derive(&batch, &before, &self.image);
-                    let (forwarded, call) = (batch.forwarded, batch.call);
-                    applied = Some(AppliedBatch { encoded: bytes.0, forwarded, changes, reversible, call });
-                } else {
-                    tracing::warn!(
-                        event = "raft.entry_void",
-                        offset,
-                        decided_for = batch.offset,
-                        "a metadata entry is void: one before it was lost"
-                    );
-                }
+        let batch = match payload {
+            EntryPayload::Blank => None,
+            EntryPayload::Membership(membership) => {
+                self.membership = StoredMembership::new(Some(id), membership);
+                None
             }
-        }
-        self.image.set_offset(offset);
+            EntryPayload::Normal(batch) => Some(batch.0),
+        };
+        let applied = if batch.as_ref().is_some_and(|batch| batch.len() > INLINE_BYTES_MAX) {
+            // Moved, so that the job also frees what the entry replaces. openraft makes no other call meanwhile.
+            let mut metadata = std::mem::take(&mut self.metadata);
+            let (applied, metadata) = self.world.on_disk(move || (metadata.apply(id, batch, is_own), metadata)).await;
+            self.metadata = metadata;
+            applied?
+        } else {
+            self.metadata.apply(id, batch, is_own)?
+        };
         self.applied = Some(id);
+        Ok(applied)
+    }
+}
+
+impl AppliedMetadata {
+    /// Applies one entry, and publishes it in the view. `is_own`: this controller has proposed it.
+    fn apply(&mut self, id: LogId, encoded: Option<Bytes>, is_own: bool) -> io::Result<Applied> {
+        let offset = i64::try_from(id.index).map_err(io::Error::other)?;
+        let cannot = |error: &dyn std::fmt::Display| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("metadata offset {offset}: {error}"))
+        };
+        let mut decoded = encoded.as_deref().map(batch::decode).transpose().map_err(|error| cannot(&error))?;
+        let applied = match decoded.as_mut().zip(encoded) {
+            Some((batch, encoded)) if batch.offset == 0 || batch.offset == offset => {
+                let records = batch::encoded_records(&encoded).map_err(|error| cannot(&error))?.into();
+                let before = self.image.clone();
+                self.image.apply(batch, offset).map_err(|error| cannot(&error))?;
+                self.timestamp_ms = batch.timestamp_ms;
+                self.count(&batch.records, &before, is_own);
+                let (changes, reversible) = history::derive(batch, &before, &self.image);
+                let (bytes, timestamp_ms) = (encoded.len(), batch.timestamp_ms);
+                let (forwarded, call) = (batch.forwarded.take(), batch.call.take());
+                Some(AppliedBatch { bytes, timestamp_ms, records, forwarded, changes, reversible, call })
+            }
+            Some((batch, _)) => {
+                tracing::warn!(
+                    event = "raft.entry_void",
+                    offset,
+                    decided_for = batch.offset,
+                    "a metadata entry is void: one before it was lost"
+                );
+                None
+            }
+            None => None,
+        };
+        self.image.set_offset(offset);
         self.view.advance(self.image.clone(), applied, id.leader_id.term);
         Ok(Applied { offset })
     }
 
-    /// Updates the metrics after a batch. `is_own`: this controller has proposed it.
+    /// Updates the metrics after a batch.
     fn count(&self, records: &[Record], before: &Image, is_own: bool) {
         let activity = self.view.activity();
         activity.applied_timestamp_ms.store(self.timestamp_ms, Ordering::Relaxed);
@@ -154,8 +186,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some((entry, responder)) = entries.try_next().await? {
             let applied =
-                self.apply_payload(entry.log_id, entry.payload, responder.is_some()).inspect_err(|error| {
-                    self.view.activity().apply_errors.increment();
+                self.apply_payload(entry.log_id, entry.payload, responder.is_some()).await.inspect_err(|error| {
+                    self.metadata.view.activity().apply_errors.increment();
                     tracing::error!(
                         event = "raft.apply_failed", %error,
                         "an entry of the metadata log cannot be applied; this controller stops"
@@ -172,11 +204,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Builder {
             world: self.world.clone(),
             dir: self.dir.clone(),
-            image: self.image.clone(),
-            history: self.view.history(),
-            view: self.view.clone(),
+            image: self.metadata.image.clone(),
+            history: self.metadata.view.history(),
+            view: self.view(),
             meta: SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() },
-            timestamp_ms: self.timestamp_ms,
+            timestamp_ms: self.metadata.timestamp_ms,
             current: self.current.clone(),
         }
     }
@@ -207,7 +239,10 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             offset = content.position.last_offset,
             "installed a snapshot of the metadata"
         );
+        let replaced = self.metadata.image.clone();
         self.adopt(stored, content);
+        // A large image takes long to free.
+        self.world.disk.execute(DiskWork::Removal.into(), Box::new(move || drop(replaced)));
         Ok(())
     }
 

@@ -18,8 +18,10 @@ use tokio::sync::watch;
 use super::activity::ControllerActivity;
 use crate::history::{ChangeFilter, ChangePage, MetadataHistory};
 
-/// Recent entries are kept up to this many bytes: some thousand changes, or a few creations of large topics.
-const RECENT_BYTES_MAX: usize = 1024 * 1024;
+/// Recent entries are kept up to this many bytes, plus about the size of a snapshot. A broker that lags by less receives fewer bytes
+/// as entries. The fencing of a broker takes 35 bytes for each of its partitions.
+const RECENT_BYTES_MIN: usize = 1024 * 1024;
+const RECENT_BYTES_PER_PARTITION: usize = 96;
 const RECENT_ENTRIES_MAX: usize = 8192;
 /// The cost of an entry without records.
 const ENTRY_BYTES: usize = 48;
@@ -37,13 +39,24 @@ pub struct AppliedPosition {
 #[derive(Clone, Debug)]
 pub struct RecentEntry {
     pub offset: i64,
-    /// An encoded batch; `None` for an entry without records.
-    pub batch: Option<Bytes>,
+    /// The time of the decision. `None` for Raft's own entries, and for void ones.
+    pub timestamp_ms: Option<i64>,
+    /// See [`odradek_metadata::batch::encoded_records`]. All streams share these bytes.
+    pub records: Bytes,
+}
+
+impl RecentEntry {
+    fn bytes(&self) -> usize {
+        self.records.len() + ENTRY_BYTES
+    }
 }
 
 /// A batch that has been applied.
 pub(super) struct AppliedBatch {
-    pub encoded: Bytes,
+    /// The size of the whole batch.
+    pub bytes: usize,
+    pub timestamp_ms: i64,
+    pub records: Bytes,
     pub forwarded: Option<ForwardedOutcome>,
     pub changes: Vec<Change>,
     pub reversible: Option<ReversibleChange>,
@@ -72,6 +85,28 @@ impl ViewState {
     fn starting_at(image: Image, history: MetadataHistory, bytes_applied: u64) -> Self {
         let request_outcomes = RequestOutcomes::starting_after(image.offset());
         Self { image, request_outcomes, history, recent: VecDeque::new(), bytes: 0, bytes_applied }
+    }
+
+    fn push(&mut self, applied: Option<AppliedBatch>) {
+        let offset = self.image.offset();
+        let mut entry = RecentEntry { offset, timestamp_ms: None, records: Bytes::new() };
+        if let Some(applied) = applied {
+            self.request_outcomes.replay(applied.forwarded, offset);
+            applied.changes.iter().for_each(|change| self.history.push(change));
+            applied.reversible.iter().for_each(|change| self.history.push_reversible(change));
+            if let Some(call) = applied.call {
+                self.history.remember(call);
+            }
+            self.bytes_applied += applied.bytes as u64;
+            (entry.timestamp_ms, entry.records) = (Some(applied.timestamp_ms), applied.records);
+        }
+        self.bytes += entry.bytes();
+        self.recent.push_back(entry);
+        let bytes_max = RECENT_BYTES_MIN + RECENT_BYTES_PER_PARTITION * self.image.partition_count();
+        // The newest entry stays in any case. Every broker would need a snapshot otherwise.
+        while self.recent.len() > 1 && (self.bytes > bytes_max || self.recent.len() > RECENT_ENTRIES_MAX) {
+            self.bytes -= self.recent.pop_front().map_or(0, |oldest| oldest.bytes());
+        }
     }
 }
 
@@ -162,35 +197,26 @@ impl MetadataView {
         let from = usize::try_from(next_offset - first).unwrap_or(usize::MAX);
         let entries = state.recent.iter().skip(from).take_while(|entry| {
             let before = bytes;
-            bytes += entry.batch.as_ref().map_or(0, Bytes::len) + ENTRY_BYTES;
+            bytes += entry.bytes();
             before < bytes_max
         });
         LogTail::Entries(entries.cloned().collect())
     }
 
+    /// Whether the entries behind this offset are all kept.
+    pub fn continues(&self, offset: i64) -> bool {
+        matches!(self.next(offset + 1, 0), LogTail::Entries(_))
+    }
+
     pub(super) fn advance(&self, image: Image, applied: Option<AppliedBatch>, term: u64) {
         let offset = image.offset();
-        {
-            let mut state = self.state();
-            state.image = image;
-            let batch = applied.map(|applied| {
-                state.request_outcomes.replay(applied.forwarded, offset);
-                applied.changes.iter().for_each(|change| state.history.push(change));
-                applied.reversible.iter().for_each(|change| state.history.push_reversible(change));
-                if let Some(call) = applied.call {
-                    state.history.remember(call);
-                }
-                applied.encoded
-            });
-            state.bytes_applied += batch.as_ref().map_or(0, Bytes::len) as u64;
-            state.bytes += batch.as_ref().map_or(0, Bytes::len) + ENTRY_BYTES;
-            state.recent.push_back(RecentEntry { offset, batch });
-            while state.bytes > RECENT_BYTES_MAX || state.recent.len() > RECENT_ENTRIES_MAX {
-                let Some(oldest) = state.recent.pop_front() else { break };
-                state.bytes -= oldest.batch.as_ref().map_or(0, Bytes::len) + ENTRY_BYTES;
-            }
-        }
+        let mut state = self.state();
+        let replaced = std::mem::replace(&mut state.image, image);
+        state.push(applied);
+        drop(state);
         self.progress.send_replace(AppliedPosition { offset, term });
+        // Frees everything that the entry has changed, which neither the lock nor the brokers should wait for.
+        drop(replaced);
     }
 
     /// Starts over from a snapshot.
@@ -201,5 +227,50 @@ impl MetadataView {
             *state = ViewState::starting_at(image, history, state.bytes_applied);
         }
         self.progress.send_replace(AppliedPosition { offset, term });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_metadata::proto::record::Kind;
+    use odradek_metadata::proto::{PartitionRecord, Record, TopicRecord};
+
+    use super::*;
+
+    /// The offsets that are kept after entries of these sizes.
+    fn kept(partitions: i32, sizes: &[usize]) -> Vec<i64> {
+        let (view, mut image, topic_id) = (MetadataView::default(), Image::new(), vec![7; 16]);
+        let topic = Kind::Topic(TopicRecord { name: "topic".to_owned(), topic_id: topic_id.clone() });
+        let partition = |partition| PartitionRecord { topic_id: topic_id.clone(), partition, ..Default::default() };
+        for kind in std::iter::once(topic).chain((0..partitions).map(partition).map(Kind::Partition)) {
+            image.replay(&Record { kind: Some(kind) }, 0).expect("a record that fits");
+        }
+        for (offset, &bytes) in (0..).zip(sizes) {
+            let (records, changes) = (vec![0; bytes].into(), Vec::new());
+            let applied = AppliedBatch {
+                bytes,
+                timestamp_ms: 0,
+                records,
+                forwarded: None,
+                changes,
+                reversible: None,
+                call: None,
+            };
+            image.set_offset(offset);
+            view.advance(image.clone(), Some(applied), 1);
+        }
+        (0..sizes.len() as i64).filter(|offset| view.continues(offset - 1)).collect()
+    }
+
+    #[test]
+    fn the_newest_entry_is_kept_whatever_its_size() {
+        assert_eq!(kept(1, &[10, 2 * RECENT_BYTES_MIN]), [1]);
+    }
+
+    #[test]
+    fn more_partitions_keep_more_entries() {
+        let sizes = [RECENT_BYTES_MIN * 2 / 3; 3];
+        assert_eq!(kept(1, &sizes), [2]);
+        assert_eq!(kept(5_000, &sizes), [1, 2]);
     }
 }

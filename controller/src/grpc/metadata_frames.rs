@@ -1,0 +1,158 @@
+//! The messages of a metadata stream as bytes, around records that are encoded already.
+//!
+//! tonic would encode every message for every broker, into a buffer of that broker's stream. Here a stream encodes only the head of
+//! a message, and the records follow as shared bytes. Protobuf allows the fields of a message in any order.
+//!
+//! ```text
+//! message := 0u8, length u32 BE, committed_offset, key of the kind, length varint, fields of the kind, records
+//! ```
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::{BufMut, Bytes};
+use futures::future::MapOk;
+use futures::{StreamExt, TryFutureExt};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use odradek_proto::broker::{Delta, MetadataUpdate, SnapshotChunk};
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use tonic::body::Body;
+use tonic::codegen::http::{HeaderMap, Response};
+use tonic::codegen::{BoxStream, Service};
+use tonic::server::NamedService;
+
+/// The numbers of the kinds in `MetadataUpdate`.
+const SNAPSHOT_FIELD: u32 = 1;
+const DELTA_FIELD: u32 = 2;
+/// Shorter records are copied, so that many small messages share a frame of HTTP/2.
+const COPIED_BYTES_MAX: usize = 1024;
+
+/// The messages that one stream has yet to send.
+#[derive(Default)]
+pub(super) struct UpdateFrames {
+    pieces: VecDeque<Bytes>,
+    /// Follows `pieces`.
+    tail: Vec<u8>,
+}
+
+impl UpdateFrames {
+    pub fn push_delta(&mut self, offset: i64, records: Bytes, committed_offset: i64) {
+        self.push(DELTA_FIELD, &Delta { offset, records: Vec::new() }, records, committed_offset);
+    }
+
+    pub fn push_chunk(&mut self, last_offset: i64, records: Bytes, is_last: bool, committed_offset: i64) {
+        let chunk = SnapshotChunk { last_offset, records: Vec::new(), is_last };
+        self.push(SNAPSHOT_FIELD, &chunk, records, committed_offset);
+    }
+
+    /// The next bytes, at most `bytes_max` of them. They may end within a message.
+    pub fn take(&mut self, bytes_max: usize) -> Option<Bytes> {
+        self.close_tail();
+        match self.pieces.front_mut()? {
+            first if first.len() > bytes_max => Some(first.split_to(bytes_max)),
+            _ => self.pieces.pop_front(),
+        }
+    }
+
+    fn push(&mut self, field: u32, kind: &impl Message, records: Bytes, committed_offset: i64) {
+        let (update, kind_bytes) =
+            (MetadataUpdate { kind: None, committed_offset }, kind.encoded_len() + records.len());
+        let length = update.encoded_len() + key_len(field) + encoded_len_varint(kind_bytes as u64) + kind_bytes;
+        self.tail.put_u8(0);
+        // The Raft log holds no entry near 4 GiB.
+        self.tail.put_u32(length as u32);
+        update.encode_raw(&mut self.tail);
+        encode_key(field, WireType::LengthDelimited, &mut self.tail);
+        encode_varint(kind_bytes as u64, &mut self.tail);
+        kind.encode_raw(&mut self.tail);
+        if records.len() <= COPIED_BYTES_MAX {
+            self.tail.extend_from_slice(&records);
+        } else {
+            self.close_tail();
+            self.pieces.push_back(records);
+        }
+    }
+
+    fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.pieces.push_back(std::mem::take(&mut self.tail).into());
+        }
+    }
+}
+
+/// An extension of a handler's response, which opens the stream of its encoded messages. That stream must end with a status.
+#[derive(Clone)]
+pub(super) struct EncodedMessages(pub Arc<dyn Fn() -> BoxStream<Bytes> + Send + Sync>);
+
+/// Wraps a service of tonic. A response with [`EncodedMessages`] gets those as its body.
+#[derive(Clone)]
+pub struct WithEncodedMessages<S>(pub(super) S);
+
+impl<S: NamedService> NamedService for WithEncodedMessages<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<R, S: Service<R, Response = Response<Body>>> Service<R> for WithEncodedMessages<S> {
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = MapOk<S::Future, fn(Response<Body>) -> Response<Body>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: R) -> Self::Future {
+        self.0.call(request).map_ok(replace_body)
+    }
+}
+
+fn replace_body(mut response: Response<Body>) -> Response<Body> {
+    let Some(EncodedMessages(open)) = response.extensions_mut().remove() else { return response };
+    let frames = open().map(|next| {
+        Ok::<_, Infallible>(next.map(Frame::data).unwrap_or_else(|status| {
+            let mut trailers = HeaderMap::new();
+            // The code is written first. Only an invalid message could be left out.
+            let _ = status.add_header(&mut trailers);
+            Frame::trailers(trailers)
+        }))
+    });
+    response.map(|_| Body::new(StreamBody::new(frames)))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Buf;
+    use odradek_proto::broker::metadata_update::Kind;
+    use odradek_proto::metadata::{ClusterRecord, Record, record};
+
+    use super::*;
+
+    #[test]
+    fn the_bytes_decode_as_the_messages_of_the_contract() {
+        let (mut frames, mut expected) = (UpdateFrames::default(), Vec::new());
+        for (offset, count) in [(0, 0), (1, 1), (300, 2_000), (301, 2)] {
+            let record = Record { kind: Some(record::Kind::Cluster(ClusterRecord { cluster_id: "id".to_owned() })) };
+            let records = vec![record; count];
+            let encoded = Bytes::from(Delta { offset: 0, records: records.clone() }.encode_to_vec());
+            frames.push_delta(offset, encoded.clone(), offset);
+            frames.push_chunk(offset, encoded, count == 2, offset);
+            let chunk = SnapshotChunk { last_offset: offset, records: records.clone(), is_last: count == 2 };
+            let kinds = [Kind::Delta(Delta { offset, records }), Kind::Snapshot(chunk)];
+            expected.extend(kinds.map(|kind| MetadataUpdate { kind: Some(kind), committed_offset: offset }));
+        }
+        let pieces: Vec<Bytes> = std::iter::from_fn(|| frames.take(5_000)).collect();
+        assert_eq!(pieces.iter().map(Bytes::len).max(), Some(5_000));
+        let mut sent = Bytes::from(pieces.concat());
+        for update in expected {
+            let (is_compressed, length) = (sent.get_u8(), sent.get_u32());
+            assert_eq!((is_compressed, MetadataUpdate::decode(sent.split_to(length as usize))), (0, Ok(update)));
+        }
+        assert!(sent.is_empty());
+    }
+}

@@ -1,0 +1,103 @@
+//! The snapshot for brokers: an image's records in encoded chunks, shared by all streams that need one at the same time.
+//!
+//! A worker encodes the chunks, not Raft's thread. Streams send the first chunk while later ones are encoded. The snapshot is freed,
+//! and its encoding stops, when its last stream has finished with it.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use bytes::Bytes;
+use odradek_metadata::Image;
+use odradek_metadata::batch::RECORDS_FIELD;
+use odradek_node::World;
+use tokio::sync::watch;
+
+/// A chunk is closed when it reaches this size.
+const CHUNK_BYTES_TARGET: usize = 512 * 1024;
+
+/// The encoded field `records` of each chunk so far, and whether that chunk is the last one.
+type EncodedChunks = Vec<(Bytes, bool)>;
+
+/// See the module.
+pub(super) struct SharedSnapshot {
+    pub offset: i64,
+    chunks: watch::Receiver<EncodedChunks>,
+}
+
+impl SharedSnapshot {
+    /// Waits for a chunk, and returns its records and whether it is the last one. `None` if the workers have stopped.
+    pub async fn chunk(&self, number: usize) -> Option<(Bytes, bool)> {
+        let mut chunks = self.chunks.clone();
+        let encoded = chunks.wait_for(|chunks| chunks.len() > number).await.ok()?;
+        encoded.get(number).cloned()
+    }
+}
+
+/// The newest snapshot, as long as a stream uses it.
+#[derive(Default)]
+pub(super) struct SnapshotCache(Mutex<Weak<SharedSnapshot>>);
+
+impl SnapshotCache {
+    /// The snapshot in use if `is_usable` accepts its offset. Otherwise a new one of `image`.
+    pub fn get(&self, world: &World, image: Image, is_usable: impl Fn(i64) -> bool) -> Arc<SharedSnapshot> {
+        let newest = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let in_use = newest().upgrade();
+        in_use.filter(|snapshot| is_usable(snapshot.offset)).unwrap_or_else(|| {
+            let (sender, chunks) = watch::channel(Vec::new());
+            let snapshot = Arc::new(SharedSnapshot { offset: image.offset(), chunks });
+            *newest() = Arc::downgrade(&snapshot);
+            world.spawn("snapshot for brokers", encode(image, sender));
+            snapshot
+        })
+    }
+}
+
+async fn encode(image: Image, chunks: watch::Sender<EncodedChunks>) {
+    let mut records = image.to_records().peekable();
+    while !chunks.is_closed() {
+        let mut chunk = Vec::new();
+        while chunk.len() < CHUNK_BYTES_TARGET
+            && let Some(record) = records.next()
+        {
+            prost::encoding::message::encode(RECORDS_FIELD, &record, &mut chunk);
+        }
+        chunk.shrink_to_fit();
+        let is_last = records.peek().is_none();
+        chunks.send_modify(|chunks| chunks.push((chunk.into(), is_last)));
+        if is_last {
+            return;
+        }
+        tokio::task::yield_now().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_metadata::proto::record::Kind;
+    use odradek_metadata::proto::{Record, TopicRecord};
+    use odradek_proto::broker::SnapshotChunk;
+    use prost::Message;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn streams_share_a_snapshot_whose_chunks_rebuild_the_image() {
+        let (world, cache, mut image) = (World::real(), SnapshotCache::default(), Image::new());
+        for number in 1..=5_000u32 {
+            let topic = TopicRecord { name: format!("{number:0240}"), topic_id: number.to_le_bytes().repeat(4) };
+            image.replay(&Record { kind: Some(Kind::Topic(topic)) }, 9).expect("a new topic");
+        }
+        let snapshot = cache.get(&world, image.clone(), |_| true);
+        assert!(Arc::ptr_eq(&snapshot, &cache.get(&world, Image::new(), |offset| offset == 9)));
+        assert_eq!(cache.get(&world, Image::new(), |_| false).offset, -1, "an unusable snapshot is replaced");
+        assert_eq!(cache.get(&world, image.clone(), |_| true).offset, 9, "an unused one is gone");
+        let mut rebuilt = Image::new();
+        for number in 0..3 {
+            let (records, is_last) = snapshot.chunk(number).await.expect("a chunk");
+            rebuilt.apply_records(&SnapshotChunk::decode(records).expect("records").records, 9).expect("they fit");
+            assert_eq!(is_last, number == 2);
+        }
+        assert_eq!(rebuilt, image);
+    }
+}
