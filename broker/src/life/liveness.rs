@@ -5,6 +5,7 @@
 //! stream is the controller's first sign of a crash, so a broken stream is reopened at once, at the controller that is active
 //! by then.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_proto::broker::{LivenessRequest, LivenessResponse};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::metadata::{
@@ -123,6 +125,7 @@ impl Liveness {
             controller_state,
             workers: WorkerProbe::new(world),
             are_workers_stalled: false,
+            standbys: BTreeMap::new(),
         };
         let task = world.spawn_isolated("liveness", stream.run());
         Self { status, report, task }
@@ -173,6 +176,9 @@ struct LivenessStream {
     workers: WorkerProbe,
     /// Whether the workers stood still at the last check.
     are_workers_stalled: bool,
+    /// Connections to controllers that were not active at the last attempt. During an election every broker retries ten times a
+    /// second, and a new connection for each attempt would load the controllers that have to elect.
+    standbys: BTreeMap<HostPort, Channel>,
 }
 
 /// Why a liveness stream ended.
@@ -200,7 +206,10 @@ impl LivenessStream {
             }
             let controller = self.active.candidate();
             let opened_at = self.world.instant();
-            let end = match self.serve(&controller).await {
+            // Not the controller client's connection, which belongs to another runtime.
+            let channel = self.standbys.remove(&controller);
+            let channel = channel.unwrap_or_else(|| grpc::channel(&self.world, &controller.host, controller.port));
+            let end = match self.serve(&controller, channel.clone()).await {
                 Ok(never) => match never {},
                 Err(end) => end,
             };
@@ -211,9 +220,11 @@ impl LivenessStream {
                     return;
                 }
                 LivenessStreamEnd::Status(status) if status.code() == tonic::Code::FailedPrecondition => {
+                    self.standbys.insert(controller.clone(), channel);
                     self.active.follow(&controller, status)
                 }
                 _ => {
+                    drop(channel);
                     self.active.clear(&controller);
                     false
                 }
@@ -238,9 +249,11 @@ impl LivenessStream {
         }
     }
 
-    async fn serve(&mut self, controller: &HostPort) -> Result<std::convert::Infallible, LivenessStreamEnd> {
-        // Not the controller client's connection, which belongs to another runtime.
-        let channel = grpc::channel(&self.world, &controller.host, controller.port);
+    async fn serve(
+        &mut self,
+        controller: &HostPort,
+        channel: Channel,
+    ) -> Result<std::convert::Infallible, LivenessStreamEnd> {
         let (outbox, messages) = mpsc::channel(OUTBOX);
         let _ = outbox.try_send(self.message());
         let mut client = BrokerServiceClient::new(channel);
@@ -268,6 +281,7 @@ impl LivenessStream {
                 response = responses.message() => {
                     let response = response?.ok_or(LivenessStreamEnd::Closed)?;
                     heard_at = self.world.instant();
+                    self.standbys.clear();
                     self.on_response(controller, response)?;
                     continue;
                 }

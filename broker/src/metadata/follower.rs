@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::{FutureExt, Stream, StreamExt};
 use odradek_common::config::HostPort;
 use odradek_common::rng::Rng;
 use odradek_common::{BrokerEpoch, BrokerId};
@@ -18,7 +18,7 @@ use odradek_node::world::BoxFuture;
 use odradek_proto::broker::metadata_update::Kind;
 use odradek_proto::broker::{MetadataRequest, MetadataUpdate};
 use odradek_proto::metadata::Record;
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status};
 
 use super::stream_lag::{ActiveControllerState, StreamLag};
 use super::{ControllerClient, log_if_refused};
@@ -163,7 +163,7 @@ impl Follower {
         loop {
             let (brought, waits_since) = (self.tracker.image().offset(), self.world.instant());
             let patience = self.lag.patience(brought, *applied.borrow_and_update());
-            let mut update = tokio::select! {
+            let update = tokio::select! {
                 biased;
                 update = stream.message() => update?.ok_or(MetadataStreamEnd::Closed)?,
                 () = active.silence() => return Err(MetadataStreamEnd::ActiveSilent),
@@ -176,7 +176,7 @@ impl Follower {
             };
             self.lag.waited(self.world.instant().saturating_since(waits_since));
             let mut replayed = false;
-            for _ in 0..COALESCE_MAX {
+            for update in arrived(update, &mut stream) {
                 match self.replay(update)? {
                     UpdateOutcome::Nothing => {}
                     UpdateOutcome::Replayed => replayed = true,
@@ -187,10 +187,6 @@ impl Follower {
                         replayed = false;
                     }
                 }
-                update = match ready(&mut stream) {
-                    Some(update) => update,
-                    None => break,
-                };
             }
             if replayed && let Some(delta) = self.due() {
                 self.publish(delta).await;
@@ -256,7 +252,20 @@ fn replay_all(image: &mut Image, records: &[Record], offset: i64) -> Result<(), 
     records.iter().try_for_each(|record| image.replay(record, offset))
 }
 
-/// The next message if it has arrived. The end of the stream shows at the next wait.
-fn ready(stream: &mut Streaming<MetadataUpdate>) -> Option<MetadataUpdate> {
-    stream.message().now_or_never()?.ok()?
+/// `first`, and the messages that have arrived behind it, up to [`COALESCE_MAX`]. The end of the stream shows at the next wait.
+fn arrived<T>(first: T, stream: &mut (impl Stream<Item = Result<T, Status>> + Unpin)) -> impl Iterator<Item = T> {
+    let later = std::iter::from_fn(move || stream.next().now_or_never()??.ok());
+    std::iter::once(first).chain(later).take(COALESCE_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_behind_a_full_publication_stays_in_the_stream() {
+        let mut stream = futures::stream::iter((1..2 * COALESCE_MAX).map(Ok));
+        assert!(arrived(0, &mut stream).eq(0..COALESCE_MAX));
+        assert_eq!(arrived(0, &mut stream).nth(1), Some(COALESCE_MAX));
+    }
 }
