@@ -209,9 +209,9 @@ fn consume(consumer: &BaseConsumer, is_behind: bool, tally: &ConsumerTally) {
             None => {}
             Some(Err(_)) => _ = tally.errors.fetch_add(1, Relaxed),
             Some(Ok(_)) if is_behind => {
-                if tally.behind_records.fetch_add(1, Relaxed).is_multiple_of(BEHIND_RECORDS_PER_SECOND / 50) {
-                    std::thread::sleep(Duration::from_millis(20));
-                }
+                let is_pause_due =
+                    tally.behind_records.fetch_add(1, Relaxed).is_multiple_of(BEHIND_RECORDS_PER_SECOND / 50);
+                std::thread::sleep(Duration::from_millis(if is_pause_due { 20 } else { 0 }));
             }
             Some(Ok(message)) => {
                 let due_us = message.payload().and_then(<[u8]>::first_chunk).map_or(0, |due| u64::from_be_bytes(*due));
