@@ -85,13 +85,13 @@ impl<T: Clone + Send + 'static> Join<T> {
         if let Ok(results) = receiver.try_recv() {
             return Outcome::Done(results);
         }
-        let timer = world.clock.sleep_until(world.instant() + timeout);
+        let (clock, deadline) = (world.clock.clone(), world.instant() + timeout);
         Outcome::Waiting(Box::pin(async move {
             let _guard = guard;
             let expired = tokio::select! {
                 biased;
                 Ok(results) = &mut receiver => return results,
-                () = timer => self.expire(),
+                () = clock.sleep_until(deadline) => self.expire(),
             };
             match expired {
                 Some(results) => results,
