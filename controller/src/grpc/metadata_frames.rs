@@ -30,8 +30,8 @@ use tonic::server::NamedService;
 /// The numbers of the kinds in `MetadataUpdate`.
 const SNAPSHOT_FIELD: u32 = 1;
 const DELTA_FIELD: u32 = 2;
-/// Shorter records are copied, so that many small messages share a frame of HTTP/2.
-const COPIED_BYTES_MAX: usize = 1024;
+/// Records that fit a frame of HTTP/2 are copied. Each piece costs a frame and a write of its own, however small it is.
+const COPIED_BYTES_MAX: usize = 16 * 1024;
 
 /// The messages that one stream has yet to send.
 #[derive(Default)]
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn the_bytes_decode_as_the_messages_of_the_contract() {
         let (mut frames, mut expected) = (UpdateFrames::default(), Vec::new());
-        for (offset, count) in [(0, 0), (1, 1), (300, 2_000), (301, 2)] {
+        for (offset, count) in [(0, 0), (1, 1), (300, 3_000), (301, 2)] {
             let record = Record { kind: Some(record::Kind::Cluster(ClusterRecord { cluster_id: "id".to_owned() })) };
             let records = vec![record; count];
             let encoded = Bytes::from(Delta { offset: 0, records: records.clone() }.encode_to_vec());
@@ -154,5 +154,14 @@ mod tests {
             assert_eq!((is_compressed, MetadataUpdate::decode(sent.split_to(length as usize))), (0, Ok(update)));
         }
         assert!(sent.is_empty());
+    }
+
+    #[test]
+    fn small_messages_share_a_piece_and_large_records_are_not_copied() {
+        let (mut frames, large) = (UpdateFrames::default(), Bytes::from(vec![0; 100_000]));
+        (0..50).for_each(|offset| frames.push_delta(offset, large.slice(..2_000), 50));
+        frames.push_delta(50, large.clone(), 50);
+        let pieces: Vec<Bytes> = std::iter::from_fn(|| frames.take(usize::MAX)).collect();
+        assert_eq!(pieces.iter().map(|piece| piece.as_ptr() == large.as_ptr()).collect::<Vec<_>>(), [false, true]);
     }
 }

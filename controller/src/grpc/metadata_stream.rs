@@ -24,11 +24,9 @@ use super::shared_snapshot::{SharedSnapshot, SnapshotCache};
 use crate::raft::RaftNode;
 use crate::raft::view::{AppliedPosition, LogTail};
 
-/// The size of the deltas that are taken from the view at a time.
-const DELTAS_BYTES_MAX: usize = 256 * 1024;
 /// The bytes that all streams together send in one round of the thread's tasks: about a millisecond of work.
 const ROUND_BYTES_MAX: usize = 1024 * 1024;
-/// The bytes that one stream sends in its turn.
+/// The bytes that one stream takes from the view, or sends, in its turn.
 const TURN_BYTES_MAX: usize = 128 * 1024;
 /// Fewer bytes are sent without waiting for a turn.
 const TURN_BYTES_MIN: usize = 4 * 1024;
@@ -78,14 +76,17 @@ struct MetadataStream {
 
 impl MetadataStream {
     async fn next(&mut self) -> Result<Bytes, Status> {
+        let mut has_turn = false;
         loop {
             if let Some(bytes) = self.frames.take(TURN_BYTES_MAX) {
-                self.shared.wait_for_turn(bytes.len()).await;
+                if !has_turn {
+                    self.shared.wait_for_turn(bytes.len()).await;
+                }
                 return Ok(bytes);
             }
             match self.snapshot.take() {
                 Some((snapshot, number)) => self.push_chunk(snapshot, number).await?,
-                None => self.push_entries().await?,
+                None => has_turn = self.push_entries().await?,
             }
         }
     }
@@ -97,8 +98,8 @@ impl MetadataStream {
         Ok(())
     }
 
-    /// Waits for the next entries. Begins a snapshot if they are no longer kept.
-    async fn push_entries(&mut self) -> Result<(), Status> {
+    /// Waits for the next entries. Begins a snapshot if they are no longer kept. Returns whether the stream has its turn.
+    async fn push_entries(&mut self) -> Result<bool, Status> {
         let (MetadataStreams { world, node, snapshots, .. }, next_offset) = (&*self.shared, self.next_offset);
         tokio::select! {
             biased;
@@ -110,7 +111,12 @@ impl MetadataStream {
                 return Err(Status::unavailable("this controller does not hear a majority of the controllers"));
             }
         }
-        match node.view.next(next_offset, DELTAS_BYTES_MAX) {
+        // Many small entries take as long to collect as to send.
+        let has_several = node.view.progress().offset > next_offset;
+        if has_several {
+            self.shared.wait_for_turn(TURN_BYTES_MAX).await;
+        }
+        match node.view.next(next_offset, TURN_BYTES_MAX) {
             LogTail::Entries(entries) => {
                 let committed = node.view.progress().offset;
                 for entry in entries {
@@ -118,15 +124,16 @@ impl MetadataStream {
                     // The view may be ahead of the position that it has announced.
                     self.frames.push_delta(entry.offset, entry.records, committed.max(entry.offset));
                 }
+                Ok(has_several)
             }
             LogTail::Snapshot(image) => {
                 let snapshot =
                     snapshots.get(world, image, |offset| offset >= next_offset && node.view.continues(offset));
                 self.next_offset = snapshot.offset + 1;
                 self.snapshot = Some((snapshot, 0));
+                Ok(false)
             }
         }
-        Ok(())
     }
 }
 
