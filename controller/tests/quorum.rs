@@ -413,14 +413,19 @@ async fn an_empty_disk_under_an_old_id_is_taught_by_the_leader() {
     // Once from the log, once from a snapshot.
     for snapshot_interval in [1000, 10] {
         let mut quorum = Quorum::new(3, LogStoreKind::Segments, snapshot_interval).await;
+        let mut last = 0;
         for n in 1..=30 {
-            quorum.write(n).await;
+            last = quorum.write(n).await;
         }
         for id in 1..=3 {
+            // Rule 11: a disk is replaced only while all controllers have each other's entries.
+            for any in 1..=3 {
+                quorum.image_at(any, last).await;
+            }
             quorum.stop(id).await;
             std::fs::remove_dir_all(quorum.path(id)).expect("removed");
             quorum.start(id).await;
-            let last = quorum.write(30 + id as i32).await;
+            last = quorum.write(30 + id as i32).await;
             let image = quorum.image_at(id, last).await;
             assert!((1..=30 + id as i32).all(|n| level(&image, n) == n as i16), "node {id}");
         }
