@@ -5,6 +5,7 @@ use std::process::Command;
 
 mod faults;
 mod known_losses;
+mod large;
 mod liveness;
 mod people;
 mod power;

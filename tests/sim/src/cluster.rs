@@ -21,13 +21,13 @@ use crate::world::NodeWorld;
 mod hands;
 pub mod security;
 
-const CONTROLLER_PORT: u16 = 9192;
+pub(crate) const CONTROLLER_PORT: u16 = 9192;
 const BROKER_PORT: u16 = 9092;
-const CLUSTER_ID: &str = "c2ltdWxhdGVkLWNsdXN0ZQ";
+pub(crate) const CLUSTER_ID: &str = "c2ltdWxhdGVkLWNsdXN0ZQ";
 
 /// Bounds of the latency of a message, without faults.
-const LATENCY_MIN: Duration = Duration::from_micros(100);
-const LATENCY_MAX: Duration = Duration::from_millis(2);
+pub(crate) const LATENCY_MIN: Duration = Duration::from_micros(100);
+pub(crate) const LATENCY_MAX: Duration = Duration::from_millis(2);
 
 /// The size of a cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,7 +79,7 @@ struct Node {
 }
 
 /// The config line that lists this number of controllers.
-fn voters(controllers: usize) -> String {
+pub(crate) fn voters(controllers: usize) -> String {
     let voters: Vec<String> =
         (1..=controllers).map(|n| format!("{}@controller-{n}:{CONTROLLER_PORT}", 100 + n)).collect();
     format!("controller.quorum.voters={}", voters.join(","))

@@ -12,6 +12,7 @@
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
 //! - `workload` contains the clients, one module per workload. `oracle` checks the rules that hold in every run.
+//! - `large` runs real controllers with many light brokers and partitions, and measures their processor time.
 //!
 //! # Seeded bugs
 //!
@@ -36,6 +37,7 @@ pub mod client;
 pub mod cluster;
 pub mod entropy;
 pub mod faults;
+pub mod large;
 mod linux_fs;
 pub mod mixes;
 pub mod oracle;

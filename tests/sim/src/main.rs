@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use clap::{Parser, Subcommand};
+use odradek_sim::large::{self, LargeShape, PhaseCost};
 use odradek_sim::report::Report;
 use odradek_sim::scenario::{SCENARIOS, Scenario};
 use odradek_sim::scripts::{self, Script};
@@ -31,6 +32,8 @@ enum SimCommand {
     One(OneRun),
     /// Run many seeds, each in a process of its own.
     Many(ManyRuns),
+    /// Run three controllers with many light brokers and partitions, and print the cost of each phase.
+    Large(LargeShape),
     /// Show that every seeded bug is caught.
     #[cfg(feature = "seeded-bugs")]
     Bugs(bugs::Bugs),
@@ -97,9 +100,23 @@ fn main() -> anyhow::Result<ExitCode> {
         }
         SimCommand::One(one) => one.run(),
         SimCommand::Many(many) => many.run(),
+        SimCommand::Large(shape) => run_large(shape),
         #[cfg(feature = "seeded-bugs")]
         SimCommand::Bugs(bugs) => bugs.run(),
     }
+}
+
+fn run_large(shape: LargeShape) -> anyhow::Result<ExitCode> {
+    if std::env::var_os("RUST_LOG").is_some() {
+        odradek_node::telemetry::init();
+    }
+    println!("{}", PhaseCost::HEAD);
+    let report = large::run(shape, |cost| println!("{cost}"))?;
+    println!("controllers and brokers agree on {} partitions", report.partitions);
+    println!("brokers received {} snapshots in place of changes", report.snapshots_for_changes);
+    let source = if report.is_snapshot_installed { "a snapshot" } else { "the whole log" };
+    println!("the empty controller received {source}");
+    Ok(ExitCode::SUCCESS)
 }
 
 impl OneRun {

@@ -5,6 +5,7 @@
 //! spawn on their own (openraft, hyper) continue, but are cut off: they see time pass, and reach no socket, disk or task of
 //! the node until it resumes.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
@@ -30,6 +31,15 @@ use crate::slow_disk::SlowDisk;
 
 /// 2026-01-01T00:00:00Z, when every simulation begins.
 pub(crate) const EPOCH_MS: i64 = 1_767_225_600_000;
+
+thread_local! {
+    static BYTES_WRITTEN: Cell<u64> = const { Cell::new(0) };
+}
+
+/// The bytes that all nodes of this thread have written to sockets, without those from files.
+pub(crate) fn bytes_written() -> u64 {
+    BYTES_WRITTEN.get()
+}
 
 /// Holds back the tasks, disk work and sockets of a paused node.
 #[derive(Default)]
@@ -203,7 +213,9 @@ impl AsyncWrite for SimWriter {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         std::task::ready!(crate::stall::poll(self.half.local_addr()?.ip(), self.half.peer_addr()?.ip(), cx));
         std::task::ready!(self.gate.poll_open(cx));
-        Pin::new(&mut self.half).poll_write(cx, buffer)
+        let written = std::task::ready!(Pin::new(&mut self.half).poll_write(cx, buffer))?;
+        BYTES_WRITTEN.set(BYTES_WRITTEN.get() + written as u64);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
