@@ -157,6 +157,8 @@ struct ProxiedConnection {
     peer: SocketAddr,
     from: Arc<OnceCell<LinkEnd>>,
     to: LinkEnd,
+    /// The resets of its link before it was opened.
+    former_resets: u64,
 }
 
 impl ProxiedConnection {
@@ -181,22 +183,23 @@ impl ProxiedConnection {
         if rules.resets.is_empty() { 0 } else { rules.resets((self.from().await, self.to)) }
     }
 
-    /// Waits while one way is blocked.
+    /// Waits while one way is blocked, and for ever after a reset: the rules may change between the checks of `reset` and this one.
     async fn passable(&self, rules: &mut watch::Receiver<LinkRules>, is_back: bool) {
         loop {
             let now = rules.borrow_and_update().clone();
+            let is_open = !self.is_blocked(&now, is_back).await && self.resets(&now).await == self.former_resets;
             // The network outlives its connections: it owns the runtime that they are tasks of.
-            if !self.is_blocked(&now, is_back).await || rules.changed().await.is_err() {
+            if is_open || rules.changed().await.is_err() {
                 return;
             }
         }
     }
 
     /// Waits until it is reset.
-    async fn reset(&self, rules: &mut watch::Receiver<LinkRules>, before: u64) {
+    async fn reset(&self, rules: &mut watch::Receiver<LinkRules>) {
         loop {
             let now = rules.borrow_and_update().clone();
-            if self.resets(&now).await != before || rules.changed().await.is_err() {
+            if self.resets(&now).await != self.former_resets || rules.changed().await.is_err() {
                 return;
             }
         }
@@ -214,12 +217,12 @@ async fn connect(
     let count = client.read(&mut first).await?;
     first.truncate(count);
     let mut rules = shared.rules.subscribe();
-    let ends = ProxiedConnection { shared, first: first.into(), peer, from: Arc::default(), to };
+    let mut ends = ProxiedConnection { shared, first: first.into(), peer, from: Arc::default(), to, former_resets: 0 };
     let before = rules.borrow_and_update().clone();
-    let resets = ends.resets(&before).await;
+    ends.former_resets = ends.resets(&before).await;
     tokio::select! {
         biased;
-        () = ends.reset(&mut rules, resets) => Ok(()),
+        () = ends.reset(&mut rules) => Ok(()),
         outcome = carry(&ends, client, target) => outcome,
     }
 }
