@@ -2,7 +2,7 @@
 //! form; measuring; the shells' completions.
 
 use std::collections::BTreeMap;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -291,14 +291,23 @@ fn measuring(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn moves_show_their_progress(cluster: &Cluster) -> anyhow::Result<()> {
-    // Slow enough to be seen under way, though how far it is at each look is a matter of time.
-    let rate = "leader.replication.throttled.rate=40000 follower.replication.throttled.rate=40000";
-    ok(cluster, &format!("config set brokers {rate}"), b"")?;
+    // The throttle passes the first response of 1 MiB at once, and holds the others back until the watcher has shown them.
+    cluster.client().create_topic(&NewTopic::assigned("moving", &[&[1, 2]]))?;
+    ok(cluster, "perf produce moving --records 400 --record-bytes 10000", b"")?;
+    ok(
+        cluster,
+        "config set brokers leader.replication.throttled.rate=1000 follower.replication.throttled.rate=1000",
+        b"",
+    )?;
     let which = "leader.replication.throttled.replicas=* follower.replication.throttled.replicas=*";
-    ok(cluster, &format!("config set topic/orders {which}"), b"")?;
-    let shown = ok(cluster, "reassign run orders:0=3,2 --watch", b"")?;
-    ensure!(shown.contains(" are there") && shown.ends_with("done: no partition is being reassigned\n"), "{shown}");
+    ok(cluster, &format!("config set topic/moving {which}"), b"")?;
+    let mut watcher = spawn(command(cluster, &["reassign", "run", "moving:0=3,2", "--watch"]))?;
+    let mut lines = BufReader::new(watcher.stdout.take().context("a pipe")?).lines().map_while(Result::ok);
+    let is_shown = lines.any(|line| line.contains(" are there"));
     ok(cluster, "config unset brokers leader.replication.throttled.rate follower.replication.throttled.rate", b"")?;
+    let last = lines.last();
+    ensure!(watcher.wait()?.success() && is_shown, "no progress was shown");
+    ensure!(last.as_deref() == Some("done: no partition is being reassigned"), "{last:?}");
     Ok(())
 }
 
