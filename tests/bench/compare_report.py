@@ -28,7 +28,7 @@ COLUMNS = {
 # A bound above 1 on the ratio to the peer is one from below.
 TARGETS = [
     ("produce 64 KiB, RF 1: CPU per GiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", 1 / 3, 1.2),
-    ("the same, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", 1 / 3, None),
+    ("the same, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", 1 / 3, 1.6),
     ("produce 4 KiB batches, RF 1: CPU per GiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", 1 / 6, 1.3),
     ("produce single 100-byte records: CPU per record", "produce/single/p6/all/rf1", "cpu_s_per_million", 1 / 8, 1.5),
     ("produce 64 KiB, RF 3, acks=all: CPU of all brokers per GiB", "produce/64k/p6/all/rf3", "cpu_s_per_gib", 1 / 3, None),
@@ -49,6 +49,8 @@ TARGETS = [
     ("1,000 new connections with TLS and SCRAM: CPU", "secure/join", "join_cpu_s", 1 / 3, None),
     ("the same: time until all have produced", "secure/join", "join_s", 1 / 3, None),
 ]
+# Loads that are judged by the floor of another one, since the kernel does the same work for both.
+SHARED_FLOORS = {"produce/64k/p6/idempotent/rf1": "produce/64k/p6/all/rf1"}
 # Bounds on Odradek's figure alone: text, load, figure, summary of the rounds, bound. A later round reuses the memory that an
 # earlier one freed, so the largest growth counts.
 OWN_TARGETS = [
@@ -106,7 +108,7 @@ def targets(run):
             continue
         texts = [figure(name, value) if value else "-" for value in (own, other)]
         heading = COLUMNS[name][0]
-        floor = floor_of(run, load, name)
+        floor = floor_of(run, SHARED_FLOORS.get(load, load), name)
         if above_floor and floor:
             rows.append((f"{what}, beside its floor", heading, texts[0], f"{floor:.2f}", f"{own / floor:.2f}",
                          f"<= {above_floor:g} x", own / floor <= above_floor))
