@@ -5,6 +5,7 @@ mod cert;
 pub mod container;
 pub mod dev;
 pub mod doctor;
+pub mod features;
 pub mod log;
 pub mod manual;
 mod partitions;
@@ -46,6 +47,7 @@ mod group;
 mod status;
 mod topic;
 mod transactions;
+pub mod undelete;
 mod undo;
 
 pub use adopt::AdoptArgs;
@@ -316,21 +318,7 @@ pub enum QuorumCommand {
     #[command(alias = "describe")]
     Status,
     /// Show the finalized features of the cluster, or change one.
-    #[command(after_help = "\
-Examples:
-  odradek quorum features
-  odradek quorum features --set eligible.leader.replicas.version=0 --downgrade --validate-only")]
-    Features {
-        /// A feature and its new level. 0 disables it.
-        #[arg(long, value_name = "NAME=LEVEL", value_parser = config::feature_level)]
-        set: Option<(String, i32)>,
-        /// Allow a lower level than the current one.
-        #[arg(long, requires = "set")]
-        downgrade: bool,
-        /// Check the request without changing the feature.
-        #[arg(long, visible_alias = "dry-run", requires = "set")]
-        validate_only: bool,
-    },
+    Features(features::FeaturesArgs),
 }
 
 #[derive(Debug, Subcommand)]

@@ -66,12 +66,20 @@ pages! {
     diagnostics: "diagnostics.md",
     monitoring: "monitoring.md",
     alarms: "alarms.md",
+    backups: "backups.md",
 }
 
 /// The tests of the frameworks run the first page, those of the log check the second, those of `cli/search` run the third, and
-/// [`securing`] runs the fourth. The last page has only tables of settings.
-const RUN_ELSEWHERE: [&str; 5] =
-    ["integrations.md", "troubleshooting.md", "searching.md", "securing.md", "security-reference.md"];
+/// [`securing`] runs the fourth. The fifth has only tables of settings. The cases of the same names run the last two.
+const RUN_ELSEWHERE: [&str; 7] = [
+    "integrations.md",
+    "troubleshooting.md",
+    "searching.md",
+    "securing.md",
+    "security-reference.md",
+    "disasters.md",
+    "upgrading.md",
+];
 
 /// The cases in `installed` run these.
 const RUN_INSTALLED: [&str; 6] =
@@ -80,13 +88,13 @@ const RUN_INSTALLED: [&str; 6] =
 // ---------------------------------------------------------------- the reader
 
 /// A directory in which the pages' commands reach a cluster of the test. Stops that cluster at the end.
-struct GuideDirectory {
-    dir: tempfile::TempDir,
-    port: u16,
+pub struct GuideDirectory {
+    pub dir: tempfile::TempDir,
+    pub port: u16,
 }
 
 impl GuideDirectory {
-    fn new() -> anyhow::Result<Self> {
+    pub fn new() -> anyhow::Result<Self> {
         let place = Self {
             dir: tempfile::Builder::new().prefix("odradek-guide-").tempdir()?,
             port: free_port_range(NODES_MAX),
@@ -110,7 +118,7 @@ impl GuideDirectory {
     }
 
     /// Starts a shell in this directory, and has it translate the page's paths and ports.
-    fn reader(&self) -> anyhow::Result<GuideReader> {
+    pub fn reader(&self) -> anyhow::Result<GuideReader> {
         let mut bash = reader_bash(&[]);
         bash.current_dir(self.dir.path()).env("ODRADEK_BIN_DIR", fs::canonicalize(bin_dir())?);
         let mut reader = GuideReader::start(bash)?;
@@ -138,12 +146,15 @@ impl Drop for GuideDirectory {
     }
 }
 
-fn follow(page: &str) -> anyhow::Result<()> {
+pub fn follow(page: &str) -> anyhow::Result<()> {
     follow_with(page, |_, _| Ok(()))
 }
 
 /// Calls `before` with each command before it runs.
-fn follow_with(page: &str, mut before: impl FnMut(&GuideDirectory, &str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+pub fn follow_with(
+    page: &str,
+    mut before: impl FnMut(&GuideDirectory, &str) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     let page = GuidePage::read(page)?;
     let shows = page.steps.iter().any(|step| step.shown.as_ref().is_some_and(|shown| !shown.is_empty()));
     ensure!(shows, "{} shows nothing", page.name);

@@ -4,11 +4,13 @@
 
 mod admin_api;
 mod adopt;
+mod backup;
 mod bad_input;
 mod cli;
 mod cli_cluster;
 mod cli_records;
 mod compaction;
+mod compat;
 mod configs;
 mod console;
 mod consumer_groups;
@@ -16,6 +18,7 @@ mod copies;
 mod deploy;
 mod differential;
 mod directories;
+mod disasters;
 mod disks;
 mod edges;
 mod failover;
@@ -50,10 +53,13 @@ mod refusals;
 mod remade_topics;
 mod report;
 mod restart;
+mod roll;
 mod security;
 mod tidy;
 mod transactions;
+mod undelete;
 mod undo;
+mod upgrades;
 
 /// `count` values of `bytes` bytes, each different, starting with `prefix`.
 fn values(prefix: &str, count: usize, bytes: usize) -> Vec<Vec<u8>> {

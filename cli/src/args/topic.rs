@@ -72,6 +72,8 @@ Examples:
   odradek topic delete 'test-*' --execute        deletes them")]
     #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete(TopicDeleteArgs),
+    /// Restore a deleted topic with its records.
+    Undelete(super::undelete::TopicUndeleteArgs),
 }
 
 #[derive(Debug, ClapArgs)]

@@ -99,11 +99,11 @@ impl ClusterAccess {
 fn effect(command: &Command) -> CommandEffect {
     use Command::*;
     match command {
+        Quorum(QuorumCommand::Features(features)) if !features.is_read() => CommandEffect::Destroys,
         Topic(TopicCommand::Delete(_) | TopicCommand::Alter(_))
         | Group(GroupCommand::Delete { .. } | GroupCommand::DeleteOffsets { .. } | GroupCommand::ResetOffsets(_))
         | Broker(BrokerCommand::Unregister { .. } | BrokerCommand::Fence { .. } | BrokerCommand::Decommission(_))
         | Config(ConfigCommand::Set { .. } | ConfigCommand::Unset { .. })
-        | Quorum(QuorumCommand::Features { set: Some(_), .. })
         | Reassign(ReassignCommand::Run(_))
         | Elect(ElectCommand::Unclean(_))
         | Txn(TxnCommand::Abort(_) | TxnCommand::Fence { .. })
@@ -111,7 +111,7 @@ fn effect(command: &Command) -> CommandEffect {
         | User(UserCommand::Delete { .. })
         | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
-        Topic(TopicCommand::Create(_))
+        Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))
         | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Throttle { .. })
         | Group(GroupCommand::RemoveMembers { .. })

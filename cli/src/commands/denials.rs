@@ -74,11 +74,12 @@ pub fn needed_grant(command: &Command) -> String {
         }
         Command::Broker(BrokerCommand::List | BrokerCommand::Describe { .. } | BrokerCommand::LogDirs { .. })
         | Command::Broker(BrokerCommand::Wait { .. })
-        | Command::Quorum(QuorumCommand::Status | QuorumCommand::Features { set: None, .. })
+        | Command::Quorum(QuorumCommand::Status)
         | Command::Acl(AclCommand::List(_) | AclCommand::Check(_))
         | Command::User(UserCommand::List | UserCommand::Describe { .. })
         | Command::Quota(QuotaCommand::List | QuotaCommand::Check { .. })
         | Command::Report(ReportCommand::Wait { .. }) => "--observer --cluster".to_owned(),
+        Command::Quorum(QuorumCommand::Features(features)) if features.is_read() => "--observer --cluster".to_owned(),
         Command::Acl(_) | Command::User(_) | Command::Quorum(_) => cluster("alter"),
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
         Command::Quota(_) => cluster("alter-configs"),
@@ -103,6 +104,7 @@ fn of_topic(command: &TopicCommand) -> String {
         }
         TopicCommand::Alter(alter) => ("alter", topics([&alter.topic])),
         TopicCommand::Delete(delete) => ("delete", topics(&delete.topics)),
+        TopicCommand::Undelete(undelete) => ("create,delete,describe", topics([&undelete.topic])),
         TopicCommand::Describe { topics: names } => ("describe,describe-configs", topics(names)),
         TopicCommand::List(list) => ("describe", format!("--cluster {}", topics(&list.topics))),
         TopicCommand::Offsets { topic, .. } => ("describe", topics([topic])),

@@ -1,11 +1,11 @@
 //! `odradek quorum`.
 
+mod features;
+
 use std::time::Duration;
 
 use odradek_common::config::HostPort;
-use odradek_proto::admin::{
-    DescribeFeaturesRequest, QuorumStatusRequest, QuorumStatusResponse, UpdateFeatureRequest, UpgradeType,
-};
+use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use serde::Serialize;
 
 use super::Context;
@@ -55,79 +55,8 @@ struct ObserverEntry {
 pub async fn execute(context: &Context, command: QuorumCommand) -> Result<(), CliError> {
     match command {
         QuorumCommand::Status => status(context).await,
-        QuorumCommand::Features { set: None, .. } => features(context).await,
-        QuorumCommand::Features { set: Some(set), downgrade, validate_only } => {
-            set_feature(context, set, downgrade, validate_only).await
-        }
+        QuorumCommand::Features(command) => features::execute(context, command).await,
     }
-}
-
-#[derive(Serialize)]
-struct FeaturesReport {
-    features: Vec<FeatureEntry>,
-}
-
-#[derive(Serialize)]
-struct FeatureEntry {
-    feature: String,
-    finalized_level: i32,
-    min_level: i32,
-    max_level: i32,
-}
-
-async fn features(context: &Context) -> Result<(), CliError> {
-    let ask = DescribeFeaturesRequest::default();
-    let answer = context.admin()?.call("features", ask).await?;
-    let features = answer.features.into_iter().map(|feature| FeatureEntry {
-        feature: feature.name,
-        finalized_level: feature.finalized_level,
-        min_level: feature.min_level,
-        max_level: feature.max_level,
-    });
-    let features = FeaturesReport { features: features.collect() };
-    output::print(context.global.output, &features, |features| {
-        let row = |feature: &FeatureEntry| {
-            vec![
-                feature.feature.clone(),
-                feature.finalized_level.to_string(),
-                format!("{} - {}", feature.min_level, feature.max_level),
-            ]
-        };
-        let rows: Vec<Vec<String>> = features.features.iter().map(row).collect();
-        Table::new(&["FEATURE", "LEVEL", "SUPPORTED"], &rows)
-    })
-}
-
-#[derive(Serialize)]
-struct FeatureChangeReport {
-    feature: String,
-    level: i32,
-    changed: bool,
-}
-
-async fn set_feature(
-    context: &Context,
-    (name, level): (String, i32),
-    downgrade: bool,
-    validate_only: bool,
-) -> Result<(), CliError> {
-    let upgrade_type = if downgrade { UpgradeType::SafeDowngrade } else { UpgradeType::Upgrade };
-    let ask = {
-        let upgrade_type = upgrade_type.into();
-        UpdateFeatureRequest {
-            name: name.clone(),
-            level: Some(level),
-            upgrade_type,
-            validate_only,
-            ..Default::default()
-        }
-    };
-    context.admin()?.call(&name, ask).await?;
-    let done = FeatureChangeReport { feature: name.clone(), level, changed: !validate_only };
-    output::print(context.global.output, &done, |done| match done.changed {
-        true => format!("{} is at {}", done.feature, done.level),
-        false => format!("{} could be set to {}", done.feature, done.level),
-    })
 }
 
 /// `None` for -1, which stands for an unknown number.

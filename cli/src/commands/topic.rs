@@ -25,6 +25,7 @@ pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), Cli
         TopicCommand::Offsets { topic, at, partition } => partitions::offsets(context, &topic, at, &partition).await,
         TopicCommand::Producers { topic, partition } => partitions::producers(context, &topic, &partition).await,
         TopicCommand::Copy(command) => super::copy::run(context, command).await,
+        TopicCommand::Undelete(_) => Err(CliError::failed("no deleted topic is kept")),
         TopicCommand::Delete(command) => delete::delete(context, command).await,
     }
 }

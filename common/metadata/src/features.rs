@@ -5,11 +5,14 @@
 //! whole server behind it exists. A new cluster starts at the highest supported levels. Features missing from [`SUPPORTED`]
 //! are at level 0.
 
+use crate::Image;
 use crate::types::FeatureRange;
 
 pub const METADATA_VERSION: &str = "metadata.version";
 pub const ELIGIBLE_LEADER_REPLICAS: &str = "eligible.leader.replicas.version";
 pub const GROUP_VERSION: &str = "group.version";
+/// Level 1: the set of controllers can change (KIP-853).
+pub const KRAFT_VERSION: &str = "kraft.version";
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
 /// The range under which a broker registers the levels of metadata records that it reads. No level of it is ever finalized, so
@@ -17,8 +20,10 @@ pub const TRANSACTION_VERSION: &str = "transaction.version";
 pub const RECORDS: &str = "odradek.metadata.records";
 /// The level that adds ACLs, SCRAM credentials, delegation tokens and quotas.
 pub const SECURITY_RECORD_LEVEL: i16 = 1;
+/// The level that adds deleted topics which can be restored. Controllers that read it also support `kraft.version` 1.
+pub const UNDELETE_RECORD_LEVEL: i16 = 2;
 /// The highest level of records that this version reads.
-pub const RECORD_LEVEL: i16 = SECURITY_RECORD_LEVEL;
+pub const RECORD_LEVEL: i16 = UNDELETE_RECORD_LEVEL;
 
 /// A feature as this version knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +52,14 @@ pub const ACL_RANGE_LEVEL: i16 = 32;
 
 /// The levels of `metadata.version` that changed Kafka's metadata records. Kafka refuses a downgrade across one of them.
 const METADATA_CHANGES: &[i16] = &[7, 8, 11, 13, 14, 15, 17, 23, 30, 32, 33];
+
+impl Image {
+    /// The highest level of records that may be written. Every node of the cluster reads it.
+    pub fn record_level(&self) -> i16 {
+        let in_use = if self.has_security_records() { SECURITY_RECORD_LEVEL } else { 0 };
+        self.feature_level(RECORDS).max(in_use)
+    }
+}
 
 /// The feature of this name; `None` when this version does not support it.
 pub fn supported(name: &str) -> Option<&'static SupportedFeature> {

@@ -57,6 +57,8 @@ const ADMIN: MethodTable = &[
     ("DescribeTopics", PerItem),
     ("DeleteTopic", PerItem),
     ("BatchDeleteTopics", PerItem),
+    ("ListDeletedTopics", PerItem),
+    ("UndeleteTopic", PerItem),
     ("CreatePartitions", PerItem),
     ("BatchCreatePartitions", PerItem),
     ("ListOffsets", PerItem),

@@ -12,6 +12,7 @@ mod brokers;
 mod call;
 mod changes;
 mod configs;
+mod deleted_topics;
 mod features;
 mod fields;
 pub(super) mod lists;
@@ -156,6 +157,8 @@ calls! {
         describe_topic(DescribeTopicRequest) => topics::describe;
         delete_topic(DeleteTopicRequest) => topics::delete;
         batch_delete_topics(BatchDeleteTopicsRequest) => topics::delete_all;
+        list_deleted_topics(ListDeletedTopicsRequest) => deleted_topics::list;
+        undelete_topic(UndeleteTopicRequest) => deleted_topics::undelete;
         create_partitions(CreatePartitionsRequest) => topics::create_partitions;
         batch_create_partitions(BatchCreatePartitionsRequest) => topics::create_partitions_of_all;
         list_offsets(ListOffsetsRequest) => relayed::list_offsets;

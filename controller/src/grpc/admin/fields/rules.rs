@@ -40,6 +40,12 @@ rules! { |m, f|
         f.name("name", &m.name).not_in_batch(m.validate_only, &m.request_id);
         f.ensure("topic_id", is_id, "is no id as DescribeTopic returns it")
     };
+    ListDeletedTopicsRequest => f.short("name", &m.name);
+    UndeleteTopicRequest => {
+        let is_id = m.topic_id.is_empty() || m.topic_id.parse::<odradek_common::Uuid>().is_ok();
+        f.name("name", &m.name).short("new_name", &m.new_name);
+        f.ensure("topic_id", is_id, "is no id as ListDeletedTopics returns it")
+    };
     CreatePartitionsRequest => {
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1);
         f.each("assignments", &m.assignments).not_in_batch(m.validate_only, &m.request_id)

@@ -1,0 +1,1 @@
+//! `odradek cluster backup`, `restore` and `diff`.

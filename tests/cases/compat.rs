@@ -1,0 +1,1 @@
+//! The directories of released versions.

@@ -1,0 +1,1 @@
+//! Lost disks, lost machines and wrong clocks.

@@ -1,0 +1,1 @@
+//! `odradek cluster roll`.
