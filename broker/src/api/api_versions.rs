@@ -61,7 +61,7 @@ impl Api {
             context.software_version = Some(request.client_software_version.detached());
         }
         match check_addressee(request, &self.cluster_id, self.broker_id) {
-            Ok(()) => self.served(&self.cache.image(), version),
+            Ok(()) => self.served(&self.cache.image(), version, &request.client_software_name),
             Err(refusal) => error(refusal),
         }
     }
@@ -96,17 +96,18 @@ impl Api {
         api_versions_entries(APIS.iter().map(|api| (api.key, self.versions(api))))
     }
 
-    fn served(&self, image: &Image, version: i16) -> ApiVersionsResponse {
-        let finalized =
-            image.features().iter().filter(|(_, level)| **level > 0).map(|(name, level)| FinalizedFeatureKey {
+    fn served(&self, image: &Image, version: i16, software: &str) -> ApiVersionsResponse {
+        let finalized = image.features().iter().filter(|(name, level)| **level > 0 && is_shown(name, software)).map(
+            |(name, level)| FinalizedFeatureKey {
                 name: Str::from(name.as_str()),
                 max_version_level: *level,
                 min_version_level: *level,
                 ..FinalizedFeatureKey::default()
-            });
+            },
+        );
         ApiVersionsResponse {
             api_keys: self.api_keys(),
-            supported_features: supported(version),
+            supported_features: supported(version, software),
             // Kafka's epoch is the metadata offset up to which the features are known.
             finalized_features_epoch: image.offset(),
             finalized_features: finalized.collect(),
@@ -129,15 +130,20 @@ fn check_addressee(request: &ApiVersionsRequest, cluster: &Str, node: BrokerId) 
 
 /// Clients up to version 3 take a lowest level of 0 for an error, so their response omits features that can be off
 /// (KAFKA-17011).
-fn supported(version: i16) -> Vec<SupportedFeatureKey> {
+fn supported(version: i16, software: &str) -> Vec<SupportedFeatureKey> {
     let features = features::SUPPORTED.iter().filter(|feature| version >= 4 || feature.min_level > 0);
-    let keys = features.map(|feature| SupportedFeatureKey {
+    let keys = features.filter(|feature| is_shown(feature.name, software)).map(|feature| SupportedFeatureKey {
         min_version: feature.min_level,
         max_version: feature.max_level,
         name: Str::from_static(feature.name),
         ..SupportedFeatureKey::default()
     });
     keys.collect()
+}
+
+/// Only Odradek's own programs see the feature that Kafka lacks, so that Kafka's tools behave as they do with Kafka.
+fn is_shown(feature: &str, software: &str) -> bool {
+    feature != features::RECORDS || software.starts_with("odradek")
 }
 
 fn error(error: ErrorCode) -> ApiVersionsResponse {
@@ -178,9 +184,12 @@ mod tests {
 
     #[test]
     fn features_that_can_be_off_are_hidden_from_old_clients() {
-        let names = |version| -> Vec<String> { supported(version).iter().map(|key| key.name.to_string()).collect() };
-        assert_eq!(names(3), ["metadata.version"]);
-        assert_eq!(names(4).len(), features::SUPPORTED.len());
+        let names = |version, software| -> Vec<String> {
+            supported(version, software).iter().map(|key| key.name.to_string()).collect()
+        };
+        assert_eq!(names(3, "apache-kafka-java"), ["metadata.version"]);
+        assert_eq!(names(4, "apache-kafka-java").len(), features::SUPPORTED.len() - 1);
+        assert_eq!(names(4, "odradek").len(), features::SUPPORTED.len());
     }
 
     #[test]

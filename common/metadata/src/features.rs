@@ -15,8 +15,8 @@ pub const GROUP_VERSION: &str = "group.version";
 pub const KRAFT_VERSION: &str = "kraft.version";
 pub const TRANSACTION_VERSION: &str = "transaction.version";
 
-/// The range under which a broker registers the levels of metadata records that it reads. No level of it is ever finalized, so
-/// controllers of every version accept and store it, and clients never see it.
+/// The kinds of metadata records that may be written. A node stops at a kind that it does not know, so each new kind belongs to a
+/// new level. Kafka's clients and tools do not see this feature.
 pub const RECORDS: &str = "odradek.metadata.records";
 /// The level that adds ACLs, SCRAM credentials, delegation tokens and quotas.
 pub const SECURITY_RECORD_LEVEL: i16 = 1;
@@ -24,6 +24,9 @@ pub const SECURITY_RECORD_LEVEL: i16 = 1;
 pub const UNDELETE_RECORD_LEVEL: i16 = 2;
 /// The highest level of records that this version reads.
 pub const RECORD_LEVEL: i16 = UNDELETE_RECORD_LEVEL;
+
+/// The only level of `metadata.version` that release 0.1.0 supports.
+pub const FIRST_METADATA_VERSION: i16 = 30;
 
 /// A feature as this version knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,9 @@ pub struct SupportedFeature {
 pub const SUPPORTED: &[SupportedFeature] = &[
     SupportedFeature { name: ELIGIBLE_LEADER_REPLICAS, min_level: 0, max_level: 1 },
     SupportedFeature { name: GROUP_VERSION, min_level: 0, max_level: 1 },
+    SupportedFeature { name: KRAFT_VERSION, min_level: 0, max_level: 1 },
     SupportedFeature { name: METADATA_VERSION, min_level: 7, max_level: 33 },
+    SupportedFeature { name: RECORDS, min_level: 0, max_level: RECORD_LEVEL },
     SupportedFeature { name: TRANSACTION_VERSION, min_level: 0, max_level: 2 },
 ];
 
@@ -73,12 +78,28 @@ pub fn supported_ranges() -> Vec<FeatureRange> {
         min_level: feature.min_level,
         max_level: feature.max_level,
     });
-    ranges.chain([FeatureRange { name: RECORDS.to_owned(), min_level: 0, max_level: RECORD_LEVEL }]).collect()
+    ranges.collect()
 }
 
 /// The highest level of records that a broker with these ranges reads.
 pub fn record_level(ranges: &[FeatureRange]) -> i16 {
     ranges.iter().find(|range| range.name == RECORDS).map_or(0, |range| range.max_level)
+}
+
+/// Whether a feature changes the controllers' log. Every controller must support its level, and the level is never lowered.
+pub fn changes_log(name: &str) -> bool {
+    name == RECORDS || name == KRAFT_VERSION
+}
+
+/// The highest level of a feature that a controller supports if it reads records up to `record_level`. Controllers state only that
+/// number.
+pub fn max_level_of_controller(feature: &SupportedFeature, record_level: i16) -> i16 {
+    match feature.name {
+        RECORDS => record_level.min(feature.max_level),
+        KRAFT_VERSION if record_level < UNDELETE_RECORD_LEVEL => 0,
+        METADATA_VERSION if record_level == 0 => FIRST_METADATA_VERSION,
+        _ => feature.max_level,
+    }
 }
 
 /// The level of `metadata.version` that a feature's level depends on in Kafka; `None` where it depends on none.

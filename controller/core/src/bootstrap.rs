@@ -25,6 +25,9 @@ impl Decider {
     /// registrations, producer ids, ACLs, credentials and quotas. For a new cluster it has only the first users, and no feature
     /// levels. Only the first leader uses it.
     ///
+    /// A new cluster starts at the highest levels that its controllers support, by [`Decider::set_voter_levels`]. A silent one counts
+    /// as current: a quorum of this version forms only after each of its controllers has shown that it is no older.
+    ///
     /// # Errors
     /// [`WrongCluster`]: the controller must stop.
     pub fn begin(
@@ -43,9 +46,12 @@ impl Decider {
             draft.push(Kind::Cluster(proto::ClusterRecord { cluster_id: cluster_id.to_owned() }));
             let with_levels = bootstrap.filter(|image| odradek_metadata::bootstrap::is_adopted(image));
             for feature in features::SUPPORTED {
-                let level = with_levels.map_or(feature.max_level, |image| {
-                    image.feature_level(feature.name).clamp(feature.min_level, feature.max_level)
-                });
+                let max_level = self.max_level_of_voters(feature);
+                // The levels of the other cluster's log say nothing about this one.
+                let level = match with_levels.filter(|_| !features::changes_log(feature.name)) {
+                    Some(image) => image.feature_level(feature.name).clamp(feature.min_level, max_level),
+                    None => max_level,
+                };
                 draft.push(Kind::FeatureLevel(proto::FeatureLevelRecord {
                     name: feature.name.to_owned(),
                     level: i32::from(level),

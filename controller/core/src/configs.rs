@@ -195,6 +195,7 @@ impl Decider {
         match resource.kind {
             ResourceType::Topic => {
                 check_topic_resource(&resource.name)?;
+                self.check_config_readers(set.map(|(name, _)| name))?;
                 self.settings.topics.check_change(after, |name| wanted.contains_key(name)).map_err(invalid_config)?;
             }
             ResourceType::Broker => {

@@ -1,19 +1,30 @@
-//! The guard of the first ACL, credential, token or quota in a cluster with nodes of several versions.
+//! The guards of a cluster with nodes of several versions.
 //!
-//! A node stops at a record that it does not know. The first record of level 1 is therefore written only if every registered broker
-//! and every controller reads that level. From then on no older broker may register. Brokers state their level when they register.
-//! The shell asks the other controllers before each attempt, and passes their answers to [`Decider::set_voter_levels`].
+//! A node stops at a record that it does not know. New kinds of records are therefore written only from a finalized level on, and
+//! that level is raised only if every registered broker and every controller supports it. From then on no older broker may
+//! register. Brokers state their levels when they register. The shell asks the other controllers before each attempt, and passes
+//! their answers to [`Decider::set_voter_levels`].
 
 use std::collections::BTreeMap;
 
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::FeatureRange;
-use odradek_metadata::features::{SECURITY_RECORD_LEVEL, record_level};
+use odradek_metadata::features::{
+    RECORD_LEVEL, RECORDS, SECURITY_RECORD_LEVEL, SupportedFeature, max_level_of_controller, record_level,
+};
 
 use crate::decider::Decider;
 use crate::error::ApiError;
 
-const RECORDS: &str = "ACLs, SCRAM credentials, delegation tokens and quotas";
+/// The configs of topics that release 0.1.0 does not know. A broker of that release ignores all configs of a topic that has one of
+/// them, `retention.ms` and `cleanup.policy` included, and would delete its records.
+const NEW_TOPIC_CONFIGS: [&str; 4] = [
+    "errors.deadletterqueue.group.enable",
+    "max.decompressed.message.bytes",
+    "remote.copy.lag.bytes",
+    "remote.copy.lag.ms",
+];
+const REMEDY: &str = "Upgrade all nodes, and then run `odradek quorum features upgrade`.";
 
 impl Decider {
     /// Replaces the record levels of the other controllers. One that is missing did not answer.
@@ -21,28 +32,46 @@ impl Decider {
         self.voter_levels = levels;
     }
 
+    /// The highest level of a feature that all controllers support, as far as they have answered.
+    pub(crate) fn max_level_of_voters(&self, feature: &SupportedFeature) -> i16 {
+        max_level_of_controller(feature, self.voter_levels.values().copied().min().unwrap_or(RECORD_LEVEL))
+    }
+
     /// # Errors
-    /// UNSUPPORTED_VERSION, with the name of a node that may not be able to read records of level 1.
+    /// The name of a node that may not support this level, with the remedy.
+    pub(crate) fn check_readers(&self, feature: &SupportedFeature, level: i16) -> Result<(), String> {
+        let is_enough = |range: &FeatureRange| range.name == feature.name && range.max_level >= level;
+        if let Some(broker) = self.overlay.brokers().find(|broker| !broker.features.iter().any(is_enough)) {
+            return Err(format!("Broker {} is too old. Upgrade it, or unregister it if it is gone.", broker.id));
+        }
+        let voters = self.overlay.controllers().map(|voter| voter.id);
+        voters.filter(|id| *id != self.settings.controller_id).try_for_each(|id| match self.voter_levels.get(&id) {
+            Some(records) if max_level_of_controller(feature, *records) >= level => Ok(()),
+            Some(_) => Err(format!("Controller {id} is too old. Upgrade it.")),
+            None => Err(format!("Controller {id} does not answer, and may be too old. Start it, and try again.")),
+        })
+    }
+
+    /// # Errors
+    /// UNSUPPORTED_VERSION below record level 1.
     pub(crate) fn check_security_readers(&self) -> Result<(), ApiError> {
-        if self.overlay.has_security_records() {
+        if self.overlay.record_level() >= SECURITY_RECORD_LEVEL {
             return Ok(());
         }
-        let old_broker = self.overlay.brokers().find(|broker| record_level(&broker.features) < SECURITY_RECORD_LEVEL);
-        let of_broker = old_broker.map(|broker| {
-            format!("Broker {} is too old to read {RECORDS}. Upgrade it, or unregister it if it is gone.", broker.id)
-        });
-        let mut voters =
-            self.overlay.controllers().map(|voter| voter.id).filter(|id| *id != self.settings.controller_id);
-        let of_voter = |id| match self.voter_levels.get(&id) {
-            Some(level) if *level >= SECURITY_RECORD_LEVEL => None,
-            Some(_) => Some(format!("Controller {id} is too old to read {RECORDS}. Upgrade it.")),
-            None => Some(format!(
-                "Controller {id} does not answer, and may be too old to read {RECORDS}. All controllers must run when the \
-                 first of these is created."
-            )),
-        };
-        match of_broker.or_else(|| voters.find_map(of_voter)) {
-            Some(message) => Err(ApiError::new(ErrorCode::UnsupportedVersion, message)),
+        let message = format!(
+            "ACLs, SCRAM credentials, delegation tokens and quotas need level {SECURITY_RECORD_LEVEL} of {RECORDS}. {REMEDY}"
+        );
+        Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
+    }
+
+    /// # Errors
+    /// INVALID_CONFIG for a config of a topic that release 0.1.0 does not know, while a broker of that release may still register.
+    pub(crate) fn check_config_readers<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
+        match names.find(|name| self.overlay.record_level() == 0 && NEW_TOPIC_CONFIGS.contains(name)) {
+            Some(name) => {
+                let message = format!("Brokers of release 0.1.0 do not know the config {name}. {REMEDY}");
+                Err(ApiError::new(ErrorCode::InvalidConfig, message))
+            }
             None => Ok(()),
         }
     }
@@ -50,11 +79,28 @@ impl Decider {
     /// # Errors
     /// UNSUPPORTED_VERSION if a broker with these ranges cannot read the metadata log.
     pub(crate) fn check_record_level(&self, id: BrokerId, ranges: &[FeatureRange]) -> Result<(), ApiError> {
-        if !self.overlay.has_security_records() || record_level(ranges) >= SECURITY_RECORD_LEVEL {
+        let (reads, written) = (record_level(ranges), self.overlay.record_level());
+        if reads >= written {
             return Ok(());
         }
-        let message =
-            format!("Unable to register because broker {id} is too old to read this cluster's {RECORDS}. Upgrade it.");
+        let message = format!(
+            "Unable to register because broker {id} is too old: it supports {RECORDS} up to level {reads}, and this \
+             cluster is at level {written}. Upgrade it."
+        );
         Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::config::{topic_definition, topic_definitions};
+
+    use super::*;
+
+    #[test]
+    fn every_config_of_topics_is_known_to_the_first_release_or_guarded() {
+        const OF_FIRST_RELEASE: usize = 34;
+        assert!(NEW_TOPIC_CONFIGS.iter().all(|name| topic_definition(name).is_some()));
+        assert_eq!(topic_definitions().len(), OF_FIRST_RELEASE + NEW_TOPIC_CONFIGS.len());
     }
 }

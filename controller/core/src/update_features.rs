@@ -1,7 +1,8 @@
 //! Changes of finalized feature levels (KIP-584, KIP-778, KIP-1022; Kafka's `FeatureControlManager`).
 //!
 //! All updates of a request are made, or none. This controller and every registered broker must support a new level. A lower level
-//! must be requested as a downgrade.
+//! must be requested as a downgrade. A feature that changes the controllers' log also needs every other controller, and is never
+//! lowered.
 
 use odradek_common::{ControllerId, ErrorCode};
 use odradek_metadata::features::{
@@ -66,7 +67,10 @@ impl Decider {
             if updates.iter().skip(at + 1).any(|later| later.name == update.name) {
                 continue;
             }
-            if let Err(problem) = check(&draft.image, self.settings.controller_id, metadata_version, update) {
+            let checked = self
+                .check_change_of_log(update)
+                .and_then(|()| check(&draft.image, self.settings.controller_id, metadata_version, update));
+            if let Err(problem) = checked {
                 let message =
                     format!("The update failed for all features since the following feature had an error: {problem}");
                 return self.answer(Err(ApiError::new(ErrorCode::InvalidUpdateVersion, message)));
@@ -87,6 +91,24 @@ impl Decider {
             return self.answer(Ok(()));
         }
         self.decide(draft, Ok(()))
+    }
+
+    /// The further rules of a feature that changes the log. [`check`] refuses the updates that are wrong for any feature.
+    fn check_change_of_log(&self, update: &FeatureUpdate) -> Result<(), String> {
+        let FeatureUpdate { name, level, upgrade_type } = update;
+        let feature = features::supported(name).filter(|feature| features::changes_log(feature.name));
+        let Some(feature) = feature.filter(|feature| (feature.min_level..=feature.max_level).contains(level)) else {
+            return Ok(());
+        };
+        let current = self.overlay.feature_level(name);
+        let checked = match upgrade_type {
+            UpgradeType::Upgrade if *level > current => self.check_readers(feature, *level),
+            UpgradeType::SafeDowngrade | UpgradeType::UnsafeDowngrade if *level < current => {
+                Err("Can't downgrade the version of this feature.".to_owned())
+            }
+            _ => Ok(()),
+        };
+        checked.map_err(|problem| format!("Invalid update version {level} for feature {name}. {problem}"))
     }
 }
 

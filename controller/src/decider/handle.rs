@@ -1,11 +1,10 @@
 //! How the rest of the controller reaches the decider.
 
 use std::fmt;
-use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::BrokerId;
 use odradek_common::time::Instant;
+use odradek_common::{BrokerId, ControllerId};
 use odradek_controller_core::{Context, Decider, Decision, Event, StreamId};
 use odradek_metadata::proto::{Author, CallOutcome, ForwardedOutcome, Record};
 use odradek_node::World;
@@ -16,7 +15,6 @@ use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::DeciderOptions;
-use super::forward::OtherVoters;
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, Peer};
 
@@ -126,7 +124,7 @@ pub struct DeciderHandle {
     requests: mpsc::Sender<DecisionRequest>,
     signals: mpsc::UnboundedSender<BrokerSignal>,
     pub(super) node: RaftNode,
-    pub(super) voters: Arc<OtherVoters>,
+    pub(super) controller_id: ControllerId,
 }
 
 impl DeciderHandle {
@@ -137,7 +135,7 @@ impl DeciderHandle {
         node: RaftNode,
         options: &DeciderOptions,
     ) -> Self {
-        Self { world, requests, signals, node, voters: Arc::new(OtherVoters::new(options)) }
+        Self { world, requests, signals, node, controller_id: options.settings.controller_id }
     }
 
     /// Takes a decision, waits until it is applied here, and returns its response.

@@ -19,6 +19,7 @@ mod forward;
 mod handle;
 mod leadership;
 mod task;
+mod voter_levels;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

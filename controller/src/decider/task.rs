@@ -16,9 +16,9 @@ use openraft::impls::ProgressResponder;
 use openraft::{Instant as _, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
-use super::DeciderOptions;
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
 use super::leadership::{Leadership, Proposal};
+use super::{DeciderOptions, voter_levels};
 use crate::raft::RaftNode;
 use crate::raft::activity::election;
 use crate::raft::types::{CommittedLeaderId, EncodedBatch, TypeConfig};
@@ -208,11 +208,14 @@ impl DeciderTask {
             .with_request_outcomes(request_outcomes);
         let mut leadership = Leadership::new(term, decider, offset);
         tracing::info!(event = "controller.active", term, offset, "this is the active controller");
-        // The bootstrap metadata counts only while the quorum's log is empty; then its memory is released.
-        if !leadership.decider.image().cluster_id().is_empty() {
+        let (cluster_id, controllers) = (self.options.cluster_id.clone(), self.options.controllers.clone());
+        if leadership.decider.image().cluster_id().is_empty() {
+            let others = controllers.iter().filter(|voter| voter.id != self.options.settings.controller_id);
+            leadership.decider.set_voter_levels(voter_levels::ask(&self.world, &cluster_id, others.collect()).await);
+        } else {
+            // The bootstrap metadata counts only while the quorum's log is empty; then its memory is released.
             self.options.bootstrap = None;
         }
-        let (cluster_id, controllers) = (self.options.cluster_id.clone(), self.options.controllers.clone());
         let bootstrap = self.options.bootstrap.clone();
         let decision = self.with_context(&mut leadership, |decider, context| {
             decider.begin(context, &cluster_id, &controllers, bootstrap.as_ref())

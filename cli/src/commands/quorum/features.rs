@@ -1,17 +1,23 @@
 //! `odradek quorum features`.
 
+mod upgrade;
+
 use odradek_proto::admin::{DescribeFeaturesRequest, UpdateFeatureRequest, UpgradeType};
 use serde::Serialize;
 
 use super::Context;
-use crate::args::features::FeaturesArgs;
+use crate::args::features::{FeaturesArgs, FeaturesCommand};
 use crate::error::CliError;
 use crate::output::{self, Table};
 
 pub async fn execute(context: &Context, command: FeaturesArgs) -> Result<(), CliError> {
-    match command.set {
-        None => features(context).await,
-        Some(set) => set_feature(context, set, command.downgrade, command.validate_only).await,
+    match (command.command, command.set) {
+        (None, None) => features(context).await,
+        (None, Some(set)) => set_feature(context, set, command.downgrade, command.validate_only).await,
+        (Some(FeaturesCommand::Upgrade(args)), None) => upgrade::execute(context, &args).await,
+        (Some(_), Some(_)) => {
+            Err(CliError::usage("`upgrade` raises all levels, and --set changes one; use one of them"))
+        }
     }
 }
 

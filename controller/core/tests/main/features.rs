@@ -1,15 +1,45 @@
 //! Finalized feature levels.
 
-use odradek_common::{BrokerId, ErrorCode};
+use std::collections::BTreeMap;
+
+use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_controller_core::ApiError;
+use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::update_features::{FeatureUpdate, UpgradeType};
-use odradek_metadata::features::{ELIGIBLE_LEADER_REPLICAS as ELR, METADATA_VERSION};
+use odradek_metadata::features::{
+    ELIGIBLE_LEADER_REPLICAS as ELR, KRAFT_VERSION, METADATA_VERSION, RECORDS, changes_log,
+};
 use odradek_metadata::proto::{self, Record, record::Kind};
 use odradek_metadata::{ConfigResource, Image};
 
-use crate::cluster::{Cluster, settings};
+use crate::cluster::{CLUSTER_ID, Cluster, settings};
 
-fn update(cluster: &mut Cluster, name: &str, level: i16, upgrade_type: UpgradeType) -> Result<(), ApiError> {
+impl Cluster {
+    /// A new cluster whose first leader has found a controller of 0.1.0.
+    pub fn beside_old_controller(bootstrap: Option<&Image>) -> Self {
+        let mut cluster = Self::new(settings(&[]));
+        cluster.image = Image::new();
+        cluster.change_leader(settings(&[]));
+        cluster.decider.set_voter_levels(BTreeMap::from([(ControllerId(2), 0), (ControllerId(3), 2)]));
+        cluster.run(|decider, context| decider.begin(context, CLUSTER_ID, &[], bootstrap)).expect("a new cluster");
+        cluster
+    }
+
+    /// The registration of a broker of 0.1.0.
+    pub fn old_registration(&mut self, id: i32) -> RegisterBroker {
+        let mut request = self.registration(id);
+        request.features.retain(|range| !changes_log(&range.name));
+        let range = request.features.iter_mut().find(|range| range.name == METADATA_VERSION).expect("a range");
+        (range.min_level, range.max_level) = (30, 30);
+        request
+    }
+}
+
+fn levels(cluster: &Cluster) -> [i16; 3] {
+    [RECORDS, KRAFT_VERSION, METADATA_VERSION].map(|name| cluster.image.feature_level(name))
+}
+
+pub fn update(cluster: &mut Cluster, name: &str, level: i16, upgrade_type: UpgradeType) -> Result<(), ApiError> {
     let updates = [FeatureUpdate { name: name.to_owned(), level, upgrade_type }];
     cluster.run(|decider, context| decider.update_features(context, &updates, false))
 }
@@ -25,6 +55,10 @@ fn wrong_levels_are_refused_with_the_reason() {
         (ELR, -1, Upgrade, "cannot be less than 0"),
         (ELR, 0, Upgrade, "without setting the upgrade type"),
         (ELR, 0, Unknown, "does not support the given upgrade type"),
+        (KRAFT_VERSION, 0, SafeDowngrade, "Can't downgrade the version of this feature."),
+        (KRAFT_VERSION, 2, Upgrade, "Local controller 1 only supports versions 0-1"),
+        (RECORDS, 1, UnsafeDowngrade, "Can't downgrade the version of this feature."),
+        (RECORDS, 1, Upgrade, "Can't downgrade"),
         (METADATA_VERSION, 0, SafeDowngrade, "Local controller 1 only supports versions 7-33"),
         (METADATA_VERSION, 34, Upgrade, "Local controller 1 only supports versions 7-33"),
         (METADATA_VERSION, 30, Upgrade, "without setting the upgrade type"),
@@ -103,4 +137,58 @@ fn eligible_leader_replicas_depend_on_a_metadata_version() {
         upgrade_type: UpgradeType::Upgrade,
     });
     cluster.run(|decider, context| decider.update_features(context, &both, false)).expect("raised together");
+}
+
+#[test]
+fn a_new_cluster_starts_at_the_levels_of_its_oldest_controller() {
+    assert_eq!(levels(&Cluster::new(settings(&[]))), [2, 1, 33]);
+    assert_eq!(levels(&Cluster::beside_old_controller(None)), [0, 0, 30]);
+    let adopted = Cluster::beside_old_controller(None).image;
+    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [2, 1, 30]);
+}
+
+#[test]
+fn a_change_of_the_log_waits_for_all_nodes_and_then_no_older_broker_registers() {
+    for (name, level) in [(RECORDS, 2), (KRAFT_VERSION, 1)] {
+        let mut cluster = Cluster::beside_old_controller(None);
+        let old = cluster.old_registration(7);
+        cluster.register(&old).expect("no level is in its way");
+        cluster.run(|decider, context| decider.register_controller(context, ControllerId(2), "localhost", 9094));
+        let refused = |cluster: &mut Cluster, words: &str| {
+            let error = update(cluster, name, level, UpgradeType::Upgrade).expect_err(words);
+            assert!(error.code == ErrorCode::InvalidUpdateVersion && error.message.contains(words), "{error}");
+            assert!(cluster.records.is_empty());
+        };
+        refused(&mut cluster, "Broker 7 is too old");
+        cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(7))).expect("registered");
+        cluster.decider.set_voter_levels(BTreeMap::new());
+        refused(&mut cluster, "Controller 2 does not answer");
+        for too_low in [0, 1] {
+            cluster.decider.set_voter_levels(BTreeMap::from([(ControllerId(2), too_low)]));
+            refused(&mut cluster, "Controller 2 is too old");
+        }
+        cluster.decider.set_voter_levels(BTreeMap::from([(ControllerId(2), 2)]));
+        update(&mut cluster, name, level, UpgradeType::Upgrade).expect("all nodes are ready");
+        assert_eq!(cluster.image.feature_level(name), level);
+
+        // A repetition needs no answers.
+        cluster.change_leader(settings(&[]));
+        update(&mut cluster, name, level, UpgradeType::Upgrade).expect("as it is");
+        assert_eq!(cluster.register(&old).expect_err("too old").code, ErrorCode::UnsupportedVersion);
+        cluster.start(7);
+    }
+}
+
+#[test]
+fn a_config_of_topics_that_the_first_release_misreads_waits_for_the_upgrade() {
+    let mut cluster = Cluster::beside_old_controller(None);
+    cluster.start(1);
+    cluster.create_on("t", &[1]);
+    let (topic, limit) =
+        (ConfigResource::topic("t"), [("max.decompressed.message.bytes", crate::configs::set("9000"))]);
+    let error = crate::configs::alter(&mut cluster, &topic, &limit).expect_err("a broker of 0.1.0 may return");
+    assert!(error.code == ErrorCode::InvalidConfig && error.message.contains("features upgrade"), "{error}");
+    crate::configs::alter(&mut cluster, &topic, &[("retention.ms", crate::configs::set("-1"))]).expect("an old one");
+    update(&mut cluster, RECORDS, 1, UpgradeType::Upgrade).expect("no older node");
+    crate::configs::alter(&mut cluster, &topic, &limit).expect("every broker knows it");
 }

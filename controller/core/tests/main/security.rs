@@ -2,12 +2,12 @@
 //!
 //! The cases that compare with Apache Kafka cover the refusals that both share. These cover the records and our own limits.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use odradek_common::ErrorCode;
 use odradek_common::security::{Identity, QuotaEntity, QuotaKey, QuotaName, ScramMechanism};
-use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_controller_core::access::Access;
+use odradek_controller_core::update_features::UpgradeType;
 use odradek_metadata::acls::AclPolicy;
 use odradek_metadata::proto::{ClusterRecord, FeatureLevelRecord, Record, record::Kind};
 use odradek_metadata::{Image, features, scram_record};
@@ -192,33 +192,33 @@ fn the_quotas_of_an_entity_change_together_and_only_if_they_differ() {
 }
 
 #[test]
-fn the_first_record_waits_for_all_nodes_and_then_no_older_broker_registers() {
-    let mut cluster = Cluster::new(Default::default());
-    let mut old = cluster.registration(7);
-    old.features.retain(|range| range.name != features::RECORDS);
-    cluster.register(&old).expect("no record is in its way");
-    cluster.run(|decider, context| decider.register_controller(context, ControllerId(2), "localhost", 9094));
-    let refused = |cluster: &mut Cluster, words: &str| {
-        let (error, message) = create(cluster, user("admin"), vec![acl("a")]).remove(0);
-        assert!(error == ErrorCode::UnsupportedVersion && message.starts_with(words), "{error}: {message}");
-        let mut quota = quota_request("user", "alice", &[("request_percentage", Some(1.0))]);
-        for validate_only in [false, true] {
-            quota.validate_only = validate_only;
-            assert_eq!(alter_quota(cluster, &quota), ErrorCode::UnsupportedVersion);
-        }
-        assert!(!cluster.image.has_security_records());
-    };
-    refused(&mut cluster, "Broker 7 is too old");
-    cluster.run(|decider, context| decider.unregister_broker(context, BrokerId(7))).expect("registered");
-    refused(&mut cluster, "Controller 2 does not answer");
-    cluster.decider.set_voter_levels(BTreeMap::from([(ControllerId(2), 0)]));
-    refused(&mut cluster, "Controller 2 is too old");
-    cluster.decider.set_voter_levels(BTreeMap::from([(ControllerId(2), 1)]));
-    assert_eq!(create(&mut cluster, user("admin"), vec![acl("a")])[0].0, ErrorCode::None);
+fn the_first_record_needs_record_level_1() {
+    let mut cluster = Cluster::beside_old_controller(None);
+    let (error, message) = create(&mut cluster, user("admin"), vec![acl("a")]).remove(0);
+    assert!(
+        error == ErrorCode::UnsupportedVersion && message.contains("`odradek quorum features upgrade`"),
+        "{message}"
+    );
+    let mut quota = quota_request("user", "alice", &[("request_percentage", Some(1.0))]);
+    for validate_only in [false, true] {
+        quota.validate_only = validate_only;
+        assert_eq!(alter_quota(&mut cluster, &quota), ErrorCode::UnsupportedVersion);
+    }
+    assert!(!cluster.image.has_security_records());
 
-    // A successor needs no answers, and the log keeps the records of a deleted ACL.
-    cluster.change_leader(Default::default());
+    crate::features::update(&mut cluster, features::RECORDS, 1, UpgradeType::Upgrade).expect("no other node");
+    assert_eq!(create(&mut cluster, user("admin"), vec![acl("a")])[0].0, ErrorCode::None);
     assert_eq!(delete(&mut cluster, &[None]), [(ErrorCode::None, 1)]);
+}
+
+#[test]
+fn a_cluster_that_has_such_records_keeps_them_without_the_level() {
+    let credential = scram::credential_of_salted(ScramMechanism::Sha512, b"salted", b"salt", 4096);
+    let bootstrap = image([scram_record("admin", ScramMechanism::Sha512, &credential)]);
+    let mut cluster = Cluster::beside_old_controller(Some(&bootstrap));
+    assert_eq!(cluster.image.feature_level(features::RECORDS), 0);
+    assert_eq!(create(&mut cluster, user("admin"), vec![acl("a")])[0].0, ErrorCode::None);
+    let old = cluster.old_registration(7);
     assert_eq!(code(cluster.register(&old)), ErrorCode::UnsupportedVersion);
     cluster.start(7);
 }

@@ -75,7 +75,7 @@ fn contains(bytes: &[u8], part: &[u8]) -> bool {
 fn entries_outlast_a_failover_a_snapshot_and_a_restart() {
     let spec =
         Spec::new(3, 1).secured(Security::beside_plaintext()).set("metadata.log.max.record.bytes.between.snapshots", 1);
-    // Without users, so that the first ACL needs the answers of all controllers.
+    // Without users, so that all entries come from requests.
     let format = |cluster: &Cluster| {
         let format = |node: &Node| format_storage(&cluster.cluster_id, &node.config());
         cluster.nodes().iter().try_for_each(format)
@@ -84,19 +84,12 @@ fn entries_outlast_a_failover_a_snapshot_and_a_restart() {
         let secured = cluster.secured();
         let active = cluster.active_controller()?.id;
         let follower = cluster.controllers().find(|controller| controller.id != active).context("three controllers")?;
+        // The first ACL needs only a majority.
         follower.kill()?;
-        let refusal = acls::create(&mut Session::new(secured)?, &["allow User:carol read topic early * literal"])?;
-        ensure!(
-            refusal.starts_with("UNSUPPORTED_VERSION") && refusal.contains(&format!("Controller {}", follower.id)),
-            "{refusal}"
-        );
+        let created = acls::create(&mut Session::new(secured)?, &["allow User:carol read topic early * literal"])?;
+        ensure!(created.starts_with("NONE"), "{created}");
         follower.start()?;
-        let state = wait_for("the first entries", LIMIT, || {
-            let created = acls::create(&mut Session::new(secured)?, &["allow User:carol read topic early * literal"])?;
-            ensure!(created.starts_with("NONE"), "{created}");
-            Ok(Some(()))
-        })
-        .and_then(|()| SecurityState::create(secured))?;
+        let state = SecurityState::create(secured)?;
 
         let leader = cluster.active_controller()?;
         leader.kill()?;

@@ -47,6 +47,10 @@ fn meaning(v: &Reader, feature: &str) -> &'static str {
         "metadata.version" => {
             v.t("The version of Kafka whose metadata the nodes exchange.", "节点之间交换的元数据所对应的 Kafka 版本。")
         }
+        "odradek.metadata.records" => v.t(
+            "From level 1, users, ACLs and quotas can be created. From level 2, deleted topics can be restored.",
+            "从级别 1 起，可以创建用户、ACL 和配额。从级别 2 起，可以恢复已删除的主题。",
+        ),
         "share.version" => v.t("From level 1, consumers may form share groups.", "从级别 1 起，消费者可组成共享组。"),
         "streams.version" => v.t(
             "From level 1, Kafka Streams may use its own group protocol.",
@@ -106,7 +110,13 @@ impl Action for UpdateFeature {
             { "Set " (shown) " from level " (before) " to " (level) },
             { "将 " (shown) " 的级别从 " (before) " 改为 " (level) });
         let undo = match name.as_str() {
-            "metadata.version" | "kraft.version" if !is_downgrade => {
+            "kraft.version" | "odradek.metadata.records" => v
+                .t(
+                    "This cannot be undone, and no node can return to an older version.",
+                    "此操作无法撤销，任何节点都无法退回旧版本。",
+                )
+                .to_owned(),
+            "metadata.version" if !is_downgrade => {
                 v.t("The cluster may refuse to return to the lower level.", "集群可能拒绝退回较低的级别。").to_owned()
             }
             _ => tr!(v, "Set level {before} again.", "重新设为级别 {before}。"),

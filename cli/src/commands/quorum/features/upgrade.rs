@@ -1,0 +1,127 @@
+//! `odradek quorum features upgrade`: raises the levels that older versions do not support.
+//!
+//! Features that can be lowered again keep their levels, because an operator may have chosen them. All changes are checked before the
+//! first one is made. Each is a request of its own, so a command that was interrupted continues when it is repeated.
+
+use odradek_metadata::features::{self, KRAFT_VERSION, METADATA_VERSION, RECORDS};
+use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFeatureRequest, UpgradeType};
+use serde::Serialize;
+
+use crate::args::features::FeaturesUpgradeArgs;
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output::{self, Page, Table};
+
+/// The levels with their effects, in the order in which they are raised. The first feature has the guard that covers all nodes.
+const LEVELS: &[(&str, i16, &str)] = &[
+    (RECORDS, features::SECURITY_RECORD_LEVEL, "users, ACLs, delegation tokens and quotas"),
+    (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
+    (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
+    (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
+];
+
+#[derive(Serialize)]
+struct FeatureUpgradeReport {
+    features: Vec<FeatureUpgradeEntry>,
+    changed: bool,
+}
+
+#[derive(Serialize)]
+struct FeatureUpgradeEntry {
+    feature: &'static str,
+    from_level: i32,
+    to_level: i32,
+    /// One for each level of the change that has an effect.
+    brings: Vec<&'static str>,
+}
+
+pub async fn execute(context: &Context, args: &FeaturesUpgradeArgs) -> Result<(), CliError> {
+    let finalized = context.admin()?.call("features", DescribeFeaturesRequest::default()).await?.features;
+    let features = plan(&finalized);
+    for entry in &features {
+        raise(context, entry, true).await.map_err(|error| explained("no level is changed", error))?;
+    }
+    if args.execute {
+        for entry in &features {
+            let raised = raise(context, entry, false).await;
+            raised.map_err(|error| explained("the upgrade is incomplete; repeat the command", error))?;
+        }
+    }
+    let report = FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features };
+    output::print(context.global.output, &report, |report| page(report, args.dry_run))
+}
+
+/// A node of an older version does not list a new feature, which is then at level 0.
+fn plan(finalized: &[FeatureDescription]) -> Vec<FeatureUpgradeEntry> {
+    let of_feature = |levels: &[(&'static str, i16, &'static str)]| {
+        let (feature, to_level, _) = *levels.last()?;
+        let from_level = finalized.iter().find(|one| one.name == feature).map_or(0, |one| one.finalized_level);
+        let new = levels.iter().filter(|(_, level, _)| i32::from(*level) > from_level);
+        let brings: Vec<_> = new.map(|(_, _, effect)| *effect).collect();
+        (!brings.is_empty()).then_some(FeatureUpgradeEntry { feature, from_level, to_level: to_level.into(), brings })
+    };
+    LEVELS.chunk_by(|a, b| a.0 == b.0).filter_map(of_feature).collect()
+}
+
+async fn raise(context: &Context, entry: &FeatureUpgradeEntry, validate_only: bool) -> Result<(), CliError> {
+    let request = UpdateFeatureRequest {
+        name: entry.feature.to_owned(),
+        level: Some(entry.to_level),
+        upgrade_type: UpgradeType::Upgrade.into(),
+        validate_only,
+        ..Default::default()
+    };
+    context.admin()?.call(entry.feature, request).await.map(drop)
+}
+
+/// Keeps only the reason of a refusal, without the preamble that Kafka's tools expect.
+fn explained(outcome: &str, mut error: CliError) -> CliError {
+    let reason = error.message.split_once("Invalid update version ").and_then(|(_, rest)| rest.split_once(". "));
+    error.message = match reason.map(|(_, reason)| reason.trim_end_matches(" (INVALID_UPDATE_VERSION)")) {
+        Some(reason) => match reason.strip_prefix("Local controller ").and_then(|rest| rest.split_once(' ')) {
+            Some((id, _)) => format!("{outcome}: Controller {id} is too old. Upgrade it."),
+            None => format!("{outcome}: {reason}"),
+        },
+        None => format!("{outcome}: {}", error.message),
+    };
+    error
+}
+
+fn page(report: &FeatureUpgradeReport, is_dry_run: bool) -> Page {
+    if report.features.is_empty() {
+        return Page::of("The upgrade is complete already.");
+    }
+    let rows = report.features.iter().flat_map(|entry| {
+        let levels =
+            LEVELS.iter().filter(|(name, level, _)| *name == entry.feature && i32::from(*level) > entry.from_level);
+        levels.map(|(name, level, effect)| {
+            [(*name).to_owned(), entry.from_level.to_string(), level.to_string(), (*effect).to_owned()]
+        })
+    });
+    let page = Page::default().table(Table::new(&["FEATURE", "FROM", "TO", "BRINGS"], rows));
+    if report.changed {
+        return page.line("The upgrade is complete. No node can return to an older version.");
+    }
+    let instead = if is_dry_run { " instead of --dry-run" } else { "" };
+    page.line("This cannot be undone: no node can return to release 0.1.0 afterwards, and no level can be lowered.")
+        .line(format!("All nodes are ready. Nothing is changed yet. Repeat with --execute{instead}."))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_upgrade_reaches_the_highest_level_of_each_feature_that_cannot_be_lowered() {
+        let planned: Vec<_> = plan(&[]).iter().map(|entry| (entry.feature, entry.to_level)).collect();
+        let lasting =
+            features::SUPPORTED.iter().filter(|one| features::changes_log(one.name) || one.name == METADATA_VERSION);
+        for feature in lasting {
+            assert!(
+                planned.contains(&(feature.name, feature.max_level.into())),
+                "describe the new level of {}",
+                feature.name
+            );
+        }
+    }
+}

@@ -1,0 +1,55 @@
+//! Asks the other controllers for the highest level of records that they read.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::ControllerId;
+use odradek_metadata::{ControllerRegistration, features};
+use odradek_node::World;
+use odradek_proto::raft::DescribeRecordLevelRequest;
+use odradek_proto::raft::raft_service_client::RaftServiceClient;
+use tonic::Code;
+
+use super::DeciderHandle;
+
+/// A controller that does not answer within this counts as silent. A broker waits 2 s for one attempt of its request.
+const ANSWER_MAX: Duration = Duration::from_millis(1_500);
+
+impl DeciderHandle {
+    /// The input of `Decider::set_voter_levels` for a change of features. Empty if no level is left that the answers could allow, or
+    /// if this controller does not lead.
+    pub async fn voter_levels(&self) -> BTreeMap<ControllerId, i16> {
+        let image = self.node.view.image();
+        let mut guarded = features::SUPPORTED.iter().filter(|feature| features::changes_log(feature.name));
+        if !self.is_leader() || guarded.all(|feature| image.feature_level(feature.name) >= feature.max_level) {
+            return BTreeMap::new();
+        }
+        let others = image.controllers().filter(|voter| voter.id != self.controller_id);
+        ask(&self.world, image.cluster_id(), others.collect()).await
+    }
+}
+
+/// The levels of those that answer. Release 0.1.0 does not know the call, and reads level 0.
+pub(super) async fn ask(
+    world: &World,
+    cluster_id: &str,
+    voters: Vec<&ControllerRegistration>,
+) -> BTreeMap<ControllerId, i16> {
+    let mut asking = Vec::new();
+    for voter in voters {
+        let mut client = RaftServiceClient::new(odradek_node::grpc::channel(world, &voter.host, voter.port));
+        let (id, request) = (voter.id, DescribeRecordLevelRequest { cluster_id: cluster_id.to_owned() });
+        asking.push(async move {
+            match world.timeout(ANSWER_MAX, client.describe_record_level(request)).await.ok()? {
+                Ok(response) => {
+                    let response = response.into_inner();
+                    let level = i16::try_from(response.record_level).unwrap_or(i16::MAX);
+                    (u64::try_from(id.0) == Ok(response.node_id)).then_some((id, level))
+                }
+                Err(status) => (status.code() == Code::Unimplemented).then_some((id, 0)),
+            }
+        });
+    }
+    join_all(asking).await.into_iter().flatten().collect()
+}
