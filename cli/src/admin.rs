@@ -177,7 +177,8 @@ impl Admin {
             .clone()
     }
 
-    async fn attempt<R: AdminCall>(
+    /// Makes one attempt of a call, in the newest version that the controller serves.
+    pub(crate) async fn attempt<R: AdminCall>(
         &self,
         channel: Channel,
         message: &R,

@@ -2,6 +2,7 @@
 
 mod acl;
 mod cert;
+pub mod cluster;
 pub mod container;
 pub mod dev;
 pub mod doctor;
@@ -168,6 +169,9 @@ pub enum Command {
     /// Show the controllers and the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
+    /// Restart all nodes in turn.
+    #[command(subcommand)]
+    Cluster(cluster::ClusterCommand),
     /// Create, list and delete users with passwords (SCRAM).
     #[command(subcommand, aliases = ["users"])]
     User(UserCommand),

@@ -1,1 +1,216 @@
 //! `odradek cluster roll`.
+//!
+//! The harness owns the nodes' processes. The roll's command therefore leaves a request in a directory, and a thread of the test
+//! carries it out.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::{Node, program};
+use odradek_tests::history::Ledger;
+use odradek_tests::process::{ProcessOutput, run, spawn};
+use odradek_tests::writer::Writer;
+use odradek_tests::{Cluster, Spec, wait_for};
+use rustix::process::{Pid, Signal, kill_process};
+
+const LIMIT: Duration = Duration::from_secs(240);
+const REQUEST: &str = r#"cd "$REQUESTS"
+echo "$ODRADEK_NODE_ID $ODRADEK_NODE_ROLE $ODRADEK_NODE_HOST:$ODRADEK_NODE_PORT" >new && mv new request
+while [ -e request ]; do sleep 0.02; done
+[ ! -e failure ] || { rm failure; exit 7; }"#;
+
+struct RollBench<'a> {
+    cluster: &'a Cluster,
+    dir: PathBuf,
+}
+
+impl<'a> RollBench<'a> {
+    fn new(cluster: &'a Cluster) -> anyhow::Result<Self> {
+        Ok(Self { cluster, dir: cluster.scratch("roll")? })
+    }
+
+    /// Names one broker only, which the roll restarts too.
+    fn command(&self, text: &str, flags: &str) -> Command {
+        let mut command = program("odradek");
+        command.env("XDG_STATE_HOME", &self.dir).env("REQUESTS", &self.dir);
+        command.args(["-b", self.cluster.broker(1).advertised(), "--timeout", "60", "cluster", "roll"]);
+        command.args(["--command", text]).args(flags.split_whitespace());
+        command
+    }
+
+    /// Runs a roll, and returns the ids that it has requested. `act` returns whether the command succeeds.
+    fn roll(
+        &self,
+        flags: &str,
+        mut act: impl FnMut(&Node) -> anyhow::Result<bool>,
+    ) -> anyhow::Result<(ProcessOutput, Vec<i32>)> {
+        std::thread::scope(|scope| {
+            let roll = scope.spawn(|| run(self.command(REQUEST, flags), LIMIT));
+            let (path, mut ids) = (self.dir.join("request"), Vec::new());
+            while !roll.is_finished() {
+                let Ok(request) = fs::read_to_string(&path) else {
+                    std::thread::sleep(Duration::from_millis(10));
+                    continue;
+                };
+                let is_meant = |node: &&Node| {
+                    let role = format!("{:?}", node.role).to_lowercase();
+                    request.trim() == format!("{} {role} {}", node.id, node.advertised())
+                };
+                let node = self.cluster.nodes().iter().find(is_meant).with_context(|| format!("no node is {request}"));
+                let outcome = node.and_then(|node| {
+                    ids.push(node.id);
+                    act(node)
+                });
+                if !matches!(outcome, Ok(true)) {
+                    fs::write(self.dir.join("failure"), "")?;
+                }
+                fs::remove_file(&path)?;
+                outcome?;
+            }
+            Ok((roll.join().expect("no panic")?, ids))
+        })
+    }
+}
+
+fn restart(node: &Node) -> anyhow::Result<bool> {
+    if node.is_running() {
+        node.stop()?;
+    }
+    node.start().map(|()| true)
+}
+
+fn check(ran: &ProcessOutput, exit: i32, words: &[&str]) -> anyhow::Result<()> {
+    let said = ran.output.split_whitespace().collect::<Vec<_>>().join(" ");
+    ensure!(ran.status.code() == Some(exit), "{}, not {exit}:\n{}", ran.status, ran.output);
+    ensure!(words.iter().all(|word| said.contains(word)), "not all of {words:?}:\n{}", ran.output);
+    Ok(())
+}
+
+#[test]
+fn a_roll_under_load_keeps_every_partition_writable_and_resumes_after_a_failure() {
+    Spec::new(3, 3).run(|cluster| {
+        let (bench, ledger, stop) = (RollBench::new(cluster)?, Arc::new(Ledger::default()), AtomicBool::new(false));
+        cluster.client().create_topic(&NewTopic::new("orders", 6, 3).config("min.insync.replicas", 2))?;
+        let mut writer = Writer::new(cluster.bootstrap(), 0, 6, "orders", &ledger)?;
+        writer.pause = Duration::from_millis(10);
+        let checked_restart = |node: &Node| {
+            if cluster.brokers().any(|broker| broker.id == node.id) {
+                let metadata = cluster.client().metadata(Some(&["orders"]))?;
+                for partition in (0..6).filter_map(|index| metadata.partition("orders", index)) {
+                    ensure!(partition.isr.len() == 3, "broker {} stops beside {partition:?}", node.id);
+                }
+            }
+            restart(node)
+        };
+        let rolls = || {
+            let mut controllers = Vec::new();
+            let (ran, ids) = bench.roll("", |node| {
+                if cluster.controllers().any(|controller| controller.id == node.id) {
+                    controllers.push(cluster.active_controller()?.id == node.id);
+                }
+                if node.id == 2 { node.stop().map(|_| false) } else { checked_restart(node) }
+            })?;
+            check(&ran, 1, &["exit status: 7", "4 of 6 nodes done", "resumes at broker 2", " left"])?;
+            ensure!(controllers[..2] == [false, false] && ids[3..] == [1, 2], "{controllers:?} {ids:?}");
+
+            check(&run(bench.command("true", ""), LIMIT)?, 1, &["another command", "--resume", "--start-over"])?;
+            let (ran, ids) = bench.roll("", |node| if node.id == 2 { restart(node) } else { checked_restart(node) })?;
+            check(&ran, 0, &["interrupted", "[6/6] the roll of 6 nodes is complete"])?;
+            ensure!(ids == [2, 3], "{ids:?}");
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let writing = scope.spawn(|| writer.run(&stop));
+            let rolled = rolls();
+            stop.store(true, Ordering::Relaxed);
+            rolled.and(writing.join().expect("no panic"))
+        })?;
+        ensure!(ledger.count() > 0);
+        ledger.check(&mut cluster.client(), "orders", 6)?;
+        let metadata = cluster.client().metadata(Some(&["orders"]))?;
+        for partition in (0..6).filter_map(|index| metadata.partition("orders", index)) {
+            ensure!(partition.leader == partition.replicas[0], "{partition:?}");
+        }
+        let (ran, _) = bench.roll("--dry-run", |_| Ok(false))?;
+        ensure!(ran.status.success() && !ran.output.contains("done"), "a complete roll is forgotten:\n{}", ran.output);
+
+        let mut followers =
+            cluster.controllers().filter(|node| cluster.active_controller().is_ok_and(|one| one.id != node.id));
+        let down = followers.next().context("a follower")?;
+        down.kill()?;
+        check(&bench.roll("", |_| Ok(false))?.0, 1, &[&format!("controller {} is down", down.id)])?;
+        let (ran, ids) = bench.roll(&format!("--skip {}", down.id), |_| Ok(false))?;
+        ensure!(ids.is_empty());
+        check(&ran, 1, &["would cost the majority"])
+    });
+}
+
+#[test]
+fn the_preflight_names_partitions_and_repairs_them() {
+    Spec::new(1, 3).run(|cluster| {
+        let (bench, mut client) = (RollBench::new(cluster)?, cluster.client());
+        client.create_topic(&NewTopic::assigned("single", &[&[2]]).config("min.insync.replicas", 1))?;
+        client.create_topic(&NewTopic::assigned("pair", &[&[2, 3]]).config("min.insync.replicas", 2))?;
+        client.produce("single", 0, &[b"kept".to_vec()])?;
+        let (ran, ids) = bench.roll("", restart)?;
+        let rows = ["single-0 2 offline too few replicas", "pair-0 2,3 1 in sync, minimum 2"];
+        check(&ran, 1, &[rows[0], rows[1], "only 1 controller", "--add-replicas"])?;
+        ensure!(ids.is_empty());
+        check(&bench.roll("--dry-run --allow-unavailable", restart)?.0, 0, &["2 partitions will be unavailable"])?;
+        check(&bench.roll("--node 9", restart)?.0, 4, &["there is no node 9"])?;
+
+        let (ran, ids) = bench.roll("--add-replicas --skip 1,3", |node| {
+            let metadata = cluster.client().metadata(Some(&["single", "pair"]))?;
+            let in_sync = ["single", "pair"].map(|topic| metadata.partition(topic, 0).map(|one| one.isr.len()));
+            ensure!(node.id != 2 || in_sync == [Some(2), Some(3)], "{in_sync:?}");
+            restart(node)
+        })?;
+        check(&ran, 0, &["adds replicas to 2 partitions"])?;
+        ensure!(ids.len() == 2 && cluster.client().read_all("single", 0, 0)?.len() == 1);
+
+        cluster.broker(3).stop()?;
+        wait_for("the ISR without broker 3", LIMIT, || {
+            Ok(cluster
+                .client()
+                .metadata(Some(&["pair"]))?
+                .partition("pair", 0)
+                .filter(|one| one.isr.len() == 2)
+                .map(drop))
+        })?;
+        check(&bench.roll("--node 2", restart)?.0, 1, &["pair-0", "start broker 3 first"])
+    });
+}
+
+#[test]
+fn a_command_that_restarts_nothing_is_noticed_and_ctrl_c_is_resumed() {
+    Spec::new(1, 1).run(|cluster| {
+        let bench = RollBench::new(cluster)?;
+        for role in ["controller", "broker"] {
+            let (ran, _) = bench.roll(&format!("--role {role} --stop-timeout 0.3 --start-over"), |_| Ok(true))?;
+            check(&ran, 1, &["still runs its old process", "0 of 1 nodes done"])?;
+        }
+
+        let mut command = bench.command(r#"touch "$REQUESTS/ran""#, "--role broker");
+        command.stdout(Stdio::null()).stderr(Stdio::null());
+        let mut roll = spawn(command)?;
+        wait_for("the command", LIMIT, || Ok(bench.dir.join("ran").exists().then_some(())))?;
+        check(&bench.roll("", restart)?.0, 1, &["another roll of this cluster is running"])?;
+        kill_process(Pid::from_child(&roll), Signal::INT)?;
+        ensure!(roll.wait()?.code() == Some(130));
+
+        restart(cluster.broker(1))?;
+        cluster.wait_served()?;
+        let (ran, ids) = bench.roll("--output json", restart)?;
+        check(&ran, 0, &[r#""event":"complete""#])?;
+        ensure!(ids.len() == 1 && ids != [1], "the broker was restarted by hand: {ids:?}");
+        ran.output
+            .lines()
+            .try_for_each(|line| serde_json::from_str::<serde_json::Value>(line).map(drop).context(line.to_owned()))
+    });
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 
 use super::{Context, selection};
+use crate::args::cluster::ClusterCommand;
 use crate::args::{
     AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand,
     QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
@@ -48,7 +49,7 @@ impl ClusterAccess {
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
             Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
-            | Quorum(_) => false,
+            | Quorum(_) | Cluster(_) => false,
         };
         Some(Self { needs_only_brokers, effect: effect(command) })
     }
@@ -111,6 +112,7 @@ fn effect(command: &Command) -> CommandEffect {
         | User(UserCommand::Delete { .. })
         | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
+        Cluster(ClusterCommand::Roll(roll)) if !roll.dry_run => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))
         | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Throttle { .. })

@@ -4,6 +4,7 @@
 
 use super::Context;
 use super::report::ReportCommand;
+use crate::args::cluster::ClusterCommand;
 use crate::args::{
     AclCommand, BrokerCommand, Command, ConfigCommand, ConfigOwner, ConfigOwnerKind, GroupCommand, PerfCommand,
     QuorumCommand, QuotaCommand, ReassignCommand, RecordsCommand, TokenCommand, TopicCommand, TxnCommand, UserCommand,
@@ -87,6 +88,7 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Reassign(ReassignCommand::Plan(_) | ReassignCommand::List { .. } | ReassignCommand::Watch { .. }) => {
             "--observer --cluster --topic '*'".to_owned()
         }
+        Command::Cluster(ClusterCommand::Roll(_)) => "--observer --operation alter --cluster --topic '*'".to_owned(),
         Command::Elect(_) => "--operation alter --cluster".to_owned(),
         Command::Broker(_) | Command::Reassign(_) => "--operation alter,alter-configs --cluster --topic '*'".to_owned(),
         Command::Token(TokenCommand::Create(create)) => {

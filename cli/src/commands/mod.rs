@@ -7,6 +7,7 @@ mod broker;
 mod cert;
 mod changes;
 mod client_file;
+mod cluster;
 mod completions;
 mod config;
 pub(crate) mod console;
@@ -78,6 +79,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Reassign(command) => reassign::execute(context, command).await,
         Command::Records(command) => records::execute(context, command).await,
         Command::Quorum(command) => quorum::execute(context, command).await,
+        Command::Cluster(command) => cluster::execute(context, command).await,
         Command::User(command) => user::execute(context, command).await,
         Command::Acl(command) => acl::execute(context, command).await,
         Command::Quota(command) => quota::execute(context, command).await,

@@ -1,0 +1,107 @@
+//! `odradek cluster`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+use serde::{Deserialize, Serialize};
+
+use crate::format::units::seconds;
+
+#[derive(Debug, Subcommand)]
+pub enum ClusterCommand {
+    /// Restart node after node while the cluster serves, as for an upgrade.
+    #[command(
+        alias = "restart",
+        after_help = "\
+The command runs through `sh -c`, once for each node, and must return. It finds its node in ODRADEK_NODE_ID, ODRADEK_NODE_ROLE
+(controller, broker, or combined for a node with both roles), ODRADEK_NODE_HOST and ODRADEK_NODE_PORT. Put it in single quotes, so
+that your own shell leaves these variables alone.
+
+Controllers come first, the active one last of them, and then the brokers. A node stops only when the others can do without it. After
+a failure or Ctrl-C, the same command line resumes the roll.
+
+Examples:
+  odradek cluster roll --dry-run
+  odradek cluster roll --command 'ssh \"$ODRADEK_NODE_HOST\" sudo systemctl restart odradek-$ODRADEK_NODE_ROLE'
+  odradek cluster roll --role broker --skip 4 --command ./upgrade-node.sh"
+    )]
+    Roll(RollArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct RollArgs {
+    /// The shell command that restarts one node.
+    #[arg(long, value_name = "COMMAND", required_unless_present = "dry_run", value_parser = command)]
+    pub command: Option<String>,
+    /// Only the nodes with this role.
+    #[arg(long, value_enum)]
+    pub role: Option<RollRole>,
+    /// Only these nodes.
+    #[arg(long, alias = "nodes", value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+    pub node: Vec<i32>,
+    /// Leave these nodes out.
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
+    pub skip: Vec<i32>,
+    /// Show the order and the preflight, and restart nothing. Fails if the roll would be refused.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Add replicas to the partitions that have too few to spare one. The new replicas stay.
+    #[arg(long)]
+    pub add_replicas: bool,
+    /// Accept that partitions with too few replicas, or a quorum of two controllers, are unavailable during a restart.
+    #[arg(long)]
+    pub allow_unavailable: bool,
+    /// The wait between two nodes, in which clients and caches settle.
+    #[arg(long, value_name = "DURATION", value_parser = seconds)]
+    pub pause: Option<Duration>,
+    /// The longest wait for a node to stop, after the command has returned.
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = seconds)]
+    pub stop_timeout: Duration,
+    /// The longest wait for the command, for a node to catch up, and for the cluster to become ready for a step.
+    #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = seconds)]
+    pub step_timeout: Duration,
+    /// Resume the unfinished roll although its command was another one.
+    #[arg(long, conflicts_with = "start_over")]
+    pub resume: bool,
+    /// Forget the unfinished roll, and restart its finished nodes again.
+    #[arg(long)]
+    pub start_over: bool,
+    /// The directory for the progress of rolls. Default: $XDG_STATE_HOME/odradek, or ~/.local/state/odradek.
+    #[arg(long, value_name = "DIR")]
+    pub state_dir: Option<PathBuf>,
+}
+
+/// The work of a node's process.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RollRole {
+    #[value(alias = "controllers")]
+    Controller,
+    #[value(alias = "brokers")]
+    Broker,
+    /// A controller and a broker with one id.
+    #[value(skip)]
+    Combined,
+}
+
+impl RollRole {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Controller => "controller",
+            Self::Broker => "broker",
+            Self::Combined => "combined",
+        }
+    }
+
+    pub fn has(self, role: Self) -> bool {
+        self == role || self == Self::Combined
+    }
+}
+
+fn command(text: &str) -> Result<String, String> {
+    match text.trim().is_empty() {
+        true => Err("it takes the shell command that restarts one node".to_owned()),
+        false => Ok(text.to_owned()),
+    }
+}

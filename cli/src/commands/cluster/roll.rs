@@ -1,0 +1,229 @@
+//! `odradek cluster roll`: restarts node after node with a command of the user's.
+//!
+//! `survey` reads the cluster, and `preflight` judges it. `plan` orders the nodes and refuses a roll that cannot end well. `step`
+//! restarts one node, and `witness` proves that for a controller. `journal` keeps the progress for the next run.
+//!
+//! Every decision rests on a new survey, because the cluster changes during a roll.
+
+mod journal;
+mod plan;
+mod preflight;
+mod step;
+mod survey;
+mod witness;
+
+use std::time::Duration;
+
+use odradek_proto::admin::{AlterReassignmentsRequest, ElectLeadersRequest, ElectionType, PartitionName, Reassignment};
+use serde::Serialize;
+
+use self::journal::RollJournal;
+use self::plan::RollPlan;
+use self::survey::{ClusterSurvey, ClusterSurveyor, RollNode, SurveyDepth};
+use crate::admin::PAGE;
+use crate::args::cluster::{RollArgs, RollRole};
+use crate::commands::Context;
+use crate::commands::consume::interrupt::Interrupt;
+use crate::error::{CliError, Denial};
+use crate::format::units::span;
+use crate::output::{self, Page, counted};
+
+/// The pause between two surveys grows with the wait, because each may read all partitions.
+const POLL_MIN: Duration = Duration::from_millis(100);
+const POLL_MAX: Duration = Duration::from_secs(2);
+/// The time between two lines about the same wait grows from the first to the second.
+const REPORT_MIN: Duration = Duration::from_secs(5);
+const REPORT_MAX: Duration = Duration::from_secs(60);
+
+struct RollRun<'a> {
+    context: &'a Context,
+    args: &'a RollArgs,
+    surveyor: ClusterSurveyor,
+    journal: RollJournal,
+    nodes: Vec<RollNode>,
+    /// The nodes that have not caught up yet, in their order.
+    left: Vec<RollNode>,
+}
+
+/// One line of progress.
+#[derive(Serialize)]
+struct RollEvent<'a> {
+    event: &'static str,
+    node: Option<i32>,
+    role: Option<RollRole>,
+    message: &'a str,
+    done: usize,
+    total: usize,
+    /// Absent before the first step has ended.
+    seconds_left: Option<u64>,
+}
+
+pub async fn execute(context: &Context, args: RollArgs) -> Result<(), CliError> {
+    let surveyor = ClusterSurveyor::new(context).await?;
+    let journal = RollJournal::open(&args, &surveyor.cluster_id)?;
+    let mut run = RollRun { context, args: &args, surveyor, journal, nodes: Vec::new(), left: Vec::new() };
+    let mut interrupt = Interrupt::catch()?;
+    match interrupt.or(run.roll()).await {
+        Some(Err(mut error)) if !run.left.is_empty() => {
+            error.message = format!("{}. {}", error.message.trim_end_matches('.'), run.way_forward());
+            Err(error)
+        }
+        Some(result) => result,
+        None => {
+            output::note(&format!("interrupted. {}", run.way_forward()));
+            interrupt.exit_if_caught();
+            Err(CliError::reported())
+        }
+    }
+}
+
+impl RollRun<'_> {
+    async fn roll(&mut self) -> Result<(), CliError> {
+        let (args, context) = (self.args, self.context);
+        let began = context.world.instant();
+        let survey = self.survey_with_quorum(SurveyDepth::MinimumIsrs, context.global.timeout).await?;
+        self.nodes = plan::select(args, &survey)?;
+        let plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
+        output::print_verdict(context.global.output, &plan, RollPlan::page)?;
+        CliError::of_all(plan.refusals.into_iter().map(CliError::failed).collect())?;
+        if args.dry_run {
+            return Ok(());
+        }
+        self.check_right_to_elect(&survey).await?;
+        self.left = plan::pending(&self.nodes, &survey, &self.journal);
+        self.add_replicas(&plan.additions).await?;
+        while !self.left.is_empty() {
+            // The active controller may have changed.
+            let survey = self.survey_with_quorum(SurveyDepth::Nodes, args.step_timeout).await?;
+            let present = survey.nodes();
+            self.left.retain(|node| present.iter().any(|other| other.id == node.id));
+            self.left = plan::pending(&self.left, &survey, &self.journal);
+            let Some(&node) = self.left.first() else { break };
+            self.restart(node, &survey).await?;
+            if let Some(pause) = args.pause.filter(|_| !self.left.is_empty()) {
+                context.world.sleep(pause).await;
+            }
+        }
+        self.journal.finish(&self.nodes.iter().map(|node| node.id).collect::<Vec<_>>())?;
+        let duration = span(context.world.instant().saturating_since(began));
+        self.report(
+            "complete",
+            None,
+            &format!("the roll of {} is complete after {duration}", counted(self.nodes.len(), "node")),
+        )
+    }
+
+    async fn survey_with_quorum(&mut self, depth: SurveyDepth, limit: Duration) -> Result<ClusterSurvey, CliError> {
+        let lacks_quorum = async |_: &mut Self, survey: &ClusterSurvey| {
+            let silent: Vec<_> =
+                survey.controllers.values().filter(|one| !one.responds).map(|one| &one.address).collect();
+            survey.active.is_none().then(|| match silent.is_empty() {
+                true => "no controller is active".to_owned(),
+                false => format!("no controller is active, and none responds at {}", output::some_of(silent)),
+            })
+        };
+        self.wait(None, depth, limit, lacks_quorum).await
+    }
+
+    /// A missing permission must stop the roll before the first restart. An election of no partition's leader changes nothing.
+    async fn check_right_to_elect(&mut self, survey: &ClusterSurvey) -> Result<(), CliError> {
+        if !self.nodes.iter().any(|node| survey.brokers.contains_key(&node.id)) {
+            return Ok(());
+        }
+        let unknown = PartitionName { topic: self.context.world.random_uuid().to_string(), partition: Some(0) };
+        let election_type = Some(ElectionType::Preferred.into());
+        let request = ElectLeadersRequest { election_type, partitions: vec![unknown], ..Default::default() };
+        self.surveyor.admin.renew();
+        match self.surveyor.admin.call("elections", request).await {
+            Err(error) if error.denial.is_some() => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Starts the moves. Each step then waits for the new replicas that it needs.
+    async fn add_replicas(&mut self, additions: &[Reassignment]) -> Result<(), CliError> {
+        for reassignments in additions.chunks(PAGE).map(<[_]>::to_vec) {
+            self.surveyor.admin.renew();
+            let request = AlterReassignmentsRequest { reassignments, ..Default::default() };
+            let outcomes = self.surveyor.admin.call("reassignments", request).await?.partitions;
+            if let Some(one) = outcomes.iter().find(|one| !one.error.is_empty()) {
+                let name = format!("{}-{}", one.topic, one.partition);
+                return Err(CliError::failed(format!("{name} received no replica: {} ({})", one.message, one.error)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Surveys the cluster until `obstacle` finds none. After `limit`, the last obstacle is the error.
+    async fn wait(
+        &mut self,
+        node: Option<RollNode>,
+        depth: SurveyDepth,
+        limit: Duration,
+        mut obstacle: impl AsyncFnMut(&mut Self, &ClusterSurvey) -> Option<String>,
+    ) -> Result<ClusterSurvey, CliError> {
+        let world = &self.context.world;
+        let (began, mut report_at) = (world.instant(), REPORT_MIN);
+        loop {
+            let problem = match self.surveyor.survey(depth).await {
+                Ok(survey) => match obstacle(self, &survey).await {
+                    Some(reason) => CliError::failed(reason),
+                    None => return Ok(survey),
+                },
+                // During a step, a node that is just starting may refuse the login.
+                Err(error) if error.denial == Some(Denial::Permission) || error.denial.is_some() && node.is_none() => {
+                    return Err(error);
+                }
+                Err(error) => error,
+            };
+            let waited = world.instant().saturating_since(began);
+            if waited >= limit {
+                return Err(CliError::new(problem.exit, format!("after {}, {problem}", span(limit))));
+            }
+            if waited >= report_at && !self.nodes.is_empty() {
+                report_at = waited + (waited / 2).clamp(REPORT_MIN, REPORT_MAX);
+                self.report("waiting", node, &format!("waiting for {}: {problem}", span(waited)))?;
+            }
+            world.sleep((waited / 16).clamp(POLL_MIN, POLL_MAX)).await;
+        }
+    }
+
+    fn report(&self, event: &'static str, node: Option<RollNode>, message: &str) -> Result<(), CliError> {
+        let (total, time_left) = (self.nodes.len(), self.time_left());
+        let event = RollEvent {
+            event,
+            node: node.map(|node| node.id),
+            role: node.map(|node| node.role),
+            message,
+            done: total - self.left.len(),
+            total,
+            seconds_left: time_left.map(|left| left.as_secs()),
+        };
+        output::print_verdict(self.context.global.output, &event, |event| {
+            let left = time_left.filter(|left| !left.is_zero()).map(|left| format!(", about {} left", span(left)));
+            Page::of(format!("[{}/{total}] {message}{}", event.done, left.unwrap_or_default()))
+        })
+    }
+
+    /// Each node is expected to take the mean time of the finished nodes of its role, or else of all.
+    fn time_left(&self) -> Option<Duration> {
+        let mean_ms = |role: Option<RollRole>| {
+            let steps = self.journal.steps().filter(|step| role.is_none_or(|role| step.role == role));
+            let durations = steps.filter_map(|step| step.duration_ms);
+            durations.clone().fold(0, u64::saturating_add).checked_div(durations.count() as u64)
+        };
+        let steps = self.left.iter().map(|node| mean_ms(Some(node.role)).or_else(|| mean_ms(None)));
+        let pauses = self.args.pause.unwrap_or_default() * self.left.len().saturating_sub(1) as u32;
+        let steps_ms = steps.collect::<Option<Vec<u64>>>()?.into_iter().fold(0, u64::saturating_add);
+        Some(Duration::from_secs(steps_ms.div_ceil(1000)) + pauses)
+    }
+
+    fn way_forward(&self) -> String {
+        let Some(next) = self.left.first() else { return "No node was restarted".to_owned() };
+        let (total, flag) = (self.nodes.len(), if self.args.start_over { " without --start-over" } else { "" });
+        format!(
+            "The roll stops with {} of {total} nodes done; the same command{flag} resumes at {next}",
+            total - self.left.len()
+        )
+    }
+}

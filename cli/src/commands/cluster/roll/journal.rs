@@ -1,0 +1,141 @@
+//! The progress of a roll in a file, from which the next run resumes.
+//!
+//! Each cluster has one file, named by its id. A step is written before its command starts, so no way of ending the process loses
+//! it. A lock beside the file keeps a second roll of the same user away.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use odradek_common::fs::RealFs;
+use serde::{Deserialize, Serialize};
+
+use crate::args::cluster::{RollArgs, RollRole};
+use crate::error::CliError;
+use crate::input::read_text;
+use crate::output::{counted, quote};
+use crate::secrets::StagedFile;
+
+const FORMAT_VERSION: u32 = 1;
+const FILE_BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Serialize, Deserialize, Default)]
+struct RollProgress {
+    version: u32,
+    command: String,
+    /// By node id.
+    steps: BTreeMap<i32, RollStep>,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct RollStep {
+    pub role: RollRole,
+    pub stage: StepStage,
+    /// The broker's process: the old one until the step is done, then the new one.
+    pub incarnation: Option<String>,
+    /// The duration of a step that is done, if one run has seen all of it.
+    pub duration_ms: Option<u64>,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum StepStage {
+    /// The command may have run.
+    Begun,
+    /// The command has succeeded, and the old process has ended.
+    Stopped,
+    Done,
+}
+
+pub struct RollJournal {
+    path: PathBuf,
+    progress: RollProgress,
+    /// `None` in a dry run, which writes nothing.
+    _lock: Option<File>,
+}
+
+impl RollJournal {
+    pub fn open(args: &RollArgs, cluster_id: &str) -> Result<Self, CliError> {
+        let dir = args.state_dir.clone().or_else(default_dir);
+        let dir =
+            dir.ok_or_else(|| CliError::usage("HOME is not set; name a directory for the progress with --state-dir"))?;
+        let name = cluster_id.replace(|letter: char| !letter.is_ascii_alphanumeric() && letter != '-', "_");
+        let path = dir.join(format!("roll-{name}.json"));
+        let lock = (!args.dry_run).then(|| lock(&dir, &path.with_extension("lock"))).transpose()?;
+        let mut progress = if args.start_over || !path.exists() { RollProgress::default() } else { read(&path)? };
+        if let Some(command) = &args.command {
+            let done = progress.steps.values().filter(|step| step.stage != StepStage::Begun).count();
+            if done > 0 && *command != progress.command && !args.resume {
+                return Err(CliError::failed(format!(
+                    "an unfinished roll has restarted {} with another command, {}; add --resume to leave them out, or \
+                     --start-over to restart them again",
+                    counted(done, "node"),
+                    quote(&progress.command)
+                )));
+            }
+            progress.command.clone_from(command);
+        }
+        progress.version = FORMAT_VERSION;
+        Ok(Self { path, progress, _lock: lock })
+    }
+
+    pub fn step(&self, id: i32) -> Option<&RollStep> {
+        self.progress.steps.get(&id)
+    }
+
+    pub fn steps(&self) -> impl Iterator<Item = &RollStep> + Clone {
+        self.progress.steps.values()
+    }
+
+    pub fn record(&mut self, id: i32, step: RollStep) -> Result<(), CliError> {
+        self.progress.steps.insert(id, step);
+        self.save()
+    }
+
+    /// Forgets the nodes of a complete roll. Those of a wider roll stay.
+    pub fn finish(&mut self, ids: &[i32]) -> Result<(), CliError> {
+        self.progress.steps.retain(|id, _| !ids.contains(id));
+        if !self.progress.steps.is_empty() {
+            return self.save();
+        }
+        match fs::remove_file(&self.path) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(unusable(&self.path, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    fn save(&self) -> Result<(), CliError> {
+        let text = serde_json::to_string_pretty(&self.progress).map_err(|error| CliError::failed(error.to_string()))?;
+        StagedFile::write(&self.path, &text)?.publish()
+    }
+}
+
+fn default_dir() -> Option<PathBuf> {
+    let path = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    Some(path("XDG_STATE_HOME").or_else(|| Some(path("HOME")?.join(".local/state")))?.join("odradek"))
+}
+
+fn lock(dir: &Path, path: &Path) -> Result<File, CliError> {
+    let file = fs::create_dir_all(dir).and_then(|()| File::create(path)).map_err(|error| unusable(dir, &error))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => {
+            Err(CliError::failed("another roll of this cluster is running; wait for its end"))
+        }
+        Err(TryLockError::Error(error)) => Err(unusable(path, &error)),
+    }
+}
+
+fn read(path: &Path) -> Result<RollProgress, CliError> {
+    let problem = match serde_json::from_str::<RollProgress>(&read_text(&RealFs, path, FILE_BYTES_MAX)?) {
+        Ok(progress) if progress.version == FORMAT_VERSION => return Ok(progress),
+        Ok(progress) => format!("has version {}", progress.version),
+        Err(error) => format!("is damaged ({error})"),
+    };
+    Err(CliError::failed(format!("the progress in {} {problem}; --start-over begins a new roll", path.display())))
+}
+
+fn unusable(path: &Path, error: &io::Error) -> CliError {
+    CliError::failed(format!("{}: {error}; name another directory for the progress with --state-dir", path.display()))
+}

@@ -1,0 +1,221 @@
+//! Judges a survey, without I/O: the harm of stopping a node, its repair, and whether a node has caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_proto::admin::Reassignment;
+use serde::Serialize;
+
+use super::survey::{ClusterSurvey, RollNode, SurveyedPartition};
+use crate::args::cluster::RollRole;
+use crate::output::{counted, some_of};
+
+/// A partition that the stop of a broker would harm.
+#[derive(Serialize, Debug, PartialEq)]
+pub struct PartitionRisk {
+    pub topic: String,
+    pub partition: i32,
+    pub broker: i32,
+    /// The in-sync replicas that would remain. 0: the partition would be offline.
+    pub in_sync_left: usize,
+    pub min_isr: usize,
+    pub cause: RiskCause,
+    /// The replicas that are out of sync.
+    pub waits_for: Vec<i32>,
+}
+
+#[derive(Serialize, Clone, Copy, Debug, PartialEq)]
+#[serde(rename_all = "snake_case")]
+pub enum RiskCause {
+    /// Even a complete ISR cannot spare a replica.
+    TooFewReplicas,
+    /// Enough replicas on serving brokers are catching up.
+    ReplicasBehind,
+    /// The replicas that could fill the ISR are on brokers that do not serve.
+    BrokersDown,
+}
+
+impl PartitionRisk {
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
+}
+
+pub fn partition_risks(survey: &ClusterSurvey, broker: i32) -> Vec<PartitionRisk> {
+    let at_risk = |partition: &SurveyedPartition| {
+        // A reassignment may complete during the restart, so the replicas that it removes do not count.
+        let staying: Vec<i32> =
+            partition.replicas.iter().copied().filter(|id| !partition.removing.contains(id)).collect();
+        // Leaders limit the minimum to the number of replicas.
+        let min_isr = partition.min_isr.min(staying.len()).max(1);
+        let (in_sync, waits_for): (Vec<i32>, Vec<i32>) = staying
+            .iter()
+            .filter(|id| **id != broker)
+            .partition(|id| partition.isr.contains(id) && survey.is_serving(**id));
+        let catching_up = waits_for.iter().filter(|id| survey.is_serving(**id)).count();
+        let cause = match in_sync.len() {
+            left if left >= min_isr => return None,
+            left if left + waits_for.len() < min_isr => RiskCause::TooFewReplicas,
+            left if left + catching_up < min_isr => RiskCause::BrokersDown,
+            _ => RiskCause::ReplicasBehind,
+        };
+        let (topic, partition) = (partition.topic.clone(), partition.index);
+        Some(PartitionRisk { topic, partition, broker, in_sync_left: in_sync.len(), min_isr, cause, waits_for })
+    };
+    // The stop of a replica outside the ISR changes nothing for clients.
+    let held = survey.partitions.iter().filter(|one| one.leader >= 0 && one.isr.contains(&broker));
+    held.filter_map(at_risk).collect()
+}
+
+/// The moves that let these partitions spare a replica. A partition for which the brokers do not suffice is left out.
+pub fn further_replicas(survey: &ClusterSurvey, risks: &[PartitionRisk]) -> Vec<Reassignment> {
+    let short = risks.iter().filter(|risk| risk.cause == RiskCause::TooFewReplicas);
+    let short: BTreeSet<_> = short.map(|risk| (&risk.topic, risk.partition)).collect();
+    let usable = survey.brokers.values().filter(|one| survey.is_serving(one.broker_id) && !one.decommissioning);
+    let mut loads: BTreeMap<i32, i32> = usable.map(|one| (one.broker_id, one.replicas)).collect();
+    let rack = |id: &i32| survey.brokers.get(id).and_then(|broker| broker.rack.as_ref());
+    let mut moves = Vec::new();
+    for partition in survey.partitions.iter().filter(|one| short.contains(&(&one.topic, one.index))) {
+        let mut replicas = partition.replicas.clone();
+        let free = loads.keys().filter(|id| !replicas.contains(id)).count();
+        // A move of the operator's is never replaced.
+        if replicas.len() + free <= partition.min_isr || !partition.adding.is_empty() || !partition.removing.is_empty()
+        {
+            continue;
+        }
+        while replicas.len() <= partition.min_isr {
+            let shares_rack = |id: &i32| rack(id).is_some() && replicas.iter().any(|other| rack(other) == rack(id));
+            let candidates = loads.iter_mut().filter(|(id, _)| !replicas.contains(id));
+            let Some((id, load)) = candidates.min_by_key(|(id, load)| (shares_rack(id), **load)) else { break };
+            *load += 1;
+            replicas.push(*id);
+        }
+        moves.push(Reassignment {
+            topic: partition.topic.clone(),
+            partition: Some(partition.index),
+            replicas,
+            cancel: false,
+        });
+    }
+    moves
+}
+
+/// The harm of a controller's stop to the quorum.
+#[derive(Debug, PartialEq)]
+pub enum QuorumRisk {
+    /// No majority remains of one or two voters.
+    TooFewVoters(usize),
+    /// A majority remains only once these voters have caught up.
+    Lacks(Vec<i32>),
+}
+
+pub fn quorum_risk(survey: &ClusterSurvey, id: i32) -> Option<QuorumRisk> {
+    survey.controllers.get(&id).filter(|own| own.is_voter && own.responds)?;
+    let others = survey.controllers.iter().filter(|(other, one)| one.is_voter && **other != id);
+    let voters = others.clone().count() + 1;
+    let lacking: Vec<i32> = others.filter(|(_, one)| !one.is_current).map(|(id, _)| *id).collect();
+    match voters {
+        ..=2 if lacking.is_empty() => Some(QuorumRisk::TooFewVoters(voters)),
+        _ => ((voters - 1 - lacking.len()) * 2 <= voters).then_some(QuorumRisk::Lacks(lacking)),
+    }
+}
+
+/// The reason why the cluster cannot react to the stop of a broker.
+pub fn unsettled(survey: &ClusterSurvey) -> Option<String> {
+    let voters = || survey.controllers.values().filter(|one| one.is_voter);
+    if survey.active.is_none() || voters().filter(|one| one.is_current).count() * 2 <= voters().count() {
+        return Some("no controller is active".to_owned());
+    }
+    // A new active controller lists even a dead broker as serving until its session ends.
+    let silent = survey.brokers.keys().find(|id| survey.is_serving(**id) && !survey.heard.contains(id))?;
+    Some(format!("broker {silent} has not reached the active controller"))
+}
+
+/// The reason why a restarted node has not caught up yet.
+pub fn arrears(survey: &ClusterSurvey, node: RollNode) -> Option<String> {
+    match survey.controllers.get(&node.id) {
+        Some(own) if !own.responds => return Some(format!("{node} does not respond at {}", own.address)),
+        Some(own) if !own.is_current && survey.active.is_some() => return Some(format!("{node} lacks metadata")),
+        _ => {}
+    }
+    if let Some(reason) = unsettled(survey) {
+        return Some(reason);
+    }
+    if !node.role.has(RollRole::Broker) {
+        return None;
+    }
+    if !survey.is_serving(node.id) {
+        return Some(format!("{node} does not serve"));
+    }
+    // A partition without a leader waits for another broker, and a new replica for its reassignment.
+    let held = survey.partitions.iter().filter(|one| one.replicas.contains(&node.id) && !one.adding.contains(&node.id));
+    let behind = held.filter(|one| if one.leader < 0 { one.replicas.len() == 1 } else { !one.isr.contains(&node.id) });
+    let behind: Vec<String> = behind.map(SurveyedPartition::name).collect();
+    (!behind.is_empty())
+        .then(|| format!("{node} is out of sync in {} ({})", counted(behind.len(), "partition"), some_of(&behind)))
+}
+
+/// The partitions that prefer this broker as their leader, and have another one.
+pub fn displaced(survey: &ClusterSurvey, broker: i32) -> impl Iterator<Item = &SurveyedPartition> {
+    let preferring = survey.partitions.iter().filter(move |one| one.replicas.first() == Some(&broker));
+    preferring.filter(move |one| one.leader != broker && one.isr.contains(&broker))
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_proto::admin::BrokerDescription;
+
+    use super::super::survey::SurveyedController;
+    use super::*;
+
+    /// Brokers 1 to 3 serve, and broker 4 is fenced.
+    fn survey(replicas: &[i32], isr: &[i32], removing: &[i32], min_isr: usize) -> ClusterSurvey {
+        let broker = |id| (id, BrokerDescription { broker_id: id, fenced: id == 4, ..Default::default() });
+        let (replicas, isr, removing) = (replicas.to_vec(), isr.to_vec(), removing.to_vec());
+        let partition = SurveyedPartition { leader: isr[0], replicas, isr, removing, min_isr, ..Default::default() };
+        ClusterSurvey { brokers: (1..=4).map(broker).collect(), partitions: vec![partition], ..Default::default() }
+    }
+
+    #[test]
+    fn a_risk_has_the_cause_that_decides_its_repair() {
+        use RiskCause::*;
+        for (survey, expected) in [
+            (survey(&[1, 2, 3], &[1, 2, 3], &[], 2), None),
+            (survey(&[1, 2, 3], &[2, 3], &[], 2), None),
+            (survey(&[1, 2, 3], &[1, 2], &[], 2), Some((ReplicasBehind, 1))),
+            (survey(&[1, 2, 4], &[1, 2], &[], 2), Some((BrokersDown, 1))),
+            (survey(&[1, 2], &[1, 2], &[], 2), Some((TooFewReplicas, 1))),
+            (survey(&[1], &[1], &[], 2), Some((TooFewReplicas, 0))),
+            (survey(&[2, 1], &[1], &[1], 1), Some((ReplicasBehind, 0))),
+        ] {
+            assert_eq!(partition_risks(&survey, 1).first().map(|risk| (risk.cause, risk.in_sync_left)), expected);
+        }
+    }
+
+    #[test]
+    fn replicas_are_added_only_where_they_suffice() {
+        for (min_isr, expected) in [(1, Some(vec![1, 2])), (2, Some(vec![1, 2, 3])), (3, None)] {
+            let survey = survey(&[1], &[1], &[], min_isr);
+            assert_eq!(further_replicas(&survey, &partition_risks(&survey, 1)).pop().map(|one| one.replicas), expected);
+        }
+    }
+
+    #[test]
+    fn a_controller_stops_only_beside_a_majority() {
+        for (current, expected) in [
+            (&[true][..], Some(QuorumRisk::TooFewVoters(1))),
+            (&[true, true], Some(QuorumRisk::TooFewVoters(2))),
+            (&[true, true, true], None),
+            (&[false, true, true], None),
+            (&[true, true, false], Some(QuorumRisk::Lacks(vec![2]))),
+            (&[true, true, true, false], Some(QuorumRisk::Lacks(vec![3]))),
+            (&[true, true, true, true, false], None),
+        ] {
+            let controller = |is_current: &bool| {
+                let address = "localhost:1".parse().expect("an address");
+                SurveyedController { address, is_voter: true, responds: true, is_current: *is_current }
+            };
+            let controllers = (0..).zip(current.iter().map(controller)).collect();
+            assert_eq!(quorum_risk(&ClusterSurvey { controllers, ..Default::default() }, 0), expected, "{current:?}");
+        }
+    }
+}

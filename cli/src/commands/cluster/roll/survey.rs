@@ -1,0 +1,344 @@
+//! Reads the state of all nodes and partitions for a roll.
+//!
+//! Only the calls of release 0.1.0 are used, because a roll is the way to upgrade from it. A node that has just started may serve old
+//! metadata. Registrations therefore come from the active controller, and a broker's partitions count only if that controller agrees.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_node::{World, grpc};
+use odradek_proto::admin::{
+    BrokerDescription, ConfigResourceType, ListBrokersRequest, ListReassignmentsRequest, ListTopicsRequest,
+    QuorumStatusRequest, QuorumStatusResponse, TopicListing,
+};
+use odradek_proto::call::AdminCall;
+use odradek_wire::MetadataResponse;
+use tonic::transport::Channel;
+
+use crate::admin::{self, Admin};
+use crate::args::cluster::RollRole;
+use crate::cluster::facts::MIN_ISR;
+use crate::cluster::{BrokerClient, configs};
+use crate::commands::Context;
+use crate::error::CliError;
+
+/// The longest wait for the status of one controller.
+const STATUS_MAX: Duration = Duration::from_secs(3);
+
+/// The cluster at one moment.
+#[derive(Default)]
+pub struct ClusterSurvey {
+    /// `None` without an active controller. Nothing but `controllers` is known then.
+    pub active: Option<i32>,
+    pub controllers: BTreeMap<i32, SurveyedController>,
+    pub brokers: BTreeMap<i32, BrokerDescription>,
+    /// The brokers that the active controller has heard.
+    pub heard: BTreeSet<i32>,
+    /// Empty unless they were requested.
+    pub partitions: Vec<SurveyedPartition>,
+}
+
+pub struct SurveyedController {
+    pub address: HostPort,
+    pub is_voter: bool,
+    pub responds: bool,
+    /// Follows the active controller, and holds all committed metadata.
+    pub is_current: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct SurveyedPartition {
+    pub topic: String,
+    pub index: i32,
+    /// -1 without a leader.
+    pub leader: i32,
+    pub replicas: Vec<i32>,
+    pub isr: Vec<i32>,
+    pub adding: Vec<i32>,
+    pub removing: Vec<i32>,
+    /// The topic's `min.insync.replicas`. 0 unless it was requested.
+    pub min_isr: usize,
+}
+
+impl SurveyedPartition {
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.index)
+    }
+}
+
+/// A process that the roll can restart.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RollNode {
+    pub id: i32,
+    pub role: RollRole,
+}
+
+impl std::fmt::Display for RollNode {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", if self.role == RollRole::Combined { "node" } else { self.role.name() }, self.id)
+    }
+}
+
+impl ClusterSurvey {
+    pub fn nodes(&self) -> Vec<RollNode> {
+        let ids: BTreeSet<i32> = self.controllers.keys().chain(self.brokers.keys()).copied().collect();
+        let role = |id| match (self.controllers.contains_key(&id), self.brokers.contains_key(&id)) {
+            (true, true) => RollRole::Combined,
+            (true, false) => RollRole::Controller,
+            (false, _) => RollRole::Broker,
+        };
+        ids.into_iter().map(|id| RollNode { id, role: role(id) }).collect()
+    }
+
+    pub fn is_serving(&self, broker: i32) -> bool {
+        self.brokers.get(&broker).is_some_and(|broker| !broker.fenced && !broker.in_controlled_shutdown)
+    }
+
+    pub fn is_up(&self, node: RollNode) -> bool {
+        self.controllers.get(&node.id).is_some_and(|controller| controller.responds) || self.is_serving(node.id)
+    }
+
+    /// Identifies a broker's process. A controller has no such id.
+    pub fn incarnation(&self, id: i32) -> Option<String> {
+        self.brokers.get(&id).map(|broker| broker.incarnation_id.clone())
+    }
+
+    /// The first listener of a broker, or the port of a controller.
+    pub fn address(&self, id: i32) -> Option<HostPort> {
+        let of_broker = || self.brokers.get(&id)?.endpoints.first()?.split_once("://")?.1.parse().ok();
+        of_broker().or_else(|| Some(self.controllers.get(&id)?.address.clone()))
+    }
+}
+
+/// The extent of a survey. Each includes the one before it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SurveyDepth {
+    Nodes,
+    Partitions,
+    MinimumIsrs,
+}
+
+pub struct ClusterSurveyor {
+    world: World,
+    timeout: Duration,
+    pub admin: Admin,
+    pub cluster_id: String,
+    /// The members of the quorum, with their addresses and whether they vote.
+    members: BTreeMap<i32, (HostPort, bool)>,
+    channels: BTreeMap<HostPort, Channel>,
+    /// The user's addresses of brokers and all that were found since, so that one responds during any restart.
+    broker_addresses: Vec<HostPort>,
+    brokers: Option<BrokerClient>,
+}
+
+impl ClusterSurveyor {
+    pub async fn new(context: &Context) -> Result<Self, CliError> {
+        let mut admin = context.controllers("cluster roll").await?;
+        let status = admin.call("quorum", QuorumStatusRequest { local: false }).await?;
+        let members = members(&status);
+        // The user may have named only the controller that is about to stop.
+        let addresses = members.values().map(|(address, _)| address.clone()).collect();
+        let mut admin = Admin::new(&context.world, addresses, context.global.timeout);
+        admin.cluster_id = Some(status.cluster_id.clone());
+        Ok(Self {
+            world: context.world.clone(),
+            timeout: context.global.timeout,
+            admin,
+            cluster_id: status.cluster_id,
+            members,
+            channels: BTreeMap::new(),
+            broker_addresses: context.bootstrap().unwrap_or_default(),
+            brokers: None,
+        })
+    }
+
+    /// An error without a denial may pass.
+    pub async fn survey(&mut self, depth: SurveyDepth) -> Result<ClusterSurvey, CliError> {
+        let mut survey = self.quorum().await?;
+        let Some(active) = survey.active.and_then(|id| self.members.get(&id)).map(|member| member.0.clone()) else {
+            return Ok(survey);
+        };
+        let brokers = self.ask(&active, ListBrokersRequest::default(), self.timeout).await?.brokers;
+        survey.brokers = brokers.into_iter().map(|broker| (broker.broker_id, broker)).collect();
+        if depth >= SurveyDepth::Partitions && survey.brokers.keys().any(|id| survey.is_serving(*id)) {
+            let mut brokers = self.brokers.take().unwrap_or_else(|| self.broker_client(&survey));
+            survey.partitions = self.partitions(&active, &mut brokers).await?;
+            if depth >= SurveyDepth::MinimumIsrs {
+                add_minimum_isrs(&mut brokers, &mut survey.partitions).await?;
+            }
+            self.brokers = Some(brokers);
+        }
+        Ok(survey)
+    }
+
+    /// Asks each controller itself. The active one knows only what a follower had before it stopped.
+    async fn quorum(&mut self) -> Result<ClusterSurvey, CliError> {
+        let mut statuses = self.statuses().await?;
+        let leaders = statuses.iter().filter(|(id, status)| status.leader_id == **id);
+        let newest = statuses.values().map(|status| status.leader_epoch).max();
+        let leader = leaders.map(|(_, status)| status.clone()).find(|status| Some(status.leader_epoch) == newest);
+        let is_current = |id: i32, own: &QuorumStatusResponse| {
+            let end = own.controllers.iter().find(|one| one.controller_id == id).map_or(-1, |one| one.log_end_offset);
+            leader.as_ref().is_some_and(|leader| {
+                (own.leader_id, own.leader_epoch) == (leader.leader_id, leader.leader_epoch)
+                    && end >= leader.high_watermark
+            })
+        };
+        if let Some(leader) = &leader {
+            self.members = members(leader);
+            // A follower may have answered just before an entry that the leader's answer includes.
+            if statuses.iter().any(|(id, status)| !is_current(*id, status)) {
+                statuses = self.statuses().await?;
+            }
+        }
+        let controllers = self.members.iter().map(|(id, (address, is_voter))| {
+            let status = statuses.get(id);
+            let is_current = status.is_some_and(|status| is_current(*id, status));
+            (
+                *id,
+                SurveyedController {
+                    address: address.clone(),
+                    is_voter: *is_voter,
+                    responds: status.is_some(),
+                    is_current,
+                },
+            )
+        });
+        let observers = leader.iter().flat_map(|leader| &leader.observers);
+        Ok(ClusterSurvey {
+            active: leader.as_ref().map(|leader| leader.leader_id),
+            controllers: controllers.collect(),
+            heard: observers.filter(|one| one.metadata_offset >= 0).map(|one| one.broker_id).collect(),
+            ..Default::default()
+        })
+    }
+
+    async fn statuses(&mut self) -> Result<BTreeMap<i32, QuorumStatusResponse>, CliError> {
+        for (address, _) in self.members.values() {
+            let connect = || grpc::channel(&self.world, &address.host, address.port);
+            self.channels.entry(address.clone()).or_insert_with(connect);
+        }
+        let this = &*self;
+        let asked = this.members.iter().map(|(id, (address, _))| async move {
+            (*id, this.ask(address, QuorumStatusRequest { local: true }, STATUS_MAX).await)
+        });
+        let (mut statuses, mut refusal) = (BTreeMap::new(), None);
+        for (id, answer) in join_all(asked).await {
+            match answer {
+                Ok(status) if status.cluster_id == self.cluster_id => drop(statuses.insert(id, status)),
+                Err(error) if error.denial.is_some() => refusal = Some(error),
+                _ => {}
+            }
+        }
+        // A controller that has just started may not know the user yet.
+        refusal.filter(|_| statuses.is_empty()).map_or(Ok(statuses), Err)
+    }
+
+    /// Makes one attempt at one controller.
+    async fn ask<R: AdminCall>(&self, at: &HostPort, request: R, limit: Duration) -> Result<R::Response, CliError> {
+        let channel = self.channels.get(at).cloned().unwrap_or_else(|| grpc::channel(&self.world, &at.host, at.port));
+        let answer = self.world.timeout(limit, self.admin.attempt(channel, &request, limit)).await;
+        let answer = answer.map_err(|elapsed| CliError::unreachable(format!("{at}: {elapsed}")))?;
+        answer.map_err(|status| {
+            admin::refused_connection(at, &status).unwrap_or_else(|| admin::error_of("cluster", &status))
+        })
+    }
+
+    /// Each new client begins with another broker, in case the last one was behind.
+    fn broker_client(&mut self, survey: &ClusterSurvey) -> BrokerClient {
+        if self.broker_addresses.is_empty() {
+            let endpoints = survey.brokers.values().flat_map(|broker| &broker.endpoints);
+            self.broker_addresses = endpoints.filter_map(|one| one.split_once("://")?.1.parse().ok()).collect();
+        }
+        let count = self.broker_addresses.len();
+        self.broker_addresses.rotate_left(count.min(1));
+        BrokerClient::new(&self.world, self.broker_addresses.clone(), self.timeout)
+    }
+
+    async fn partitions(
+        &mut self,
+        active: &HostPort,
+        brokers: &mut BrokerClient,
+    ) -> Result<Vec<SurveyedPartition>, CliError> {
+        let metadata = brokers.metadata(None).await?;
+        if metadata.cluster_id.as_deref() != Some(&self.cluster_id) {
+            return Err(CliError::failed("a broker's address leads to another cluster"));
+        }
+        for broker in &metadata.brokers {
+            let address = HostPort { host: broker.host.to_string(), port: broker.port as u16 };
+            if !self.broker_addresses.contains(&address) {
+                self.broker_addresses.push(address);
+            }
+        }
+        let request = ListTopicsRequest { include_internal: true, ..Default::default() };
+        if let Some(topic) = disputed_topic(&metadata, &self.ask(active, request, self.timeout).await?.topics) {
+            return Err(CliError::failed(format!("a broker and the active controller disagree on topic {topic}")));
+        }
+        let moves = self.ask(active, ListReassignmentsRequest::default(), self.timeout).await?.reassignments;
+        let mut moves: BTreeMap<_, _> =
+            moves.into_iter().map(|one| ((one.topic, one.partition), (one.adding, one.removing))).collect();
+        let mut partitions = Vec::new();
+        for topic in metadata.topics {
+            let name = topic.name.map(String::from).unwrap_or_default();
+            partitions.extend(topic.partitions.into_iter().map(|one| {
+                let (adding, removing) = moves.remove(&(name.clone(), one.partition_index)).unwrap_or_default();
+                SurveyedPartition {
+                    topic: name.clone(),
+                    index: one.partition_index,
+                    leader: one.leader_id,
+                    replicas: one.replica_nodes,
+                    isr: one.isr_nodes,
+                    adding,
+                    removing,
+                    min_isr: 0,
+                }
+            }));
+        }
+        partitions.sort_by(|a, b| (&a.topic, a.index).cmp(&(&b.topic, b.index)));
+        Ok(partitions)
+    }
+}
+
+fn members(status: &QuorumStatusResponse) -> BTreeMap<i32, (HostPort, bool)> {
+    let members = status.controllers.iter();
+    members
+        .map(|one| (one.controller_id, (HostPort { host: one.host.clone(), port: one.port as u16 }, one.voter)))
+        .collect()
+}
+
+/// A topic whose health differs between a broker's metadata and the controller's list.
+fn disputed_topic<'a>(metadata: &MetadataResponse, listed: &'a [TopicListing]) -> Option<&'a str> {
+    let health = metadata.topics.iter().map(|topic| {
+        let short = topic.partitions.iter().filter(|one| one.isr_nodes.len() < one.replica_nodes.len());
+        (topic.name.as_deref().unwrap_or_default(), (topic.partitions.len() as i32, short.count() as i32))
+    });
+    let health: BTreeMap<_, _> = health.collect();
+    let differs = |topic: &&TopicListing| health.get(&*topic.name) != Some(&(topic.partitions, topic.under_replicated));
+    listed.iter().find(differs).map(|topic| topic.name.as_str())
+}
+
+async fn add_minimum_isrs(brokers: &mut BrokerClient, partitions: &mut [SurveyedPartition]) -> Result<(), CliError> {
+    // Lists omit the topics that the caller may not describe. Only the right to all topics covers a random name.
+    let unknown = brokers.world.random_uuid().to_string();
+    let hidden = ErrorCode::TopicAuthorizationFailed;
+    if brokers.metadata(Some(&[&unknown])).await?.topics.iter().any(|topic| topic.error_code == hidden.code()) {
+        return Err(CliError::failed(format!("the preflight must see all topics ({})", hidden.name())));
+    }
+    let mut topics: Vec<_> = partitions.iter().map(|one| (ConfigResourceType::Topic, one.topic.clone())).collect();
+    topics.dedup();
+    let mut minimums = BTreeMap::new();
+    for result in configs::describe(brokers, &topics, &[MIN_ISR]).await? {
+        let Some(minimum) = result.configs.first().and_then(|config| config.value.as_deref()?.parse().ok()) else {
+            let error = ErrorCode::from_code(result.error_code).name();
+            return Err(CliError::failed(format!("{MIN_ISR} of {} is unknown ({error})", result.resource_name)));
+        };
+        minimums.insert(String::from(result.resource_name), minimum);
+    }
+    for partition in partitions {
+        partition.min_isr = minimums.get(&partition.topic).copied().unwrap_or(usize::MAX);
+    }
+    Ok(())
+}
