@@ -1,1 +1,261 @@
 //! Deleted topics that return.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::program;
+use odradek_tests::disk::SmallDisk;
+use odradek_tests::process::run;
+use odradek_tests::wire::Batch;
+use odradek_tests::{Cluster, Spec, wait_for};
+use rdkafka::producer::Producer;
+use serde_json::{Value, json};
+
+use crate::disks::restart_on;
+use crate::reassignment::ok;
+use crate::transactions::{LIMIT, producer, read, send};
+use crate::values;
+
+fn read_values(cluster: &Cluster, topic: &str, partition: i32, from: i64) -> anyhow::Result<Vec<Vec<u8>>> {
+    Ok(cluster.client().read_all(topic, partition, from)?.into_iter().map(|record| record.value).collect())
+}
+
+/// The names of the kept logs in a directory, without their ids.
+fn kept_in(dir: &Path) -> anyhow::Result<Vec<String>> {
+    let names = fs::read_dir(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+    let names = names.collect::<anyhow::Result<Vec<_>>>()?;
+    let mut kept = Vec::from_iter(
+        names.iter().filter_map(|name| Some(name.strip_suffix("-kept")?.rsplit_once('.')?.0.to_owned())),
+    );
+    kept.sort();
+    Ok(kept)
+}
+
+fn wait_kept(cluster: &Cluster, broker: i32, expected: &[&str]) -> anyhow::Result<()> {
+    let dir = cluster.broker(broker).data();
+    wait_for(&format!("broker {broker} keeps {expected:?}"), LIMIT, || Ok((kept_in(&dir)? == expected).then_some(())))
+}
+
+/// The listed deleted topics, each as its name and its lost partitions.
+fn listed(cluster: &Cluster) -> anyhow::Result<Value> {
+    let report = ok(cluster, "topic list --deleted")?;
+    let topics = report["topics"].as_array().context("topics")?.iter();
+    Ok(topics.map(|topic| json!([topic["topic"], topic["lost_partitions"]])).collect())
+}
+
+fn refused(cluster: &Cluster, line: &str, code: i32, words: &str) -> anyhow::Result<()> {
+    let mut command = program("odradek");
+    command.args(["--bootstrap", cluster.bootstrap()]).args(line.split(' '));
+    let done = run(command, LIMIT)?;
+    ensure!(
+        done.status.code() == Some(code) && done.output.contains(words),
+        "{line}: {}: {}",
+        done.status,
+        done.output
+    );
+    Ok(())
+}
+
+#[test]
+fn a_topic_returns_whole_although_brokers_and_controllers_were_down() {
+    let spec = Spec::new(1, 3).set("min.insync.replicas", 2).set("offsets.topic.num.partitions", 1);
+    spec.run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("t", &[&[1, 2, 3], &[3, 2, 1]]).config("retention.ms", -1))?;
+        let written = values("first", 40, 100);
+        for partition in 0..2 {
+            client.wait_isr("t", partition, &[1, 2, 3])?;
+            client.produce("t", partition, &written)?;
+        }
+        ok(cluster, "records delete t --before 10")?;
+        ok(cluster, "group reset-offsets readers --topic t --to-offset 25 --execute")?;
+        let before = ok(cluster, "topic describe t")?;
+
+        // Broker 3 misses the deletion, and broker 2 the restoration.
+        cluster.broker(3).kill()?;
+        client.wait_isr("t", 1, &[1, 2])?;
+        ensure!(client.connection(cluster.broker(1).advertised())?.delete_topic("t")? == 0);
+        wait_kept(cluster, 2, &["t-0", "t-1"])?;
+        ensure!(ok(cluster, "topic list")?["topics"] == json!([]) && listed(cluster)? == json!([["t", []]]));
+        let offsets = ok(cluster, "group describe readers")?;
+        ensure!(!offsets.to_string().contains("\"t\""), "the offsets of a deleted topic show: {offsets}");
+        cluster.broker(3).start()?;
+        wait_kept(cluster, 3, &["t-0", "t-1"])?;
+        for node in cluster.brokers().chain(cluster.controllers()) {
+            node.stop()?;
+        }
+        cluster.start_all()?;
+        cluster.wait_served()?;
+        cluster.broker(2).stop()?;
+        ok(cluster, "topic undelete t")?;
+        cluster.broker(2).start()?;
+
+        let mut client = cluster.client();
+        for partition in 0..2 {
+            client.wait_isr("t", partition, &[1, 2, 3])?;
+            ensure!(read_values(cluster, "t", partition, 10)? == written[10..]);
+            ensure!(client.produce("t", partition, &values("more", 1, 10))? == 40);
+        }
+        let after = ok(cluster, "topic describe t")?;
+        ensure!(after["topic_id"] == before["topic_id"] && after["configs"] == before["configs"], "{after}");
+        ensure!(after["partitions"][0]["leader_epoch"].as_i64() > before["partitions"][0]["leader_epoch"].as_i64());
+        let ends = ok(cluster, "topic offsets t")?;
+        ensure!(ends["partitions"][0]["earliest"] == 10, "deleted records have returned: {ends}");
+        let offsets = ok(cluster, "group describe readers")?;
+        ensure!(offsets.to_string().contains(":25"), "the committed offsets are lost: {offsets}");
+        for broker in cluster.brokers() {
+            let log = broker.log_text();
+            ensure!(kept_in(&broker.data())?.is_empty() && !log.contains("log.stray"), "{log}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn deleted_topics_of_one_name_return_under_other_names_or_are_removed() {
+    Spec::new(1, 1).run(|cluster| {
+        let (mut client, mut ids) = (cluster.client(), Vec::new());
+        for generation in ["first", "second", "third", "fourth"] {
+            ok(cluster, "topic delete t --if-exists")?;
+            ids.push(ok(cluster, "topic create t")?["topic_id"].as_str().context("an id")?.to_owned());
+            client.produce("t", 0, &values(generation, 3, 20))?;
+        }
+        refused(cluster, "topic undelete t", 5, "--as")?;
+        refused(cluster, "topic undelete u", 4, "no deleted topic u is kept")?;
+        refused(cluster, "topic undelete t --id 7", 2, "no topic id")?;
+        refused(cluster, "topic undelete t --as a/b", 1, "Topic name is invalid")?;
+        ok(cluster, "topic undelete t --as last --dry-run")?;
+        ok(cluster, "topic undelete t --as last")?;
+        // The broker learns of this one only when it starts.
+        cluster.broker(1).stop()?;
+        ok(cluster, &format!("topic undelete t --id {} --as oldest", ids[0]))?;
+        ok(cluster, "topic delete t")?;
+        ok(cluster, "topic undelete t --as newest")?;
+        cluster.broker(1).start()?;
+        for (topic, generation) in [("oldest", "first"), ("last", "third"), ("newest", "fourth")] {
+            ensure!(read_values(cluster, topic, 0, 0)? == values(generation, 3, 20), "{topic}");
+        }
+
+        ok(cluster, "topic create t")?;
+        ok(cluster, "topic delete last --purge")?;
+        ok(cluster, "topic delete oldest")?;
+        ensure!(listed(cluster)? == json!([["oldest", []], ["t", []]]));
+        ok(cluster, "topic delete t --deleted")?;
+        ok(cluster, "topic describe t")?;
+        wait_kept(cluster, 1, &["oldest-0"])?;
+        ok(cluster, "config set brokers odradek.topic.undelete.ms=500")?;
+        wait_kept(cluster, 1, &[])?;
+        ensure!(listed(cluster)? == json!([]));
+        let changes = ok(cluster, "changes")?.to_string();
+        for summary in ["restored topic t as last (1 partition)", "removed the records of deleted topic oldest"] {
+            ensure!(changes.contains(summary), "{changes}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn a_replica_whose_files_are_gone_never_leads_as_if_it_had_them() {
+    Spec::new(1, 2).run(|cluster| {
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("t", &[&[1, 2]]))?;
+        client.wait_isr("t", 0, &[1, 2])?;
+        let written = values("kept", 20, 100);
+        client.produce("t", 0, &written)?;
+        ok(cluster, "topic delete t")?;
+        wait_kept(cluster, 1, &["t-0"])?;
+        // The controller does not know of the loss when it makes broker 1 eligible to lead.
+        cluster.broker(2).stop()?;
+        cluster.broker(1).stop()?;
+        for entry in fs::read_dir(cluster.broker(1).data())? {
+            let path = entry?.path();
+            if path.to_string_lossy().ends_with("-kept") {
+                fs::remove_dir_all(path)?;
+            }
+        }
+        ok(cluster, "topic undelete t")?;
+        cluster.broker(1).start()?;
+        let controller = cluster.active_controller()?;
+        wait_for("the loss is reported", LIMIT, || {
+            Ok(controller.log_text().contains("replica.records_lost").then_some(()))
+        })?;
+        cluster.broker(2).start()?;
+        cluster.client().wait_isr("t", 0, &[1, 2])?;
+        ensure!(read_values(cluster, "t", 0, 0)? == written);
+        Ok(())
+    });
+}
+
+#[test]
+fn the_oldest_deleted_topic_gives_way_before_a_producer_is_refused() {
+    const MIB: usize = 1 << 20;
+    Spec::new(1, 1).set("odradek.disk.free.soft.percent", 10).run(|cluster| {
+        let Some(disk) = SmallDisk::mount(cluster.scratch("small")?, 40)? else { return Ok(()) };
+        cluster.broker(1).stop()?;
+        fs::copy(cluster.broker(1).data().join("meta.properties"), disk.path().join("meta.properties"))?;
+        cluster.broker(1).start()?;
+        restart_on(cluster, 1, &[disk.path()])?;
+        let mut client = cluster.client();
+        let mut fill = |topic: &str, mebibytes: usize| {
+            client.create_topic(&NewTopic::new(topic, 1, 1))?;
+            client.produce(topic, 0, &values("first", 1, 10))?;
+            let batch = Batch::of(&values(topic, 4, MIB / 16)).encode();
+            for _ in 0..4 * mebibytes {
+                let produced = client.connection(cluster.broker(1).advertised())?.produce(topic, 0, &batch, -1)?;
+                ensure!(produced.error == 0, "a producer of {topic} is refused with {}", produced.error);
+                std::thread::sleep(Duration::from_millis(20));
+            }
+            anyhow::Ok(())
+        };
+        for (topic, mebibytes) in [("older", 20), ("newer", 4)] {
+            fill(topic, mebibytes)?;
+            ok(cluster, &format!("topic delete {topic}"))?;
+        }
+        fill("growing", 18)?;
+        ensure!(kept_in(disk.path())? == ["newer-0"]);
+        ensure!(cluster.broker(1).log_text().contains("topic.records_removed"));
+        let expected = json!([["newer", []], ["older", [0]]]);
+        wait_for("the loss is listed", LIMIT, || Ok((listed(cluster)? == expected).then_some(())))?;
+
+        refused(cluster, "topic undelete older", 1, "--force")?;
+        ok(cluster, "topic undelete older --force")?;
+        ok(cluster, "topic undelete newer")?;
+        ensure!(cluster.client().produce("older", 0, &values("again", 1, 10))? == 0);
+        ensure!(read_values(cluster, "newer", 0, 0)?.len() == 1 + 4 * 4 * 4);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_transaction_that_the_deletion_interrupted_neither_hangs_nor_shows() {
+    let spec = Spec::new(1, 1).set("transaction.state.log.num.partitions", 1);
+    spec.set("transaction.state.log.replication.factor", 1).set("transaction.state.log.min.isr", 1).run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new("t", 1, 1))?;
+        let interrupted = producer(cluster, "interrupted")?;
+        interrupted.begin_transaction()?;
+        send(&interrupted, "t", 0, "committed")?;
+        interrupted.commit_transaction(LIMIT)?;
+        interrupted.begin_transaction()?;
+        send(&interrupted, "t", 0, "aborted")?;
+        interrupted.flush(LIMIT)?;
+        cluster.client().produce("t", 0, &[b"plain".to_vec()])?;
+        ok(cluster, "topic delete t")?;
+        wait_kept(cluster, 1, &["t-0"])?;
+        drop(interrupted);
+        // The successor aborts the transaction, and the deleted partition gets no marker.
+        let successor = producer(cluster, "interrupted")?;
+        ensure!(cluster.broker(1).log_text().contains("transaction.marker_skipped"));
+
+        ok(cluster, "topic undelete t")?;
+        cluster.client().wait_isr("t", 0, &[1])?;
+        successor.begin_transaction()?;
+        send(&successor, "t", 0, "later")?;
+        successor.commit_transaction(LIMIT)?;
+        wait_for("the last commit is readable", LIMIT, || {
+            Ok((read(cluster, "t", 0, "read_committed")? == ["committed", "plain", "later"]).then_some(()))
+        })
+    });
+}

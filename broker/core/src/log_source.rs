@@ -109,7 +109,10 @@ pub fn decide(facts: &LogFacts) -> LogSource {
     if !facts.closed.is_empty() {
         return among(&facts.closed, facts.home);
     }
-    match (facts.suspicion, facts.home) {
+    // A short log that is not there any more is missing.
+    let suspicion =
+        facts.suspicion.map(|it| if matches!(it, Suspicion::Short { .. }) { Suspicion::Missing } else { it });
+    match (suspicion, facts.home) {
         // The log may be in the directory that cannot be looked into. An empty one elsewhere would take its place.
         (Some(Suspicion::Missing), HomeDir::Unknown) | (_, HomeDir::Absent(_)) if facts.has_failed_dir => {
             LogSource::Offline(OfflineReason::DirectoryOffline)

@@ -26,6 +26,9 @@ const MANY_GROUPS: i16 = 8;
 /// The first version that names topics by id.
 const TOPIC_IDS: i16 = 10;
 
+/// Stands for a name without a topic. No offset has this reserved id, so those of a deleted topic stay hidden.
+const NO_TOPIC: Uuid = Uuid(1_u128.to_be_bytes());
+
 impl Api {
     pub(super) fn offset_fetch(
         self: &Arc<Self>,
@@ -107,6 +110,7 @@ impl Api {
                     // Versions that name topics by id cannot name a deleted topic.
                     api.allows(&context, Operation::Describe, Resource::Topic(&topic.name))
                         && !is_former
+                        && !image.is_former_name(committed_in, &topic.name)
                         && (version < TOPIC_IDS || !topic.topic_id.is_zero())
                 });
                 // Offsets committed without a topic id are stored apart from the topic's others.
@@ -134,7 +138,7 @@ impl Api {
             let found = image.topic(topic.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
             topic.name = Str::from(&*found.name);
         } else {
-            topic.topic_id = image.topic_id(&topic.name).unwrap_or_default();
+            topic.topic_id = image.topic_id(&topic.name).unwrap_or(NO_TOPIC);
         }
         match self.authorize(context, ApiKey::OffsetFetch, Operation::Describe, Resource::Topic(&topic.name)) {
             true => Ok(()),

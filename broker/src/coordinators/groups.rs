@@ -11,7 +11,7 @@ use odradek_broker_core::group::{
 };
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
-use odradek_common::{ErrorCode, PartitionIndex};
+use odradek_common::{ErrorCode, PartitionIndex, TopicId};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::metrics::Metric;
@@ -133,7 +133,7 @@ impl GroupCoordinators {
         let changed = delta.topics.keys().filter_map(|id| image.topic(*id));
         let names: BTreeSet<Arc<str>> = changed.chain(&delta.removed_topics).map(|topic| topic.name.clone()).collect();
         let has_new = delta.topics.values().any(|topic| topic.created);
-        if names.is_empty() && delta.configs.is_empty() {
+        if names.is_empty() && delta.configs.is_empty() && delta.kept_topics.is_empty() {
             return;
         }
         let names = Arc::new(names);
@@ -143,8 +143,14 @@ impl GroupCoordinators {
         }
     }
 
+    /// The offsets of a topic that can be restored stay, and OffsetFetch hides them. Offsets without a topic id go by the name, which
+    /// another topic may take, so these are removed with the deletion.
     fn remove_offsets_of_deleted(&self, delta: &Delta) {
-        let deleted: Arc<[_]> = delta.removed_topics.iter().map(|topic| (topic.id, topic.name.clone())).collect();
+        let is_gone = |id: &TopicId| delta.after.existing_or_kept_topic(*id).is_none();
+        let removed = delta.removed_topics.iter();
+        let removed = removed.map(|topic| (Some(topic.id).filter(is_gone).unwrap_or_default(), topic.name.clone()));
+        let purged = delta.kept_topics.iter().copied().filter(is_gone).map(|id| (id, Arc::from("")));
+        let deleted: Arc<[_]> = removed.chain(purged).collect();
         if deleted.is_empty() {
             return;
         }

@@ -7,13 +7,13 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use odradek_broker_core::log_source::Suspicion;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, TopicId, TopicIdPartition, TopicPartition};
-use odradek_metadata::{Delta, Image, ResourceType};
+use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType};
 use odradek_node::World;
+use tokio::sync::watch;
 
 use super::config::ReplicaConfigs;
 use super::directories::ReplicaDirectories;
@@ -39,8 +39,8 @@ pub(super) struct Assignments {
     pub opener: Arc<LogOpener>,
     pub deletion: Arc<LogDeletion>,
     pub moves: Arc<LogMoves>,
-    /// Whether the first metadata has come.
-    pub has_metadata: AtomicBool,
+    /// The last metadata that was applied completely; `None` before the first.
+    pub applied: watch::Sender<Option<Arc<Image>>>,
 }
 
 impl Assignments {
@@ -50,7 +50,7 @@ impl Assignments {
         let mut departed = Vec::new();
         for topic in &delta.removed_topics {
             for (partition, _) in topic.partitions() {
-                departed.extend(self.remove(TopicIdPartition { topic_id: topic.id, partition }, image));
+                departed.extend(self.remove(TopicIdPartition { topic_id: topic.id, partition }, None));
             }
         }
         self.apply_topic_configs(image, delta);
@@ -60,13 +60,19 @@ impl Assignments {
             self.apply_brokers(image);
             delta.brokers.iter().for_each(|broker| self.fetchers.on_broker_changed(*broker));
         }
-        if !self.has_metadata.swap(true, Ordering::AcqRel) {
+        let is_first = self.applied.borrow().is_none();
+        if is_first {
             // Before a new topic's logs are made: a stray may have the name of one.
-            self.set_strays_aside(image);
+            departed.extend(self.sort_out_found(image));
             self.suspect_missing(&to_open);
         }
+        self.suspect_restored(&to_open, &delta.before);
         self.opener.open_all(to_open);
         self.deletion.delete(departed);
+        self.applied.send_replace(Some(image.clone()));
+        if is_first || !delta.kept_topics.is_empty() {
+            self.deletion.kept.notify();
+        }
     }
 
     /// Applies changes of partitions. Returns the new ones, whose logs are to be opened.
@@ -85,7 +91,7 @@ impl Assignments {
                 let Some(registration) = topic.partition(*index) else { continue };
                 let id = TopicIdPartition { topic_id: *topic_id, partition: *index };
                 if !registration.replicas.contains(&local) {
-                    departed.extend(self.remove(id, image));
+                    departed.extend(self.remove(id, Some(registration)));
                 } else if let Some(partition) = self.registry.get(id) {
                     let former = delta.before.partition(*topic_id, *index).map(|before| before.leader);
                     elected += usize::from(registration.leader == local && former != Some(local));
@@ -169,11 +175,11 @@ impl Assignments {
 
     // ---- partitions that are not this broker's any more ----
 
-    /// Takes a partition out of service. Returns its log, which is to be deleted.
-    fn remove(&self, id: TopicIdPartition, image: &Image) -> Option<DepartedLog> {
+    /// Takes a partition out of service. Returns its log, which is to be deleted. `moved` is absent if its topic is deleted.
+    fn remove(&self, id: TopicIdPartition, moved: Option<&Arc<PartitionRegistration>>) -> Option<DepartedLog> {
         let partition = self.registry.take(id)?;
         self.fetchers.remove(id);
-        let (log, was_opening, wake) = partition.close(image.partition(id.topic_id, id.partition));
+        let (log, was_opening, wake) = partition.close(moved);
         wake.fire();
         self.moves.cancel_move(&partition);
         self.deletion.take_name(&partition);
@@ -183,7 +189,9 @@ impl Assignments {
 
     /// Keeps logs under other names, for a person to look at, that the first metadata does not give to this broker, as Kafka
     /// does: their topics were deleted, or moved away, while it was down, or somebody has copied a directory.
-    fn set_strays_aside(&self, image: &Image) {
+    ///
+    /// Returns the logs of topics that were deleted meanwhile and can be restored, or were restored under another name.
+    fn sort_out_found(&self, image: &Image) -> Vec<DepartedLog> {
         self.moves.drop_moves_of_others();
         let local = self.registry.local();
         let is_ours = |name: &TopicPartition, id: Option<TopicId>| {
@@ -191,13 +199,37 @@ impl Assignments {
             let registration = topic.and_then(|topic| topic.partition(name.partition));
             registration.is_some_and(|found| found.replicas.contains(&local))
         };
-        self.deletion.set_aside_all(self.found.take_strays(is_ours));
+        let may_return = |name: &TopicPartition, id: TopicId| {
+            let topic = image.existing_or_kept_topic(id);
+            let was_deleted =
+                topic.is_some_and(|topic| topic.restored_epoch.is_some()) || image.kept_topic(id).is_some();
+            let registration = topic.and_then(|topic| topic.partition(name.partition));
+            was_deleted && registration.is_some_and(|found| found.replicas.contains(&local))
+        };
+        let is_claimed = |name: &TopicPartition, id| is_ours(name, id) || id.is_some_and(|id| may_return(name, id));
+        self.deletion.set_aside_all(self.found.take_strays(is_claimed));
+        let departed = self.found.identities().into_iter().filter(|(name, id)| !is_ours(name, Some(*id)));
+        departed.map(|(name, id)| self.deletion.depart_found(name, id)).collect()
+    }
+
+    /// Suspects the logs of restored topics until they are open, because a disk may have needed their space.
+    fn suspect_restored(&self, partitions: &[Arc<Partition>], before: &Image) {
+        for id in partitions.iter().map(|partition| partition.id) {
+            let kept = before.kept_topic(id.topic_id);
+            let was_replica =
+                before.existing_or_kept_topic(id.topic_id).and_then(|topic| topic.partition(id.partition));
+            if kept.is_some_and(|kept| kept.is_lost(self.registry.local(), id.partition)) {
+                self.found.suspect(id, Suspicion::Settled);
+            } else if was_replica.is_some_and(|found| found.replicas.contains(&self.registry.local())) {
+                self.found.suspect_missing(id);
+            }
+        }
     }
 
     /// Suspects the logs that the first metadata gives to this broker and no directory holds.
     fn suspect_missing(&self, partitions: &[Arc<Partition>]) {
         for partition in partitions.iter().filter(|partition| !self.found.has(partition)) {
-            self.found.suspect(partition.id, Suspicion::Missing);
+            self.found.suspect_missing(partition.id);
         }
     }
 }

@@ -5,6 +5,8 @@
 //! bytes clients' records are refused, below the hard one all records. A write that finds no room counts as below the hard
 //! mark until the next look; between two looks logs count what they write. When there is room again, everything goes on by
 //! itself.
+//!
+//! The logs of deleted topics give way first: a look removes them well above the soft mark.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -32,6 +34,9 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
 /// A disk is close to its soft mark with less than so many times its bytes.
 const CLOSE_FACTOR: u64 = 4;
+
+/// Deleted topics give way below so many times the higher mark. The distance is for the writes between two looks.
+const RESERVE_FACTOR: u64 = 2;
 
 /// A mark that was passed is left behind only with so many percent more, so that the two states do not alternate.
 const RETURN_PERCENT: u64 = 110;
@@ -67,6 +72,15 @@ impl RoomMarks {
             soft: mark(config.free_soft_bytes, config.free_soft_percent),
             hard: mark(config.free_hard_bytes, config.free_hard_percent),
         }
+    }
+
+    /// The free bytes below which deleted topics give way. Without marks those of the default config count.
+    fn reserve(self, total: u64) -> u64 {
+        let mark = match self.soft.max(self.hard) {
+            0 => Self::of(&LogManagerConfig::default(), total).soft,
+            mark => mark,
+        };
+        mark.saturating_mul(RESERVE_FACTOR)
     }
 
     fn room(self, available: u64, before: Room) -> Room {
@@ -195,10 +209,12 @@ impl DiskWatcher {
         let mut is_close = false;
         // A failure takes the directory offline, and is logged there.
         if let Ok(space) = self.dirs.check_presence(dir).and_then(|()| self.dirs.space(dir)) {
-            dir.set_last_space(space);
             let marks = RoomMarks::of(&self.config.log, space.total);
-            is_close = space.available < marks.soft.saturating_mul(CLOSE_FACTOR) || dir.room() != Room::Enough;
-            set_room(dir, marks, space, self.dirs.log_count(dir));
+            let (space, has_kept_logs) = self.remove_kept_logs(dir, marks, space);
+            dir.set_last_space(space);
+            let first_mark = if has_kept_logs { marks.reserve(space.total) } else { marks.soft };
+            is_close = space.available < first_mark.saturating_mul(CLOSE_FACTOR) || dir.room() != Room::Enough;
+            set_room(dir, marks, space, has_kept_logs, self.dirs.log_count(dir));
             self.checkpoints.pay(dir);
         } else if dir.failure().is_some() {
             let path = dir.path.display();
@@ -213,6 +229,24 @@ impl DiskWatcher {
         is_close
     }
 
+    /// Removes logs of deleted topics while the disk needs their space. Returns the space afterwards, and whether such logs remain.
+    fn remove_kept_logs(&self, dir: &LogDir, marks: RoomMarks, mut space: DiskSpace) -> (DiskSpace, bool) {
+        // A fast writer needs more than the reserve until the next look.
+        let written = dir.last_space().map_or(0, |last| last.available.saturating_sub(space.available));
+        let needed = marks.reserve(space.total).saturating_add(written);
+        // A write has found no room although bytes are free: inodes or a quota are exhausted.
+        let mut has_failed_write = dir.room() == Room::None;
+        let mut is_measured = true;
+        let needs_space = || {
+            if !std::mem::take(&mut is_measured) {
+                space = self.dirs.space(dir).unwrap_or(space);
+            }
+            std::mem::take(&mut has_failed_write) || space.available < needed
+        };
+        let has_kept_logs = self.opener.store.kept.make_room(dir, &self.registry.image(), needs_space);
+        (space, has_kept_logs)
+    }
+
     /// Opens the logs that wait for room.
     fn open_with_room(&self) {
         if self.dirs.online().any(|dir| dir.room() != Room::None) {
@@ -221,12 +255,13 @@ impl DiskWatcher {
     }
 }
 
-fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, partitions: usize) {
+fn set_room(dir: &LogDir, marks: RoomMarks, space: DiskSpace, has_kept_logs: bool, partitions: usize) {
     let before = dir.room();
     let room = marks.room(space.available, before);
     // 0 is no mark.
     let left_to = |mark: u64| if mark == 0 { u64::MAX } else { space.available.saturating_sub(mark) };
-    dir.set_room(room, left_to(marks.soft), left_to(marks.hard));
+    // No client is refused at the soft mark while the next look can make room.
+    dir.set_room(room, left_to(if has_kept_logs { marks.hard } else { marks.soft }), left_to(marks.hard));
     let (path, free_bytes) = (dir.path.display(), space.available);
     let needed_bytes = marks.soft.max(marks.hard).saturating_mul(RETURN_PERCENT) / 100;
     let remedy =

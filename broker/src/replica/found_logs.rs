@@ -58,10 +58,14 @@ impl FoundLogs {
 
     /// Hands the partition its open log.
     pub fn claim(&self, partition: &Partition) -> Option<Log> {
+        self.take_open(&partition.name, partition.id.topic_id)
+    }
+
+    pub fn take_open(&self, name: &TopicPartition, topic_id: TopicId) -> Option<Log> {
         let mut unclaimed = lock(&self.unclaimed);
         // The directory's name alone would do for another topic of that name.
-        unclaimed.get(&partition.name).filter(|log| log.topic_id() == partition.id.topic_id)?;
-        let claimed = unclaimed.remove(&partition.name);
+        unclaimed.get(name).filter(|log| log.topic_id() == topic_id)?;
+        let claimed = unclaimed.remove(name);
         if unclaimed.is_empty() {
             // Its table has had room for every log.
             unclaimed.shrink_to_fit();
@@ -87,8 +91,12 @@ impl FoundLogs {
 
     /// The partition's logs that are not open. A log of another topic of this name is none of them.
     pub fn closed(&self, partition: &Partition) -> Vec<LoadRequest> {
-        let mut found = lock(&self.unopened).get(&partition.name).cloned().unwrap_or_default();
-        found.retain(|request| is_of(request, partition.id.topic_id));
+        self.closed_of(&partition.name, partition.id.topic_id)
+    }
+
+    pub fn closed_of(&self, name: &TopicPartition, topic_id: TopicId) -> Vec<LoadRequest> {
+        let mut found = lock(&self.unopened).get(name).cloned().unwrap_or_default();
+        found.retain(|request| is_of(request, topic_id));
         found
     }
 
@@ -147,6 +155,14 @@ impl FoundLogs {
         lock(&self.suspicions).insert(id, suspicion);
     }
 
+    /// Suspects that the log is missing, unless it is known to be short.
+    pub fn suspect_missing(&self, id: TopicIdPartition) {
+        let mut suspicions = lock(&self.suspicions);
+        if !matches!(suspicions.get(&id), Some(Suspicion::Short { .. })) {
+            suspicions.insert(id, Suspicion::Missing);
+        }
+    }
+
     pub fn suspicion(&self, id: TopicIdPartition) -> Option<Suspicion> {
         lock(&self.suspicions).get(&id).copied()
     }
@@ -178,6 +194,21 @@ impl FoundLogs {
             line.high_watermark = high_watermark;
         }
         line
+    }
+
+    /// Closes a log for keeping. The request remembers a suspicion of lost records.
+    pub fn close(&self, log: Log) -> LoadRequest {
+        let high_watermark = self.checkpoint(&log).high_watermark;
+        LoadRequest { high_watermark, ..log.into_request() }
+    }
+
+    /// The names and ids of all logs.
+    pub fn identities(&self) -> BTreeSet<(TopicPartition, TopicId)> {
+        let mut all: BTreeSet<_> =
+            lock(&self.unclaimed).iter().map(|(name, log)| (name.clone(), log.topic_id())).collect();
+        let unopened = lock(&self.unopened);
+        all.extend(unopened.values().flatten().filter_map(|it| Some((it.location.partition.clone(), it.topic_id?))));
+        all
     }
 
     /// Takes out the logs that are not this broker's, by the names of their directories and the topic ids in them.

@@ -21,8 +21,9 @@ impl LogStore {
     pub async fn load(self: &Arc<Self>, threads_per_dir: usize) -> Vec<FutureLog> {
         let begun = self.world.instant();
         let dirs = self.dirs.clone();
-        let look = move || (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs());
-        let (requests, copies, deleted) = self.world.on_lane(DiskWork::Open, look).await;
+        let look = move || (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs());
+        let (requests, copies, deleted, kept) = self.world.on_lane(DiskWork::Open, look).await;
+        self.kept.add(kept);
         self.world.spawn("removal of what the last process deleted", remove_later(self.world.clone(), deleted));
         let requests = self.keep_unclear(requests);
         let progress = Arc::new(LoadingProgress { total: requests.len(), ..LoadingProgress::default() });

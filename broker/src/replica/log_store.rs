@@ -11,6 +11,7 @@ use odradek_node::World;
 use super::checkpoints::DirectoryCheckpoints;
 use super::config::ReplicaConfigs;
 use super::found_logs::{FoundLogs, StrayLog};
+use super::kept_logs::KeptLogs;
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
 use super::removal::LogDeletion;
@@ -19,6 +20,8 @@ use super::removal::LogDeletion;
 pub(super) enum OpenError {
     #[error("the log that was found at the start is gone")]
     Gone,
+    #[error("the log is still kept as that of a deleted topic")]
+    Kept,
     #[error("no log directory is usable")]
     NoDirectory,
     #[error("records of it are missing: it is opened when the controller knows")]
@@ -33,11 +36,12 @@ pub(super) enum OpenError {
 
 pub(super) struct LogStore {
     pub(super) world: World,
-    registry: Arc<PartitionRegistry>,
+    pub(super) registry: Arc<PartitionRegistry>,
     pub(super) configs: Arc<ReplicaConfigs>,
     pub(super) dirs: Arc<LogDirs>,
     pub(super) found: Arc<FoundLogs>,
     pub(super) checkpoints: Arc<DirectoryCheckpoints>,
+    pub(super) kept: Arc<KeptLogs>,
     deletion: Arc<LogDeletion>,
 }
 
@@ -51,13 +55,13 @@ impl LogStore {
         checkpoints: Arc<DirectoryCheckpoints>,
         deletion: Arc<LogDeletion>,
     ) -> Self {
-        Self { world, registry, configs, dirs, found, checkpoints, deletion }
+        Self { world, registry, configs, dirs, found, checkpoints, kept: deletion.kept.clone(), deletion }
     }
 
     /// Takes a place for the partition's log if it is to be made anew, in the directory that was chosen for it if there is one.
     pub fn place_new(&self, partition: &Partition, chosen: impl FnOnce() -> Option<Uuid>) -> Option<Arc<LogDir>> {
         match log_source::decide(&self.facts(partition)) {
-            LogSource::New(dir) => self.dirs.place(chosen().or(dir)),
+            LogSource::New(dir) if self.kept_in(partition).is_none() => self.dirs.place(chosen().or(dir)),
             _ => None,
         }
     }
@@ -71,6 +75,9 @@ impl LogStore {
     pub fn open(&self, partition: &Partition, new_in: Option<Arc<LogDir>>) -> Result<Log, OpenError> {
         if let Some(dir) = new_in {
             return self.create(partition, dir);
+        }
+        if self.kept_in(partition).is_some() {
+            return Err(OpenError::Kept);
         }
         match log_source::decide(&self.facts(partition)) {
             LogSource::Open => self.found.claim(partition).ok_or(OpenError::Gone),

@@ -45,7 +45,8 @@ impl LossReporter {
             if !lost.is_empty() {
                 reported.extend(self.report(lost).await);
             }
-            let known = reported.extract_if(.., |(partition, epoch)| partition.registered_epoch() >= *epoch);
+            let known = reported
+                .extract_if(.., |(partition, epoch)| partition.is_gone() || partition.registered_epoch() >= *epoch);
             let known: Vec<_> = known.map(|(partition, _)| partition).collect();
             if !known.is_empty() {
                 self.settle(known);

@@ -2,7 +2,6 @@
 //! builds them, starts and ends their tasks, and passes requests on.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use odradek_broker_core::fetch_session::SessionSlot;
@@ -32,6 +31,7 @@ use super::fetcher::{FetcherContext, Fetchers};
 use super::flushes::LogFlusher;
 use super::found_logs::FoundLogs;
 use super::isr::IsrSender;
+use super::kept_review::KeptLogReview;
 use super::large_appends::LargeAppends;
 use super::log_store::LogStore;
 use super::losses::LossReporter;
@@ -122,7 +122,7 @@ impl ReplicaManager {
             large_appends: large_appends.clone(),
             lost_leaders: lost_leaders.clone(),
         }));
-        let (deletion, freed) = LogDeletion::new(world.clone(), dirs.clone(), found.clone());
+        let (deletion, freed) = LogDeletion::new(world.clone(), dirs.clone(), registry.clone(), found.clone());
         let deletion = Arc::new(deletion);
         let store = Arc::new(LogStore::new(
             world.clone(),
@@ -194,7 +194,7 @@ impl ReplicaManager {
                 opener: opener.clone(),
                 deletion,
                 moves: moves.clone(),
-                has_metadata: AtomicBool::new(false),
+                applied: watch::Sender::default(),
             },
             world,
             dirs,
@@ -232,6 +232,16 @@ impl ReplicaManager {
             controller: controller.clone(),
         };
         tasks.spawn("lost records", losses.run());
+        let kept_logs = KeptLogReview {
+            world: world.clone(),
+            dirs: self.dirs.clone(),
+            registry: registry.clone(),
+            kept: opener.store.kept.clone(),
+            deletion: self.assignments.deletion.clone(),
+            applied: self.assignments.applied.subscribe(),
+            controller: controller.clone(),
+        };
+        tasks.spawn("logs of deleted topics", kept_logs.run());
         tasks.spawn("isr lag", upkeep.clone().watch_lag(replication.lag_time_max));
         tasks.spawn("log flush", flusher.clone().run_by_time(config.log.flush_check_interval_ms));
         tasks.spawn("idle files", upkeep.clone().close_idle_files(self.dirs.clone()));
@@ -259,6 +269,7 @@ impl ReplicaManager {
         self.opener.attempts.stop();
         // A log that is closed takes all for synced that it has handed out to be.
         self.flusher.stop().await;
+        self.opener.store.kept.synced().await;
         self.closer.clone().close_all(broker_epoch).await;
     }
 

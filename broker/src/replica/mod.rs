@@ -15,8 +15,11 @@
 //!   looks after readers that are far behind a log's end; `large_appends` keeps appends that take long off the threads that serve.
 //! - `fetcher` follows leaders over the Kafka protocol; `truncation` cuts logs where their history parts from the leader's;
 //!   `isr` sends ISR changes to the controller; `throttle` bounds how fast replicas that are moved are fetched.
-//! - `removal` deletes the logs of partitions that are gone, and sets strays aside.
-//! - `log_store` makes and opens logs on disk: all of them at the start (`loading`), each where the core's `log_source` decides.
+//! - `kept_logs` are the logs of deleted topics that can be restored.
+//! - `removal` deletes or keeps the logs of partitions that are gone, and sets strays aside; `kept_review` compares the kept ones
+//!   with the metadata.
+//! - `log_store` makes and opens logs on disk: all of them at the start (`loading`), each where the core's `log_source` decides,
+//!   and those of restored topics (`restoring`).
 //! - `opening` brings partitions into service; `reopening` those whose logs are not open and should be; `losses` those whose logs
 //!   lack records, when the controller knows.
 //! - `moves` moves logs from one directory to another; `disks` copes with directories that fail or fill up.
@@ -61,6 +64,8 @@ mod found_logs;
 mod health;
 mod held_logs;
 mod isr;
+mod kept_logs;
+mod kept_review;
 mod large_appends;
 mod last_moment;
 mod loading;
@@ -77,6 +82,7 @@ mod reads;
 mod registry;
 mod removal;
 mod reopening;
+mod restoring;
 mod retention;
 mod subscribers;
 mod throttle;

@@ -59,7 +59,8 @@ impl LogOpener {
         for partition in partitions {
             if !self.deletion.hold_back(&partition) {
                 let new_in = self.store.place_new(&partition, || self.directories.take_chosen(&partition.name));
-                let disk = new_in.as_ref().map(|dir| dir.id).or_else(|| self.store.found.dir_of(&partition));
+                let found_in = || self.store.kept_in(&partition).or_else(|| self.store.found.dir_of(&partition));
+                let disk = new_in.as_ref().map(|dir| dir.id).or_else(found_in);
                 by_disk.entry(disk).or_default().push(OpeningJob { partition, new_in });
             }
         }
@@ -67,7 +68,12 @@ impl LogOpener {
             let batch = jobs.len().div_ceil(OPENING_JOBS);
             while !jobs.is_empty() {
                 let (opener, batch) = (self.clone(), jobs.split_off(jobs.len().saturating_sub(batch)));
-                let work = move || batch.into_iter().for_each(|job| opener.open(job));
+                let work = move || {
+                    if let Some(dir) = disk {
+                        opener.store.restore_all(dir, batch.iter().map(|job| &job.partition));
+                    }
+                    batch.into_iter().for_each(|job| opener.open(job));
+                };
                 self.world.disk.execute(Lane { work: DiskWork::Open, disk }, Box::new(work));
             }
         }

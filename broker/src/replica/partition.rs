@@ -67,6 +67,7 @@ mod moving;
 mod reaching;
 mod reading;
 mod reopening;
+mod restored;
 mod retention;
 mod sampling;
 mod unread;
@@ -134,6 +135,9 @@ struct PartitionState {
     /// The disk was full when a truncation had to write the recovery points. Nothing is appended before they are
     /// written.
     checkpoint_owed: bool,
+    /// Set while a new leader of a restored topic has not yet aborted the transactions from before this epoch. Nothing else is
+    /// appended meanwhile.
+    restored_epoch: Option<LeaderEpoch>,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -204,6 +208,7 @@ impl Partition {
             leader_high_watermark: Offset::ZERO,
             commits: None,
             checkpoint_owed: false,
+            restored_epoch: None,
             end: LogEnd::Free,
         };
         Self {

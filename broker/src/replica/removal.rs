@@ -1,5 +1,5 @@
-//! Deletes the logs of partitions that are gone: of topics that were deleted, and of replicas that were moved away. Sets
-//! aside logs that belong to nobody.
+//! Deletes the logs of partitions that are gone: of topics that were deleted, and of replicas that were moved away. Hands
+//! the logs of topics that can be restored to `kept_logs` instead. Sets aside logs that belong to nobody.
 //!
 //! A partition's directory has its topic's name, and a new topic may have the same one. A name is taken until the last log
 //! that had it is out of its place. The partition that wants the name next waits here for as long as that takes, and is then
@@ -9,14 +9,17 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use odradek_broker_storage::{DeferredDelete, Log, LogDirs};
-use odradek_common::{TopicIdPartition, TopicPartition, Uuid};
+use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
+use odradek_common::{TopicId, TopicIdPartition, TopicPartition, Uuid};
+use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use tokio::sync::mpsc;
 
 use super::found_logs::{FoundLogs, StrayLog};
+use super::kept_logs::KeptLogs;
 use super::partition::Partition;
+use super::registry::PartitionRegistry;
 
 /// Before a log that could not be taken out of its place is deleted again: at first, and at most.
 const RETRY_AFTER_MIN: Duration = Duration::from_millis(100);
@@ -28,10 +31,25 @@ pub(super) type FreedPartitions = mpsc::UnboundedReceiver<Vec<Arc<Partition>>>;
 pub(super) struct LogDeletion {
     world: World,
     dirs: Arc<LogDirs>,
+    registry: Arc<PartitionRegistry>,
     found: Arc<FoundLogs>,
+    pub(super) kept: Arc<KeptLogs>,
     /// Names of partitions whose logs are on their way out. Bounded by the number of replicas.
-    taken_names: Mutex<HashMap<TopicPartition, TakenName>>,
+    taken_names: Mutex<HashMap<LogName, TakenName>>,
     freed: mpsc::UnboundedSender<Vec<Arc<Partition>>>,
+}
+
+/// A departing log holds both of its names. A topic that is restored under another name has only the id in common with it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+enum LogName {
+    Directory(TopicPartition),
+    Id(TopicIdPartition),
+}
+
+impl LogName {
+    fn both(name: &TopicPartition, id: TopicIdPartition) -> [Self; 2] {
+        [Self::Directory(name.clone()), Self::Id(id)]
+    }
 }
 
 #[derive(Debug, Default)]
@@ -50,13 +68,21 @@ pub(super) struct DepartedLog {
     /// `None`: it could not be opened.
     log: Option<Box<Log>>,
     delete_delay_ms: i64,
+    /// Its topic was deleted, and may be restorable.
+    may_return: bool,
 }
 
 impl DepartedLog {
     /// `log`: `None` if it is not open. There may be something in its place all the same.
     pub fn new(partition: &Partition, log: Option<Box<Log>>) -> Self {
         let delete_delay_ms = partition.log_config().file_delete_delay_ms;
-        Self { id: partition.id, name: partition.name.clone(), log, delete_delay_ms }
+        Self {
+            id: partition.id,
+            name: partition.name.clone(),
+            log,
+            delete_delay_ms,
+            may_return: partition.is_deleted(),
+        }
     }
 
     /// Where it is renamed. A log that was not opened is looked for in all directories.
@@ -67,20 +93,33 @@ impl DepartedLog {
 
 impl LogDeletion {
     /// The receiver is for the opener.
-    pub fn new(world: World, dirs: Arc<LogDirs>, found: Arc<FoundLogs>) -> (Self, FreedPartitions) {
+    pub fn new(
+        world: World,
+        dirs: Arc<LogDirs>,
+        registry: Arc<PartitionRegistry>,
+        found: Arc<FoundLogs>,
+    ) -> (Self, FreedPartitions) {
         let (freed, receiver) = mpsc::unbounded_channel();
-        (Self { world, dirs, found, taken_names: Mutex::default(), freed }, receiver)
+        let kept = Arc::new(KeptLogs::new(world.clone(), dirs.clone()));
+        (Self { world, dirs, registry, found, kept, taken_names: Mutex::default(), freed }, receiver)
     }
 
     // ---- names ----
 
-    fn taken_names(&self) -> MutexGuard<'_, HashMap<TopicPartition, TakenName>> {
+    fn taken_names(&self) -> MutexGuard<'_, HashMap<LogName, TakenName>> {
         self.taken_names.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a log of this partition is on its way out.
+    pub fn is_departing(&self, id: TopicIdPartition) -> bool {
+        self.taken_names().contains_key(&LogName::Id(id))
     }
 
     /// Whether the partition's name is taken: then it waits here, unless it is gone itself.
     pub fn hold_back(&self, partition: &Arc<Partition>) -> bool {
-        match self.taken_names().get_mut(&partition.name) {
+        let mut names = self.taken_names();
+        let taken = LogName::both(&partition.name, partition.id).into_iter().find(|name| names.contains_key(name));
+        match taken.and_then(|name| names.get_mut(&name)) {
             Some(name) if !partition.is_gone() => {
                 name.next = Some(partition.clone());
                 true
@@ -91,31 +130,43 @@ impl LogDeletion {
 
     /// A partition is gone, and its name taken until its log is out of its place. A partition that waits here has no log.
     pub fn take_name(&self, partition: &Partition) {
-        let mut names = self.taken_names();
-        let name = names.entry(partition.name.clone()).or_default();
-        if name.next.as_ref().is_some_and(|next| std::ptr::eq(&**next, partition)) {
-            name.next = None;
-        } else {
-            name.logs += 1;
-        }
-        if name.logs == 0 {
-            names.remove(&partition.name);
+        let (mut names, both) = (self.taken_names(), LogName::both(&partition.name, partition.id));
+        let is_waiting = both.iter().any(|name| {
+            let next = names.get_mut(name).map(|taken| &mut taken.next);
+            next.is_some_and(|next| next.take_if(|next| std::ptr::eq(&**next, partition)).is_some())
+        });
+        drop(names);
+        if !is_waiting {
+            self.count_logs(both, 1);
         }
     }
 
-    /// Logs are out of their places. Partitions that have waited for the last of a name are handed to the opener.
-    fn free_names<'a>(&self, gone: impl IntoIterator<Item = &'a TopicPartition>) {
+    /// Logs are out of their places.
+    fn free_names(&self, gone: impl IntoIterator<Item = LogName>) {
+        self.count_logs(gone, -1);
+    }
+
+    /// Partitions that have waited for the last log of a name are handed to the opener.
+    fn count_logs(&self, of: impl IntoIterator<Item = LogName>, change: i64) {
         let mut names = self.taken_names();
-        let mut end = |of: &TopicPartition| {
+        let mut count = |of: LogName| {
             let name = names.entry(of.clone()).or_default();
-            name.logs -= 1;
-            if name.logs == 0 { names.remove(of)?.next } else { None }
+            name.logs += change;
+            if name.logs == 0 { names.remove(&of)?.next } else { None }
         };
-        let freed: Vec<_> = gone.into_iter().filter_map(&mut end).collect();
+        let freed: Vec<_> = of.into_iter().filter_map(&mut count).collect();
         if !freed.is_empty() {
             // An error: the broker stops, and opens nothing.
             let _ = self.freed.send(freed);
         }
+    }
+
+    /// Takes the names of a log that the start has found, and whose topic was deleted while this broker was down.
+    pub fn depart_found(&self, name: TopicPartition, topic_id: TopicId) -> DepartedLog {
+        let id = TopicIdPartition { topic_id, partition: name.partition };
+        self.count_logs(LogName::both(&name, id), 1);
+        let log = self.found.take_open(&name, topic_id).map(Box::new);
+        DepartedLog { id, name, log, delete_delay_ms: 0, may_return: true }
     }
 
     // ---- strays ----
@@ -124,14 +175,14 @@ impl LogDeletion {
     pub fn set_aside_all(self: &Arc<Self>, strays: Vec<StrayLog>) {
         let mut by_dir: BTreeMap<Uuid, Vec<StrayLog>> = BTreeMap::new();
         for stray in strays {
-            self.taken_names().entry(stray.name.clone()).or_default().logs += 1;
+            self.count_logs([LogName::Directory(stray.name.clone())], 1);
             by_dir.entry(stray.dir.id).or_default().push(stray);
         }
         for (dir, strays) in by_dir {
             let own = self.clone();
             let set_aside = move || {
                 strays.iter().for_each(|stray| own.set_aside(stray));
-                own.free_names(strays.iter().map(|stray| &stray.name));
+                own.free_names(strays.into_iter().map(|stray| LogName::Directory(stray.name)));
             };
             self.world.disk.execute(DiskWork::Open.on(dir), Box::new(set_aside));
         }
@@ -184,8 +235,9 @@ impl LogDeletion {
     fn rename(&self, departed: Vec<(DepartedLog, Uuid)>) -> (Vec<DeferredDelete>, Vec<DepartedLog>) {
         let (mut deferred, mut left_over, mut gone) = (Vec::new(), Vec::new(), Vec::new());
         let mut dirs = BTreeMap::new();
+        let departed = self.keep_restorable(departed, &mut gone, &mut left_over);
         for (log, unique) in departed {
-            let name = log.name.clone();
+            let names = LogName::both(&log.name, log.id);
             match self.rename_one(log, unique) {
                 Ok(renamed) => {
                     for deletion in renamed {
@@ -193,7 +245,7 @@ impl LogDeletion {
                         self.dirs.on_deleted(deletion.log_dir());
                         deferred.push(deletion);
                     }
-                    gone.push(name);
+                    gone.extend(names);
                 }
                 Err(log) => left_over.push(log),
             }
@@ -203,12 +255,76 @@ impl LogDeletion {
             let _ = self.dirs.sync_names(dir);
         }
         // All at once: logs that are opened next may need checkpoints written anew, one time for all of them.
-        self.free_names(&gone);
+        self.free_names(gone);
+        self.kept.notify();
         (deferred, left_over)
     }
 
+    /// Keeps the logs of topics that can be restored, or are restored by now. Returns the others, and those for which the disk has
+    /// no room.
+    fn keep_restorable(
+        &self,
+        departed: Vec<(DepartedLog, Uuid)>,
+        gone: &mut Vec<LogName>,
+        left_over: &mut Vec<DepartedLog>,
+    ) -> Vec<(DepartedLog, Uuid)> {
+        let (image, mut others) = (self.registry.image(), Vec::new());
+        let mut by_dir: BTreeMap<Uuid, Vec<(DepartedLog, Uuid, LoadRequest)>> = BTreeMap::new();
+        for (mut log, unique) in departed {
+            let is_wanted = log.may_return && image.existing_or_kept_topic(log.id.topic_id).is_some();
+            match is_wanted.then(|| self.close(&mut log, &image)).flatten() {
+                Some(request) => by_dir.entry(request.location.log_dir.id).or_default().push((log, unique, request)),
+                None => others.push((log, unique)),
+            }
+        }
+        for logs in by_dir.into_values() {
+            let Some(dir) = logs.first().map(|(.., request)| request.location.log_dir.clone()) else { continue };
+            let requests: Vec<_> = logs.iter().map(|(log, _, request)| (log.id.topic_id, request)).collect();
+            let (results, mut kept) = (self.dirs.keep(&dir, &requests), Vec::new());
+            for ((log, unique, _), result) in logs.into_iter().zip(results) {
+                match result {
+                    Ok(one) => kept.push(one),
+                    // The next start finds the log.
+                    Err(_) if dir.failure().is_some() => {}
+                    Err(error) => {
+                        tracing::warn!(
+                            event = "topic.records_removed", partition = %log.name, %error,
+                            "the log of a deleted topic cannot be kept"
+                        );
+                        if error.lacks_descriptor {
+                            left_over.push(log)
+                        } else {
+                            others.push((log, unique))
+                        }
+                        continue;
+                    }
+                }
+                self.found.forget_closed(&log.name, log.id.topic_id);
+                gone.extend(LogName::both(&log.name, log.id));
+            }
+            // A failure takes the directory offline, and is logged there.
+            let _ = self.dirs.sync_names(&dir);
+            self.kept.add(kept.clone());
+            self.kept.sync_later(dir, kept);
+        }
+        others
+    }
+
+    /// Closes a departed log if it is open. It counts among the found logs until it is renamed, so the checkpoints keep its offsets.
+    fn close(&self, departed: &mut DepartedLog, image: &Image) -> Option<LoadRequest> {
+        if let Some(log) = departed.log.take() {
+            let request = self.found.close(*log);
+            self.found.add_closed(request.clone());
+            return Some(request);
+        }
+        let partition = image.existing_or_kept_topic(departed.id.topic_id)?.partition(departed.id.partition)?;
+        let home = partition.directory(self.registry.local());
+        let closed = self.found.closed_of(&departed.name, departed.id.topic_id);
+        closed.into_iter().min_by_key(|request| Some(request.location.log_dir.id) != home)
+    }
+
     fn rename_one(&self, departed: DepartedLog, unique: Uuid) -> Result<Vec<DeferredDelete>, DepartedLog> {
-        let DepartedLog { id, name, log, delete_delay_ms } = departed;
+        let DepartedLog { id, name, log, delete_delay_ms, may_return } = departed;
         let Some(log) = log else {
             self.found.forget_closed(&name, id.topic_id);
             return Ok(self.dirs.delete_unopened(&name, id.topic_id, unique, delete_delay_ms));
@@ -230,7 +346,7 @@ impl LogDeletion {
                     event = "log.not_deleted", partition = %name, %error,
                     "a log cannot be deleted now: it is tried again"
                 );
-                Err(DepartedLog { id, name, log: Some(log), delete_delay_ms })
+                Err(DepartedLog { id, name, log: Some(log), delete_delay_ms, may_return })
             }
         }
     }

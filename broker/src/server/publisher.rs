@@ -33,7 +33,7 @@ impl Publish for Publisher {
             let config = self.config.publish(&delta.after);
             self.replicas.set_dynamic_config(&config, &delta.after);
         }
-        for topic in &delta.removed_topics {
+        for topic in delta.removed_topics.iter().filter(|topic| delta.after.topic(topic.id).is_none()) {
             tracing::info!(
                 event = "topic.deleted", topic = %topic.name, id = %topic.id,
                 "a topic was deleted; the active controller logs by whom"

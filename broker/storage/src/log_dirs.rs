@@ -5,6 +5,7 @@
 
 mod checkpointing;
 mod found;
+mod kept;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,17 +29,21 @@ use crate::recovery::Recovery;
 
 pub(crate) use checkpointing::CheckpointLines;
 pub use found::{FutureLog, LoadReport, LoadRequest, is_kafkas_metadata, parse_partition};
+pub use kept::KeptLog;
+pub(crate) use kept::parse_kept;
 
 /// The directory of the metadata log and snapshots of a Kafka node.
 pub const KAFKAS_METADATA_DIR: &str = "__cluster_metadata-0";
 /// Lock file of the process that uses the directory, the same as Kafka's.
 pub const LOCK: &str = ".lock";
 pub(crate) const DELETE_SUFFIX: &str = "-delete";
+const KEPT_SUFFIX: &str = "-kept";
 pub(crate) const STRAY_SUFFIX: &str = "-stray";
 
-/// Whether this is the name of a partition's directory, including future, deleted and stray ones.
+/// Whether this is the name of a partition's directory, including future, deleted, kept and stray ones.
 pub(crate) fn is_partition_dir(name: &str) -> bool {
-    let is_suffixed = [DELETE_SUFFIX, STRAY_SUFFIX, FUTURE_SUFFIX].iter().any(|suffix| name.ends_with(suffix));
+    let is_suffixed =
+        [DELETE_SUFFIX, KEPT_SUFFIX, STRAY_SUFFIX, FUTURE_SUFFIX].iter().any(|suffix| name.ends_with(suffix));
     parse_partition(name).is_some() || (is_suffixed && name.contains('.'))
 }
 

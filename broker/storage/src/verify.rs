@@ -24,7 +24,7 @@ use odradek_common::{Offset, TopicPartition};
 
 use crate::checkpoints::{self, CLEAN_SHUTDOWN, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use crate::log::FUTURE_SUFFIX;
-use crate::log_dirs::{DELETE_SUFFIX, LOCK, STRAY_SUFFIX, is_kafkas_metadata, parse_partition};
+use crate::log_dirs::{DELETE_SUFFIX, LOCK, STRAY_SUFFIX, is_kafkas_metadata, parse_kept, parse_partition};
 
 /// Number of similar problems in one file that are reported individually. A damaged index may have one per entry.
 const REPORTED_MAX: usize = 10;
@@ -177,6 +177,8 @@ impl Verifier<'_> {
             let path = dir.join(&entry.name);
             if entry.name.ends_with(DELETE_SUFFIX) && entry.name.contains('.') {
                 self.note(&path, "is a deleted partition's; the next start removes it".to_owned());
+            } else if parse_kept(&entry.name).is_some() {
+                self.note(&path, "belongs to a deleted topic that can be restored, and was not checked".to_owned());
             } else if entry.name.ends_with(STRAY_SUFFIX) || entry.name.ends_with(FUTURE_SUFFIX) {
                 self.note(&path, "is left alone by a broker, and was not checked".to_owned());
             } else if is_kafkas_metadata(&entry.name) {

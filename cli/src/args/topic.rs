@@ -20,6 +20,7 @@ Examples:
 Examples:
   odradek topic list 'test-*'
   odradek topic list --sort size
+  odradek topic list --deleted               those that can be restored
   odradek topic list -o tsv | cut -f1        names only")]
     #[command(visible_alias = "ls")]
     List(TopicListArgs),
@@ -64,15 +65,18 @@ Examples:
     /// Copy records to another topic, with their keys, headers and times.
     #[command(visible_alias = "cp")]
     Copy(records::TopicCopyArgs),
-    /// Delete topics with all their records.
+    /// Delete topics. `odradek topic undelete` restores them for a day.
     #[command(after_help = "\
 Examples:
   odradek topic delete orders
   odradek topic delete 'test-*'                  shows their number, size and recent readers
-  odradek topic delete 'test-*' --execute        deletes them")]
+  odradek topic delete 'test-*' --execute        deletes them
+  odradek topic delete orders --purge            frees the space now; the topic cannot be restored
+  odradek topic delete orders --deleted          frees the space of a topic that was deleted before")]
     #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete(TopicDeleteArgs),
     /// Restore a deleted topic with its records.
+    #[command(alias = "restore")]
     Undelete(super::undelete::TopicUndeleteArgs),
 }
 
@@ -87,6 +91,9 @@ pub struct TopicListArgs {
     /// Only topics with partitions that are under-replicated or offline.
     #[arg(long, aliases = ["under-replicated", "under-replicated-partitions"])]
     pub unhealthy: bool,
+    /// The deleted topics that can be restored, the most recent first.
+    #[arg(long, conflicts_with_all = ["internal", "unhealthy", "sort"])]
+    pub deleted: bool,
     /// The order. Numbers descend.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t)]
     pub sort: TopicOrder,
@@ -120,6 +127,15 @@ pub struct TopicDeleteArgs {
     /// Delete even an internal topic, and with it all groups or transactions.
     #[arg(long)]
     pub force: bool,
+    /// Remove the records now. The topics cannot be restored.
+    #[arg(long)]
+    pub purge: bool,
+    /// Remove the records of topics that were deleted before. Existing topics stay.
+    #[arg(long, conflicts_with = "force")]
+    pub deleted: bool,
+    /// Only this one of several deleted topics of a name.
+    #[arg(long, value_name = "ID", requires = "deleted", allow_hyphen_values = true, value_parser = super::undelete::topic_id)]
+    pub id: Option<odradek_common::TopicId>,
 }
 
 #[derive(Debug, ClapArgs)]

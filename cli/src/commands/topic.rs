@@ -2,6 +2,7 @@
 
 mod alter;
 mod delete;
+mod deleted;
 mod list;
 mod partitions;
 
@@ -19,13 +20,15 @@ use crate::output::{self, Page, Table, id, ids};
 pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), CliError> {
     match command {
         TopicCommand::Create(command) => create(context, command).await,
+        TopicCommand::List(command) if command.deleted => deleted::list(context, &command.topics).await,
         TopicCommand::List(command) => list::list(context, command).await,
         TopicCommand::Describe { topics } => describe(context, topics).await,
         TopicCommand::Alter(command) => alter::alter(context, command).await,
         TopicCommand::Offsets { topic, at, partition } => partitions::offsets(context, &topic, at, &partition).await,
         TopicCommand::Producers { topic, partition } => partitions::producers(context, &topic, &partition).await,
         TopicCommand::Copy(command) => super::copy::run(context, command).await,
-        TopicCommand::Undelete(_) => Err(CliError::failed("no deleted topic is kept")),
+        TopicCommand::Undelete(command) => deleted::undelete(context, command).await,
+        TopicCommand::Delete(command) if command.deleted => deleted::purge(context, command).await,
         TopicCommand::Delete(command) => delete::delete(context, command).await,
     }
 }

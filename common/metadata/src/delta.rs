@@ -29,8 +29,11 @@ pub struct Delta {
     pub after: Image,
     /// Created or changed, by id. All of them are in `after`.
     pub topics: BTreeMap<TopicId, TopicDelta>,
-    /// The topics of `before` that are not in `after`. A topic that was created again has a new id, and is in `topics`.
+    /// The topics of `before` that are not in `after`. A topic that was created again has a new id, and is in `topics`. A
+    /// topic that was restored under another name is in both.
     pub removed_topics: Vec<Arc<Topic>>,
+    /// The deleted topics that became restorable, changed, or ceased to be restorable.
+    pub kept_topics: BTreeSet<TopicId>,
     /// Brokers that were registered, changed or removed.
     pub brokers: BTreeSet<BrokerId>,
     pub configs: BTreeSet<ConfigResource>,
@@ -47,6 +50,7 @@ impl Delta {
     pub fn is_empty(&self) -> bool {
         self.topics.is_empty()
             && self.removed_topics.is_empty()
+            && self.kept_topics.is_empty()
             && self.brokers.is_empty()
             && self.configs.is_empty()
             && !self.features
@@ -69,7 +73,7 @@ impl Delta {
             ..Delta::default()
         };
         for topic in after.topics.values() {
-            let old = before.topics.get(&topic.id);
+            let old = same_topic(before, topic);
             if old.is_some_and(|old| Arc::ptr_eq(old, topic)) {
                 continue;
             }
@@ -81,8 +85,10 @@ impl Delta {
                 delta.topics.insert(topic.id, TopicDelta { created: old.is_none(), partitions });
             }
         }
-        let gone = before.topics.values().filter(|topic| !after.topics.contains_key(&topic.id));
+        let gone = before.topics.values().filter(|topic| same_topic(after, topic).is_none());
         delta.removed_topics = gone.cloned().collect();
+        let kept = before.kept_topics.keys().chain(after.kept_topics.keys());
+        delta.kept_topics = kept.filter(|id| before.kept_topic(**id) != after.kept_topic(**id)).copied().collect();
         let brokers = before.brokers.keys().chain(after.brokers.keys());
         delta.brokers = brokers.filter(|id| before.brokers.get(*id) != after.brokers.get(*id)).copied().collect();
         let configs = before.configs.keys().chain(after.configs.keys());
@@ -93,6 +99,11 @@ impl Delta {
     }
 }
 
+/// The topic of `image` with the id and the name of `topic`.
+fn same_topic<'a>(image: &'a Image, topic: &Topic) -> Option<&'a Arc<Topic>> {
+    image.topic(topic.id).filter(|found| found.name == topic.name)
+}
+
 /// Replays records, and collects the delta since the last [`DeltaTracker::publish`].
 #[derive(Clone, Debug, Default)]
 pub struct DeltaTracker {
@@ -100,6 +111,7 @@ pub struct DeltaTracker {
     image: Image,
     topics: BTreeMap<TopicId, TopicDelta>,
     removed: BTreeSet<TopicId>,
+    kept_topics: BTreeSet<TopicId>,
     brokers: BTreeSet<BrokerId>,
     configs: BTreeSet<ConfigResource>,
     features: bool,
@@ -144,9 +156,11 @@ impl DeltaTracker {
     pub fn publish(&mut self) -> Delta {
         let before = std::mem::replace(&mut self.published, self.image.clone());
         let (after, removed) = (self.image.clone(), std::mem::take(&mut self.removed));
-        let removed_topics = removed.iter().filter_map(|id| before.topics.get(id).cloned()).collect();
+        let removed = removed.iter().filter_map(|id| before.topic(*id));
+        let removed_topics = removed.filter(|topic| same_topic(&after, topic).is_none()).cloned().collect();
         Delta {
             removed_topics,
+            kept_topics: std::mem::take(&mut self.kept_topics),
             topics: std::mem::take(&mut self.topics),
             brokers: std::mem::take(&mut self.brokers),
             configs: std::mem::take(&mut self.configs),
@@ -180,19 +194,14 @@ impl DeltaTracker {
             Kind::PartitionChange(record) => self.touch(&record.topic_id, |topic| {
                 topic.partitions.insert(PartitionIndex(record.partition));
             }),
-            Kind::RemoveTopic(record) => {
-                let Ok(id) = uuid("topic_id", &record.topic_id) else { return };
-                self.topics.remove(&id);
-                if self.published.topics.contains_key(&id) {
-                    self.removed.insert(id);
-                }
-                if let Some(topic) = before.topics.get(&id) {
-                    let resource = ConfigResource::topic(topic.name.clone());
-                    if before.configs.contains_key(&resource) {
-                        self.configs.insert(resource);
-                    }
-                }
+            Kind::RemoveTopic(record) => self.note_removal(&record.topic_id, before),
+            Kind::KeepTopic(record) => {
+                self.note_removal(&record.topic_id, before);
+                self.kept_topics.extend(uuid("topic_id", &record.topic_id));
             }
+            Kind::RestoreTopic(record) => self.note_restoration(&record.topic_id),
+            Kind::KeptReplicas(record) => self.kept_topics.extend(uuid("topic_id", &record.topic_id)),
+            Kind::PurgeTopic(record) => self.kept_topics.extend(uuid("topic_id", &record.topic_id)),
             Kind::RegisterBroker(record) => drop(self.brokers.insert(BrokerId(record.broker_id))),
             Kind::UnregisterBroker(record) => drop(self.brokers.insert(BrokerId(record.broker_id))),
             Kind::BrokerRegistrationChange(record) => drop(self.brokers.insert(BrokerId(record.broker_id))),
@@ -212,6 +221,30 @@ impl DeltaTracker {
             Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
             Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
         }
+    }
+
+    fn note_removal(&mut self, topic_id: &[u8], before: &Image) {
+        let Ok(id) = uuid("topic_id", topic_id) else { return };
+        self.topics.remove(&id);
+        if self.published.topics.contains_key(&id) {
+            self.removed.insert(id);
+        }
+        if let Some(topic) = before.topics.get(&id) {
+            let resource = ConfigResource::topic(topic.name.clone());
+            if before.configs.contains_key(&resource) {
+                self.configs.insert(resource);
+            }
+        }
+    }
+
+    fn note_restoration(&mut self, topic_id: &[u8]) {
+        let Ok(id) = uuid("topic_id", topic_id) else { return };
+        self.kept_topics.insert(id);
+        let Some(topic) = self.image.topic(id) else { return };
+        let created = same_topic(&self.published, topic).is_none();
+        self.topics
+            .insert(id, TopicDelta { created, partitions: topic.partitions().map(|(index, _)| index).collect() });
+        self.configs.insert(ConfigResource::topic(topic.name.clone()));
     }
 
     fn touch(&mut self, topic_id: &[u8], change: impl FnOnce(&mut TopicDelta)) {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
+use crate::deleted::KeptTopic;
 use crate::security::SecurityTables;
 use crate::types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, PartitionRegistration, Topic,
@@ -24,6 +25,8 @@ pub struct Image {
     pub(crate) topics_by_name: OrdMap<Arc<str>, TopicId>,
     /// Invariant: the sum over `topics`.
     pub(crate) partition_count: usize,
+    /// Invariant: no id of `topics`.
+    pub(crate) kept_topics: OrdMap<TopicId, Arc<KeptTopic>>,
     pub(crate) brokers: OrdMap<BrokerId, Arc<BrokerRegistration>>,
     pub(crate) configs: OrdMap<ConfigResource, Arc<Configs>>,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
@@ -40,6 +43,7 @@ impl Default for Image {
             topics: OrdMap::new(),
             topics_by_name: OrdMap::new(),
             partition_count: 0,
+            kept_topics: OrdMap::new(),
             brokers: OrdMap::new(),
             configs: OrdMap::new(),
             features: Arc::default(),

@@ -6,7 +6,7 @@
 //! rebuilds it, and [`batch`] encodes one entry of the Raft log.
 //!
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
-//! An image also holds ACLs, credentials and quotas; [`acls`] decides on permissions.
+//! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
@@ -14,6 +14,7 @@
 pub mod acls;
 pub mod batch;
 pub mod bootstrap;
+mod deleted;
 pub mod delta;
 pub mod features;
 mod image;
@@ -23,6 +24,7 @@ mod security;
 pub mod snapshot;
 mod types;
 
+pub use deleted::KeptTopic;
 pub use delta::{Delta, DeltaTracker, TopicDelta};
 pub use image::{Configs, Image};
 pub use odradek_common::config::SecurityProtocol;

@@ -3,8 +3,9 @@
 use odradek_common::{PartitionIndex, TopicId};
 use odradek_proto::metadata::{self as proto, Record, record::Kind};
 
-use crate::Image;
+use crate::deleted::restoration_records;
 use crate::types::{BrokerRegistration, DirectoryId, PartitionRegistration, Replicas, directory};
+use crate::{ConfigResource, Configs, Image, Topic};
 
 impl Image {
     /// Replaying these records into [`Image::new`] at [`Image::offset`] gives an equal image. No record refers to a later one. The
@@ -23,23 +24,8 @@ impl Image {
             })
         });
         let brokers = self.brokers.values().map(|broker| Kind::RegisterBroker(register_broker_record(broker)));
-        let topics = self.topics.values().flat_map(|topic| {
-            let head = Kind::Topic(proto::TopicRecord { name: topic.name.to_string(), topic_id: topic.id.0.to_vec() });
-            let partitions = topic
-                .partitions()
-                .map(|(index, partition)| Kind::Partition(partition_record(topic.id, index, partition)));
-            std::iter::once(head).chain(partitions)
-        });
-        let configs = self.configs.iter().flat_map(|(resource, configs)| {
-            configs.iter().map(|(name, value)| {
-                Kind::Config(proto::ConfigRecord {
-                    resource_type: i32::from(resource.kind.code()),
-                    resource_name: resource.name.to_string(),
-                    name: name.to_string(),
-                    value: Some(value.to_string()),
-                })
-            })
-        });
+        let topics = self.topics.values().flat_map(|topic| topic_records(topic));
+        let configs = self.configs.iter().flat_map(|(resource, configs)| config_records(resource.clone(), configs));
         let producer_ids = (self.next_producer_id != 0).then_some(Kind::ProducerIds(proto::ProducerIdsRecord {
             broker_id: -1,
             broker_epoch: -1,
@@ -50,12 +36,31 @@ impl Image {
             .chain(features)
             .chain(controllers)
             .chain(brokers)
+            .chain(self.kept_topic_records())
             .chain(topics)
             .chain(configs)
             .chain(producer_ids)
             .chain(self.security.to_records())
             .map(|kind| Record { kind: Some(kind) })
     }
+}
+
+pub(crate) fn topic_records(topic: &Topic) -> impl Iterator<Item = Kind> + Send {
+    let head = Kind::Topic(proto::TopicRecord { name: topic.name.to_string(), topic_id: topic.id.0.to_vec() });
+    let partitions =
+        topic.partitions().map(|(index, partition)| Kind::Partition(partition_record(topic.id, index, partition)));
+    std::iter::once(head).chain(partitions).chain(restoration_records(topic))
+}
+
+pub(crate) fn config_records(resource: ConfigResource, configs: &Configs) -> impl Iterator<Item = Kind> + Send {
+    configs.iter().map(move |(name, value)| {
+        Kind::Config(proto::ConfigRecord {
+            resource_type: i32::from(resource.kind.code()),
+            resource_name: resource.name.to_string(),
+            name: name.to_string(),
+            value: Some(value.to_string()),
+        })
+    })
 }
 
 /// The record with the whole state of a partition.

@@ -13,11 +13,11 @@ use odradek_common::{
 use odradek_proto::metadata::{self as proto, Batch, Record, record::Kind};
 use smallvec::SmallVec;
 
-use crate::Image;
 use crate::types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange, LeaderRecoveryState,
     PartitionRegistration, Replicas, ResourceType, Topic,
 };
+use crate::{Configs, Image};
 
 /// A record that does not fit the image before it.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Image {
     pub fn replay(&mut self, record: &Record, offset: i64) -> Result<(), ReplayError> {
         match record.kind.as_ref().ok_or(ReplayError::UnknownKind)? {
             Kind::Topic(record) => self.replay_topic(record)?,
-            Kind::RemoveTopic(record) => self.replay_remove_topic(record)?,
+            Kind::RemoveTopic(record) => drop(self.take_topic(&record.topic_id)?),
             Kind::Partition(record) => self.replay_partition(record)?,
             Kind::PartitionChange(record) => self.replay_partition_change(record)?,
             Kind::RegisterBroker(record) => self.replay_register_broker(record, offset)?,
@@ -87,6 +87,10 @@ impl Image {
             Kind::RemoveDelegationToken(record) => self.change_security(|tables| tables.replay_remove_token(record))?,
             Kind::ClientQuota(record) => self.change_security(|tables| tables.replay_quota(record))?,
             Kind::SecurityInUse(_) => self.change_security(|_| Ok(()))?,
+            Kind::KeepTopic(record) => self.replay_keep_topic(record)?,
+            Kind::KeptReplicas(record) => self.replay_kept_replicas(record)?,
+            Kind::RestoreTopic(record) => self.replay_restore_topic(record)?,
+            Kind::PurgeTopic(record) => self.replay_purge_topic(record)?,
         }
         self.offset = offset;
         Ok(())
@@ -119,22 +123,23 @@ impl Image {
         if let Some(other) = self.topics_by_name.get(record.name.as_str()) {
             return Err(ReplayError::TopicExists { name: record.name.clone(), id: *other });
         }
-        if self.topics.contains_key(&id) {
+        if self.existing_or_kept_topic(id).is_some() {
             return Err(ReplayError::TopicExists { name: record.name.clone(), id });
         }
         let name: Arc<str> = record.name.as_str().into();
         self.topics_by_name.insert(name.clone(), id);
-        self.topics.insert(id, Arc::new(Topic { name, id, partitions: imbl::Vector::new() }));
+        self.topics.insert(id, Arc::new(Topic { name, id, restored_epoch: None, partitions: imbl::Vector::new() }));
         Ok(())
     }
 
-    fn replay_remove_topic(&mut self, record: &proto::RemoveTopicRecord) -> Result<(), ReplayError> {
-        let id = uuid("topic_id", &record.topic_id)?;
+    /// Removes a topic, and returns it with its configs.
+    pub(crate) fn take_topic(&mut self, topic_id: &[u8]) -> Result<(Arc<Topic>, Arc<Configs>), ReplayError> {
+        let id = uuid("topic_id", topic_id)?;
         let topic = self.topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
         self.topics_by_name.remove(&*topic.name);
         self.partition_count -= topic.partitions.len();
-        self.configs.remove(&ConfigResource::topic(topic.name.clone()));
-        Ok(())
+        let configs = self.configs.remove(&ConfigResource::topic(topic.name.clone()));
+        Ok((topic, configs.unwrap_or_default()))
     }
 
     fn replay_partition(&mut self, record: &proto::PartitionRecord) -> Result<(), ReplayError> {

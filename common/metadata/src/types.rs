@@ -111,6 +111,8 @@ impl PartitionRegistration {
 pub struct Topic {
     pub name: Arc<str>,
     pub id: TopicId,
+    /// Set if the topic was deleted and restored. Every batch with a lower leader epoch was written before the deletion.
+    pub restored_epoch: Option<LeaderEpoch>,
     pub(crate) partitions: imbl::Vector<Arc<PartitionRegistration>>,
 }
 
@@ -130,7 +132,11 @@ impl Topic {
 
     /// Whether this is one of the cluster's own topics (Kafka's `Topic.isInternal`).
     pub fn is_internal(&self) -> bool {
-        matches!(&*self.name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
+        Self::is_internal_name(&self.name)
+    }
+
+    pub fn is_internal_name(name: &str) -> bool {
+        matches!(name, "__consumer_offsets" | "__transaction_state" | "__share_group_state")
     }
 }
 

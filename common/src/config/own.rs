@@ -280,6 +280,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "The store of the controllers' Raft log: sled, or segments, which are files of Odradek's own format. It \
          cannot change while a log exists.",
     ),
+    own(
+        "odradek.topic.undelete.ms",
+        ConfigType::Long,
+        "86400000",
+        "[0,...]",
+        "How long a deleted topic can be restored. A broker removes its records earlier if the disk needs the space. 0 \
+         removes them with the topic. The controllers read it from their file, or from the dynamic configs of all brokers.",
+    ),
 ];
 
 const fn own(

@@ -169,6 +169,8 @@ settings! {
         partitions_default: i32 = "num.partitions",
         replication_factor_default: i16 = "default.replication.factor",
         delete_enable: bool = "delete.topic.enable",
+        /// How long a deleted topic can be restored.
+        undelete_period: Duration = "odradek.topic.undelete.ms",
         /// Partitions in one DescribeTopicPartitions response.
         describe_partitions_max: i32 = "max.request.partition.size.limit",
     }

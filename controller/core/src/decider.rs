@@ -28,6 +28,7 @@ use crate::request_outcomes::RequestOutcomes;
 use crate::room::FullDirectories;
 use crate::settings::Settings;
 use crate::tokens::TokenIndex;
+use crate::topics::KeptTopicExpiry;
 
 /// The limit of records in one request, so that a Raft entry stays within some MiB. A topic of 10,000 partitions fits, with its
 /// configs.
@@ -194,6 +195,7 @@ pub struct Decider {
     pub(crate) voter_levels: BTreeMap<ControllerId, i16>,
     pub(crate) token_index: TokenIndex,
     pub(crate) token_check_due: Instant,
+    pub(crate) kept_expiry: KeptTopicExpiry,
 }
 
 impl Decider {
@@ -208,6 +210,7 @@ impl Decider {
             voter_levels: BTreeMap::new(),
             token_index: TokenIndex::default(),
             token_check_due: now,
+            kept_expiry: KeptTopicExpiry::default(),
             settings,
             replicas: ReplicaIndex::of(&image),
             overlay: image,
@@ -262,6 +265,7 @@ impl Decider {
             mutations: self.mutations.clone(),
             voter_levels: self.voter_levels.clone(),
             token_index: TokenIndex::default(),
+            kept_expiry: KeptTopicExpiry::default(),
             ..*self
         };
         self.answer(decide(&mut copy).response)

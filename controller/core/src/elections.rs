@@ -55,6 +55,7 @@ impl Draft {
         let affected =
             self.select_held(broker, |partition| partition.isr.contains(&broker) || partition.elr.contains(&broker));
         self.update(affected, IsrDeparture::Unclean(broker), settings);
+        self.note_unclean_kept_replicas(broker);
     }
 
     /// The broker returned with an older copy of its directories: it leaves every ISR and ELR, and is no longer the last known leader
@@ -64,6 +65,7 @@ impl Draft {
             [&partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(&broker))
         });
         self.update(affected, IsrDeparture::Restored(broker), settings);
+        self.note_unclean_kept_replicas(broker);
     }
 
     /// The broker can lead again: elects leaders for those of its partitions that have none.

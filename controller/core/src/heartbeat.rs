@@ -133,7 +133,7 @@ impl Decider {
         self.liveness.tick_due
     }
 
-    /// Fences dead brokers, runs due elections and removes expired tokens. Called at [`Decider::tick_due`], before any other input that
+    /// Fences dead brokers, runs due elections and removes expired tokens and deleted topics. Called at [`Decider::tick_due`], before any other input that
     /// has waited as long, so that a stall of this process is detected first and not counted as the brokers' silence.
     ///
     /// One broker is always fenced in one entry. Further dead brokers wait for the next tick once the entry is large, because the
@@ -164,6 +164,7 @@ impl Decider {
         self.run_due_elections(context, &mut draft);
         self.continue_decommissions(&mut draft, context.now.instant);
         self.remove_expired_tokens(&mut draft, context.now);
+        self.purge_expired_topics(&mut draft, context.now);
         let checks = draft.image.alive_brokers().map(|broker| self.liveness.next_check(broker.id, now));
         let check = checks.min().unwrap_or(now + TICK_INTERVAL_MAX).min(now + TICK_INTERVAL_MAX);
         self.liveness.tick_due = check.min(self.elections_due().max(now + TICK_INTERVAL));

@@ -67,7 +67,8 @@ impl LogEnds {
 
 impl Decider {
     /// Takes in a report on a broker's logs. The response has each partition's epoch after it. A broker that has applied the metadata
-    /// up to that epoch knows the effect of its report.
+    /// up to that epoch knows the effect of its report. A loss in a deleted topic is noted for its restoration, and answered with
+    /// UNKNOWN_TOPIC_ID.
     ///
     /// # Errors
     /// STALE_BROKER_EPOCH for the whole request. By log, in the order of the request: UNKNOWN_TOPIC_ID,
@@ -81,6 +82,8 @@ impl Decider {
             return self.answer(Err(error));
         }
         let mut draft = self.draft(context);
+        let lost = request.logs.iter().filter(|report| report.has_lost).map(|report| report.partition);
+        draft.note_lost_kept_replicas(request.broker_id, lost);
         let apply = |report: &LogReport| apply_report(&mut draft, &mut self.log_ends, request, report, &self.settings);
         let results = request.logs.iter().map(apply).collect();
         self.decide(draft, Ok(results))

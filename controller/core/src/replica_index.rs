@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::proto::record::Kind;
+use odradek_metadata::proto::{KeepTopicRecord, RemoveTopicRecord};
 use odradek_metadata::{Image, PartitionRegistration, Topic};
 
 /// One partition of an image.
@@ -46,8 +47,16 @@ impl ReplicaIndex {
                 Some(replicas) => (&record.topic_id, record.partition, &replicas.ids),
                 None => return,
             },
-            Kind::RemoveTopic(record) => {
-                let topic = id(&record.topic_id).and_then(|id| before.topic(id));
+            Kind::RestoreTopic(record) => {
+                let Some(kept) = id(&record.topic_id).and_then(|id| before.kept_topic(id)) else { return };
+                for (index, partition) in kept.topic.partitions() {
+                    let at = TopicIdPartition { topic_id: kept.topic.id, partition: index };
+                    self.added.extend(partition.replicas.iter().map(|id| (*id, at)));
+                }
+                return;
+            }
+            Kind::RemoveTopic(RemoveTopicRecord { topic_id }) | Kind::KeepTopic(KeepTopicRecord { topic_id, .. }) => {
+                let topic = id(topic_id).and_then(|id| before.topic(id));
                 let partitions = topic.into_iter().flat_map(|topic| topic.partitions());
                 self.stale_entries += partitions.map(|(_, partition)| partition.replicas.len()).sum::<usize>();
                 return;

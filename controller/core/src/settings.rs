@@ -21,6 +21,8 @@ pub struct Settings {
     pub groups: GroupLimits,
     /// `delete.topic.enable`
     pub delete_topic_enable: bool,
+    /// `odradek.topic.undelete.ms`
+    pub undelete_period: Duration,
     /// `broker.session.timeout.ms`: a broker that is silent for longer is fenced.
     pub session_timeout: Duration,
     /// `odradek.fence.silent.min.ms`: no broker is fenced for a shorter silence.
@@ -47,6 +49,7 @@ impl Default for Settings {
             topics: TopicDefaults::default(),
             groups: GroupLimits::default(),
             delete_topic_enable: true,
+            undelete_period: Duration::from_secs(86_400),
             session_timeout: Duration::from_secs(9),
             silence_min: Duration::from_secs(3),
             disconnect_grace: Duration::from_millis(500),
@@ -67,6 +70,7 @@ impl From<&ControllerConfig> for Settings {
             topics: config.topics.clone(),
             groups: config.groups.clone(),
             delete_topic_enable: config.topic_creation.delete_enable,
+            undelete_period: config.topic_creation.undelete_period,
             session_timeout: config.brokers.session_timeout,
             silence_min: config.brokers.silence_min,
             disconnect_grace: config.brokers.disconnect_grace,

@@ -1,8 +1,14 @@
 //! Creating and deleting topics (Kafka's `ReplicationControlManager.createTopics` and `deleteTopics`).
 //!
 //! A request may name many topics. Each has its own outcome, and the records of all successful ones are one entry of the log.
+//!
+//! A deleted topic is kept for a while: `restoration` brings it back, `kept_replicas` tracks which replicas still have its records,
+//! and `expiry` forgets it.
 
 mod deletion;
+mod expiry;
+mod kept_replicas;
+mod restoration;
 
 use std::collections::BTreeSet;
 
@@ -14,6 +20,10 @@ use odradek_metadata::{
 };
 
 pub use self::deletion::{DeletedTopic, TopicRef};
+pub(crate) use self::expiry::KeptTopicExpiry;
+pub use self::expiry::{check_undelete_level, undelete_period};
+pub use self::kept_replicas::lost_partitions;
+pub use self::restoration::TopicRestoration;
 use crate::access::Access;
 use crate::configs::{check_topic_configs, config_record};
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
@@ -168,7 +178,7 @@ impl Decider {
     fn new_topic_id(&self, context: &mut Context<'_>) -> TopicId {
         loop {
             let id = Uuid::from_random(context.rng.bytes16());
-            if self.overlay.topic(id).is_none() {
+            if self.overlay.existing_or_kept_topic(id).is_none() {
                 return id;
             }
         }

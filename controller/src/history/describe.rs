@@ -51,7 +51,9 @@ pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
         .collect();
     let mut partitions = BTreeMap::<&str, Vec<&PartitionChangeRecord>>::new();
     for of_one_topic in changed.chunk_by(|a, b| a.topic_id == b.topic_id) {
-        if let Some(topic) = of_one_topic.first().and_then(|record| topic(after, &record.topic_id)) {
+        // The elections in a restored topic are part of its restoration.
+        let existed = of_one_topic.first().filter(|record| kept_topic(before, &record.topic_id).is_none());
+        if let Some(topic) = existed.and_then(|record| topic(after, &record.topic_id)) {
             partitions.entry(&topic.name).or_default().extend(of_one_topic);
         }
     }
@@ -68,6 +70,15 @@ pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
 
 fn topic<'a>(image: &'a Image, id: &[u8]) -> Option<&'a Topic> {
     image.topic(Uuid(id.try_into().ok()?)).map(|topic| &**topic)
+}
+
+fn kept_topic<'a>(image: &'a Image, id: &[u8]) -> Option<&'a Topic> {
+    image.kept_topic(Uuid(id.try_into().ok()?)).map(|kept| &*kept.topic)
+}
+
+/// A change of a deleted topic. It has no number of partitions, so readers show its summary instead of their words for the kind.
+fn of_kept(kind: ChangeKind, topic: &Topic, summary: String) -> Change {
+    Change { topic_id: topic.id.to_string(), ..change(kind, format!("topic/{}", topic.name), summary) }
 }
 
 pub(super) fn change(kind: ChangeKind, resource: String, summary: String) -> Change {
@@ -88,6 +99,23 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
     Some(match record {
         Kind::Topic(record) => of_topic(ChangeKind::TopicCreated, "created", topic(after, &record.topic_id)?),
         Kind::RemoveTopic(record) => of_topic(ChangeKind::TopicDeleted, "deleted", topic(before, &record.topic_id)?),
+        Kind::KeepTopic(record) => of_topic(ChangeKind::TopicDeleted, "deleted", topic(before, &record.topic_id)?),
+        Kind::RestoreTopic(record) => {
+            let (old, new) = (kept_topic(before, &record.topic_id)?, topic(after, &record.topic_id)?);
+            let renamed = if old.name == new.name { String::new() } else { format!(" as {}", new.name) };
+            let partitions = counted(old.partitions().len(), "partition");
+            of_kept(ChangeKind::TopicCreated, new, format!("restored topic {}{renamed} ({partitions})", old.name))
+        }
+        Kind::PurgeTopic(record) => {
+            let topic = kept_topic(before, &record.topic_id)?;
+            of_kept(ChangeKind::TopicDeleted, topic, format!("removed the records of deleted topic {}", topic.name))
+        }
+        Kind::KeptReplicas(record) if !record.lost_partitions.is_empty() => {
+            let (topic, lost) =
+                (kept_topic(before, &record.topic_id)?, counted(record.lost_partitions.len(), "partition"));
+            let summary = format!("broker {} no longer has {lost} of deleted topic {}", record.broker_id, topic.name);
+            of_kept(ChangeKind::TopicDeleted, topic, summary)
+        }
         // The first new partition stands for all.
         Kind::Partition(record) => {
             let old = topic(before, &record.topic_id).filter(|old| old.partition_count() == record.partition)?;

@@ -20,6 +20,11 @@ fn a_recreated_topic_with_a_long_name_is_served() {
 }
 
 #[test]
+fn a_restored_topic_has_all_records_whatever_its_brokers_went_through() {
+    play("undelete");
+}
+
+#[test]
 fn a_missing_segment_costs_no_other_partition() {
     play("missing-segment");
 }

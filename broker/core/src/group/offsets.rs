@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, Offset, ProducerId, TopicId, Uuid};
+use odradek_metadata::Image;
 use odradek_wire::Str;
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
 use odradek_wire::offset_fetch_response::{
@@ -78,9 +79,10 @@ impl Offsets {
         self.pending.values().any(|offsets| offsets.range(of_group(group)).next().is_some())
     }
 
-    /// All offsets whose records are committed.
-    pub fn all_committed(&self) -> Vec<(OffsetKey, i64)> {
+    /// All offsets whose records are committed, except those that wait for the restoration of their topic.
+    pub fn all_committed(&self, image: &Image) -> Vec<(OffsetKey, i64)> {
         let all = self.committed.range_committed(..);
+        let all = all.filter(|(key, (_, offset))| !image.is_former_name(offset.topic_id, &key.topic));
         all.map(|(key, (_, offset))| (key.clone(), offset.offset)).collect()
     }
 

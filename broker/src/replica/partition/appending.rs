@@ -199,6 +199,10 @@ impl PartitionState {
         let refused_from = if append.origin.is_client() { Room::Little } else { Room::None };
         check_room(log, self.checkpoint_owed, refused_from)
             .map_err(|full| refused(PartitionError::new(ErrorCode::KafkaStorageError, full.to_string())))?;
+        if self.restored_epoch.is_some() {
+            let message = "transactions from before the topic's deletion are being aborted: try again";
+            return Err(refused(PartitionError::new(ErrorCode::NotLeaderOrFollower, message)));
+        }
         Ok(leader.leader_epoch())
     }
 
@@ -222,7 +226,7 @@ impl PartitionState {
     }
 
     /// The log has grown: moves the leader's own position, and wakes the readers.
-    fn on_appended(&mut self, info: &AppendInfo, context: PartitionContext<'_>) -> PartitionEffects {
+    pub(super) fn on_appended(&mut self, info: &AppendInfo, context: PartitionContext<'_>) -> PartitionEffects {
         let (Role::Leader(leader), Some(log)) = (&mut self.role, &self.log) else { return PartitionEffects::default() };
         let acknowledged_end = self.config.acknowledged_end(log);
         let flush_within = flush_within(log, context.now.wall);

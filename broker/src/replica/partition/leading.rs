@@ -46,7 +46,10 @@ impl Partition {
 
     /// Looks for members of the ISR that lag.
     pub fn tick(&self, context: PartitionContext<'_>) -> PartitionEffects {
-        self.lock().lead(|leader| leader.on_tick(context.image, context.now.instant))
+        let mut inner = self.lock();
+        let mut effects = inner.lead(|leader| leader.on_tick(context.image, context.now.instant));
+        inner.abort_interrupted(context, &mut effects);
+        effects
     }
 
     /// Passes each problem of this replica to `found`. Returns `false` without waiting if the partition's lock is taken.
@@ -146,6 +149,7 @@ impl PartitionState {
             }
             tracing::debug!(partition = %name, %epoch, %start, "leading");
             log.assign_epoch_start(epoch, start);
+            self.restored_epoch = context.image.topic(log.topic_id()).and_then(|topic| topic.restored_epoch);
         }
         // In a durable topic, records that it had not synced as a follower would hold the high watermark until the next
         // append.
@@ -156,6 +160,7 @@ impl PartitionState {
             // before followers have fetched in the new epoch.
             effects.wake.fetches.extend(self.notify(PartitionEvent::Role));
         }
+        self.abort_interrupted(context, &mut effects);
         effects
     }
 

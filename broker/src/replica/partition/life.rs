@@ -60,6 +60,11 @@ impl Partition {
         matches!(self.lock().role, Role::Gone { .. })
     }
 
+    /// Whether it is gone with its topic, and not moved to other brokers.
+    pub fn is_deleted(&self) -> bool {
+        matches!(self.lock().role, Role::Gone { is_moved: false })
+    }
+
     /// Closes a partition that was deleted, or moved to other brokers: then `moved` is its present registration, by
     /// which requests that wait find its leader. Returns the log, if it was open, and whether it is being opened at
     /// this moment.

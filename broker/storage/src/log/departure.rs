@@ -31,7 +31,13 @@ fn departed_name(partition: &TopicPartition, unique: &str, suffix: &str, bytes_m
 }
 
 /// Renames a partition's directory within its log directory. Returns the new path.
-fn rename(fs: &dyn Fs, from: &Path, partition: &TopicPartition, unique: &str, suffix: &str) -> io::Result<PathBuf> {
+pub(crate) fn rename(
+    fs: &dyn Fs,
+    from: &Path,
+    partition: &TopicPartition,
+    unique: &str,
+    suffix: &str,
+) -> io::Result<PathBuf> {
     let renamed = |bytes_max| {
         let to = from.with_file_name(departed_name(partition, unique, suffix, bytes_max));
         if fs.exists(&to)? {

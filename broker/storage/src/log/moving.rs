@@ -40,7 +40,7 @@ pub fn future_dir_name(partition: &TopicPartition, unique: Uuid) -> Option<Strin
     (name.len() <= NAME_BYTES_MAX).then_some(name)
 }
 
-pub(super) fn hex(unique: Uuid) -> String {
+pub(crate) fn hex(unique: Uuid) -> String {
     unique.0.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

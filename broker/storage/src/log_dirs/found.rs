@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use odradek_common::fs::Fs;
 use odradek_common::{Offset, TopicId, TopicPartition, time::Timestamp};
 
-use super::{DELETE_SUFFIX, KAFKAS_METADATA_DIR, LogDirs, OpenedDir, PartitionCheckpoint, STRAY_SUFFIX};
+use super::{DELETE_SUFFIX, KAFKAS_METADATA_DIR, LogDirs, OpenedDir, PartitionCheckpoint, STRAY_SUFFIX, parse_kept};
 use crate::checkpoints::{self, CLEANED_TO, HIGH_WATERMARKS, LOG_STARTS, RECOVERY_POINTS};
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::error::LogError;
@@ -206,7 +206,10 @@ impl LogDirs {
     }
 
     /// Lists the subdirectories of all log directories whose names `parsed` accepts.
-    fn other_dirs<T>(&self, parsed: impl Fn(&str) -> Option<T>) -> impl Iterator<Item = (Arc<LogDir>, PathBuf, T)> {
+    pub(super) fn other_dirs<T>(
+        &self,
+        parsed: impl Fn(&str) -> Option<T>,
+    ) -> impl Iterator<Item = (Arc<LogDir>, PathBuf, T)> {
         let entries = self.online().flat_map(|dir| {
             let listed = dir.guard("listing", || dir.path.clone(), self.fs.read_dir(&dir.path));
             listed.unwrap_or_default().into_iter().map(move |entry| (dir, entry))
@@ -226,8 +229,8 @@ impl LogDirs {
                 requests.extend(self.no_directory(opened, &entry.name)?);
                 continue;
             }
-            if is_deleted(&entry.name) || moving::parse_future(&entry.name).is_some() || is_kafkas_metadata(&entry.name)
-            {
+            let is_of_deleted = is_deleted(&entry.name) || parse_kept(&entry.name).is_some();
+            if is_of_deleted || moving::parse_future(&entry.name).is_some() || is_kafkas_metadata(&entry.name) {
                 continue;
             }
             if entry.name.ends_with(STRAY_SUFFIX) {

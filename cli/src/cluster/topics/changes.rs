@@ -38,11 +38,18 @@ pub async fn delete_by_id(
     topics: &[(String, String)],
     force: bool,
 ) -> (BTreeSet<String>, Result<(), CliError>) {
+    let request = |(name, topic_id)| DeleteTopicRequest { name, topic_id, force, ..Default::default() };
+    delete_each(admin, topics.iter().cloned().map(request).collect()).await
+}
+
+/// As [`delete_by_id`], for whole requests.
+pub async fn delete_each(
+    admin: &mut ClusterAdmin,
+    requests: Vec<DeleteTopicRequest>,
+) -> (BTreeSet<String>, Result<(), CliError>) {
     let (mut gone, mut outcome) = (BTreeSet::new(), Ok(()));
-    for chunk in topics.chunks(TOPICS_AT_ONCE) {
-        let topics = chunk.iter().cloned();
-        let topics = topics.map(|(name, topic_id)| DeleteTopicRequest { name, topic_id, force, ..Default::default() });
-        let request = BatchDeleteTopicsRequest { topics: topics.collect(), ..Default::default() };
+    for chunk in requests.chunks(TOPICS_AT_ONCE) {
+        let request = BatchDeleteTopicsRequest { topics: chunk.to_vec(), ..Default::default() };
         let response = match admin.call("topics", request).await {
             Ok(response) => response,
             Err(error) => return (gone, Err(error)),

@@ -1,12 +1,15 @@
 //! `odradek topic delete`. Named topics are deleted at once; a pattern is only previewed until `--execute`.
 
+use std::io::IsTerminal;
 use std::time::Duration;
 
 use odradek_proto::admin::{DeleteTopicRequest, TopicListing};
 use serde::Serialize;
 
+use super::deleted::restorable_until;
 use crate::args::TopicDeleteArgs;
-use crate::cluster::topics::changes::{check_not_internal, delete_by_id};
+use crate::cluster::ClusterAdmin;
+use crate::cluster::topics::changes::{check_not_internal, delete_each};
 use crate::cluster::usage::{DiskUsage, recently_read};
 use crate::commands::Context;
 use crate::commands::selection::TopicSelection;
@@ -16,6 +19,8 @@ use crate::output::{self, OutputFormat, Page, Table, counted, number, some_of};
 
 /// The longest wait for sizes and readers, which only inform.
 const USAGE_MAX: Duration = Duration::from_secs(5);
+/// The same for the hint at `odradek topic undelete`.
+const HINT_MAX: Duration = Duration::from_millis(500);
 
 pub async fn delete(context: &Context, command: TopicDeleteArgs) -> Result<(), CliError> {
     if !command.force {
@@ -28,6 +33,32 @@ pub async fn delete(context: &Context, command: TopicDeleteArgs) -> Result<(), C
     }
 }
 
+/// Kafka's protocol cannot ask for the removal of the records, so `--purge` needs a controller.
+async fn admin_for(context: &Context, command: &TopicDeleteArgs) -> Result<ClusterAdmin, CliError> {
+    match command.purge {
+        true => Ok(ClusterAdmin::Controllers(Box::new(context.controllers("topic delete --purge").await?))),
+        false => context.admin(),
+    }
+}
+
+fn request(name: &str, topic_id: &str, command: &TopicDeleteArgs) -> DeleteTopicRequest {
+    let (name, topic_id) = (name.to_owned(), topic_id.to_owned());
+    DeleteTopicRequest { name, topic_id, force: command.force, purge: command.purge, ..Default::default() }
+}
+
+/// Shows a person the way back, if the cluster has kept this topic.
+async fn note_restorable(context: &Context, command: &TopicDeleteArgs, topic: &str) {
+    if !command.purge
+        && std::io::stderr().is_terminal()
+        && let Some(expiry_ms) = restorable_until(&context.within(HINT_MAX), topic).await
+    {
+        let until = context.global.output.time(expiry_ms);
+        output::note(&format!(
+            "`odradek topic undelete {topic}` restores it until {until}, unless a disk needs the space"
+        ));
+    }
+}
+
 #[derive(Serialize)]
 struct TopicDeletionReport<'a> {
     topic: &'a str,
@@ -36,11 +67,8 @@ struct TopicDeletionReport<'a> {
 }
 
 async fn delete_one(context: &Context, topic: &str, command: &TopicDeleteArgs) -> Result<(), CliError> {
-    let mut admin = context.admin()?;
-    let deleted = match admin
-        .call(topic, DeleteTopicRequest { name: topic.to_owned(), force: command.force, ..Default::default() })
-        .await
-    {
+    let mut admin = admin_for(context, command).await?;
+    let deleted = match admin.call(topic, request(topic, "", command)).await {
         Ok(_) => true,
         // An earlier attempt, whose response was lost, may have deleted the topic.
         Err(error) if error.exit == Exit::NotFound && (command.if_exists || admin.in_doubt()) => admin.in_doubt(),
@@ -50,7 +78,11 @@ async fn delete_one(context: &Context, topic: &str, command: &TopicDeleteArgs) -
     output::print(context.global.output, &report, |report| match deleted {
         true => Page::of(format!("topic {topic} is deleted on {}", report.cluster)),
         false => Page::of(format!("there is no topic {topic}")),
-    })
+    })?;
+    if deleted {
+        note_restorable(context, command, topic).await;
+    }
+    Ok(())
 }
 
 #[derive(Serialize)]
@@ -76,7 +108,7 @@ async fn delete_many(context: &Context, command: &TopicDeleteArgs, is_preview: b
     let selection = TopicSelection::read(&mut context.admin()?, &command.topics, false).await?;
     let chosen = if command.if_exists { selection.topics } else { selection.complete()? };
     let mut topics = with_usage(&context.within(USAGE_MAX), chosen).await;
-    let outcome = if is_preview { Ok(()) } else { delete_all(context, &mut topics, command.force).await };
+    let outcome = if is_preview { Ok(()) } else { delete_all(context, &mut topics, command).await };
     let bytes = topics.iter().map(|topic| topic.bytes).sum();
     let report = BulkDeletionReport { cluster: context.target()?.label(), executed: !is_preview, bytes, topics };
     output::print_verdict(context.global.output, &report, |report| match context.global.output {
@@ -86,6 +118,9 @@ async fn delete_many(context: &Context, command: &TopicDeleteArgs, is_preview: b
         }
         _ => summary(report, command.dry_run),
     })?;
+    if let Some(first) = report.topics.iter().find(|one| one.deleted) {
+        note_restorable(context, command, &first.topic).await;
+    }
     outcome
 }
 
@@ -106,9 +141,13 @@ async fn with_usage(context: &Context, topics: Vec<TopicListing>) -> Vec<BulkDel
     topics.into_iter().map(entry).collect()
 }
 
-async fn delete_all(context: &Context, topics: &mut [BulkDeletionEntry], force: bool) -> Result<(), CliError> {
-    let named: Vec<_> = topics.iter().map(|one| (one.topic.clone(), one.topic_id.clone())).collect();
-    let (gone, outcome) = delete_by_id(&mut context.admin()?, &named, force).await;
+async fn delete_all(
+    context: &Context,
+    topics: &mut [BulkDeletionEntry],
+    command: &TopicDeleteArgs,
+) -> Result<(), CliError> {
+    let requests = topics.iter().map(|one| request(&one.topic, &one.topic_id, command)).collect();
+    let (gone, outcome) = delete_each(&mut admin_for(context, command).await?, requests).await;
     topics.iter_mut().for_each(|entry| entry.deleted = gone.contains(&entry.topic));
     outcome
 }

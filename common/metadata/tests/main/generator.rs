@@ -103,6 +103,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
         (6, Some(topic)) if small(3) == 0 => {
             record(Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: topic.id.0.to_vec() }))
         }
+        (6 | 7, Some(topic)) if small(2) == 0 => deletion_record(image, &topic, number >> 10),
         (7, Some(topic)) => config(2, &topic.name, "retention.ms", (small(3) > 0).then_some("5")),
         (8, _) => config(4, if small(2) == 0 { "" } else { "1" }, "num.io.threads", (small(3) > 0).then_some("9")),
         (9, _) => record(Kind::FeatureLevel(proto::FeatureLevelRecord {
@@ -116,6 +117,32 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
         })),
         _ => broker_record(image, small(6) as i32, i64::from(number >> 4)),
     }
+}
+
+/// Keeps a topic, or changes, restores or purges one that is kept.
+fn deletion_record(image: &Image, topic: &odradek_metadata::Topic, number: u32) -> Record {
+    let Some(kept) = image.kept_topics().nth(number as usize / 8 % 2) else {
+        return record(Kind::KeepTopic(proto::KeepTopicRecord {
+            topic_id: topic.id.0.to_vec(),
+            deleted_timestamp_ms: number.into(),
+            deleted_offset: image.offset(),
+            period_ms: 7,
+        }));
+    };
+    let topic_id = kept.topic.id.0.to_vec();
+    let name = if number % 8 < 3 { kept.topic.name.to_string() } else { format!("restored-{}", number % 3) };
+    record(match number % 8 {
+        0..5 if image.topic_id(&name).is_none() => {
+            Kind::RestoreTopic(proto::RestoreTopicRecord { topic_id, name, leader_epoch: 10 })
+        }
+        7 => Kind::PurgeTopic(proto::PurgeTopicRecord { topic_id }),
+        _ => Kind::KeptReplicas(proto::KeptReplicasRecord {
+            topic_id,
+            broker_id: (number % 5) as i32,
+            is_unclean: number.is_multiple_of(3),
+            lost_partitions: vec![(number % 7) as i32; number as usize % 2],
+        }),
+    })
 }
 
 fn broker_record(image: &Image, number: i32, arbitrary: i64) -> Record {

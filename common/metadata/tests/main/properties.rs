@@ -70,6 +70,7 @@ proptest! {
             }
             prop_assert!(delta.topics.keys().all(|id| delta.after.topic(*id).is_some()));
             prop_assert_eq!(&delta.removed_topics, &compared.removed_topics);
+            prop_assert!(compared.kept_topics.is_subset(&delta.kept_topics));
             prop_assert!(compared.brokers.is_subset(&delta.brokers));
             prop_assert!(compared.configs.is_subset(&delta.configs), "{:?} {:?}", compared.configs, delta.configs);
             prop_assert!(!compared.features || delta.features);

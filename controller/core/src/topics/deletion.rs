@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicId};
+use odradek_metadata::Image;
 use odradek_metadata::proto::{self, record::Kind};
 
 use crate::access::Access;
@@ -29,12 +30,23 @@ pub struct DeletedTopic {
 }
 
 impl Decider {
-    /// Deletes topics. Brokers remove the data when they apply the record.
+    /// Deletes topics. They can be restored for `odradek.topic.undelete.ms`, except internal ones, which brokers create again.
     ///
     /// # Errors
     /// By topic: TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION by name, UNKNOWN_TOPIC_ID by id,
     /// TOPIC_DELETION_DISABLED, THROTTLING_QUOTA_EXCEEDED, INVALID_REQUEST for a topic that is named twice, which has one outcome.
     pub fn delete_topics(&mut self, context: &mut Context<'_>, topics: &[TopicRef]) -> Decision<Vec<DeletedTopic>> {
+        self.delete_or_purge_topics(context, topics, &BTreeSet::new())
+    }
+
+    /// As [`Decider::delete_topics`]. Those of the topics that are in `purged` cannot be restored. An id in both lists may name a
+    /// topic that is deleted already.
+    pub fn delete_or_purge_topics(
+        &mut self,
+        context: &mut Context<'_>,
+        topics: &[TopicRef],
+        purged: &BTreeSet<TopicRef>,
+    ) -> Decision<Vec<DeletedTopic>> {
         let mut draft = self.draft(context);
         let mut times = BTreeMap::<&TopicRef, usize>::new();
         for topic in topics {
@@ -49,6 +61,9 @@ impl Decider {
                 TopicRef::Name(_) if *count > 1 => topic.outcome(invalid("Duplicate topic name.")),
                 TopicRef::Id(_) if *count > 1 => topic.outcome(invalid("Duplicate topic id.")),
                 TopicRef::Id(id) if named_too.contains(id) => continue,
+                TopicRef::Id(id) if purged.contains(topic) && self.overlay.kept_topic(*id).is_some() => {
+                    self.purge_kept_topic(&mut draft, &mut context.access, *id)
+                }
                 _ => match (self.refusal_to_delete(&mut context.access, topic), self.id_of_name(topic)) {
                     (Some(refusal), _) => refusal,
                     (None, Some(id)) if times.contains_key(&TopicRef::Id(id)) => {
@@ -56,7 +71,7 @@ impl Decider {
                         let result = invalid("The provided topic name maps to an ID that was already supplied.");
                         DeletedTopic { id, ..topic.outcome(result) }
                     }
-                    (None, _) => self.delete_topic(&mut draft, context, topic),
+                    (None, _) => self.delete_topic(&mut draft, context, topic, purged.contains(topic)),
                 },
             };
             outcomes.push(outcome);
@@ -97,7 +112,13 @@ impl Decider {
         }
     }
 
-    fn delete_topic(&mut self, draft: &mut Draft, context: &mut Context<'_>, topic: &TopicRef) -> DeletedTopic {
+    fn delete_topic(
+        &mut self,
+        draft: &mut Draft,
+        context: &mut Context<'_>,
+        topic: &TopicRef,
+        purge: bool,
+    ) -> DeletedTopic {
         let (found, unknown, message) = match topic {
             TopicRef::Name(name) => (
                 self.overlay.topic_by_name(name),
@@ -115,9 +136,31 @@ impl Decider {
         };
         let Some(found) = found else { return topic.outcome(result) };
         if result.is_ok() {
-            draft.push(Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: found.id.0.to_vec() }));
+            let topic_id = found.id.0.to_vec();
+            let is_kept = !purge && !found.is_internal() && self.check_keeps_topics().is_ok();
+            draft.push(match is_kept {
+                true => Kind::KeepTopic(proto::KeepTopicRecord {
+                    topic_id,
+                    deleted_timestamp_ms: context.now.wall.0,
+                    deleted_offset: draft.offset,
+                    period_ms: i64::try_from(self.settings.undelete_period.as_millis()).unwrap_or(i64::MAX),
+                }),
+                false => Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id }),
+            });
         }
         DeletedTopic { name: Some(found.name.to_string()), id: found.id, result }
+    }
+
+    fn purge_kept_topic(&self, draft: &mut Draft, access: &mut Access, id: TopicId) -> DeletedTopic {
+        let name = self.overlay.kept_topic(id).map_or("", |kept| &kept.topic.name);
+        let result = match self.settings.delete_topic_enable {
+            true => authorize_deletion(&self.overlay, access, name),
+            false => Err(deletion_disabled()),
+        };
+        if result.is_ok() {
+            draft.push(Kind::PurgeTopic(proto::PurgeTopicRecord { topic_id: id.0.to_vec() }));
+        }
+        DeletedTopic { name: result.is_ok().then(|| name.to_owned()), id, result }
     }
 }
 
@@ -128,6 +171,15 @@ impl TopicRef {
             Self::Name(name) => DeletedTopic { name: Some(name.clone()), id: TopicId::ZERO, result },
             Self::Id(id) => DeletedTopic { name: None, id: *id, result },
         }
+    }
+}
+
+/// # Errors
+/// TOPIC_AUTHORIZATION_FAILED without DELETE on the topic or on the cluster.
+pub(super) fn authorize_deletion(image: &Image, access: &mut Access, name: &str) -> Result<(), ApiError> {
+    match access.allows(image, Operation::Delete, Resource::Cluster) {
+        true => Ok(()),
+        false => access.authorize(image, Operation::Delete, Resource::Topic(name)),
     }
 }
 

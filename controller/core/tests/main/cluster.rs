@@ -298,6 +298,10 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::RemoveDelegationToken(_) => "remove token",
         Kind::ClientQuota(_) => "quota",
         Kind::SecurityInUse(_) => "security in use",
+        Kind::KeepTopic(_) => "keep topic",
+        Kind::KeptReplicas(_) => "kept replicas",
+        Kind::RestoreTopic(_) => "restore topic",
+        Kind::PurgeTopic(_) => "purge topic",
     }
 }
 

@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
+use odradek_controller_core::access::Access;
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::topics::{NewTopic, TopicRef};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, guards, queries};
-use odradek_metadata::{ConfigResource, PartitionRegistration, Topic};
+use odradek_metadata::{ConfigResource, Image, PartitionRegistration, Topic};
 use odradek_proto::admin as proto;
 use odradek_proto::call::AdminVersion;
 use odradek_relay::status::{outcome, status, status_at, status_of_state};
@@ -128,7 +129,7 @@ fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
 pub async fn delete(call: Call, request: proto::DeleteTopicRequest) -> Result<proto::DeleteTopicResponse, Status> {
     let decided = call.decide(request, move |decider, context, request| {
         delete_guarded(decider, context, &[request]).map(|results| {
-            let topic_id = only(results.into_values().collect())?.map_err(|error| status_of_state(&error))?;
+            let topic_id = only(results)?.map_err(|error| status_of_state(&error))?;
             Ok(proto::DeleteTopicResponse { topic_id, ..Default::default() })
         })
     });
@@ -137,39 +138,55 @@ pub async fn delete(call: Call, request: proto::DeleteTopicRequest) -> Result<pr
 
 pub async fn delete_all(call: Call, request: proto::BatchDeleteTopicsRequest) -> Result<proto::TopicOutcomes, Status> {
     let decided = call.decide(request, move |decider, context, request| {
-        delete_guarded(decider, context, &request.topics)
-            .map(|results| Ok(in_order(request.topics.into_iter().map(|topic| topic.name), results)))
+        delete_guarded(decider, context, &request.topics).map(|results| {
+            let topics = request.topics.into_iter().zip(&results).map(|(topic, result)| outcome_of(topic.name, result));
+            Ok(proto::TopicOutcomes { topics: topics.collect(), ..Default::default() })
+        })
     });
     decided.await
 }
 
+/// Returns the id or the error of each request.
 fn delete_guarded(
     decider: &mut Decider,
     context: &mut Context<'_>,
     requests: &[proto::DeleteTopicRequest],
-) -> Decision<TopicResults> {
-    let refused = |request: &proto::DeleteTopicRequest| {
-        // A guard would reveal the topic to a caller whom the decision refuses.
-        let may_delete = context.access.allows(decider.image(), Operation::Delete, Resource::Topic(&request.name))
-            || context.access.allows(decider.image(), Operation::Delete, Resource::Cluster);
-        let topic = decider.image().topic_by_name(&request.name).filter(|_| may_delete)?;
+) -> Decision<Vec<Result<String, ApiError>>> {
+    let targets: Vec<_> = requests.iter().map(|request| target(request, decider.image(), &context.access)).collect();
+    let allowed: Vec<TopicRef> = targets.iter().flatten().cloned().collect();
+    let purged = targets.iter().zip(requests).filter(|(_, request)| request.purge);
+    let purged = purged.filter_map(|(target, _)| target.clone().ok()).collect();
+    decider.delete_or_purge_topics(context, &allowed, &purged).map(|outcomes| {
+        // The outcomes are in the order of the distinct topics.
+        let outcomes: BTreeMap<_, _> = BTreeSet::from_iter(allowed).into_iter().zip(outcomes).collect();
+        let result = |target: Result<TopicRef, ApiError>| match outcomes.get(&target?) {
+            Some(outcome) => outcome.result.clone().map(|()| outcome.id.to_string()),
+            None => Err(ApiError::new(ErrorCode::UnknownServerError, "the decision omits this topic")),
+        };
+        targets.into_iter().map(result).collect()
+    })
+}
+
+/// The topic that a request deletes: by id if it is deleted already, otherwise by name.
+fn target(request: &proto::DeleteTopicRequest, image: &Image, access: &Access) -> Result<TopicRef, ApiError> {
+    let kept = request.topic_id.parse().ok().and_then(|id| image.kept_topic(id));
+    if let Some(kept) = kept.filter(|kept| request.purge && *kept.topic.name == request.name) {
+        return Ok(TopicRef::Id(kept.topic.id));
+    }
+    // A guard would reveal the topic to a caller whom the decision refuses.
+    let may_delete = access.allows(image, Operation::Delete, Resource::Topic(&request.name))
+        || access.allows(image, Operation::Delete, Resource::Cluster);
+    if let Some(topic) = image.topic_by_name(&request.name).filter(|_| may_delete) {
         if !request.topic_id.is_empty() && request.topic_id != topic.id.to_string() {
             let message =
                 format!("topic {} has the id {}, not {}: it was created anew", topic.name, topic.id, request.topic_id);
-            return Some(ApiError::new(ErrorCode::UnknownTopicId, message));
+            return Err(ApiError::new(ErrorCode::UnknownTopicId, message));
         }
-        guards::check_deletion(topic).err().filter(|_| !request.force)
-    };
-    let mut results: TopicResults =
-        requests.iter().filter_map(|request| Some((request.name.clone(), Err(refused(request)?)))).collect();
-    let allowed = requests.iter().filter(|request| !results.contains_key(&request.name));
-    let allowed: Vec<_> = allowed.map(|request| TopicRef::Name(request.name.clone())).collect();
-    decider.delete_topics(context, &allowed).map(|outcomes| {
-        results.extend(
-            outcomes.into_iter().map(|one| (one.name.unwrap_or_default(), one.result.map(|()| one.id.to_string()))),
-        );
-        results
-    })
+        if !request.force {
+            guards::check_deletion(topic)?;
+        }
+    }
+    Ok(TopicRef::Name(request.name.clone()))
 }
 
 pub async fn create_partitions(
@@ -202,12 +219,13 @@ pub async fn create_partitions_of_all(
 }
 
 fn in_order(names: impl Iterator<Item = String>, results: TopicResults) -> proto::TopicOutcomes {
-    let topics = names.filter_map(|name| {
-        let result = results.get(&name)?;
-        let (error, message) = outcome(result);
-        Some(proto::TopicOutcome { name, topic_id: result.clone().unwrap_or_default(), error, message })
-    });
+    let topics = names.filter_map(|name| results.get(&name).map(|result| outcome_of(name, result)));
     proto::TopicOutcomes { topics: topics.collect(), ..Default::default() }
+}
+
+fn outcome_of(name: String, result: &Result<String, ApiError>) -> proto::TopicOutcome {
+    let (error, message) = outcome(result);
+    proto::TopicOutcome { name, topic_id: result.clone().unwrap_or_default(), error, message }
 }
 
 /// The refusal of new partitions, with the field that caused it.

@@ -4,7 +4,9 @@
 use std::io;
 
 use odradek_common::{ErrorCode, Uuid};
-use odradek_proto::admin::{AlterConfigsRequest, ConfigChange, ConfigOperation, ConfigResource, ConfigResourceType};
+use odradek_proto::admin::{
+    AlterConfigsRequest, ConfigChange, ConfigOperation, ConfigResource, ConfigResourceType, UndeleteTopicRequest,
+};
 use odradek_wire::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use odradek_wire::delete_topics_request::DeleteTopicState;
@@ -32,6 +34,22 @@ impl Client {
         };
         let response = self.ask_any(6, &request).await?;
         RequestFailure::check(response.responses.first().ok_or_else(missing)?.error_code)
+    }
+
+    /// Restores the last deleted topic of a name as `new_name`. Attempts with the same `request_id` take effect once.
+    pub async fn undelete(
+        &mut self,
+        controllers: usize,
+        (name, new_name): (&str, &str),
+        request_id: &str,
+    ) -> Result<(), tonic::Status> {
+        let (name, new_name, request_id) = (name.to_owned(), new_name.to_owned(), request_id.to_owned());
+        let request = UndeleteTopicRequest { name, new_name, request_id, ..Default::default() };
+        let ask = |mut client: super::admin::Admin| {
+            let request = request.clone();
+            async move { client.undelete_topic(request).await }
+        };
+        self.ask_controller(controllers, ask).await.map(drop)
     }
 
     /// Deletes a partition's records below `offset`, and returns the offset at which all running replicas begin now.

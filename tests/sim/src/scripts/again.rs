@@ -1,15 +1,17 @@
-//! Topics that are deleted and recreated under the same name. Nothing of the old topic may affect the new one.
+//! Topics that are deleted and recreated under the same name. Nothing of the old topic may affect the new one. A topic that is
+//! restored instead has all its records.
 
 use std::path::Path;
 use std::time::Duration;
 
 use futures::future::join_all;
+use odradek_common::ErrorCode;
 use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
-use super::plain::{check_kept, create_assigned, elect, insist, recreate, send};
-use super::{PartitionWatcher, Script, ask, broker};
-use crate::client::Client;
+use super::plain::{check_kept, create_assigned, elect, found, insist, recreate, send};
+use super::{LONG, PartitionWatcher, Script, ask, broker, replicas_agree};
+use crate::client::{Client, RequestFailure};
 use crate::cluster::Cluster;
 use crate::workload::RETRY_PAUSE;
 
@@ -40,6 +42,14 @@ pub(super) const SCRIPTS: &[Script] = &[
         brokers: 3,
         settings: &[],
         play: long_names,
+    },
+    Script {
+        name: "undelete",
+        about: "a topic is deleted and restored again and again, while brokers crash, stop and sleep around both",
+        controllers: 3,
+        brokers: 3,
+        settings: &[],
+        play: undelete,
     },
 ];
 
@@ -166,4 +176,64 @@ fn long_names(cluster: &mut Cluster<'_>) {
     watcher.until_in_sync(cluster, 3);
     check_kept(cluster, LONG_NAME, &acknowledged);
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// One broker at a time is absent during the deletion, the restoration or both, or crashes a moment after either. It then leads,
+/// and must have every acknowledged record, and none that was deleted. (Rule 1.)
+fn undelete(cluster: &mut Cluster<'_>) {
+    const NAMES: [&str; 2] = [TOPIC, "sequel"];
+    let mut name = TOPIC;
+    create_assigned(cluster, name, &[1, 2, 3], DURABLE);
+    let mut acknowledged = send(cluster, name, -1, 10);
+    insist(cluster, "records are deleted", name, async |client| client.delete_records(TOPIC, 0, 5).await);
+    acknowledged.retain(|offset| *offset >= 5);
+    for round in 0..8 {
+        cluster.await_full_isr(LONG);
+        let new_name = NAMES[cluster.rng.below(2) as usize];
+        let victim = broker(1 + cluster.rng.below(3) as i32);
+        let (leaves_at, fault) = (cluster.rng.below(3), cluster.rng.below(4));
+        let returns_at = leaves_at + cluster.rng.below(3 - leaves_at);
+        for step in 0..3 {
+            match fault {
+                _ if step != leaves_at => {}
+                0 => cluster.kill(&victim, Crash::Process),
+                1 => cluster.kill(&victim, Crash::PowerTears),
+                2 => cluster.shut_down(&victim, LONG),
+                _ => cluster.pause(&victim),
+            }
+            match fault {
+                _ if step != returns_at => {}
+                0..3 => cluster.restart(&victim),
+                _ => cluster.resume(&victim),
+            }
+            delete_or_restore(cluster, step, (name, new_name), round);
+        }
+        name = new_name;
+        acknowledged.extend(send(cluster, name, -1, 3));
+        cluster.await_full_isr(LONG);
+        elect(cluster, name, false);
+        check_kept(cluster, name, &acknowledged);
+        assert_eq!(found(cluster, name).keys().next(), Some(&5), "deleted records have returned");
+        replicas_agree(cluster, name);
+    }
+    cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Step 0 deletes the topic, and step 1 restores it. A short or a long pause follows.
+fn delete_or_restore(cluster: &mut Cluster<'_>, step: u64, names: (&'static str, &'static str), round: usize) {
+    let hosts = cluster.bootstrap();
+    cluster.note(format_args!("step {step} of round {round}: {names:?}"));
+    ask(cluster, "the topic is deleted or restored", move |world| async move {
+        let mut client = Client::new(world.clone(), hosts);
+        let is_gone =
+            |deleted| matches!(deleted, Ok(()) | Err(RequestFailure::Kafka(ErrorCode::UnknownTopicOrPartition)));
+        while step == 0 && !is_gone(client.delete(names.0).await)
+            || step == 1 && client.undelete(3, names, &format!("round-{round}")).await.is_err()
+        {
+            world.sleep(RETRY_PAUSE).await;
+        }
+    });
+    let limit_ms = [1, 20, 3_000][cluster.rng.below(3) as usize];
+    let pause = Duration::from_millis(cluster.rng.below(limit_ms));
+    cluster.run_for(pause);
 }

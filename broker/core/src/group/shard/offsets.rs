@@ -238,7 +238,7 @@ impl GroupShard {
         if version <= self.missing_topics.version {
             return;
         }
-        let is_missing = |id: &TopicId| !id.is_zero() && self.topics.topic(*id).is_none();
+        let is_missing = |id: &TopicId| !id.is_zero() && self.topics.image().existing_or_kept_topic(*id).is_none();
         let is_gone = |_: &OffsetKey, offset: &CommittedOffset| {
             self.missing_topics.ids.contains(&offset.topic_id) && is_missing(&offset.topic_id)
         };

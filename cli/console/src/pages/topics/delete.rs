@@ -47,7 +47,15 @@ impl Action for DeleteTopics {
             .effects(loss.effects(v, false))
             .effects(writers(v, &chosen.topics, consequence))
             .effects(readers(v, &chosen))
-            .undo(v.t("Deleted records cannot be restored.", "已删除的记录无法恢复。"))
+            .undo(match internal {
+                Some(_) => v.t("An internal topic cannot be restored.", "内部主题无法恢复。"),
+                None => v.t(
+                    "Only Odradek keeps deleted topics, by default for a day or until a disk needs the space. \
+                     odradek topic list --deleted shows those that odradek topic undelete can restore.",
+                    "只有 Odradek 会保留已删除的主题：默认保留一天，磁盘空间不足时会提前清除。\
+                     odradek topic list --deleted 列出可用 odradek topic undelete 恢复的主题。",
+                ),
+            })
             .command(command(v, &["topic", "delete"], &typed, &flags))
             .facts(chosen.identities())
             .destructive(chosen.confirmation())
@@ -87,8 +95,7 @@ pub fn internal_effect(v: &Reader, topic: &str) -> ActionEffect {
 fn readers(v: &Reader, chosen: &TopicSelection) -> Option<ActionEffect> {
     let groups = std::collections::BTreeSet::from_iter(chosen.topics.iter().flat_map(|topic| &topic.groups));
     let names = some_of(v, groups.iter().map(|group| ui::group(group)));
-    let text =
-        say!(v, { "The committed offsets of " (names) " are deleted too." }, { (names) " 已提交的位移也会被删除。" });
+    let text = say!(v, { "The committed offsets of " (names) " are deleted too, and return only with a restored topic." }, { (names) " 已提交的位移也会被删除，只有恢复主题才能找回。" });
     (!groups.is_empty()).then(|| ActionEffect::warn(v.t("groups", "消费组"), text))
 }
 

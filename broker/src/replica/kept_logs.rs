@@ -1,0 +1,131 @@
+//! The logs of deleted topics that can be restored (`docs/decisions/0026-deleted-topics.md`).
+//!
+//! `removal` hands such logs over, and `restoring` takes them back for a restored topic. This module holds them meanwhile, and
+//! removes them when their disk needs the space. `kept_review` compares them with the metadata.
+//!
+//! **Invariant:** whoever renames or removes a log takes it out of the map first, so only one does.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use odradek_broker_storage::{KeptLog, LogDir, LogDirs};
+use odradek_common::{TopicIdPartition, Uuid};
+use odradek_metadata::Image;
+use odradek_node::World;
+use odradek_node::world::DiskWork;
+use tokio::sync::{Notify, watch};
+
+pub(super) struct KeptLogs {
+    world: World,
+    dirs: Arc<LogDirs>,
+    /// By partition and log directory. Two directories have the same partition if one of them was absent for a while.
+    logs: Mutex<BTreeMap<(TopicIdPartition, Uuid), KeptLog>>,
+    /// The number of syncs that are running.
+    syncing: watch::Sender<usize>,
+    changed: Notify,
+}
+
+impl KeptLogs {
+    pub fn new(world: World, dirs: Arc<LogDirs>) -> Self {
+        Self { world, dirs, logs: Mutex::default(), syncing: watch::Sender::new(0), changed: Notify::new() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(TopicIdPartition, Uuid), KeptLog>> {
+        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn add(&self, logs: impl IntoIterator<Item = KeptLog>) {
+        self.lock().extend(logs.into_iter().map(|log| ((log.id, log.dir.id), log)));
+    }
+
+    /// The directory that has the partition's log: `preferred` if that has one.
+    pub fn dir_of(&self, id: TopicIdPartition, preferred: Option<Uuid>) -> Option<Uuid> {
+        let logs = self.lock();
+        let dirs = logs.range((id, Uuid::ZERO)..).map_while(|((of, dir), _)| (*of == id).then_some(*dir));
+        dirs.min_by_key(|dir| Some(*dir) != preferred)
+    }
+
+    pub fn take(&self, id: TopicIdPartition, dir: Uuid) -> Option<KeptLog> {
+        self.lock().remove(&(id, dir))
+    }
+
+    /// The partition and the directory of each log.
+    pub fn all(&self) -> Vec<(TopicIdPartition, Uuid)> {
+        self.lock().keys().copied().collect()
+    }
+
+    /// The logs or the metadata have changed, and are to be compared.
+    pub fn notify(&self) {
+        self.changed.notify_one();
+    }
+
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    // ---- durability ----
+
+    /// Makes the records of logs that were just added durable, in the background.
+    pub fn sync_later(self: &Arc<Self>, dir: Arc<LogDir>, logs: Vec<KeptLog>) {
+        self.syncing.send_modify(|count| *count += 1);
+        let (own, lane) = (self.clone(), DiskWork::Removal.on(dir.id));
+        let sync = move || {
+            if let Err(error) = own.dirs.sync_kept(&dir, &logs) {
+                tracing::error!(event = "log.not_closed", %error, "the log of a deleted topic was not synced");
+            }
+            own.syncing.send_modify(|count| *count -= 1);
+        };
+        self.world.disk.execute(lane, Box::new(sync));
+    }
+
+    /// Waits for those syncs. The mark of a clean stop vouches for kept logs, too.
+    pub async fn synced(&self) {
+        let _ = self.syncing.subscribe().wait_for(|count| *count == 0).await;
+    }
+
+    // ---- removal ----
+
+    /// Removes a log, on a thread that may wait. `false`: another thread has taken it, or it cannot be removed now.
+    pub fn remove(&self, id: TopicIdPartition, dir: Uuid) -> bool {
+        let Some(log) = self.take(id, dir) else { return false };
+        let Err(error) = self.dirs.remove_kept(&log) else { return true };
+        tracing::error!(event = "log.not_deleted", %error, "the log of a deleted topic cannot be removed");
+        if self.dirs.is_kept(&log) {
+            self.add([log]);
+        }
+        false
+    }
+
+    /// Removes logs of deleted topics from a directory, those of the earliest deletion first, for as long as `needs_space` holds.
+    /// Returns whether the directory still has such logs.
+    pub fn make_room(&self, dir: &LogDir, image: &Image, mut needs_space: impl FnMut() -> bool) -> bool {
+        if !needs_space() {
+            return self.lock().keys().any(|(_, of)| *of == dir.id);
+        }
+        let in_dir = self.all().into_iter().filter(|(_, of)| *of == dir.id);
+        let mut oldest_first: Vec<_> =
+            in_dir.filter_map(|(id, _)| Some((image.kept_topic(id.topic_id)?, id))).collect();
+        oldest_first.sort_by_key(|(kept, _)| kept.order());
+        for logs in oldest_first.chunk_by(|a, b| a.1.topic_id == b.1.topic_id) {
+            let (mut partitions, mut is_enough) = (0_usize, false);
+            for (_, id) in logs {
+                partitions += usize::from(self.remove(*id, dir.id));
+                is_enough = !needs_space();
+                if is_enough {
+                    break;
+                }
+            }
+            if let Some((kept, _)) = logs.first().filter(|_| partitions > 0) {
+                tracing::warn!(
+                    event = "topic.records_removed", topic = %kept.topic.name, id = %kept.topic.id, partitions,
+                    "the log directory {} needs the space: logs of a deleted topic are removed early", dir.path.display()
+                );
+                self.notify();
+            }
+            if is_enough {
+                return true;
+            }
+        }
+        false
+    }
+}

@@ -1,0 +1,112 @@
+//! Compares the kept logs with the metadata, and acts until both agree: removes the logs of topics that can no longer be restored,
+//! and reports the missing logs of those that can.
+//!
+//! The report only informs the operator, and spares the restoration a second election. A replica that finds no log after a
+//! restoration reports that loss before it serves (`losses`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_core::log_source::HomeDir;
+use odradek_broker_storage::LogDirs;
+use odradek_common::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
+use odradek_metadata::Image;
+use odradek_node::World;
+use odradek_node::world::DiskWork;
+
+use super::controller::{ControllerChannel, LogReport};
+use super::held_logs::REPORTS_MAX;
+use super::kept_logs::KeptLogs;
+use super::registry::PartitionRegistry;
+use super::removal::LogDeletion;
+
+/// After a comparison, so that many changes share the next one.
+const PAUSE: Duration = Duration::from_millis(200);
+/// Between two comparisons without a change.
+const INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) struct KeptLogReview {
+    pub world: World,
+    pub dirs: Arc<LogDirs>,
+    pub registry: Arc<PartitionRegistry>,
+    pub kept: Arc<KeptLogs>,
+    pub deletion: Arc<LogDeletion>,
+    /// The last metadata that was applied completely: its deleted topics have left the registry. `None` before the first.
+    pub applied: tokio::sync::watch::Receiver<Option<Arc<Image>>>,
+    pub controller: Arc<dyn ControllerChannel>,
+}
+
+impl KeptLogReview {
+    /// Runs for as long as the broker.
+    pub async fn run(self) {
+        loop {
+            let _ = self.world.timeout(INTERVAL, self.kept.changed()).await;
+            let Some(image) = self.applied.borrow().clone() else { continue };
+            self.remove_unwanted();
+            if self.report_missing(&image).await {
+                self.kept.notify();
+            }
+            self.world.sleep(PAUSE.max(self.registry.pass_interval())).await;
+        }
+    }
+
+    fn remove_unwanted(&self) {
+        // The image is read second: it knows the deletion of every listed log.
+        let (logs, image, local) = (self.kept.all(), self.registry.image(), self.registry.local());
+        let mut by_dir = BTreeMap::<Uuid, Vec<TopicIdPartition>>::new();
+        for (id, dir) in logs.into_iter().filter(|(_, dir)| self.dirs.online_dir(*dir).is_some()) {
+            let partition = image.existing_or_kept_topic(id.topic_id).and_then(|topic| topic.partition(id.partition));
+            let is_replica = partition.is_some_and(|partition| partition.replicas.contains(&local));
+            // A restored partition that serves has taken another copy.
+            let is_replaced = || self.registry.get(id).is_some_and(|partition| partition.saved_dir().is_some());
+            if !is_replica || image.topic(id.topic_id).is_some() && is_replaced() {
+                by_dir.entry(dir).or_default().push(id);
+            }
+        }
+        for (dir, unwanted) in by_dir {
+            let kept = self.kept.clone();
+            let remove = move || {
+                let logs = unwanted.into_iter().filter(|id| kept.remove(*id, dir)).count();
+                if logs > 0 {
+                    tracing::info!(event = "log.deleted", logs, "the logs of deleted topics are removed");
+                }
+            };
+            self.world.disk.execute(DiskWork::Removal.on(dir), Box::new(remove));
+        }
+    }
+
+    /// Returns whether the report has to be repeated.
+    async fn report_missing(&self, image: &Image) -> bool {
+        let report =
+            |partition| LogReport { partition, has_lost: true, last_epoch: LeaderEpoch::NONE, log_end: Offset::NONE };
+        let reports: Vec<_> = self.missing(image).take(REPORTS_MAX).map(report).collect();
+        // A restoration may have taken the logs meanwhile.
+        if reports.iter().any(|report| self.registry.image().kept_topic(report.partition.topic_id).is_none()) {
+            return true;
+        }
+        !reports.is_empty() && self.controller.report_logs(reports).await.is_err()
+    }
+
+    /// The replicas of deleted topics that have no log here, and of which the controller does not know that.
+    fn missing<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = TopicIdPartition> + 'a {
+        let local = self.registry.local();
+        let replicas = image.kept_topics().flat_map(move |kept| {
+            let unreported = kept.topic.partitions().filter(move |(index, _)| !kept.is_lost(local, *index));
+            unreported.filter_map(move |(partition, registration)| {
+                Some((TopicIdPartition { topic_id: kept.topic.id, partition }, registration.directory(local)?))
+            })
+        });
+        let is_missing = |(id, directory): &(TopicIdPartition, Uuid)| {
+            // The log may be in a directory that cannot be looked into.
+            let is_hidden = match HomeDir::of(Some(*directory), |dir| self.dirs.online_dir(dir).is_some()) {
+                HomeDir::Online(_) => false,
+                HomeDir::Unknown => self.dirs.has_failed(),
+                HomeDir::Absent(_) => true,
+            };
+            // In this order: a log is kept before its departure ends.
+            !is_hidden && !self.deletion.is_departing(*id) && self.kept.dir_of(*id, None).is_none()
+        };
+        replicas.filter(is_missing).map(|(id, _)| id)
+    }
+}

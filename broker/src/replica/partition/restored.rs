@@ -1,0 +1,53 @@
+//! Ends the transactions that were open in a restored topic when it was deleted.
+//!
+//! Their coordinators may have completed them since, without a marker for this partition. They would hold the last stable offset for
+//! ever, or the commit of the producer's next transaction would make their records visible. So a leader aborts them before it
+//! appends anything else.
+
+use odradek_broker_storage::AppendInfo;
+use odradek_records::EndTxnMarker;
+
+use super::*;
+
+impl PartitionState {
+    /// Aborts the transactions from before `restored_epoch`. After a failure the next tick tries again.
+    pub(super) fn abort_interrupted(&mut self, context: PartitionContext<'_>, effects: &mut PartitionEffects) {
+        let (Some(restored_epoch), Role::Leader(leader), LogEnd::Free) = (self.restored_epoch, &self.role, &self.end)
+        else {
+            return;
+        };
+        let epoch = leader.leader_epoch();
+        let Some(log) = &mut self.log else { return };
+        let is_interrupted = |producer: &ActiveProducer| {
+            let first_epoch = producer.txn_start_offset.and_then(|first| log.epoch_at(first.max(log.log_start())));
+            first_epoch.is_some_and(|first| first < restored_epoch)
+        };
+        let interrupted: Vec<_> = log.active_producers().filter(is_interrupted).collect();
+        let (mut appended, mut bytes) = (None, 0);
+        let outcome = interrupted.iter().try_for_each(|producer| {
+            check_room(log, self.checkpoint_owed, Room::None).ok()?;
+            let marker = EndTxnMarker { is_commit: false, coordinator_epoch: producer.coordinator_epoch.max(0) };
+            let batch = marker.batch(producer.producer_id, producer.epoch, context.now.wall);
+            let origin = AppendOrigin::Marker { bumped: false, decision: None };
+            let info = log.append_as_leader(&batch, epoch, origin, context.now.wall).ok()?;
+            tracing::warn!(
+                event = "transaction.interrupted", partition = %log.partition(), producer = %producer.producer_id,
+                "a transaction that was open when its topic was deleted is aborted in this partition"
+            );
+            bytes += info.bytes;
+            appended = Some(info);
+            Some(())
+        });
+        if outcome.is_some() {
+            self.restored_epoch = None;
+        }
+        if let Some(info) = appended {
+            let more = self.on_appended(&AppendInfo { bytes, ..info }, context);
+            effects.wake.produces.extend(more.wake.produces);
+            effects.wake.fetches.extend(more.wake.fetches);
+            effects.wake.deletions.extend(more.wake.deletions);
+            effects.proposal = more.proposal.or(effects.proposal.take());
+            effects.flush = true;
+        }
+    }
+}

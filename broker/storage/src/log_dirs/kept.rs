@@ -1,0 +1,202 @@
+//! The logs of deleted topics that can still be restored.
+//!
+//! Such a log is closed, and its directory is named `<topic>-<partition>.<topic id in hex>-kept`. The checkpoint files go by
+//! names, which a new topic may take, so the log's offsets are in a file of its own:
+//!
+//! ```text
+//! kept.checkpoint:
+//!     0                      version
+//!     2                      number of lines that follow
+//!     recovery-point 1200
+//!     high-watermark 1234    also log-start and cleaned-to, if the log has them
+//! ```
+//!
+//! That file is durable before the directory gets its name, and is the first to be removed. A directory without it is the rest of
+//! a removal. A restored log is opened as after a crash.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use odradek_common::fs::{OpenMode, read_file, write_temporary};
+use odradek_common::{Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition, Uuid};
+
+use super::{KEPT_SUFFIX, LoadRequest, LogDirs};
+use crate::checkpoints::{self, parse_lines};
+use crate::error::{SYNCING, StorageError};
+use crate::log::moving::hex;
+use crate::log::{LogLocation, departure};
+use crate::log_dir::LogDir;
+use crate::recovery::Recovery;
+
+const OFFSETS: &str = "kept.checkpoint";
+const OFFSETS_BYTES_MAX: u64 = 1024;
+
+/// Up to so many logs are synced one by one. More share a sync of the whole file system.
+const SYNCED_ALONE_MAX: usize = 16;
+
+/// The directory of a deleted topic's log.
+#[derive(Clone, Debug)]
+pub struct KeptLog {
+    pub id: TopicIdPartition,
+    pub dir: Arc<LogDir>,
+    pub path: PathBuf,
+}
+
+/// The partition that the name of a kept log's directory stands for.
+pub(crate) fn parse_kept(name: &str) -> Option<TopicIdPartition> {
+    let (partition, id) = name.strip_suffix(KEPT_SUFFIX)?.rsplit_once('.')?;
+    let topic_id = Uuid(u128::from_str_radix(id, 16).ok()?.to_be_bytes());
+    let partition = PartitionIndex(partition.rsplit_once('-')?.1.parse().ok()?);
+    (hex(topic_id) == id).then_some(TopicIdPartition { topic_id, partition })
+}
+
+impl LogDirs {
+    /// Lists the kept logs of all directories, and removes the rests of interrupted removals.
+    pub fn kept_logs(&self) -> Vec<KeptLog> {
+        let found = self.other_dirs(parse_kept).map(|(dir, path, id)| KeptLog { id, dir, path });
+        let (whole, rests): (Vec<_>, Vec<_>) =
+            found.partition(|log| self.fs.exists(&log.path.join(OFFSETS)).unwrap_or(true));
+        for rest in rests {
+            if let Err(error) = self.remove_kept(&rest) {
+                tracing::error!(event = "log.not_deleted", %error, "the files of a deleted log could not be removed");
+            }
+        }
+        whole
+    }
+
+    /// Keeps closed logs of one directory. The results are in their order. Call [`LogDirs::sync_names`] afterwards, and then
+    /// [`LogDirs::sync_kept`].
+    pub fn keep(&self, dir: &Arc<LogDir>, logs: &[(TopicId, &LoadRequest)]) -> Vec<Result<KeptLog, StorageError>> {
+        let write = |(_, request): &(TopicId, &LoadRequest)| {
+            dir.check()?;
+            let path = request.location.dir().join(OFFSETS);
+            let written = write_temporary(&*self.fs, &path, encode_offsets(request).as_bytes(), false);
+            dir.guard("writing", || path, written)
+        };
+        let written: Vec<_> = logs.iter().map(write).collect();
+        let is_synced = logs.len() > SYNCED_ALONE_MAX && dir.sync_whole().unwrap_or(false);
+        let rename = |(written, (topic_id, request)): (Result<(), StorageError>, &(TopicId, &LoadRequest))| {
+            written?;
+            let (from, partition) = (request.location.dir(), &request.location.partition);
+            if !is_synced {
+                self.sync_files(dir, &from, [OFFSETS])?;
+            }
+            let renamed = departure::rename(&*self.fs, &from, partition, &hex(*topic_id), KEPT_SUFFIX);
+            let path = dir.guard("renaming", || from, renamed)?;
+            self.count(dir, -1);
+            let id = TopicIdPartition { topic_id: *topic_id, partition: partition.partition };
+            Ok(KeptLog { id, dir: dir.clone(), path })
+        };
+        written.into_iter().zip(logs).map(rename).collect()
+    }
+
+    /// Makes the records of kept logs of one directory durable.
+    pub fn sync_kept(&self, dir: &LogDir, logs: &[KeptLog]) -> Result<(), StorageError> {
+        if logs.len() > SYNCED_ALONE_MAX && dir.sync_whole()? {
+            return Ok(());
+        }
+        for log in logs {
+            let entries = dir.guard("listing", || log.path.clone(), unless_missing(self.fs.read_dir(&log.path)))?;
+            self.sync_files(dir, &log.path, entries.iter().filter(|entry| !entry.is_dir).map(|entry| &*entry.name))?;
+        }
+        Ok(())
+    }
+
+    /// A log may be restored or removed meanwhile, so missing files are no failure.
+    fn sync_files<'a>(
+        &self,
+        dir: &LogDir,
+        path: &Path,
+        names: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), StorageError> {
+        for file in names.into_iter().map(|name| path.join(name)) {
+            let opened = unless_missing(self.fs.open(&file, OpenMode::ReadWrite).map(Some));
+            if let Some(opened) = dir.guard("opening", || file.clone(), opened)? {
+                dir.guard(SYNCING, || file.clone(), opened.sync_data())?;
+            }
+        }
+        dir.guard(SYNCING, || path.to_owned(), unless_missing(self.fs.sync_dir(path)))
+    }
+
+    /// The request that opens a kept log once it has the partition's name again. Damaged offsets cause a scan of all records.
+    pub fn request_of_kept(&self, log: &KeptLog, partition: TopicPartition) -> Result<LoadRequest, StorageError> {
+        log.dir.check()?;
+        let path = log.path.join(OFFSETS);
+        let bytes = match read_file(&*self.fs, &path, OFFSETS_BYTES_MAX) {
+            Err(error) if error.kind() == ErrorKind::InvalidData => Vec::new(),
+            result => log.dir.guard("reading", || path, result)?,
+        };
+        let lines = parse_lines(&bytes).unwrap_or_default();
+        let offset =
+            |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).map(Offset);
+        let recovery = Recovery {
+            clean: false,
+            recovery_point: offset("recovery-point").unwrap_or_default(),
+            log_start: offset("log-start").unwrap_or_default(),
+            cleaned_to: offset("cleaned-to"),
+        };
+        // The log writes a missing id again.
+        let topic_id =
+            log.dir.guard("reading", || log.path.clone(), checkpoints::read_topic_id(&*self.fs, &log.path))?;
+        Ok(LoadRequest {
+            location: LogLocation { fs: self.fs.clone(), log_dir: log.dir.clone(), partition },
+            topic_id,
+            recovery,
+            high_watermark: offset("high-watermark").unwrap_or_default(),
+            log_end: Offset::ZERO,
+            fault: None,
+        })
+    }
+
+    /// Gives a kept log the partition's name. Write the request's offsets to the checkpoint files before, and call
+    /// [`LogDirs::sync_names`] afterwards.
+    pub fn restore_kept(&self, log: &KeptLog, request: &LoadRequest) -> Result<(), StorageError> {
+        let (dir, to) = (&log.dir, request.location.dir());
+        if dir.guard("looking at", || to.clone(), self.fs.exists(&to))? {
+            let found = dir.guard("reading", || to.clone(), checkpoints::read_topic_id(&*self.fs, &to))?;
+            self.set_aside(dir, &request.location.partition, found.unwrap_or_default())?;
+        }
+        dir.guard("renaming", || log.path.clone(), self.fs.rename(&log.path, &to))?;
+        self.count(dir, 1);
+        Ok(())
+    }
+
+    /// Removes the file of offsets from a restored log whose name is durable. After a failure it stays without harm.
+    pub fn forget_kept_offsets(&self, request: &LoadRequest) {
+        let _ = self.fs.remove_file(&request.location.dir().join(OFFSETS));
+    }
+
+    /// Removes a kept log with its records. It needs no free space.
+    pub fn remove_kept(&self, log: &KeptLog) -> Result<(), StorageError> {
+        let (dir, path) = (&log.dir, || log.path.clone());
+        dir.check()?;
+        dir.guard("removing", path, unless_missing(self.fs.remove_file(&log.path.join(OFFSETS))))?;
+        self.sync_files(dir, &log.path, [])?;
+        dir.guard("removing", path, unless_missing(self.fs.remove_dir_all(&log.path)))
+    }
+
+    /// Whether the log still has its records after a removal has failed.
+    pub fn is_kept(&self, log: &KeptLog) -> bool {
+        self.fs.exists(&log.path.join(OFFSETS)).unwrap_or(true)
+    }
+}
+
+fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(T::default()),
+        result => result,
+    }
+}
+
+fn encode_offsets(request: &LoadRequest) -> String {
+    let offsets = request.checkpoint();
+    let named = [
+        ("recovery-point", Some(offsets.recovery_point)),
+        ("high-watermark", Some(offsets.high_watermark)),
+        ("log-start", offsets.log_start),
+        ("cleaned-to", offsets.cleaned_to),
+    ];
+    let lines: Vec<_> = named.iter().filter_map(|(name, offset)| Some(format!("{name} {}\n", (*offset)?))).collect();
+    format!("0\n{}\n{}", lines.len(), lines.concat())
+}

@@ -1,0 +1,160 @@
+//! Deleted topics that can be restored: `odradek topic list --deleted`, `undelete` and `delete --deleted`.
+
+use odradek_proto::admin::{DeleteTopicRequest, DeletedTopic, ListDeletedTopicsRequest, UndeleteTopicRequest};
+use serde::Serialize;
+
+use crate::admin::Admin;
+use crate::args::TopicDeleteArgs;
+use crate::args::undelete::TopicUndeleteArgs;
+use crate::cluster::ClusterAdmin;
+use crate::cluster::topics::changes::delete_each;
+use crate::commands::Context;
+use crate::error::{CliError, Exit};
+use crate::names::{NamePattern, is_pattern};
+use crate::output::{self, Page, Table, counted, quote, some_of};
+
+#[derive(Serialize)]
+struct DeletedTopicsReport {
+    topics: Vec<DeletedTopicEntry>,
+}
+
+#[derive(Serialize)]
+struct DeletedTopicEntry {
+    topic: String,
+    topic_id: String,
+    partitions: i32,
+    replication_factor: i32,
+    deleted_at_ms: i64,
+    expires_at_ms: i64,
+    lost_partitions: Vec<i32>,
+}
+
+impl From<DeletedTopic> for DeletedTopicEntry {
+    fn from(topic: DeletedTopic) -> Self {
+        Self {
+            topic: topic.name,
+            topic_id: topic.topic_id,
+            partitions: topic.partitions,
+            replication_factor: topic.replication_factor,
+            deleted_at_ms: topic.deleted_timestamp_ms,
+            expires_at_ms: topic.expiry_timestamp_ms,
+            lost_partitions: topic.lost_partitions,
+        }
+    }
+}
+
+/// The deleted topics that names and patterns stand for, the most recent first. No text stands for all.
+async fn matching(admin: &mut Admin, typed: &[String]) -> Result<Vec<DeletedTopicEntry>, CliError> {
+    let patterns = typed.iter().map(|text| NamePattern::parse(text)).collect::<Result<Vec<_>, _>>()?;
+    let is_named = |name: &String| {
+        typed.is_empty() || typed.contains(name) || patterns.iter().flatten().any(|pattern| pattern.matches(name))
+    };
+    let name = match typed {
+        [only] if !is_pattern(only) => only.clone(),
+        _ => String::new(),
+    };
+    let all = admin.call("deleted topics", ListDeletedTopicsRequest { name, ..Default::default() }).await?.topics;
+    Ok(all.into_iter().filter(|topic| is_named(&topic.name)).map(Into::into).collect())
+}
+
+/// The expiry of the last deleted topic of this name. `None` also if no controller responds.
+pub async fn restorable_until(context: &Context, topic: &str) -> Option<i64> {
+    let found = matching(&mut context.controllers("topic delete").await.ok()?, &[topic.to_owned()]).await.ok()?;
+    Some(found.first()?.expires_at_ms)
+}
+
+fn not_kept(name: &str, id: Option<impl std::fmt::Display>) -> CliError {
+    let with_id = id.map(|id| format!(" with the id {id}")).unwrap_or_default();
+    let message = format!(
+        "no deleted topic {}{with_id} is kept; `odradek topic list --deleted` shows those that are",
+        quote(name)
+    );
+    CliError::new(Exit::NotFound, message)
+}
+
+pub async fn list(context: &Context, typed: &[String]) -> Result<(), CliError> {
+    let topics = matching(&mut context.controllers("topic list --deleted").await?, typed).await?;
+    let format = context.global.output;
+    let row = |topic: &DeletedTopicEntry| {
+        let records = match topic.lost_partitions.len() {
+            0 => "complete".to_owned(),
+            lost => format!("lost in {lost} of {}", counted(topic.partitions as usize, "partition")),
+        };
+        let [deleted, expiry] = [topic.deleted_at_ms, topic.expires_at_ms].map(|time| format.time(time));
+        [topic.topic.clone(), topic.partitions.to_string(), deleted, expiry, records, topic.topic_id.clone()]
+    };
+    output::print(format, &DeletedTopicsReport { topics }, |report| {
+        Table::new(&["TOPIC", "PARTITIONS", "DELETED", "KEPT UNTIL", "RECORDS", "ID"], report.topics.iter().map(row))
+            .optional(&["PARTITIONS", "DELETED"])
+            .alarms(report.topics.iter().map(|topic| !topic.lost_partitions.is_empty()))
+            .if_empty(if typed.is_empty() { "no deleted topic is kept" } else { "no deleted topic matches" })
+    })
+}
+
+#[derive(Serialize)]
+struct RestorationReport {
+    #[serde(flatten)]
+    deleted: DeletedTopicEntry,
+    restored_as: String,
+    restored: bool,
+}
+
+pub async fn undelete(context: &Context, command: TopicUndeleteArgs) -> Result<(), CliError> {
+    let request = UndeleteTopicRequest {
+        name: command.topic.clone(),
+        topic_id: command.id.map(|id| id.to_string()).unwrap_or_default(),
+        new_name: command.new_name.clone().unwrap_or_default(),
+        force: command.force,
+        validate_only: command.validate_only,
+        ..Default::default()
+    };
+    let deleted = match context.controllers("topic undelete").await?.call(&command.topic, request).await {
+        Ok(response) => response.topic.unwrap_or_default().into(),
+        Err(error) if error.exit == Exit::NotFound => return Err(not_kept(&command.topic, command.id)),
+        Err(error) => return Err(error),
+    };
+    let restored_as = command.new_name.unwrap_or(command.topic);
+    let report = RestorationReport { deleted, restored_as, restored: !command.validate_only };
+    output::print(context.global.output, &report, |RestorationReport { deleted, restored_as, restored }| {
+        let verb = if *restored { "is" } else { "could be" };
+        let renamed = if *restored_as == deleted.topic { String::new() } else { format!(" as {restored_as}") };
+        let (partitions, lost) = (counted(deleted.partitions as usize, "partition"), &deleted.lost_partitions);
+        Page::of(format!("topic {} {verb} restored{renamed}: {partitions}, id {}", deleted.topic, deleted.topic_id))
+            .lines((!lost.is_empty()).then(|| format!("  records are lost in these partitions: {}", some_of(lost))))
+    })
+}
+
+#[derive(Serialize)]
+struct PurgeReport {
+    executed: bool,
+    topics: Vec<DeletedTopicEntry>,
+}
+
+/// Removes the records of deleted topics. A pattern is only previewed until `--execute`.
+pub async fn purge(context: &Context, command: TopicDeleteArgs) -> Result<(), CliError> {
+    let mut admin = context.controllers("topic delete --deleted").await?;
+    let mut topics = matching(&mut admin, &command.topics).await?;
+    topics.retain(|topic| command.id.is_none_or(|id| id.to_string() == topic.topic_id));
+    let is_unknown = |text: &&String| !is_pattern(text) && topics.iter().all(|topic| topic.topic != **text);
+    if let Some(name) = command.topics.iter().find(is_unknown).filter(|_| !command.if_exists) {
+        return Err(not_kept(name, command.id));
+    }
+    let executed = !command.dry_run && (command.execute || !command.topics.iter().any(|text| is_pattern(text)));
+    if executed {
+        let request = |topic: &DeletedTopicEntry| DeleteTopicRequest {
+            name: topic.topic.clone(),
+            topic_id: topic.topic_id.clone(),
+            purge: true,
+            ..Default::default()
+        };
+        delete_each(&mut ClusterAdmin::Controllers(Box::new(admin)), topics.iter().map(request).collect()).await.1?;
+    }
+    output::print(context.global.output, &PurgeReport { executed, topics }, |PurgeReport { topics, .. }| {
+        let (count, names) = (counted(topics.len(), "deleted topic"), some_of(topics.iter().map(|one| &one.topic)));
+        match executed {
+            _ if topics.is_empty() => Page::of("no deleted topic matches"),
+            true => Page::of(format!("the records of {count} are removed: {names}")),
+            false => Page::of(format!("{count}: {names}")).line(output::preview_hint(command.dry_run)),
+        }
+    })
+}
