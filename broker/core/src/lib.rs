@@ -3,6 +3,7 @@
 //! - [`partition`]: what a leader and a follower of a partition do (ISR, high watermark, truncation).
 //! - [`purgatory`]: who waits for what, and is completed once.
 //! - [`cleaning`]: which compacted log is cleaned next.
+//! - [`deletion_clock`]: the time by which old data is deleted, which ignores a jump of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
@@ -19,6 +20,7 @@ mod brokers;
 pub mod cleaning;
 pub mod cold_reader;
 pub mod coordinator;
+pub mod deletion_clock;
 pub mod fetch_session;
 pub mod group;
 pub mod lag;

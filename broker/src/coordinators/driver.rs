@@ -477,14 +477,19 @@ impl<S: DrivenShard> Driver<S> {
         step: impl FnOnce(&mut Runtime<S>, Now, &mut SplitMix64, &mut DriverLog<'_>) -> Vec<Completion<S>>,
     ) {
         let now = self.world.now();
+        // Read after `now`, so that a jump in it is seen.
+        let is_clock_doubted = self.replicas.deletion_time().0 < now.wall.0;
         let mut state = self.lock();
         if let Some(runtime) = loaded
             && matches!(state.phase, DriverPhase::Loading)
         {
             state.phase = DriverPhase::Active(runtime);
         }
-        let done = state.step(self, |runtime, rng, log| step(runtime, now, rng, log)).unwrap_or_default();
-        self.leave(state, done);
+        let done = state.step(self, |runtime, rng, log| {
+            runtime.set_clock_doubted(is_clock_doubted);
+            step(runtime, now, rng, log)
+        });
+        self.leave(state, done.unwrap_or_default());
     }
 }
 

@@ -16,7 +16,7 @@ use odradek_broker_core::cleaning::{CleaningSchedule, CleaningThrottle, Dirt, Un
 use odradek_broker_storage::{CleanError, CleanProgress, CleanStats, CleanerConfig, Cleaning, DeferredDelete};
 use odradek_common::config::BrokerConfig;
 use odradek_common::rng::Rng;
-use odradek_common::time::Instant;
+use odradek_common::time::{Instant, Now};
 use odradek_common::{Offset, TopicIdPartition};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
@@ -190,7 +190,7 @@ impl LogCleaner {
     fn claim_dirtiest(self: &Arc<Self>) -> Option<CleaningClaim> {
         let _one_at_a_time = self.choosing.lock().unwrap_or_else(PoisonError::into_inner);
         self.schedule().retain(|id| self.registry.get(id).is_some());
-        let now = self.world.now();
+        let now = Now { wall: self.registry.deletion_time(), ..self.world.now() };
         let all = self.registry.all();
         let mut dirtiest: Option<(Dirt, &Arc<Partition>)> = None;
         let mut ratio_max: f64 = 0.0;
@@ -257,7 +257,7 @@ impl LogCleaner {
 
     fn begin_cleaning(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<Option<(Cleaning, Offset)>, CleanError> {
         let config = share(&self.configs.live(), &mut self.world.rng());
-        let begun = partition.begin_cleaning(config, self.world.timestamp())?;
+        let begun = partition.begin_cleaning(config, self.registry.deletion_time())?;
         Ok(begun.map(|cleaning| {
             let from = cleaning.first_dirty();
             (cleaning, from)
@@ -368,7 +368,7 @@ impl LogCleaner {
     }
 
     fn delete_old_compacted_segments(self: &Arc<Self>) -> Vec<DeferredDelete> {
-        let now = self.world.timestamp();
+        let now = self.registry.deletion_time();
         let mut all = Vec::new();
         for partition in self.registry.all().iter() {
             // A log that is being cleaned has its turn after that.

@@ -21,6 +21,10 @@ impl LogStore {
     pub async fn load(self: &Arc<Self>, threads_per_dir: usize) -> Vec<FutureLog> {
         let begun = self.world.instant();
         let dirs = self.dirs.clone();
+        if let Some(written) = self.world.on_lane(DiskWork::Open, move || dirs.last_written()).await {
+            self.registry.note_last_run(written);
+        }
+        let dirs = self.dirs.clone();
         let look = move || (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs());
         let (requests, copies, deleted, kept) = self.world.on_lane(DiskWork::Open, look).await;
         self.kept.add(kept);
@@ -82,7 +86,7 @@ impl LogStore {
     /// Opens logs until the queue is empty.
     fn load_from(&self, queue: &Mutex<Vec<LoadRequest>>, progress: &LoadingProgress) {
         let config = self.configs.default_log();
-        let (producers, now) = (self.configs.producer_state(), self.world.timestamp());
+        let (producers, now) = (self.configs.producer_state(), self.registry.deletion_time());
         loop {
             let Some(request) = queue.lock().unwrap_or_else(PoisonError::into_inner).pop() else { return };
             let Some(topic_id) = request.topic_id else { continue };

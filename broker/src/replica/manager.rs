@@ -8,6 +8,7 @@ use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
 use odradek_common::config::BrokerConfig;
+use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
@@ -424,6 +425,11 @@ impl ReplicaManager {
     /// The producers that a replica remembers, whether it leads or not.
     pub fn active_producers(&self, id: TopicIdPartition) -> Result<Vec<ActiveProducer>, PartitionError> {
         self.registry.required(id)?.active_producers()
+    }
+
+    /// The time by which old data is deleted. It is behind the wall clock after a large jump of that.
+    pub fn deletion_time(&self) -> Timestamp {
+        self.registry.deletion_time()
     }
 
     /// Leaders that died a moment ago, as far as the fetchers see.

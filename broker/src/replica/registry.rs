@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use odradek_broker_core::deletion_clock::DeletionClock;
 use odradek_common::config::BrokerConfig;
+use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
-use odradek_node::World;
+use odradek_node::{World, telemetry};
 
 use super::partition::{Partition, PartitionContext};
 use super::traffic::{ReplicaCounters, TrafficLedger};
@@ -33,6 +35,7 @@ pub(super) struct PartitionRegistry {
     listed: Mutex<ListedPartitions>,
     pub counters: Arc<ReplicaCounters>,
     ledger: Mutex<TrafficLedger>,
+    clock: Mutex<DeletionClock>,
 }
 
 /// The result of [`PartitionRegistry::all`], kept until a partition is added or removed.
@@ -45,6 +48,7 @@ struct ListedPartitions {
 impl PartitionRegistry {
     pub fn new(world: World, config: &BrokerConfig) -> Self {
         Self {
+            clock: Mutex::new(DeletionClock::new(config.log.clock_doubt, world.now())),
             world,
             local: config.node_id,
             lag_max: config.replication.lag_time_max,
@@ -87,6 +91,31 @@ impl PartitionRegistry {
             now: self.world.now(),
             lag_max: self.lag_max,
         }
+    }
+
+    /// The time by which old data is deleted. It is behind the wall clock after a large jump of that.
+    pub fn deletion_time(&self) -> Timestamp {
+        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let (was_doubting, now) = (clock.is_doubting(), self.world.now());
+        let (time, is_doubting) = (clock.read(now), clock.is_doubting());
+        drop(clock);
+        if is_doubting && !was_doubting {
+            tracing::warn!(
+                event = "clock.jumped",
+                ongoing = "",
+                days = now.wall.0.saturating_sub(time.0) / 86_400_000,
+                remedy = "correct the clock; if it is right, wait for odradek.clock.doubt.ms",
+                "the clock has jumped ahead: retention and expiry ignore the jump"
+            );
+        } else if was_doubting && !is_doubting {
+            telemetry::ended("clock.jumped", "", format_args!("retention and expiry follow the clock again"));
+        }
+        time
+    }
+
+    /// The log directories were last written at this time.
+    pub fn note_last_run(&self, written: Timestamp) {
+        self.clock.lock().unwrap_or_else(PoisonError::into_inner).note_last_run(written);
     }
 
     /// Locked for new partitions and for metrics, never for a request.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use odradek_broker_storage::LogDirs;
 use odradek_common::Uuid;
-use odradek_common::time::Timestamp;
+use odradek_common::time::{Now, Timestamp};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 
@@ -73,7 +73,7 @@ impl Upkeep {
         let mut tidied: Option<Timestamp> = None;
         loop {
             self.world.sleep(TIDY_INTERVAL).await;
-            let now = self.world.now();
+            let now = Now { wall: self.registry.deletion_time(), ..self.world.now() };
             let before = tidied.replace(now.wall);
             for batch in self.registry.in_dir(dir).chunks(TIDIED_AT_ONCE) {
                 let (own, batch) = (self.clone(), batch.to_vec());

@@ -7,6 +7,14 @@ use super::definition::{ConfigDefinition, ConfigType};
 /// By name.
 pub(super) const CONFIGS: &[ConfigDefinition] = &[
     own(
+        "odradek.clock.doubt.ms",
+        ConfigType::Long,
+        "86400000",
+        "[0,...]",
+        "How long a broker's retention and expiry ignore a jump of its clock: by more than a day ahead while it runs, or by \
+         more than 30 days since its last run. 0 follows the clock at once.",
+    ),
+    own(
         "odradek.controlled.shutdown.timeout.ms",
         ConfigType::Long,
         "30000",

@@ -79,6 +79,8 @@ settings! {
     pub struct LogManagerConfig {
         recovery_threads_per_dir: usize = "num.recovery.threads.per.data.dir",
         retention_check_interval: Duration = "log.retention.check.interval.ms",
+        /// How long deletions ignore a large jump of the wall clock.
+        clock_doubt: Duration = "odradek.clock.doubt.ms",
         recovery_point_checkpoint_interval: Duration = "log.flush.offset.checkpoint.interval.ms",
         start_offset_checkpoint_interval: Duration = "log.flush.start.offset.checkpoint.interval.ms",
         /// Interval between checks of `flush.ms`.

@@ -106,6 +106,10 @@ impl<S: Shard> Runtime<S> {
         &self.shard
     }
 
+    pub fn set_clock_doubted(&mut self, is_doubted: bool) {
+        self.shard.set_clock_doubted(is_doubted);
+    }
+
     /// The offset after the last record that is part of the state.
     pub fn written(&self) -> Offset {
         self.written

@@ -69,6 +69,9 @@ pub trait Shard {
     /// The error says why the load skips the record: its type is unknown or unused, or it is unreadable.
     fn decode(key: Option<Bytes>, value: Option<Bytes>) -> Result<Self::Record, String>;
 
+    /// While the wall clock is doubted ([`crate::deletion_clock`]), nothing expires by it.
+    fn set_clock_doubted(&mut self, _is_doubted: bool) {}
+
     /// Whether clients act irrevocably on this answer although no record was written for it. A coordinator that was replaced
     /// without noticing must not send such an answer, so [`Runtime::confirm`] checks the leadership first.
     ///

@@ -223,6 +223,7 @@ pub struct TransactionShard {
     committed: Offset,
     /// Markers are sent from the end of the load on.
     is_loaded: bool,
+    is_clock_doubted: bool,
 }
 
 impl TransactionShard {
@@ -238,6 +239,7 @@ impl TransactionShard {
             effects: Vec::new(),
             committed: Offset::ZERO,
             is_loaded: false,
+            is_clock_doubted: false,
         }
     }
 
@@ -378,6 +380,10 @@ impl Shard for TransactionShard {
         self.send_markers();
     }
 
+    fn set_clock_doubted(&mut self, is_doubted: bool) {
+        self.is_clock_doubted = is_doubted;
+    }
+
     fn on_timer(&mut self, timer: TransactionTimer, turn: &mut TransactionTurn<'_>) {
         match timer {
             TransactionTimer::Abort => {
@@ -385,7 +391,9 @@ impl Shard for TransactionShard {
                 turn.schedule(TransactionTimer::Abort, self.config.abort_timed_out_interval);
             }
             TransactionTimer::Expire => {
-                self.expire(turn);
+                if !self.is_clock_doubted {
+                    self.expire(turn);
+                }
                 turn.schedule(TransactionTimer::Expire, self.config.remove_expired_interval);
             }
             TransactionTimer::Waited(id) => self.give_up_waiting(&id, turn),

@@ -10,7 +10,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::Path;
 use std::sync::{MutexGuard, PoisonError};
 
+use odradek_common::fs::OpenMode;
 use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicPartition};
 
 use super::{LogDirs, PartitionCheckpoint, parse_partition};
@@ -63,6 +65,12 @@ impl LogDir {
 }
 
 impl LogDirs {
+    /// The last time at which a directory's high watermarks were written, as a measure of when its broker last ran.
+    pub fn last_written(&self) -> Option<Timestamp> {
+        let modified = |dir: &LogDir| self.fs.open(&dir.path.join(HIGH_WATERMARKS), OpenMode::Read).ok()?.modified();
+        self.online().filter_map(|dir| modified(dir)).max()
+    }
+
     /// Writes all checkpoint files of a directory, for all its logs. This and the following functions replace whole files:
     /// hold [`LogDir::order_checkpoints`] if others may write them at the same time.
     pub fn write_all_checkpoints(&self, dir: &LogDir, logs: &[PartitionCheckpoint]) -> Result<(), StorageError> {

@@ -55,6 +55,7 @@ pub struct GroupShard {
     /// From the end of the load on, classic groups are ahead of their records.
     is_loaded: bool,
     now_ms: i64,
+    is_clock_doubted: bool,
 }
 
 /// The facts that decisions about consumer groups depend on.
@@ -78,6 +79,7 @@ impl GroupShard {
             missing_topics: MissingTopics { version: -1, ids: BTreeSet::new() },
             is_loaded: false,
             now_ms,
+            is_clock_doubted: false,
         }
     }
 
@@ -323,12 +325,18 @@ impl Shard for GroupShard {
         self.consumers.values().for_each(|group| start_sessions(group, &context, turn));
     }
 
+    fn set_clock_doubted(&mut self, is_doubted: bool) {
+        self.is_clock_doubted = is_doubted;
+    }
+
     fn on_timer(&mut self, timer: GroupTimer, turn: &mut GroupTurn<'_>) {
         self.begin(turn.now);
         self.now_ms = turn.wall().0;
         match timer {
             GroupTimer::Expiry => {
-                self.expire(turn);
+                if !self.is_clock_doubted {
+                    self.expire(turn);
+                }
                 turn.schedule(GroupTimer::Expiry, self.config.retention_check_interval);
             }
             GroupTimer::Session { group, member } => {

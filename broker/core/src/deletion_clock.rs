@@ -1,0 +1,90 @@
+//! The time by which a broker deletes: old segments, tombstones, idle producers, committed offsets and transactional ids.
+//!
+//! A wall clock that jumps a year ahead would make all of them old at once, and a deletion cannot be taken back. After a large jump
+//! this clock continues from the time before it, until the wall clock returns or has kept its new time for long enough.
+
+use std::time::Duration;
+
+use odradek_common::time::{Instant, Now, Timestamp};
+
+const DAY_MS: i64 = 86_400_000;
+/// A larger jump of a running broker's clock is doubted.
+const JUMP_MS_MAX: i64 = DAY_MS;
+/// A longer time between the last run and a start is doubted.
+const ABSENCE_MS_MAX: i64 = 30 * DAY_MS;
+
+#[derive(Clone, Copy, Debug)]
+pub struct DeletionClock {
+    /// How long a jump is doubted.
+    doubt: Duration,
+    /// The last reading that was believed.
+    believed: Now,
+    doubted_since: Option<Instant>,
+}
+
+impl DeletionClock {
+    pub fn new(doubt: Duration, now: Now) -> Self {
+        Self { doubt, believed: now, doubted_since: None }
+    }
+
+    /// The broker's files were last written at this time.
+    pub fn note_last_run(&mut self, written: Timestamp) {
+        if self.believed.wall.0.saturating_sub(written.0) > ABSENCE_MS_MAX {
+            self.believed.wall = written;
+        }
+    }
+
+    /// The wall clock, or an earlier time while it is doubted.
+    pub fn read(&mut self, now: Now) -> Timestamp {
+        let passed = now.instant.saturating_since(self.believed.instant).as_millis();
+        let expected = self.believed.wall.0.saturating_add(i64::try_from(passed).unwrap_or(i64::MAX));
+        if now.wall.0.saturating_sub(expected) > JUMP_MS_MAX {
+            let since = *self.doubted_since.get_or_insert(now.instant);
+            if now.instant.saturating_since(since) < self.doubt {
+                return Timestamp(expected);
+            }
+        }
+        (self.believed, self.doubted_since) = (now, None);
+        now.wall
+    }
+
+    /// Whether the last reading has doubted the wall clock.
+    pub fn is_doubting(&self) -> bool {
+        self.doubted_since.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: i64 = DAY_MS / 24;
+    const YEAR: i64 = 365 * 24;
+
+    /// The readings at pairs of monotonic and wall time. All numbers are hours.
+    fn readings(doubt: u64, last_run: i64, times: &[(u64, i64)]) -> Vec<i64> {
+        let now = |(passed, wall): (u64, i64)| Now {
+            instant: Instant::default() + Duration::from_secs(3_600 * passed),
+            wall: Timestamp(wall * HOUR_MS),
+        };
+        let mut clock = DeletionClock::new(Duration::from_secs(3_600 * doubt), now(times[0]));
+        clock.note_last_run(Timestamp(last_run * HOUR_MS));
+        times.iter().map(|time| clock.read(now(*time)).0 / HOUR_MS).collect()
+    }
+
+    #[test]
+    fn a_large_jump_ahead_counts_only_when_it_lasts() {
+        assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (2, YEAR + 1), (3, 3)]), [0, 1, 2, 3]);
+        assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (24, YEAR + 23), (25, YEAR + 24)]), [0, 1, 24, YEAR + 24]);
+        assert_eq!(readings(24, 0, &[(0, 0), (1, YEAR), (2, 2), (30, YEAR)]), [0, 1, 2, 30], "each jump by itself");
+        assert_eq!(readings(24, 0, &[(0, 0), (1, 20), (2, -YEAR)]), [0, 20, -YEAR], "small or backward");
+        assert_eq!(readings(0, 0, &[(0, 0), (1, YEAR)]), [0, YEAR]);
+    }
+
+    #[test]
+    fn a_start_long_after_the_last_run_is_a_jump() {
+        assert_eq!(readings(24, 5, &[(0, YEAR), (1, YEAR + 1), (2, 8)]), [5, 6, 8]);
+        assert_eq!(readings(24, 5, &[(0, 500)]), [500]);
+        assert_eq!(readings(24, YEAR, &[(0, 5)]), [5]);
+    }
+}
