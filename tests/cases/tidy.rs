@@ -338,6 +338,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("brokers", &[]),
             ("cleaning", &[]),
             ("cold_reader", &[]),
+            ("deletion_clock", &[]),
             ("fetch_session", &[]),
             ("log_source", &[]),
             ("partition", &[]),

@@ -121,6 +121,7 @@ impl Decider {
         // Two new topics of one request may collide with each other, as in Kafka.
         topic_name::check_collision(&self.overlay, &topic.name)?;
         let configs = check_topic_configs(&self.settings, &topic.configs)?;
+        self.check_config_readers(configs.keys().map(String::as_str))?;
         let assignments = if topic.assignments.is_empty() {
             self.place_topic(&draft.image, context, topic)?
         } else {

@@ -107,6 +107,8 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         check(&[(Alter, Resource::Topic("two"))], NO_ERROR, message!(BatchCreatePartitionsRequest { topics: vec![message!(CreatePartitionsRequest { name: "two", partitions: 2 })] })),
         check(&[(Delete, Resource::Topic("one"))], OK, message!(DeleteTopicRequest { name: "one" })),
         check(&[(Delete, Resource::Topic("two"))], NO_ERROR, message!(BatchDeleteTopicsRequest { topics: vec![message!(DeleteTopicRequest { name: "two" })] })),
+        list::<ListDeletedTopicsRequest>(&[(Describe, Resource::Topic("one"))], "one"),
+        check(&[(Delete, Resource::Topic("one")), (Read, Resource::Topic("one")), (Create, Resource::Topic("three"))], OK, message!(UndeleteTopicRequest { name: "one", new_name: "three" })),
         check(&[(Describe, ORDERS)], "offset: Some(0)", message!(ListOffsetsRequest { topics: whole("orders"), position: OffsetPosition::LogEnd })),
         check(&[(Delete, ORDERS)], NO_ERROR, delete_records("orders")),
         check(&[], "leaders: 0, replicas: 0", ListBrokersRequest::default()),
