@@ -224,9 +224,8 @@ impl Admin {
 /// The exit code for a Kafka error.
 pub fn exit_for(name: &str) -> Exit {
     match name {
-        "UNKNOWN_TOPIC_OR_PARTITION" | "UNKNOWN_TOPIC_ID" | "BROKER_ID_NOT_REGISTERED" | "GROUP_ID_NOT_FOUND" => {
-            Exit::NotFound
-        }
+        "UNKNOWN_TOPIC_OR_PARTITION" | "UNKNOWN_TOPIC_ID" | "GROUP_ID_NOT_FOUND" => Exit::NotFound,
+        "BROKER_ID_NOT_REGISTERED" | "CONTROLLER_ID_NOT_REGISTERED" => Exit::NotFound,
         // Another broker may take over as the group's coordinator.
         "COORDINATOR_NOT_AVAILABLE" | "COORDINATOR_LOAD_IN_PROGRESS" | "NOT_COORDINATOR" => Exit::Unreachable,
         "TOPIC_ALREADY_EXISTS" => Exit::Exists,

@@ -13,6 +13,7 @@ mod partitions;
 mod perf;
 pub mod pod;
 mod profile;
+pub mod quorum;
 mod quota;
 pub mod records;
 mod token;
@@ -166,7 +167,7 @@ pub enum Command {
     /// Delete records.
     #[command(subcommand)]
     Records(RecordsCommand),
-    /// Show the controllers and the cluster's features.
+    /// Show, add, remove and recover controllers, and show the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
     /// Restart all nodes in turn.
@@ -321,6 +322,15 @@ pub enum QuorumCommand {
     /// Show the active controller, and how far the other controllers and the brokers are behind it. Fails without a majority.
     #[command(alias = "describe")]
     Status,
+    /// Make a running controller a voter, once it has caught up.
+    Add(quorum::QuorumAddArgs),
+    /// Remove a controller from the quorum, unless that would cost the majority.
+    #[command(alias = "rm")]
+    Remove(quorum::QuorumRemoveArgs),
+    /// Register another address of a controller.
+    Move(quorum::QuorumMoveArgs),
+    /// Form a new quorum from one stopped controller, after the majority was lost for good.
+    Recover(quorum::QuorumRecoverArgs),
     /// Show the finalized features of the cluster, or change one.
     Features(features::FeaturesArgs),
 }
@@ -358,6 +368,8 @@ pub struct StorageFormatArgs {
     /// A file with one value of --add-scram in each line, which keeps passwords out of the list of processes. `-` is standard input.
     #[arg(long, value_name = "FILE")]
     pub add_scram_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub quorum: quorum::InitialQuorumFlags,
 }
 
 pub(super) fn pair(text: &str) -> Result<(String, String), String> {

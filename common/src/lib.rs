@@ -8,6 +8,7 @@ pub mod config;
 pub mod error_code;
 pub mod fs;
 pub mod meta_properties;
+pub mod quorum_properties;
 pub mod quota;
 pub mod rng;
 pub mod security;

@@ -8,6 +8,7 @@ pub mod decider;
 pub mod grpc;
 pub mod health;
 pub mod history;
+pub mod membership;
 mod metrics;
 mod port;
 pub mod quorum;

@@ -27,7 +27,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use self::requests::KafkaRequests;
 use crate::grpc::gate::PortCaller;
-use crate::raft::RaftNode;
+use crate::membership::QuorumSteward;
 use crate::security::ControllerSecurity;
 use crate::security::probation::ProbationTable;
 
@@ -54,14 +54,15 @@ impl ControllerPort {
         world: &World,
         config: &ControllerConfig,
         cluster_id: &str,
-        node: &RaftNode,
+        steward: Arc<QuorumSteward>,
         security: Arc<ControllerSecurity>,
     ) -> Self {
         let requests = KafkaRequests {
             world: world.clone(),
-            node: node.clone(),
+            node: steward.node.clone(),
+            steward,
             node_id: config.node_id.0,
-            voters: config.voters.clone(),
+            listener: config.listener.name.clone(),
             cluster_id: cluster_id.into(),
             security: security.clone(),
         };

@@ -23,8 +23,8 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
     let voters: std::collections::BTreeSet<_> = membership.voter_ids().collect();
     let last = metrics.last_log_index.map_or(-1, |index| i64::try_from(index).unwrap_or(i64::MAX));
     let now = world.timestamp().0;
-    let controllers = membership.nodes().map(|(id, peer)| {
-        let peer = node.formation.address_of(*id).unwrap_or(peer);
+    let controllers = membership.nodes().map(|(id, member)| {
+        let address = node.roster.address_of(*id).unwrap_or_else(|| member.address.clone());
         let matched = metrics.replication.as_ref().and_then(|progress| progress.get(id));
         let progress = if *id == metrics.id {
             FollowerProgress { offset: last, last_fetch: now, last_caught_up: now }
@@ -38,8 +38,9 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
         };
         Controller {
             id: number(*id),
-            host: peer.host.clone(),
-            port: peer.port,
+            host: address.host,
+            port: address.port,
+            directory: member.directory,
             is_voter: voters.contains(id),
             progress,
         }

@@ -25,10 +25,11 @@ use tonic::transport::Server;
 use crate::decider::{DeciderHandle, DeciderOptions, DeciderTask, decider};
 use crate::grpc::admin::AdminApi;
 use crate::grpc::gate::Gate;
+use crate::grpc::membership_service::MembershipApi;
 use crate::grpc::{broker_service, raft_service};
+use crate::membership::{QuorumAnnouncer, QuorumSteward};
 use crate::port::ControllerPort;
-use crate::raft::majority::successor;
-use crate::raft::types::{NodeId, Peer, WatchReceiver};
+use crate::raft::types::NodeId;
 use crate::raft::{LogStoreKind, RaftNode, RaftOptions};
 use crate::security::{self, ControllerSecurity};
 
@@ -40,8 +41,6 @@ const LOCK_FILE: &str = ".lock";
 /// A dead peer's connection is closed after both together. The detection of dead brokers does not wait for it.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time that a stopping leader gives another controller to take over.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval of the check whether a snapshot is due.
 const SNAPSHOT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -107,14 +106,7 @@ async fn serve(
     shutdown: Shutdown,
     on_active: oneshot::Sender<()>,
 ) -> anyhow::Result<()> {
-    let dir = config.metadata_log_dir.clone();
-    let (cluster_id, bootstrap, lock) = world
-        .on_disk({
-            let (fs, node_id) = (world.fs.clone(), config.node_id.0);
-            move || open_dir(&*fs, &dir, node_id)
-        })
-        .await?;
-    let raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.as_ref())?;
+    let (raft_options, bootstrap, lock) = open_directory(&world, &config, &options).await?;
     let world = security::dialing(&world, &config.security).await?;
     let (ended, end) = oneshot::channel();
     let front = Front { world: world.clone(), config, options: raft_options, bootstrap, shutdown };
@@ -124,6 +116,24 @@ async fn serve(
     let result = end.await.context("the controller's thread ended")?;
     drop(lock);
     result
+}
+
+/// Checks and locks the directory. Returns the options of Raft, the metadata that a new cluster starts from, and the lock's guard.
+pub(crate) async fn open_directory(
+    world: &World,
+    config: &ControllerConfig,
+    options: &ControllerOptions,
+) -> anyhow::Result<(RaftOptions, Option<Image>, Box<dyn Send + Sync>)> {
+    let (inner, config, options) = (world.clone(), config.clone(), options.clone());
+    let opening = world.on_disk(move || {
+        let (cluster_id, bootstrap, lock) = open_dir(&*inner.fs, &config.metadata_log_dir, config.node_id.0)?;
+        let mut raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.as_ref())?;
+        if raft_options.address.host.is_empty() {
+            raft_options.address.host = inner.host_name();
+        }
+        Ok((raft_options, bootstrap, lock))
+    });
+    opening.await
 }
 
 /// The cluster's id, the metadata that a new cluster starts from, and the guard of the directory's lock.
@@ -159,7 +169,7 @@ fn raft_options(
     let node_id = |id: i32| NodeId::try_from(id).with_context(|| format!("node.id {id} is negative"));
     let mut voters = BTreeMap::new();
     for voter in &config.voters {
-        voters.insert(node_id(voter.id)?, Peer { host: voter.address.host.clone(), port: voter.address.port });
+        voters.insert(node_id(voter.id)?, voter.address.clone());
     }
     let store = match config.quorum.log_store.as_str() {
         "segments" => LogStoreKind::Segments,
@@ -168,7 +178,9 @@ fn raft_options(
     Ok(RaftOptions {
         node_id: node_id(config.node_id.0)?,
         cluster_id,
+        address: config.advertised.clone(),
         voters,
+        bootstrap_servers: config.bootstrap_servers.clone(),
         has_bootstrap: bootstrap.is_some_and(bootstrap::is_adopted),
         has_first_users: bootstrap.is_some_and(|image| !bootstrap::is_adopted(image)),
         dir: config.metadata_log_dir.clone(),
@@ -228,24 +240,30 @@ impl Front {
             crate::metrics::readiness(&probed, world.instant(), &shutdown)
         });
         let health = crate::health::watch(self.world.clone(), node.clone(), Settings::from(&self.config));
-        let port = ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, &node, security.clone());
+        let steward = Arc::new(QuorumSteward::new(self.world.clone(), node.clone(), handle.clone()));
+        let announcer = QuorumAnnouncer::new(steward.clone(), &self.options, self.config.quorum.auto_join);
+        let port =
+            ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, steward.clone(), security.clone());
         let (accepting, incoming) = port.serve(listener);
-        let admin = AdminApi::new(self.world.clone(), node.clone(), handle.clone(), &self.options);
+        let admin = AdminApi::new(self.world.clone(), node.clone(), handle.clone(), steward.clone(), &self.options);
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .serve_with_incoming(Gate::new(self.routes(&node, &handle, &admin)?, security), incoming);
+            .serve_with_incoming(Gate::new(self.routes(&steward, &handle, &admin)?, security), incoming);
         let result = tokio::select! {
             biased;
             () = accepting => Err(anyhow::anyhow!("the thread of handshakes ended")),
             served = serving => served.context("the gRPC server failed"),
             Ok(fatal) = failure => Err(fatal.into()),
             wrong = node.formation.refused() => Err(wrong.into()),
+            replaced = node.seat.replaced() => Err(replaced.into()),
+            failure = announcer.run() => Err(failure.into()),
+            () = steward.run() => Ok(()),
             () = admin.run() => Ok(()),
             () = self.take_snapshots(&node) => Ok(()),
             () = async {
                 self.shutdown.wait().await;
-                self.hand_over(&node).await;
+                node.hand_over(&self.world).await;
             } => Ok(()),
         };
         drop(health);
@@ -262,25 +280,26 @@ impl Front {
         let options = DeciderOptions {
             settings: Settings::from(&self.config),
             cluster_id: self.options.cluster_id.clone(),
-            controllers: DeciderOptions::controllers(&self.options.voters),
             bootstrap: self.bootstrap.clone(),
             quorum_silence_max: self.config.quorum.election_timeout * 2,
         };
         decider(self.world.clone(), node.clone(), options)
     }
 
-    fn routes(&self, node: &RaftNode, handle: &DeciderHandle, admin: &AdminApi) -> anyhow::Result<Routes> {
-        let cluster_id = self.options.cluster_id.clone();
+    fn routes(&self, steward: &Arc<QuorumSteward>, handle: &DeciderHandle, admin: &AdminApi) -> anyhow::Result<Routes> {
+        let (node, cluster_id) = (&steward.node, self.options.cluster_id.clone());
+        let membership = MembershipApi::new(steward.clone(), cluster_id.clone());
         let raft = raft_service::RaftApi::new(
             self.world.clone(),
             node,
             cluster_id.clone(),
             self.options.dir.join("snapshots"),
         );
-        Ok(admin.routes()?.add_service(raft).add_service(broker_service::BrokerApi::new(
+        Ok(admin.routes()?.add_service(raft).add_service(membership).add_service(broker_service::BrokerApi::new(
             self.world.clone(),
             node.clone(),
             handle.clone(),
+            steward.clone(),
             cluster_id,
             &self.config.listener.name,
         )))
@@ -310,34 +329,6 @@ impl Front {
                 return std::future::pending().await;
             }
             (last, taken_at, bytes) = (offset, self.world.instant(), applied);
-        }
-    }
-
-    /// Transfers the leadership to the voter with the most complete log, so that the others need not detect this controller's
-    /// absence first.
-    async fn hand_over(&self, node: &RaftNode) {
-        let Some(successor) = successor(&node.raft) else { return };
-        if node.raft.trigger().transfer_leader(successor).await.is_err() {
-            return;
-        }
-        let mut leadership = node.raft.server_metrics();
-        let own = self.options.node_id;
-        let handed_over = async {
-            while leadership.borrow_watched().current_leader.is_none_or(|leader| leader == own) {
-                if leadership.changed().await.is_err() {
-                    return;
-                }
-            }
-        };
-        match self.world.timeout(HANDOVER_TIMEOUT, handed_over).await {
-            Ok(()) => tracing::info!(event = "controller.handed_over", successor, "handed the leadership over"),
-            Err(_) => {
-                tracing::warn!(
-                    event = "controller.handover_failed",
-                    successor,
-                    "nobody took the leadership over in time; the others will elect a leader"
-                )
-            }
         }
     }
 }

@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use odradek_common::config::HostPort;
+use odradek_common::meta_properties::format_all;
 use odradek_common::time::Timestamp;
 use odradek_controller::grpc::raft_service::RaftApi;
-use odradek_controller::raft::types::{EncodedBatch, Peer};
+use odradek_controller::raft::types::EncodedBatch;
 use odradek_controller::raft::{LogStoreKind, RaftNode, RaftOptions, start};
 use odradek_metadata::{Image, batch};
 use odradek_node::world::{DiskJob, DiskPool, Lane};
@@ -28,7 +30,7 @@ struct Node {
 struct Quorum {
     world: World,
     dir: tempfile::TempDir,
-    voters: BTreeMap<u64, Peer>,
+    voters: BTreeMap<u64, HostPort>,
     nodes: BTreeMap<u64, Node>,
     snapshot_interval: u64,
     store: LogStoreKind,
@@ -74,7 +76,7 @@ impl Quorum {
     }
 
     fn of_stopped(count: u64, store: LogStoreKind, snapshot_interval: u64) -> Self {
-        let voters = (1..=count).map(|id| (id, Peer { host: "127.0.0.1".to_owned(), port: free_port() })).collect();
+        let voters = (1..=count).map(|id| (id, HostPort { host: "127.0.0.1".to_owned(), port: free_port() })).collect();
         let dir = tempfile::tempdir().expect("a directory");
         let (nodes, hangs) = (BTreeMap::new(), BTreeMap::new());
         Self { world: World::real(), dir, voters, nodes, snapshot_interval, store, hangs }
@@ -89,7 +91,11 @@ impl Quorum {
     }
 
     async fn try_start(&mut self, id: u64) -> Result<(), String> {
+        format_all(&*self.world.fs, &[self.path(id)], "test-cluster", id as i32, true, &mut self.world.rng())
+            .expect("formatted");
         let options = RaftOptions {
+            address: self.voters[&id].clone(),
+            bootstrap_servers: Vec::new(),
             node_id: id,
             cluster_id: "test-cluster".into(),
             voters: self.voters.clone(),

@@ -8,6 +8,8 @@ use tonic_prost::ProstCodec;
 
 /// Names the active controller in the trailers of a refusal: `ID@HOST:PORT`.
 pub const LEADER_TRAILER: &str = "odradek-leader";
+/// Present beside [`LEADER_TRAILER`] if that controller has left an earlier address, which config files may still name.
+pub const LEADER_MOVED_TRAILER: &str = "odradek-leader-moved";
 /// Names Kafka's error in the trailers of a failure.
 pub const ERROR_TRAILER: &str = "kafka-error";
 /// Names the caller in the history of changes.

@@ -121,6 +121,7 @@ fn crates_use_only_what_the_architecture_allows() {
         (
             "odradek-cli",
             &[
+                "odradek-controller",
                 "odradek-sasl",
                 "odradek-tls",
                 "odradek-filter",

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
 use odradek_common::rng::Rng;
-use odradek_metadata::Image;
+use odradek_metadata::{Image, snapshot};
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
@@ -41,6 +42,16 @@ impl Api {
         };
         match NodeQuery::of(&request).filter(|_| response.error_code == 0) {
             None => HandlerOutcome::Done(response),
+            Some(Ok(NodeQuery::Metadata)) => {
+                // The permission with which a node reads the same from the controllers.
+                match self.authorize(&context, ApiKey::DescribeCluster, Operation::ClusterAction, Resource::Cluster) {
+                    true => self.send_metadata(response),
+                    false => HandlerOutcome::Done(error(
+                        ErrorCode::ClusterAuthorizationFailed,
+                        "the metadata needs the permission ClusterAction on the cluster".to_owned(),
+                    )),
+                }
+            }
             // Logs name the topics, groups and clients of all users, so only the cluster's administrators may read them.
             Some(query) if self.authorize(&context, ApiKey::DescribeCluster, Operation::Alter, Resource::Cluster) => {
                 self.diagnose(query, response)
@@ -68,13 +79,32 @@ impl Api {
         HandlerOutcome::Ordered(Box::pin(async move { HandlerOutcome::Done(answered.await) }))
     }
 
+    fn send_metadata(&self, response: DescribeClusterResponse) -> HandlerOutcome<DescribeClusterResponse> {
+        let (world, image) = (self.world.clone(), self.cache.image());
+        HandlerOutcome::Ordered(Box::pin(async move {
+            let position =
+                snapshot::Position { last_offset: image.offset(), last_term: 0, timestamp_ms: world.timestamp().0 };
+            let encoding = world.on_disk(move || {
+                let mut bytes = Vec::new();
+                snapshot::write(&image, position, &mut bytes).map(|()| bytes)
+            });
+            HandlerOutcome::Done(diagnostics::with_answer(response, encoding.await))
+        }))
+    }
+
+    /// The registered controllers, or else the configured ones.
     fn controllers(&self) -> Vec<NodePeer> {
-        let peers = self.config.controllers.iter().map(|address| NodePeer {
+        let peer = |node_id, address: &HostPort| NodePeer {
             role: NodeRole::Controller,
-            node_id: self.config.voters.iter().find(|voter| voter.address == *address).map(|voter| voter.id),
+            node_id,
             address: address.to_string(),
-        });
-        peers.collect()
+        };
+        let image = self.cache.image();
+        if image.controllers().next().is_none() {
+            let id = |address| self.config.voters.iter().find(|voter| voter.address == address).map(|voter| voter.id);
+            return self.config.controllers.iter().map(|address| peer(id(address.clone()), address)).collect();
+        }
+        image.controllers().map(|one| peer(Some(one.id.0), &self.controller.active().address_of(one))).collect()
     }
 
     fn cluster(&self, context: &RequestContext, request: &DescribeClusterRequest) -> DescribeClusterResponse {

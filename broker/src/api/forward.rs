@@ -342,6 +342,24 @@ impl Forwarded for UnregisterBrokerRequest {
     }
 }
 
+impl Forwarded for odradek_wire::AddRaftVoterRequest {
+    fn failed(&self, error_code: i16, message: Str) -> Self::Response {
+        odradek_wire::AddRaftVoterResponse { error_code, error_message: Some(message), ..Default::default() }
+    }
+}
+
+impl Forwarded for odradek_wire::RemoveRaftVoterRequest {
+    fn failed(&self, error_code: i16, message: Str) -> Self::Response {
+        odradek_wire::RemoveRaftVoterResponse { error_code, error_message: Some(message), ..Default::default() }
+    }
+}
+
+impl Forwarded for odradek_wire::UnregisterControllerRequest {
+    fn failed(&self, error_code: i16, message: Str) -> Self::Response {
+        odradek_wire::UnregisterControllerResponse { error_code, error_message: Some(message), ..Default::default() }
+    }
+}
+
 impl Forwarded for DescribeQuorumRequest {
     fn failed(&self, error_code: i16, message: Str) -> DescribeQuorumResponse {
         DescribeQuorumResponse { error_code, error_message: Some(message), ..DescribeQuorumResponse::default() }

@@ -4,10 +4,11 @@
 use std::ops::RangeInclusive;
 
 use odradek_wire::{
-    AlterClientQuotasRequest, AlterPartitionReassignmentsRequest, AlterUserScramCredentialsRequest, ApiKey,
-    CreateAclsRequest, CreateDelegationTokenRequest, CreatePartitionsRequest, CreateTopicsRequest, DeleteAclsRequest,
-    DeleteTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, ExpireDelegationTokenRequest,
-    ListPartitionReassignmentsRequest, RenewDelegationTokenRequest, UnregisterBrokerRequest, UpdateFeaturesRequest,
+    AddRaftVoterRequest, AlterClientQuotasRequest, AlterPartitionReassignmentsRequest,
+    AlterUserScramCredentialsRequest, ApiKey, CreateAclsRequest, CreateDelegationTokenRequest, CreatePartitionsRequest,
+    CreateTopicsRequest, DeleteAclsRequest, DeleteTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest,
+    ExpireDelegationTokenRequest, ListPartitionReassignmentsRequest, RemoveRaftVoterRequest,
+    RenewDelegationTokenRequest, UnregisterBrokerRequest, UnregisterControllerRequest, UpdateFeaturesRequest,
 };
 
 use super::dispatch::Call;
@@ -114,6 +115,10 @@ pub const APIS: &[ServedApi] = apis! {
     PushTelemetry 0..=0, Anyone, run(Api::push_telemetry);
     ListConfigResources 0..=1, InHandler, run(Api::list_config_resources);
     DescribeTopicPartitions 0..=0, InHandler, run_with_body(Api::describe_topic_partitions);
+    AddRaftVoter 0..=1, OnCluster(Operation::Alter), run_with_body(Api::forward::<AddRaftVoterRequest>);
+    RemoveRaftVoter 0..=0, OnCluster(Operation::Alter), run_with_body(Api::forward::<RemoveRaftVoterRequest>);
+    UnregisterController 0..=0, OnCluster(Operation::Alter),
+        run_with_body(Api::forward::<UnregisterControllerRequest>);
 };
 
 /// The version of InitProducerId that knows of two-phase commit (KIP-939). Kafka 4.4 calls it unstable.

@@ -4,7 +4,7 @@
 //! `odradek-leader: ID@HOST:PORT`; one that cannot be reached is skipped. A short pause with jitter between two attempts
 //! keeps an election from being missed by much, and from being flooded with calls.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,10 +13,12 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
 use odradek_common::rng::Rng;
+use odradek_metadata::ControllerRegistration;
 use odradek_node::metrics::Counter;
 use odradek_node::{World, grpc, telemetry};
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
+use odradek_proto::call::{LEADER_MOVED_TRAILER, LEADER_TRAILER};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -30,8 +32,8 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 /// A forwarded message is a client's whole request or response, as large as a frame may be.
 const MESSAGE_BYTES_MAX: usize = 100 * 1024 * 1024;
 
-/// The trailer in which a controller names the active one.
-const LEADER_TRAILER: &str = "odradek-leader";
+/// Addresses that the quorum has left are kept up to this number, in case a controller returns to one.
+const FORMER_ADDRESSES_MAX: usize = 16;
 
 /// Why a call to the active controller failed.
 #[derive(Debug, thiserror::Error)]
@@ -64,22 +66,25 @@ impl ControllerError {
 #[derive(Clone, Debug)]
 pub struct ActiveController {
     inner: Arc<Mutex<KnownControllers>>,
-    /// Configured addresses outweigh those by which the controllers call each other.
+    /// Configured addresses outweigh those by which the controllers call each other, until a controller has moved.
     voters: Arc<[Voter]>,
 }
 
 #[derive(Debug)]
 struct KnownControllers {
-    /// First the configured ones, then those that trailers have named.
+    /// The members of the quorum; until the metadata names them, the configured controllers. Trailers add to them.
     known: Vec<HostPort>,
+    /// The configured addresses and former ones, the newest last. One of them is tried after each round of `known`.
+    former: VecDeque<HostPort>,
     active: Option<HostPort>,
+    /// The position in `known`; its length stands for a former address.
     next: usize,
 }
 
 impl ActiveController {
     /// `controllers` are tried first. `start` spreads the brokers over them.
     pub fn new(controllers: Vec<HostPort>, voters: &[Voter], start: usize) -> Self {
-        let inner = KnownControllers { known: controllers, active: None, next: start };
+        let inner = KnownControllers { known: controllers, former: VecDeque::new(), active: None, next: start };
         Self { inner: Arc::new(Mutex::new(inner)), voters: voters.into() }
     }
 
@@ -89,17 +94,43 @@ impl ActiveController {
         if let Some(active) = &inner.active {
             return active.clone();
         }
-        let at = inner.next % inner.known.len().max(1);
+        let at = inner.next % (inner.known.len() + usize::from(!inner.former.is_empty())).max(1);
         inner.next = at + 1;
-        inner.known.get(at).cloned().unwrap_or_else(|| HostPort { host: "localhost".to_owned(), port: 0 })
+        let candidate = inner.known.get(at).cloned().or_else(|| {
+            let former = inner.former.pop_back()?;
+            inner.former.push_front(former.clone());
+            Some(former)
+        });
+        candidate.unwrap_or_else(|| HostPort { host: "localhost".to_owned(), port: 0 })
     }
 
     pub fn set(&self, controller: HostPort) {
         let mut inner = self.lock();
         if !inner.known.contains(&controller) {
+            inner.former.retain(|former| *former != controller);
             inner.known.push(controller.clone());
         }
         inner.active = Some(controller);
+    }
+
+    /// The address at which this broker calls a registered controller.
+    pub fn address_of(&self, controller: &ControllerRegistration) -> HostPort {
+        let registered = HostPort { host: controller.host.clone(), port: controller.port };
+        self.preferred(Voter { id: controller.id.0, address: registered }, controller.has_moved)
+    }
+
+    fn preferred(&self, named: Voter, has_moved: bool) -> HostPort {
+        let configured = self.voters.iter().find(|voter| voter.id == named.id && !has_moved);
+        configured.map_or(named.address, |voter| voter.address.clone())
+    }
+
+    /// Takes the members of the quorum from the metadata.
+    pub fn set_members<'a>(&self, controllers: impl Iterator<Item = &'a ControllerRegistration>) {
+        let members: Vec<HostPort> = controllers.map(|controller| self.address_of(controller)).collect();
+        let inner = &mut *self.lock();
+        inner.former.extend(std::mem::replace(&mut inner.known, members));
+        inner.former.retain(|former| !inner.known.contains(former));
+        inner.former.drain(..inner.former.len().saturating_sub(FORMER_ADDRESSES_MAX));
     }
 
     /// Forgets that `controller` is active.
@@ -115,10 +146,8 @@ impl ActiveController {
     /// attempt needs no pause.
     pub fn follow(&self, called: &HostPort, status: &Status) -> bool {
         let named = status.metadata().get(LEADER_TRAILER).and_then(|value| value.to_str().ok());
-        let named = named.and_then(|text| text.parse::<Voter>().ok()).map(|named| {
-            let configured = self.voters.iter().find(|voter| voter.id == named.id);
-            configured.map_or(named.address, |voter| voter.address.clone())
-        });
+        let has_moved = status.metadata().contains_key(LEADER_MOVED_TRAILER);
+        let named = named.and_then(|text| text.parse().ok()).map(|named| self.preferred(named, has_moved));
         match named {
             Some(address) if address != *called => {
                 self.set(address);
@@ -357,5 +386,24 @@ mod tests {
         assert!(active.follow(&addresses[1], &refusal("3@far:3")));
         assert_eq!(active.candidate().to_string(), "far:3", "one that the config does not name");
         assert!(!active.follow(&active.candidate(), &refusal("3@far:3")), "it names itself: wait");
+        let mut moved = refusal("2@far:9");
+        moved.metadata_mut().insert(LEADER_MOVED_TRAILER, "true".parse().expect("ASCII"));
+        assert!(active.follow(&addresses[0], &moved));
+        assert_eq!(active.candidate().to_string(), "far:9", "the configured address is out of date");
+    }
+
+    #[test]
+    fn former_addresses_are_tried_one_in_each_round() {
+        let voters: Vec<Voter> = ["1@old:1", "2@old:2"].iter().map(|text| text.parse().expect("a voter")).collect();
+        let active = ActiveController::new(voters.iter().map(|voter| voter.address.clone()).collect(), &voters, 0);
+        let member = |id: i32, has_moved| ControllerRegistration {
+            id: id.into(),
+            host: "new".to_owned(),
+            port: id as u16,
+            has_moved,
+        };
+        active.set_members([member(2, true), member(3, false)].iter());
+        let tried: Vec<String> = (0..6).map(|_| active.candidate().to_string()).collect();
+        assert_eq!(tried, ["new:2", "new:3", "old:2", "new:2", "new:3", "old:1"]);
     }
 }

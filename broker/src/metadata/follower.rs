@@ -49,6 +49,7 @@ pub struct Follower {
     broker_id: BrokerId,
     cluster_id: String,
     tracker: DeltaTracker,
+    registered: BrokerEpoch,
     /// The offset of this broker's registration, until metadata up to it is published.
     held_until: Option<i64>,
     /// The snapshot that is arriving.
@@ -103,6 +104,7 @@ impl Follower {
             broker_id,
             cluster_id,
             tracker: DeltaTracker::default(),
+            registered,
             held_until: Some(registered.0),
             snapshot: None,
             start_over: false,
@@ -195,6 +197,9 @@ impl Follower {
     }
 
     async fn publish(&self, delta: Delta) {
+        if delta.controllers {
+            self.client.active().set_members(delta.after.controllers());
+        }
         self.publisher.prepare(&self.world, &delta).await;
         self.publisher.publish(delta);
     }
@@ -238,6 +243,11 @@ impl Follower {
                 image.set_offset(chunk.last_offset);
                 if !self.start_over && image.offset() < self.tracker.image().offset() {
                     // The controller knows less than this broker, whose state must not go back.
+                    return Ok(UpdateOutcome::Nothing);
+                }
+                if image.broker(self.broker_id).is_some_and(|own| own.epoch > self.registered) {
+                    // This process is replaced and about to end. After a recovery of the quorum, the snapshot may lack topics
+                    // whose logs this broker would delete.
                     return Ok(UpdateOutcome::Nothing);
                 }
                 self.start_over = false;

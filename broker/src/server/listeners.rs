@@ -2,7 +2,6 @@
 
 use anyhow::Context as _;
 use odradek_common::config::{BrokerConfig, Listener, SecurityProtocol};
-use odradek_common::fs::OpenMode;
 use odradek_node::World;
 use odradek_proto::metadata::Endpoint;
 
@@ -40,26 +39,11 @@ pub fn endpoints(world: &World, config: &BrokerConfig, bound: &[BoundListener]) 
             port => port,
         };
         let host = match listener.address.host.as_str() {
-            "" => host_name(world),
+            "" => world.host_name(),
             host => host.to_owned(),
         };
         let security_protocol = listener.protocol.name().to_owned();
         Ok(Endpoint { listener: listener.name.clone(), host, port: port.into(), security_protocol })
     };
     config.advertised_listeners.iter().map(endpoint).collect()
-}
-
-/// This machine's name, as the kernel has it.
-fn host_name(world: &World) -> String {
-    let mut buffer = [0; 256];
-    let name = world
-        .fs
-        .open(std::path::Path::new("/proc/sys/kernel/hostname"), OpenMode::Read)
-        .and_then(|file| file.read_at(&mut buffer, 0))
-        .ok()
-        .and_then(|len| std::str::from_utf8(buffer.get(..len)?).ok());
-    match name.map(str::trim) {
-        Some(name) if !name.is_empty() => name.to_owned(),
-        _ => "localhost".to_owned(),
-    }
 }

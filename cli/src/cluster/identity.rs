@@ -22,6 +22,8 @@ const GRACE: Duration = Duration::from_millis(200);
 /// A command that has not ended after this time may have been given a wrong port.
 const SUSPICION_DELAY: Duration = Duration::from_millis(400);
 const PROBE_MAX: Duration = Duration::from_secs(5);
+/// A broker without an active controller does not answer a question for the members of the quorum.
+const MEMBERS_PATIENCE: Duration = Duration::from_millis(500);
 /// Every broker of Odradek has a value for this config, and no broker of Apache Kafka has.
 const OWN_CONFIG: &str = "odradek.disk.free.hard.bytes";
 const CONTROLLER_CONFIGS: [&str; 2] = ["controller.quorum.voters", "controller.quorum.bootstrap.servers"];
@@ -165,6 +167,14 @@ impl BrokerClient {
         Ok((metadata.cluster_id.map(String::from).unwrap_or_default(), configs))
     }
 
+    /// The addresses of the voters. They may all have been replaced since the broker's file was written.
+    async fn quorum_addresses(&mut self, limit: Duration) -> Vec<HostPort> {
+        let world = self.world.clone();
+        let status = world.timeout(limit.min(MEMBERS_PATIENCE), super::nodes::describe_quorum(self)).await;
+        let voters = status.ok().and_then(Result::ok).into_iter().flat_map(|status| status.controllers);
+        voters.filter_map(|voter| Some(HostPort { port: voter.port.try_into().ok()?, host: voter.host })).collect()
+    }
+
     /// A client for the controllers that respond within `limit` and prove to be of the broker's cluster. From this machine, an
     /// address such as localhost:9192 may lead to another cluster.
     pub async fn reachable_controllers(&mut self, limit: Duration) -> Result<Option<Admin>, CliError> {
@@ -175,8 +185,18 @@ impl BrokerClient {
                 found => found.ok().flatten(),
             };
             if let Some(FoundControllers { addresses, cluster_id }) = &mut found {
-                let nodes = identify(&self.world, NodeRole::Controller, addresses, limit).await.into_iter();
-                *addresses = nodes.filter(|node| node.cluster_id == *cluster_id).map(|node| node.address).collect();
+                let world = self.world.clone();
+                let responding = async |addresses: &[HostPort]| -> Vec<HostPort> {
+                    let nodes = identify(&world, NodeRole::Controller, addresses, limit).await.into_iter();
+                    nodes.filter(|node| node.cluster_id == *cluster_id).map(|node| node.address).collect()
+                };
+                let configured = std::mem::take(addresses);
+                *addresses = responding(&configured).await;
+                if addresses.is_empty() {
+                    let mut members = self.quorum_addresses(limit).await;
+                    members.retain(|address| !configured.contains(address));
+                    *addresses = responding(&members).await;
+                }
             }
             self.controllers = Some(found.filter(|found| !found.addresses.is_empty()));
         }

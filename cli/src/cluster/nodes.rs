@@ -83,7 +83,7 @@ impl ClusterCall for proto::QuorumStatusRequest {
     }
 }
 
-async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto::QuorumStatusResponse, CliError> {
+pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto::QuorumStatusResponse, CliError> {
     let log = TopicData {
         topic_name: "__cluster_metadata".into(),
         partitions: vec![PartitionData::default()],
@@ -115,6 +115,10 @@ fn quorum_status(log: &describe_quorum_response::PartitionData, nodes: &[Node]) 
             last_fetch_timestamp_ms: voter.last_fetch_timestamp,
             last_caught_up_timestamp_ms: voter.last_caught_up_timestamp,
             reachable: None,
+            directory_id: Some(voter.replica_directory_id)
+                .filter(|id| !id.is_zero())
+                .map(|id| id.to_string())
+                .unwrap_or_default(),
         }
     });
     let observers = log.observers.iter().map(|broker| proto::ObserverStatus {

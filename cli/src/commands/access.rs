@@ -42,6 +42,7 @@ impl ClusterAccess {
             Profile(_) | Storage(_) | Adopt(_) | Log(_) | Completions { .. } | Complete { .. } | Report(_) => {
                 return None;
             }
+            Quorum(QuorumCommand::Recover(_)) => return None,
             Console { .. } | Cert(_) | Dev(_) | Doctor(_) | Container(_) | Pod(_) | Manual(_) => return None,
             User(_) | Acl(_) | Quota(_) | Token(_) => true,
             Produce(_) | Consume(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,
@@ -106,6 +107,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Broker(BrokerCommand::Unregister { .. } | BrokerCommand::Fence { .. } | BrokerCommand::Decommission(_))
         | Config(ConfigCommand::Set { .. } | ConfigCommand::Unset { .. })
         | Reassign(ReassignCommand::Run(_))
+        | Quorum(QuorumCommand::Remove(_) | QuorumCommand::Move(_))
         | Elect(ElectCommand::Unclean(_))
         | Txn(TxnCommand::Abort(_) | TxnCommand::Fence { .. })
         | Undo(UndoArgs { execute: true, .. })
@@ -117,6 +119,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Throttle { .. })
         | Group(GroupCommand::RemoveMembers { .. })
+        | Quorum(QuorumCommand::Add(_))
         | User(UserCommand::Create { .. } | UserCommand::Password(_))
         | Acl(AclCommand::Grant(_) | AclCommand::Deny(_))
         | Quota(QuotaCommand::Set { .. } | QuotaCommand::Remove { .. })

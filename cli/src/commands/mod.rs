@@ -53,6 +53,7 @@ pub async fn execute(Args { global, command }: Args) -> Result<(), CliError> {
     let (access, grant) = (ClusterAccess::of(&command), denials::needed_grant(&command));
     let context = match (&access, &command) {
         (None, Command::Report(command)) => report::context(global, command).await?,
+        (None, Command::Quorum(_)) => Context::new(global).with_credentials().await?,
         (None, _) => return Box::pin(dispatch(&Context::new(global), command)).await,
         (Some(_), _) => Context::new(global).with_credentials().await?,
     };

@@ -1,6 +1,8 @@
 //! `odradek quorum`.
 
 mod features;
+mod members;
+mod recover;
 
 use std::time::Duration;
 
@@ -34,6 +36,7 @@ struct QuorumReport {
 struct ControllerEntry {
     controller_id: i32,
     endpoint: String,
+    directory_id: Option<String>,
     voter: bool,
     reachable: bool,
     log_end_offset: Option<i64>,
@@ -55,6 +58,10 @@ struct ObserverEntry {
 pub async fn execute(context: &Context, command: QuorumCommand) -> Result<(), CliError> {
     match command {
         QuorumCommand::Status => status(context).await,
+        QuorumCommand::Add(command) => members::add(context, command).await,
+        QuorumCommand::Remove(command) => members::remove(context, command).await,
+        QuorumCommand::Move(command) => members::relocate(context, command).await,
+        QuorumCommand::Recover(command) => recover::execute(context, command).await,
         QuorumCommand::Features(command) => features::execute(context, command).await,
     }
 }
@@ -95,8 +102,8 @@ fn page(context: &Context, status: &QuorumReport) -> Page {
     };
     let controllers = status.controllers.iter().map(|one| {
         let role = match status.leader_id {
-            _ if !one.reachable => "unreachable",
             _ if !one.voter => "observer",
+            _ if !one.reachable => "unreachable",
             Some(leader) if leader == one.controller_id => "active",
             Some(_) => "follower",
             None => "waiting",
@@ -144,8 +151,9 @@ impl From<QuorumStatusResponse> for QuorumReport {
             } else {
                 HostPort::text(&controller.host, controller.port)
             },
-            reachable: is_reachable(controller.controller_id),
+            reachable: is_reachable(controller.controller_id) && controller.reachable != Some(false),
             voter: controller.voter,
+            directory_id: Some(controller.directory_id).filter(|id| !id.is_empty()),
             log_end_offset: (controller.log_end_offset >= 0).then_some(controller.log_end_offset),
             lag: known(controller.lag)
                 .filter(|_| controller.log_end_offset >= 0 && is_reachable(controller.controller_id)),

@@ -9,7 +9,7 @@ mod collection;
 mod local;
 mod log_level;
 mod node_files;
-mod nodes;
+pub(super) mod nodes;
 mod wait;
 
 use std::path::PathBuf;

@@ -1,5 +1,6 @@
 //! `odradek storage`: prepares directories of this machine, without a cluster.
 
+mod first_quorum;
 mod first_users;
 
 use std::path::{Path, PathBuf};
@@ -12,6 +13,7 @@ use odradek_node::World;
 use odradek_node::program::config_sources;
 use serde::Serialize;
 
+use self::first_quorum::FirstQuorum;
 use super::Context;
 use crate::args::{StorageCommand, StorageFormatArgs};
 use crate::error::CliError;
@@ -57,7 +59,8 @@ struct FormattedDirectory {
 struct NodeLocation {
     node_id: i32,
     dirs: Vec<PathBuf>,
-    is_controller: bool,
+    /// `None` for a broker.
+    controller: Option<ControllerConfig>,
 }
 
 fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError> {
@@ -72,10 +75,14 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
     let fs = &*context.world.fs;
     let mut formatted = FormatReport { cluster_id: cluster_id.to_string(), directories: Vec::new() };
     let first_users = first_users::read(fs, command, &formatted.cluster_id)?;
-    for NodeLocation { node_id, dirs, is_controller } in nodes {
+    let quorum = |node: &NodeLocation| {
+        node.controller.as_ref().map(|config| FirstQuorum::of(&context.world, &command.quorum, config))
+    };
+    let quorums: Vec<_> = nodes.iter().map(|node| quorum(node).transpose()).collect::<Result<_, _>>()?;
+    for (NodeLocation { node_id, dirs, controller }, quorum) in nodes.into_iter().zip(quorums) {
         let mut users = Vec::new();
         // The users are written first: a formatted directory without them would start a cluster that admits nobody.
-        if let (Some(first_users), true, [dir]) = (&first_users, is_controller, &dirs[..]) {
+        if let (Some(first_users), true, [dir]) = (&first_users, controller.is_some(), &dirs[..]) {
             match MetaProperties::read(fs, dir).map_err(|error| CliError::failed(error.to_string()))? {
                 None => {
                     first_users::write(fs, dir, first_users, context.world.timestamp().0)?;
@@ -85,9 +92,18 @@ fn format(context: &Context, command: &StorageFormatArgs) -> Result<(), CliError
             }
         }
         let mut rng = context.world.rng();
-        let written =
-            meta_properties::format_all(fs, &dirs, &formatted.cluster_id, node_id, command.ignore_formatted, &mut rng)
-                .map_err(|error| CliError::failed(error.to_string()))?;
+        let written = match (quorum.flatten(), &dirs[..]) {
+            (Some(quorum), [dir]) if quorum.format(fs, dir, &formatted.cluster_id, node_id)? => dirs.clone(),
+            _ => meta_properties::format_all(
+                fs,
+                &dirs,
+                &formatted.cluster_id,
+                node_id,
+                command.ignore_formatted,
+                &mut rng,
+            )
+            .map_err(|error| CliError::failed(error.to_string()))?,
+        };
         formatted.directories.extend(dirs.iter().map(|dir| FormattedDirectory {
             node_id,
             directory: dir.display().to_string(),
@@ -150,12 +166,16 @@ fn locate(properties: &Properties) -> Result<(NodeLocation, Vec<ConfigWarning>),
     if is_controller(properties) {
         let (config, warnings) = ControllerConfig::from_properties(properties).map_err(fail)?;
         Ok((
-            NodeLocation { node_id: config.node_id.0, dirs: vec![config.metadata_log_dir], is_controller: true },
+            NodeLocation {
+                node_id: config.node_id.0,
+                dirs: vec![config.metadata_log_dir.clone()],
+                controller: Some(config),
+            },
             warnings,
         ))
     } else {
         let (config, warnings) = BrokerConfig::from_properties(properties).map_err(fail)?;
-        Ok((NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, is_controller: false }, warnings))
+        Ok((NodeLocation { node_id: config.node_id.0, dirs: config.log_dirs, controller: None }, warnings))
     }
 }
 

@@ -212,7 +212,7 @@ impl DeltaTracker {
             }
             Kind::FeatureLevel(_) => self.features = true,
             Kind::ProducerIds(_) => self.producer_ids = true,
-            Kind::RegisterController(_) => self.controllers = true,
+            Kind::RegisterController(_) | Kind::UnregisterController(_) => self.controllers = true,
             Kind::ScramCredential(_)
             | Kind::RemoveScramCredential(_)
             | Kind::DelegationToken(_)

@@ -7,6 +7,18 @@ use crate::deleted::restoration_records;
 use crate::types::{BrokerRegistration, DirectoryId, PartitionRegistration, Replicas, directory};
 use crate::{ConfigResource, Configs, Image, Topic};
 
+impl crate::ControllerRegistration {
+    /// The record that registers this controller.
+    pub fn record(&self) -> Kind {
+        Kind::RegisterController(proto::RegisterControllerRecord {
+            controller_id: self.id.0,
+            host: self.host.clone(),
+            port: u32::from(self.port),
+            has_moved: self.has_moved,
+        })
+    }
+}
+
 impl Image {
     /// Replaying these records into [`Image::new`] at [`Image::offset`] gives an equal image. No record refers to a later one. The
     /// iterator is lazy, so that the snapshot of a large cluster is never in memory as a whole.
@@ -16,13 +28,7 @@ impl Image {
         let features = self.features.iter().map(|(name, level)| {
             Kind::FeatureLevel(proto::FeatureLevelRecord { name: name.clone(), level: i32::from(*level) })
         });
-        let controllers = self.controllers.values().map(|controller| {
-            Kind::RegisterController(proto::RegisterControllerRecord {
-                controller_id: controller.id.0,
-                host: controller.host.clone(),
-                port: u32::from(controller.port),
-            })
-        });
+        let controllers = self.controllers.values().map(crate::ControllerRegistration::record);
         let brokers = self.brokers.values().map(|broker| Kind::RegisterBroker(register_broker_record(broker)));
         let topics = self.topics.values().flat_map(|topic| topic_records(topic));
         let configs = self.configs.iter().flat_map(|(resource, configs)| config_records(resource.clone(), configs));

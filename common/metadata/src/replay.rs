@@ -79,6 +79,9 @@ impl Image {
             Kind::ProducerIds(record) => self.next_producer_id = record.next_producer_id,
             Kind::Cluster(record) => self.cluster_id = record.cluster_id.as_str().into(),
             Kind::RegisterController(record) => self.replay_register_controller(record)?,
+            Kind::UnregisterController(record) => {
+                Arc::make_mut(&mut self.controllers).remove(&ControllerId(record.controller_id));
+            }
             Kind::Acl(record) => self.change_security(|tables| tables.replay_acl(record))?,
             Kind::RemoveAcl(record) => self.change_security(|tables| tables.replay_remove_acl(record))?,
             Kind::ScramCredential(record) => self.change_security(|tables| tables.replay_scram(record))?,
@@ -279,7 +282,12 @@ impl Image {
 
     fn replay_register_controller(&mut self, record: &proto::RegisterControllerRecord) -> Result<(), ReplayError> {
         let id = ControllerId(record.controller_id);
-        let registration = ControllerRegistration { id, host: record.host.clone(), port: port(record.port)? };
+        let registration = ControllerRegistration {
+            id,
+            host: record.host.clone(),
+            port: port(record.port)?,
+            has_moved: record.has_moved,
+        };
         Arc::make_mut(&mut self.controllers).insert(id, registration);
         Ok(())
     }

@@ -215,6 +215,8 @@ pub struct ControllerRegistration {
     pub id: ControllerId,
     pub host: String,
     pub port: u16,
+    /// The controller has left an earlier address, which config files may still name.
+    pub has_moved: bool,
 }
 
 /// The type of a configurable resource, with Kafka's numbers (`ConfigResource.Type`).

@@ -53,6 +53,8 @@ pub enum NodeQuery {
     },
     /// The last lines of the log, from memory.
     RecentLog,
+    /// Returns a broker's metadata as a snapshot, for the recovery of a quorum. It contains the users' credentials.
+    Metadata,
     /// Samples stacks, and responds afterwards.
     Stacks {
         seconds: u64,
@@ -135,9 +137,14 @@ pub async fn respond(
     node: (NodeRole, i32),
     query: io::Result<NodeQuery>,
     peers: Vec<NodePeer>,
-    mut response: DescribeClusterResponse,
+    response: DescribeClusterResponse,
 ) -> DescribeClusterResponse {
-    match async { answer(world, node, query?, peers).await }.await {
+    with_answer(response, async { answer(world, node, query?, peers).await }.await)
+}
+
+/// Adds the answer to a query, or its failure, to a response.
+pub fn with_answer(mut response: DescribeClusterResponse, answer: io::Result<Vec<u8>>) -> DescribeClusterResponse {
+    match answer {
         Ok(data) => response.unknown_tagged_fields.push(RawTaggedField { tag: own::DIAGNOSTICS, data: data.into() }),
         Err(error) => {
             let is_invalid = error.kind() == io::ErrorKind::InvalidInput;
@@ -168,6 +175,7 @@ async fn answer(world: World, node: (NodeRole, i32), query: NodeQuery, peers: Ve
             let file = program.logging.file.as_deref().ok_or_else(|| invalid("odradek.logging.file is not set"))?;
             blocking(&LOG_THREADS, move |_| encode_log_page(&read_log_page(Path::new(file), before)?)).await
         }
+        NodeQuery::Metadata => Err(invalid("only brokers answer this query")),
         NodeQuery::RecentLog => Ok(Output::stderr()?.recent()),
         // A report asks all nodes at once, and a process has one sampler.
         NodeQuery::Stacks { .. } if !std::ptr::eq(program, sampler) => {

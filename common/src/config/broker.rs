@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::definition::items;
 use super::dynamic::DynamicConfigs;
 use super::listener::{self, HostPort, Listener, Voter};
 use super::logging::LoggingConfig;
 use super::metrics::{MetricsConfig, OtlpConfig, otlp};
-use super::node::{check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters};
+use super::node::{
+    bootstrap_servers, check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters,
+};
 use super::properties::Properties;
 use super::providers::{ConfigProviders, LoginFile};
 use super::reader::{ConfigError, ConfigErrors, ConfigReader, ConfigWarning};
@@ -310,12 +311,7 @@ fn written(properties: &Properties) -> ConfigValues {
 }
 
 fn controllers(reader: &mut ConfigReader<'_>, voters: &[Voter]) -> Vec<HostPort> {
-    let name = "controller.quorum.bootstrap.servers";
-    let parsed: Result<Vec<HostPort>, String> = items(reader.text(name).unwrap_or_default()).map(str::parse).collect();
-    let mut controllers = parsed.unwrap_or_else(|problem| {
-        reader.refuse(name, problem);
-        Vec::new()
-    });
+    let mut controllers = bootstrap_servers(reader);
     if controllers.is_empty() {
         controllers = voters.iter().map(|voter| voter.address.clone()).collect();
     }

@@ -7,7 +7,9 @@ use super::group::GroupLimits;
 use super::listener::{self, HostPort, Listener, Voter};
 use super::logging::LoggingConfig;
 use super::metrics::{OtlpConfig, otlp};
-use super::node::{check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters};
+use super::node::{
+    bootstrap_servers, check_role, controller_listener_names, log_dirs, metrics_listener, node_id, protocols, voters,
+};
 use super::properties::Properties;
 use super::providers::ConfigProviders;
 use super::reader::{ConfigErrors, ConfigReader, ConfigWarning, settings};
@@ -19,13 +21,18 @@ use crate::types::ControllerId;
 /// A controller's properties.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControllerConfig {
-    /// `node.id`. One of `voters`.
+    /// `node.id`.
     pub node_id: ControllerId,
     /// The listener for all gRPC: the first of `controller.listener.names` (default `CONTROLLER`) that is in `listeners`.
     /// Without `listeners`, this controller's address in `controller.quorum.voters`.
     pub listener: Listener,
-    /// `controller.quorum.voters`. Never empty, and the same on all controllers.
+    /// The address that this controller announces: its own in `voters`, or else that of `advertised.listeners` or `listener`. An
+    /// empty host stands for this machine's name.
+    pub advertised: HostPort,
+    /// `controller.quorum.voters`: the controllers that form a new quorum, and their addresses from this machine.
     pub voters: Vec<Voter>,
+    /// `controller.quorum.bootstrap.servers`: further addresses at which this controller looks for its quorum.
+    pub bootstrap_servers: Vec<HostPort>,
     /// `metadata.log.dir`, or the first of `log.dirs`: the Raft log, snapshots and `meta.properties`.
     pub metadata_log_dir: PathBuf,
     /// `odradek.metrics.listener`: where metrics are served over HTTP, if anywhere.
@@ -48,6 +55,8 @@ settings! {
     pub struct QuorumConfig {
         /// Minimum time without messages from a leader before a controller asks for votes.
         election_timeout: Duration = "controller.quorum.election.timeout.ms",
+        /// A controller that is no voter at its start becomes one when it has caught up.
+        auto_join: bool = "controller.quorum.auto.join.enable",
         /// Interval between the leader's heartbeats. At most a fifth of `election_timeout`.
         heartbeat_interval: Duration = "odradek.quorum.heartbeat.interval.ms",
         /// Memory for the cache of the Raft log's store.
@@ -92,16 +101,18 @@ impl ControllerConfig {
         let node_id = ControllerId(node_id(&mut reader));
         let voters = voters(&mut reader);
         let own = voters.iter().find(|voter| voter.id == node_id.0);
-        if reader.errors.is_empty() && own.is_none() {
+        let bootstrap_servers = bootstrap_servers(&mut reader);
+        if reader.errors.is_empty() && own.is_none() && bootstrap_servers.is_empty() {
             let problem = match voters.is_empty() {
-                true => {
-                    "is missing: name all controllers, this one included, as 1@HOST:PORT,2@HOST:PORT,...".to_owned()
-                }
+                true => "is missing: name all controllers, this one included, as 1@HOST:PORT,2@HOST:PORT,... (or \
+                         set controller.quorum.bootstrap.servers=HOST:PORT,...)"
+                    .to_owned(),
                 false => format!("does not name this controller, node.id {node_id}"),
             };
             reader.refuse("controller.quorum.voters", problem);
         }
         let listener = controller_listener(&mut reader, own);
+        let advertised = own.map(|own| own.address.clone());
         let metadata_log_dir: Option<String> = reader.value("metadata.log.dir");
         let metadata_log_dir = match metadata_log_dir {
             Some(dir) => PathBuf::from(dir),
@@ -126,10 +137,16 @@ impl ControllerConfig {
         // Only checked: `Properties::resolve` has used them.
         ConfigProviders::read(&mut reader);
         let config = listener.map(|listener| Self {
-            security: SecurityConfig::of_controller(&mut reader, &listener, voters.len() > 1),
+            security: SecurityConfig::of_controller(
+                &mut reader,
+                &listener,
+                voters.len().max(bootstrap_servers.len()) > 1,
+            ),
+            advertised: advertised.unwrap_or_else(|| advertised_address(&mut reader, &listener)),
             node_id,
             listener,
             voters,
+            bootstrap_servers,
             metadata_log_dir,
             metrics_listener,
             otlp,
@@ -150,11 +167,32 @@ impl ControllerConfig {
     pub(super) const NAMES: &'static [&'static str] = &["metadata.log.dir"];
 }
 
+/// The address of a controller that `controller.quorum.voters` does not name.
+fn advertised_address(reader: &mut ConfigReader<'_>, own: &Listener) -> HostPort {
+    let name = "advertised.listeners";
+    let listed = listener::listeners(reader.text(name).unwrap_or_default(), true, |_| Ok(own.protocol));
+    let listed = listed.unwrap_or_else(|problem| {
+        reader.refuse(name, problem);
+        Vec::new()
+    });
+    let mut address = listed.iter().find(|listener| listener.name == own.name).unwrap_or(own).address.clone();
+    if address.is_unspecified() {
+        address.host.clear();
+    }
+    if address.port == 0 {
+        reader.refuse("listeners", "needs a port other than 0, at which the other nodes find this controller");
+    }
+    address
+}
+
 /// Returns `None` after a refusal.
 fn controller_listener(reader: &mut ConfigReader<'_>, own: Option<&Voter>) -> Option<Listener> {
     let protocol_of = protocols(reader);
     let names = controller_listener_names(reader);
     let Some(entry) = reader.get("listeners") else {
+        if own.is_none() && reader.errors.is_empty() {
+            reader.refuse("listeners", "is missing: give this controller's address, as CONTROLLER://HOST:9093");
+        }
         let (name, own) = (names.into_iter().next()?, own?);
         return match protocol_of(&name) {
             Ok(protocol) => Some(Listener { name, address: own.address.clone(), protocol }),
@@ -212,6 +250,20 @@ mod tests {
         assert_eq!(config.listener.to_string(), "QUORUM://:9093");
         assert_eq!(config.metadata_log_dir, PathBuf::from("/var/m"));
         assert!(config.topics.config().unclean_leader_election_enable);
+    }
+
+    #[test]
+    fn a_controller_without_voters_advertises_its_listener() {
+        let load = |more: &str| {
+            let text = format!("node.id=2\ncontroller.quorum.bootstrap.servers=a:9093\n{more}");
+            let loaded = ControllerConfig::load(&text, "f", &[]);
+            loaded.map_or_else(|error| error.to_string(), |(config, _)| config.advertised.to_string())
+        };
+        assert_eq!(load("listeners=CONTROLLER://b:9093"), "b:9093");
+        assert_eq!(load("listeners=CONTROLLER://0.0.0.0:9093"), ":9093");
+        assert_eq!(load("listeners=CONTROLLER://:9093\nadvertised.listeners=CONTROLLER://c:1"), "c:1");
+        assert!(load("").contains("listeners: is missing"));
+        assert!(load("listeners=CONTROLLER://b:0").contains("a port other than 0"));
     }
 
     #[test]

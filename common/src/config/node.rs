@@ -76,6 +76,15 @@ pub(super) fn voters(reader: &mut ConfigReader<'_>) -> Vec<Voter> {
     }
 }
 
+pub(super) fn bootstrap_servers(reader: &mut ConfigReader<'_>) -> Vec<HostPort> {
+    let name = "controller.quorum.bootstrap.servers";
+    let parsed: Result<Vec<HostPort>, String> = items(reader.text(name).unwrap_or_default()).map(str::parse).collect();
+    parsed.unwrap_or_else(|problem| {
+        reader.refuse(name, problem);
+        Vec::new()
+    })
+}
+
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 
 /// Finds a listener's protocol in `listener.security.protocol.map`. Controller listeners that are not in the map are

@@ -66,10 +66,10 @@ const BROKER: &[SupportRow] = &[
     ("metadata.log.dir", Honoured, ""),
     ("cordoned.log.dirs", Refused("log directories cannot be cordoned yet"), ""),
     // The quorum.
-    ("controller.quorum.voters", Honoured, "The controllers, as ID@HOST:PORT."),
+    ("controller.quorum.voters", Honoured, "The controllers, as ID@HOST:PORT. They form a new quorum."),
     ("controller.quorum.bootstrap.servers", Honoured, ""),
     ("controller.quorum.election.timeout.ms", Honoured, ""),
-    ("controller.quorum.auto.join.enable", Refused("the quorum is the static set of controller.quorum.voters"), ""),
+    ("controller.quorum.auto.join.enable", Honoured, "A new controller becomes a voter when it has caught up."),
     (
         "controller.quorum.election.backoff.max.ms",
         WithoutEffect("a vote is asked for after a random part of the election timeout"),

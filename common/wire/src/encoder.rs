@@ -182,6 +182,11 @@ impl Encoder {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
+    /// Appends bytes that are encoded already.
+    pub(crate) fn raw(&mut self, bytes: &[u8]) {
+        self.buffer.extend_from_slice(bytes);
+    }
+
     pub fn uuid(&mut self, value: Uuid) {
         self.buffer.extend_from_slice(&value.0);
     }

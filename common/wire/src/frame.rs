@@ -110,6 +110,18 @@ pub fn encode_response_with_errors<M: Message>(
     finish(out)
 }
 
+/// As `encode_response`, for a body that is encoded already.
+pub fn frame_response(
+    api_key: ApiKey,
+    version: i16,
+    correlation_id: i32,
+    body: &[u8],
+) -> Result<Vec<MessagePart>, EncodeError> {
+    let mut out = begin_response(api_key, version, correlation_id)?;
+    out.raw(body);
+    finish(out)
+}
+
 fn begin_response(api_key: ApiKey, version: i16, correlation_id: i32) -> Result<Encoder, EncodeError> {
     let mut out = Encoder::for_frame(CAPACITY_BYTES);
     ResponseHeader { correlation_id, ..ResponseHeader::default() }

@@ -68,35 +68,35 @@ impl Decider {
             let found = self.overlay.cluster_id().to_owned();
             return self.answer(Err(WrongCluster { expected: cluster_id.to_owned(), found }));
         }
-        for controller in controllers {
-            if self.overlay.controller(controller.id) != Some(controller) {
-                draft.push(Kind::RegisterController(proto::RegisterControllerRecord {
-                    controller_id: controller.id.0,
-                    host: controller.host.clone(),
-                    port: u32::from(controller.port),
-                }));
-            }
-        }
+        draft.register_controllers(controllers);
         self.decide(draft, Ok(()))
     }
 
-    /// Updates a controller's address.
-    pub fn register_controller(
+    /// Makes the registrations equal to `controllers`, which are all members of the quorum.
+    pub fn register_controllers(
         &mut self,
         context: &mut Context<'_>,
-        id: ControllerId,
-        host: &str,
-        port: u16,
+        controllers: &[ControllerRegistration],
     ) -> Decision<()> {
-        let wanted = ControllerRegistration { id, host: host.to_owned(), port };
         let mut draft = self.draft(context);
-        if self.overlay.controller(id) != Some(&wanted) {
-            draft.push(Kind::RegisterController(proto::RegisterControllerRecord {
-                controller_id: id.0,
-                host: wanted.host,
-                port: u32::from(port),
-            }));
-        }
+        draft.register_controllers(controllers);
         self.decide(draft, ())
+    }
+}
+
+impl crate::decider::Draft {
+    fn register_controllers(&mut self, controllers: &[ControllerRegistration]) {
+        for controller in controllers {
+            if self.image.controller(controller.id) != Some(controller) {
+                self.push(controller.record());
+            }
+        }
+        if self.image.feature_level(features::KRAFT_VERSION) >= 1 {
+            let registered = self.image.controllers().map(|registered| registered.id);
+            let gone: Vec<ControllerId> = registered.filter(|id| controllers.iter().all(|one| one.id != *id)).collect();
+            for id in gone {
+                self.push(Kind::UnregisterController(proto::UnregisterControllerRecord { controller_id: id.0 }));
+            }
+        }
     }
 }

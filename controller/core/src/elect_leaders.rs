@@ -5,6 +5,7 @@ use odradek_common::{ErrorCode, TopicIdPartition, TopicPartition};
 use crate::decider::{Context, Decider, Decision, Draft};
 use crate::effective::TopicSettings;
 use crate::error::ApiError;
+use crate::losses::LogEnds;
 use crate::partition_change::Election;
 use crate::room::ROOM_HOLD;
 use crate::settings::Settings;
@@ -48,7 +49,7 @@ impl Decider {
         };
         let mut outcomes = Vec::new();
         for partition in wanted {
-            let result = elect(&mut draft, &partition, election, &self.settings);
+            let result = elect(&mut draft, &partition, election, &self.log_ends, &self.settings);
             let needed = !matches!(&result, Err(error) if error.code == ErrorCode::ElectionNotNeeded);
             if needed || partitions.is_some() {
                 outcomes.push(ElectionOutcome { partition, result });
@@ -62,6 +63,7 @@ fn elect(
     draft: &mut Draft,
     partition: &TopicPartition,
     election: ElectionType,
+    log_ends: &LogEnds,
     settings: &Settings,
 ) -> Result<(), ApiError> {
     let unknown = |what: String| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
@@ -84,7 +86,12 @@ fn elect(
     let preferred = registration.preferred_replica();
     let is_full = election == ElectionType::Preferred && !draft.full.has_room(&draft.image, registration, preferred);
     let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
-    match draft.change_partition(at, topic_settings, |builder| builder.election(change)) {
+    let furthest = log_ends.furthest_serving(at, &draft.image).filter(|_| election == ElectionType::Unclean);
+    let changed = draft.change_partition(at, topic_settings, |builder| match furthest {
+        Some(furthest) => builder.nominate(furthest),
+        None => builder.election(change),
+    });
+    match changed {
         Some(_) => Ok(()),
         None if is_full => {
             let message = format!(

@@ -4,9 +4,9 @@
 //! years of data. If a majority could form a quorum, the controllers without data could outvote the one with data, even while that one
 //! is down. An empty controller therefore asks all controllers in its file. The quorum is formed only when all of them answer, in one
 //! round, that they are empty too and list the same controllers. The one with the lowest id forms it. A controller that finds an
-//! existing quorum receives the log from its leader, or does not belong to it.
+//! existing quorum joins it ([`crate::membership`]). At `kraft.version` 0 it must be one of that quorum's members.
 //!
-//! **Invariant:** the configured list of voters is only compared with the members of an existing quorum. It never changes them.
+//! **Invariant:** the configured list of voters never changes the members of an existing quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -20,7 +20,7 @@ pub type Members = BTreeSet<NodeId>;
 /// A controller without a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EmptyController {
-    /// `controller.quorum.voters`
+    /// The initial controllers of its format, or else `controller.quorum.voters`.
     pub listed: Members,
     /// It has voted for another controller, and can no longer form a quorum itself.
     pub has_voted: bool,
@@ -35,8 +35,10 @@ pub struct EmptyController {
 pub enum VoterResponse {
     /// No response: it is down or unreachable.
     Silent,
-    /// It has a log of a quorum with these members.
+    /// It has a log of a quorum with these members, which cannot change.
     Member(Members),
+    /// It has a log of a quorum whose members can change.
+    Changeable,
     /// An older version, which forms its quorum when it starts and does not name the members.
     Unspecific,
     Empty(EmptyController),
@@ -47,8 +49,8 @@ pub enum VoterResponse {
 /// The list in a controller's file differs from the quorum.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`controller.quorum.voters` lists the controllers {}, but the quorum consists of {}. A quorum is formed once, and no \
-     file changes it: list {} there again, in the files of all nodes, and do not start a controller that is not among them",
+    "`controller.quorum.voters` lists the controllers {}, but the quorum consists of {}. No file changes a quorum: \
+     list {} there again. Controllers can be added and removed after `odradek quorum features upgrade`",
     Ids(.listed), Ids(.members), Ids(.members)
 )]
 pub struct WrongVoters {
@@ -56,7 +58,7 @@ pub struct WrongVoters {
     pub members: Members,
 }
 
-struct Ids<'a>(&'a Members);
+pub(crate) struct Ids<'a>(pub &'a Members);
 
 impl fmt::Display for Ids<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -70,6 +72,8 @@ impl fmt::Display for Ids<'_> {
 pub enum FormationStep {
     /// Write the first entry of the log.
     Form,
+    /// Announce this controller to the quorum that exists.
+    Join,
     /// Ask again later.
     Wait(WaitReason),
     Refuse(WrongVoters),
@@ -134,6 +138,7 @@ pub fn step(id: NodeId, own: &EmptyController, answers: &BTreeMap<NodeId, VoterR
                 Ok(()) => is_formed = true,
                 Err(wrong) => return FormationStep::Refuse(wrong),
             },
+            VoterResponse::Changeable => return FormationStep::Join,
             VoterResponse::Unspecific => is_formed = true,
             VoterResponse::Silent | VoterResponse::Empty(_) | VoterResponse::Stranger(_) => {}
         }
@@ -218,6 +223,7 @@ mod tests {
         let second = (2, VoterResponse::Empty(own.clone()));
         for (third, expected) in [
             (VoterResponse::Silent, FormationStep::Wait(WaitReason::Silent(ids(&[3])))),
+            (VoterResponse::Changeable, FormationStep::Join),
             (VoterResponse::Unspecific, FormationStep::Wait(WaitReason::QuorumExists)),
             (
                 VoterResponse::Stranger("why".to_owned()),

@@ -2,8 +2,8 @@
 //!
 //! A broker reports a missing or shortened log before it opens or replaces that log. The replica leaves ISR and ELR, and another one
 //! leads. If neither ISR, ELR nor a last known leader remains, each replica reports the end of its log. Once all have reported, the
-//! replica with the longest log leads (the balanced unclean recovery of KIP-966). Until then an administrator can elect any replica
-//! uncleanly.
+//! replica with the longest log leads (the balanced unclean recovery of KIP-966). Until then an administrator can elect a replica
+//! uncleanly, which is the one with the longest log among those that have reported.
 //!
 //! Reports are soft state: brokers repeat them while the partition has no leader.
 
@@ -62,6 +62,17 @@ impl LogEnds {
             }
         }
         best.map(|(_, id)| id)
+    }
+
+    /// The same among the serving replicas that have reported, for an administrator who cannot wait for the others.
+    pub(crate) fn furthest_serving(&self, at: TopicIdPartition, image: &Image) -> Option<BrokerId> {
+        let partition = image.partition(at.topic_id, at.partition).filter(|partition| is_orphaned(partition))?;
+        let reports = self.0.get(&at)?;
+        let ends = partition.replicas.iter().rev().filter_map(|id| {
+            let (epoch, end) = reports.get(id)?;
+            image.broker(*id).is_some_and(|broker| broker.epoch == *epoch && broker.is_active()).then_some((*end, *id))
+        });
+        ends.max_by_key(|(end, _)| *end).map(|(_, id)| id)
     }
 }
 

@@ -3,7 +3,6 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use bytes::Bytes;
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::{DirectoryId, directory};
 use odradek_wire::describe_quorum_request::DescribeQuorumRequest;
@@ -11,7 +10,6 @@ use odradek_wire::describe_quorum_response::{
     DescribeQuorumResponse, Listener, Node, PartitionData, ReplicaState, TopicData,
 };
 
-use crate::forwarded::{ForwardError, decode, encode};
 use crate::topic_name::CLUSTER_METADATA;
 
 /// The first version with directories and addresses (KIP-853). Earlier versions cannot be encoded with them.
@@ -39,6 +37,7 @@ pub struct Controller {
     pub id: ControllerId,
     pub host: String,
     pub port: u16,
+    pub directory: Option<DirectoryId>,
     pub is_voter: bool,
     pub progress: FollowerProgress,
 }
@@ -62,13 +61,14 @@ pub struct Quorum {
     pub observers: Vec<Observer>,
 }
 
-/// The response to a request, both encoded at `version` without header. `listener` is the name of the controllers' listener.
-///
-/// # Errors
-/// [`ForwardError`].
-pub fn answer(quorum: &Quorum, listener: &str, version: i16, body: Bytes) -> Result<Bytes, ForwardError> {
-    let request = decode::<DescribeQuorumRequest>(version, body)?;
-    let mut response = response(quorum, listener, &request);
+/// The response at `version`. `listener` is the name of the controllers' listener.
+pub fn answer(
+    quorum: &Quorum,
+    listener: &str,
+    version: i16,
+    request: &DescribeQuorumRequest,
+) -> DescribeQuorumResponse {
+    let mut response = response(quorum, listener, request);
     if version < WITH_DIRECTORIES {
         response.nodes.clear();
         let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -76,7 +76,7 @@ pub fn answer(quorum: &Quorum, listener: &str, version: i16, body: Bytes) -> Res
             replica.replica_directory_id = directory::UNASSIGNED;
         }
     }
-    encode(version, &response)
+    response
 }
 
 /// Kafka's offsets are end offsets: one above the last.
@@ -99,7 +99,9 @@ fn response(quorum: &Quorum, listener: &str, request: &DescribeQuorumRequest) ->
     };
     let of = |is_voter: bool| {
         let members = quorum.controllers.iter().filter(move |controller| controller.is_voter == is_voter);
-        members.map(|controller| state(controller.id.0, directory::UNASSIGNED, &controller.progress))
+        members.map(|controller| {
+            state(controller.id.0, controller.directory.unwrap_or(directory::UNASSIGNED), &controller.progress)
+        })
     };
     let brokers = quorum.observers.iter().map(|broker| state(broker.id.0, broker.directory, &broker.progress));
     let partition = PartitionData {
@@ -160,10 +162,7 @@ mod tests {
     fn ask(version: i16, topic: &str, index: i32) -> DescribeQuorumResponse {
         let partition = request::PartitionData { partition_index: index, ..Default::default() };
         let topic = request::TopicData { topic_name: topic.into(), partitions: vec![partition], ..Default::default() };
-        let mut body = Encoder::new();
-        DescribeQuorumRequest { topics: vec![topic], ..Default::default() }
-            .encode(&mut body, version)
-            .expect("encodable");
+        let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
         let quorum = Quorum {
             leader: Some(ControllerId(101)),
             term: 3,
@@ -172,6 +171,7 @@ mod tests {
                 id: ControllerId(101),
                 host: "localhost".to_owned(),
                 port: 9093,
+                directory: Some(odradek_common::Uuid([9; 16])),
                 is_voter: true,
                 progress: FollowerProgress { offset: 41, last_fetch: 7, last_caught_up: 7 },
             }],
@@ -181,7 +181,9 @@ mod tests {
                 progress: FollowerProgress { offset: 40, last_fetch: 6, last_caught_up: 5 },
             }],
         };
-        let bytes = answer(&quorum, "CONTROLLER", version, body.into_bytes().expect("no holes")).expect("answered");
+        let mut body = Encoder::new();
+        answer(&quorum, "CONTROLLER", version, &request).encode(&mut body, version).expect("encodable");
+        let bytes = body.into_bytes().expect("no holes");
         DescribeQuorumResponse::decode(&mut Decoder::new(bytes), version).expect("decodable")
     }
 

@@ -3,20 +3,22 @@
 use std::fmt;
 use std::time::Duration;
 
+use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ControllerId};
 use odradek_controller_core::{Context, Decider, Decision, Event, StreamId};
 use odradek_metadata::proto::{Author, CallOutcome, ForwardedOutcome, Record};
 use odradek_node::World;
-use odradek_proto::call::LEADER_TRAILER;
+use odradek_proto::call::{LEADER_MOVED_TRAILER, LEADER_TRAILER};
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 use tonic::metadata::MetadataValue;
 
 use super::DeciderOptions;
+use super::membership::MembershipRequest;
 use crate::raft::RaftNode;
-use crate::raft::types::{NodeId, Peer};
+use crate::raft::types::NodeId;
 
 /// A heartbeat that waits longer counts as timed out. Its broker leaves a controller after 3 s without any response.
 const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -25,18 +27,19 @@ const HEARTBEAT_WAIT_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotActive {
     /// The active controller, if it is known here.
-    pub leader: Option<(NodeId, Peer)>,
+    pub leader: Option<(NodeId, HostPort)>,
+    /// That controller has left an earlier address.
+    pub has_moved: bool,
     /// The leadership ended after the request was proposed, so the request may take effect.
     pub in_doubt: bool,
 }
 
 impl NotActive {
-    pub(super) fn of(node: &RaftNode) -> Self {
-        let metrics = node.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let leader = metrics.current_leader.filter(|leader| *leader != metrics.id);
-        let peer = leader.and_then(|id| Some((id, node.formation.address_of(id)?.clone())));
-        Self { leader: peer, in_doubt: false }
+    pub fn of(node: &RaftNode) -> Self {
+        let leader =
+            node.raft.server_metrics().borrow_watched().current_leader.filter(|leader| *leader != node.seat.id);
+        let has_moved = leader.and_then(|id| node.roster.member(id)).is_some_and(|member| member.has_moved);
+        Self { leader: leader.and_then(|id| Some((id, node.roster.address_of(id)?))), has_moved, in_doubt: false }
     }
 }
 
@@ -58,6 +61,9 @@ impl From<NotActive> for Status {
             && let Ok(leader) = MetadataValue::try_from(format!("{id}@{peer}"))
         {
             status.metadata_mut().insert(LEADER_TRAILER, leader);
+            if error.has_moved {
+                status.metadata_mut().insert(LEADER_MOVED_TRAILER, MetadataValue::from_static("true"));
+            }
         }
         status
     }
@@ -123,6 +129,7 @@ pub struct DeciderHandle {
     pub(super) world: World,
     requests: mpsc::Sender<DecisionRequest>,
     signals: mpsc::UnboundedSender<BrokerSignal>,
+    pub(super) changes: mpsc::Sender<MembershipRequest>,
     pub(super) node: RaftNode,
     pub(super) controller_id: ControllerId,
 }
@@ -132,10 +139,11 @@ impl DeciderHandle {
         world: World,
         requests: mpsc::Sender<DecisionRequest>,
         signals: mpsc::UnboundedSender<BrokerSignal>,
+        changes: mpsc::Sender<MembershipRequest>,
         node: RaftNode,
         options: &DeciderOptions,
     ) -> Self {
-        Self { world, requests, signals, node, controller_id: options.settings.controller_id }
+        Self { world, requests, signals, changes, node, controller_id: options.settings.controller_id }
     }
 
     /// Takes a decision, waits until it is applied here, and returns its response.

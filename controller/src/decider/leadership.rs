@@ -9,8 +9,17 @@ use odradek_controller_core::Decider;
 use super::handle::{NotActive, Responder};
 use crate::raft::RaftNode;
 
-/// The offset at which a proposal was applied; an error when it was refused or discarded.
-pub(super) type Proposal = futures::future::BoxFuture<'static, Result<i64, ()>>;
+pub(super) type Proposal = futures::future::BoxFuture<'static, ProposalOutcome>;
+
+pub(super) enum ProposalOutcome {
+    /// A decision was applied at this offset.
+    Applied(i64),
+    MembershipChanged(i64),
+    /// The log got no entry.
+    MembershipRefused,
+    /// Raft has refused or discarded the entry, because this node does not lead or lacks its majority.
+    Lost,
+}
 
 /// The state of one leadership.
 pub(super) struct Leadership {
@@ -20,6 +29,8 @@ pub(super) struct Leadership {
     pub next_offset: i64,
     /// The highest offset of this leadership that is applied.
     pub applied: i64,
+    /// A change of the membership is proposed, so the offset of the next entry is not known.
+    pub changes_membership: bool,
     /// Responses that wait for an offset to be applied. Ascending by offset.
     waiting: VecDeque<(i64, Responder)>,
     proposals: FuturesOrdered<Proposal>,
@@ -29,7 +40,7 @@ impl Leadership {
     /// `applied`: the last offset that the decider's image contains.
     pub fn new(term: u64, decider: Decider, applied: i64) -> Self {
         let (waiting, proposals) = (VecDeque::new(), FuturesOrdered::new());
-        Self { term, decider, next_offset: applied + 1, applied, waiting, proposals }
+        Self { term, decider, next_offset: applied + 1, applied, changes_membership: false, waiting, proposals }
     }
 
     /// Responses that wait.
@@ -41,6 +52,12 @@ impl Leadership {
     pub fn proposed(&mut self, proposal: Proposal) {
         self.proposals.push_back(proposal);
         self.next_offset += 1;
+    }
+
+    /// Notes that a change of the membership was proposed.
+    pub fn proposed_membership(&mut self, proposal: Proposal) {
+        self.proposals.push_back(proposal);
+        self.changes_membership = true;
     }
 
     /// Responds once `offset` is applied.
@@ -72,7 +89,7 @@ impl Leadership {
     }
 
     /// The outcome of the oldest open proposal. Pending for ever while there is none.
-    pub async fn next_outcome(leadership: &mut Option<Self>) -> Option<Result<i64, ()>> {
+    pub async fn next_outcome(leadership: &mut Option<Self>) -> Option<ProposalOutcome> {
         match leadership {
             Some(leadership) if !leadership.proposals.is_empty() => leadership.proposals.next().await,
             _ => std::future::pending().await,

@@ -18,21 +18,19 @@
 mod forward;
 mod handle;
 mod leadership;
+mod membership;
 mod task;
 mod voter_levels;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_common::ControllerId;
 use odradek_controller_core::Settings;
-use odradek_metadata::{ControllerRegistration, Image};
+use odradek_metadata::Image;
 use odradek_node::World;
 use tokio::sync::mpsc;
 
 use crate::raft::RaftNode;
-use crate::raft::types::{NodeId, Peer};
 
 pub use self::handle::{BatchNotes, DeciderHandle, NotActive};
 pub use self::task::{DeciderTask, FatalError};
@@ -45,28 +43,17 @@ const REQUESTS_MAX: usize = 1024;
 pub struct DeciderOptions {
     pub settings: Settings,
     pub cluster_id: Arc<str>,
-    pub controllers: Vec<ControllerRegistration>,
     /// The metadata that a new cluster starts from.
     pub bootstrap: Option<Image>,
     /// A leader that has not heard from a majority for this long takes no more decisions.
     pub quorum_silence_max: Duration,
 }
 
-impl DeciderOptions {
-    /// The voters as the metadata registers them.
-    pub fn controllers(voters: &BTreeMap<NodeId, Peer>) -> Vec<ControllerRegistration> {
-        let registered = voters.iter().filter_map(|(id, peer)| {
-            let id = ControllerId(i32::try_from(*id).ok()?);
-            Some(ControllerRegistration { id, host: peer.host.clone(), port: peer.port })
-        });
-        registered.collect()
-    }
-}
-
 /// The decider of `node`: the handle for its callers, and the task to run.
 pub fn decider(world: World, node: RaftNode, options: DeciderOptions) -> (DeciderHandle, DeciderTask) {
     let (requests, queue) = mpsc::channel(REQUESTS_MAX);
     let (signals, received) = mpsc::unbounded_channel();
-    let handle = DeciderHandle::new(world.clone(), requests, signals, node.clone(), &options);
-    (handle, DeciderTask::new(world, node, options, queue, received))
+    let (changes, changes_queue) = mpsc::channel(1);
+    let handle = DeciderHandle::new(world.clone(), requests, signals, changes, node.clone(), &options);
+    (handle, DeciderTask::new(world, node, options, queue, received, changes_queue))
 }

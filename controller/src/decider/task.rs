@@ -17,7 +17,8 @@ use openraft::{Instant as _, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
 use super::handle::{BatchNotes, BrokerSignal, DecisionRequest, NotActive, PendingDecision};
-use super::leadership::{Leadership, Proposal};
+use super::leadership::{Leadership, Proposal, ProposalOutcome};
+use super::membership::MembershipRequest;
 use super::{DeciderOptions, voter_levels};
 use crate::raft::RaftNode;
 use crate::raft::activity::election;
@@ -46,6 +47,7 @@ pub struct DeciderTask {
     options: DeciderOptions,
     requests: mpsc::Receiver<DecisionRequest>,
     signals: mpsc::UnboundedReceiver<BrokerSignal>,
+    changes: mpsc::Receiver<MembershipRequest>,
     rng: SplitMix64,
     /// Proposals of former leaderships whose outcome is still open.
     unsettled: SelectAll<FuturesOrdered<Proposal>>,
@@ -59,9 +61,10 @@ impl DeciderTask {
         options: DeciderOptions,
         requests: mpsc::Receiver<DecisionRequest>,
         signals: mpsc::UnboundedReceiver<BrokerSignal>,
+        changes: mpsc::Receiver<MembershipRequest>,
     ) -> Self {
         let rng = world.rng();
-        Self { world, node, options, requests, signals, rng, unsettled: SelectAll::new(), on_active: None }
+        Self { world, node, options, requests, signals, changes, rng, unsettled: SelectAll::new(), on_active: None }
     }
 
     /// Notifies `on_active` when the first leadership begins.
@@ -99,11 +102,14 @@ impl DeciderTask {
             // silent.
             let soon = last_tick + TICK_INTERVAL;
             let due = match &leadership {
+                Some(leadership) if leadership.changes_membership => soon,
                 Some(leadership) if leadership.waiting() == 0 => leadership.decider.tick_due(),
                 Some(leadership) => leadership.decider.tick_due().min(soon),
                 None => soon,
             };
-            let accepts = leadership.as_ref().is_none_or(|leadership| leadership.waiting() < WAITING_MAX);
+            let accepts = leadership
+                .as_ref()
+                .is_none_or(|leadership| leadership.waiting() < WAITING_MAX && !leadership.changes_membership);
             let waits_for_offset = leadership.is_none() && term.is_some();
             let may_tick = (leadership.is_some() || self.node.raft.is_leader()) && (requests_first == 0 || !accepts);
             tokio::select! {
@@ -127,7 +133,7 @@ impl DeciderTask {
                 }
                 () = self.world.clock.sleep_until(due), if may_tick => {
                     last_tick = self.world.instant();
-                    if let Some(leadership) = &mut leadership {
+                    if let Some(leadership) = leadership.as_mut().filter(|leadership| !leadership.changes_membership) {
                         self.tick(leadership).await?;
                         if leadership.decider.tick_due() <= self.world.instant() {
                             tokio::task::yield_now().await;
@@ -148,6 +154,11 @@ impl DeciderTask {
                         (None, _) => {}
                     }
                 }
+                Some(request) = self.changes.recv(), if accepts => {
+                    if let Some(leadership) = &mut leadership {
+                        leadership.proposed_membership(request.propose(self.node.raft.clone(), leadership.term));
+                    }
+                }
                 Some(request) = self.requests.recv(), if accepts => {
                     requests_first = requests_first.saturating_sub(1);
                     match &mut leadership {
@@ -165,14 +176,14 @@ impl DeciderTask {
     /// The term that this node leads, if it has heard from a majority lately.
     fn leading_term(&self) -> Option<u64> {
         let metrics = self.node.raft.server_metrics();
-        let (term, voters) = {
+        let term = {
             let metrics = metrics.borrow_watched();
             if metrics.state != ServerState::Leader || !metrics.vote.is_committed() {
                 return None;
             }
-            (metrics.vote.leader_id.term, metrics.membership_config.voter_ids().count())
+            metrics.vote.leader_id.term
         };
-        (voters <= 1 || self.quorum_silence()? <= self.options.quorum_silence_max).then_some(term)
+        (self.node.roster.is_alone() || self.quorum_silence()? <= self.options.quorum_silence_max).then_some(term)
     }
 
     /// The time since a majority was last heard; zero before the first time. `None` when this node does not lead.
@@ -184,8 +195,8 @@ impl DeciderTask {
     /// Whether Raft accepts proposals. It does for 0.45 of the election timeout after it heard from a majority, and
     /// `quorum_silence_max` is twice that timeout.
     fn has_lease(&self) -> bool {
-        let is_alone = self.node.raft.server_metrics().borrow_watched().membership_config.voter_ids().count() <= 1;
-        is_alone || self.quorum_silence().is_some_and(|silence| silence <= self.options.quorum_silence_max / 5)
+        self.node.roster.is_alone()
+            || self.quorum_silence().is_some_and(|silence| silence <= self.options.quorum_silence_max / 5)
     }
 
     /// Whether the first entry of the term is applied, and the outcome of all earlier proposals of this node is known.
@@ -208,7 +219,7 @@ impl DeciderTask {
             .with_request_outcomes(request_outcomes);
         let mut leadership = Leadership::new(term, decider, offset);
         tracing::info!(event = "controller.active", term, offset, "this is the active controller");
-        let (cluster_id, controllers) = (self.options.cluster_id.clone(), self.options.controllers.clone());
+        let (cluster_id, controllers) = (self.options.cluster_id.clone(), self.node.roster.registrations());
         if leadership.decider.image().cluster_id().is_empty() {
             let others = controllers.iter().filter(|voter| voter.id != self.options.settings.controller_id);
             leadership.decider.set_voter_levels(voter_levels::ask(&self.world, &cluster_id, others.collect()).await);
@@ -299,9 +310,9 @@ impl DeciderTask {
                         if elects {
                             view.activity().partition_election_times.record_duration(time);
                         }
-                        Ok(written.data.offset)
+                        ProposalOutcome::Applied(written.data.offset)
                     }
-                    Ok(Err(_)) | Err(_) => Err(()),
+                    Ok(Err(_)) | Err(_) => ProposalOutcome::Lost,
                 }
             }));
         }
@@ -310,19 +321,24 @@ impl DeciderTask {
     }
 
     /// Takes in the outcome of the oldest open proposal.
-    fn settle(&mut self, leadership: &mut Option<Leadership>, outcome: Result<i64, ()>) -> Result<(), FatalError> {
-        match (leadership.as_mut(), outcome) {
-            (Some(current), Ok(offset)) => {
+    fn settle(&mut self, leadership: &mut Option<Leadership>, outcome: ProposalOutcome) -> Result<(), FatalError> {
+        let Some(current) = leadership.as_mut() else { return Ok(()) };
+        match outcome {
+            ProposalOutcome::Applied(offset) | ProposalOutcome::MembershipChanged(offset) => {
                 let expected = current.applied + 1;
                 if offset != expected {
                     return Err(FatalError::OffsetMismatch { expected, found: offset });
                 }
+                if let ProposalOutcome::MembershipChanged(_) = outcome {
+                    (current.changes_membership, current.next_offset) = (false, offset + 1);
+                    current.decider.skip(offset);
+                }
                 current.advance(offset);
                 current.decider.share_image(self.node.view.image());
             }
+            ProposalOutcome::MembershipRefused => current.changes_membership = false,
             // The term has ended or is about to end, or it goes on without a word from the majority for a while.
-            (Some(_), Err(())) => self.end(leadership),
-            (None, _) => {}
+            ProposalOutcome::Lost => self.end(leadership),
         }
         Ok(())
     }

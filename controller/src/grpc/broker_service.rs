@@ -8,19 +8,17 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bytes::Bytes;
-use odradek_common::security::{Operation, Resource};
+use odradek_common::security::Resource;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::access::Access;
 use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::losses::ReportLogs;
-use odradek_controller_core::quorum::answer as answer_describe_quorum;
-use odradek_controller_core::{ApiError, ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
+use odradek_controller_core::{ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
 use odradek_node::World;
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_server::{BrokerService, BrokerServiceServer};
-use odradek_wire::{ApiKey, DescribeQuorumResponse, Encoder, Message};
+use odradek_wire::ApiKey;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -32,8 +30,9 @@ use super::metadata_frames::{EncodedMessages, WithEncodedMessages};
 use super::metadata_stream::MetadataStreams;
 use super::port_probe::PortProbe;
 use crate::decider::{BatchNotes, DeciderHandle};
+use crate::history;
+use crate::membership::{QuorumCall, QuorumSteward};
 use crate::raft::RaftNode;
-use crate::{history, quorum};
 
 /// A broker that leads very many partitions reports all of their ISRs in one message.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -43,6 +42,7 @@ pub struct BrokerApi {
     world: World,
     node: RaftNode,
     decider: DeciderHandle,
+    steward: Arc<QuorumSteward>,
     cluster_id: Arc<str>,
     /// The name of the controllers' listener.
     listener: Arc<str>,
@@ -56,24 +56,15 @@ impl BrokerApi {
         world: World,
         node: RaftNode,
         decider: DeciderHandle,
+        steward: Arc<QuorumSteward>,
         cluster_id: Arc<str>,
         listener: &str,
     ) -> WithEncodedMessages<BrokerServiceServer<Self>> {
         let (listener, next_stream_id) = (listener.into(), AtomicU64::new(1));
         let metadata_streams = Arc::new(MetadataStreams::new(world.clone(), node.clone()));
-        let service = Self { node, decider, cluster_id, world, listener, next_stream_id, metadata_streams };
+        let service = Self { node, decider, steward, cluster_id, world, listener, next_stream_id, metadata_streams };
         WithEncodedMessages(BrokerServiceServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
     }
-}
-
-/// The response to DescribeQuorum for a client without the permission.
-fn quorum_denied(version: i16, denial: ApiError) -> Result<Bytes, Status> {
-    let error_message = (version >= 2).then(|| denial.message.into());
-    let mut body = Encoder::new();
-    DescribeQuorumResponse { error_code: denial.code.code(), error_message, ..Default::default() }
-        .encode(&mut body, version)
-        .map_err(|error| Status::internal(error.to_string()))?;
-    Ok(body.into_bytes().unwrap_or_default())
 }
 
 /// Unwraps a request, if its caller may speak for the broker that it names.
@@ -253,17 +244,22 @@ impl BrokerService for BrokerApi {
                 authorizer.audit(caller, api.name(), access.denials());
             }
         };
-        let (body, metadata_offset) = if let Some(ForwardedApi::QuorumState) = forwarded_api(api_key) {
-            // Only the active controller knows how far the others are.
-            let (brokers, offset) = self.decider.decide_at(|decider, _| decider.broker_progress()).await?;
-            let known = quorum::describe(&self.world, &self.node, brokers);
+        let of_quorum =
+            ApiKey::from_code(api_key).filter(|_| matches!(forwarded_api(api_key), Some(ForwardedApi::QuorumState)));
+        let (body, metadata_offset) = if let Some(api_key) = of_quorum {
+            let (listener, cluster_id, first_sent_after) =
+                (&*self.listener, &*self.cluster_id, request.first_sent_after);
+            let call = QuorumCall { api_key, version, listener, cluster_id, first_sent_after };
+            // Only the active controller is sure to have the newest ACLs.
+            self.decider.decide(|decider, _| decider.answer(())).await?;
             let mut access = access;
-            let allowed = access.authorize(&self.node.view.image(), Operation::Describe, Resource::Cluster);
+            let allowed = access.authorize(&self.node.view.image(), call.operation(), Resource::Cluster);
             audit(&access);
-            match allowed {
-                Ok(()) => (answer_describe_quorum(&known, &self.listener, version, body), offset),
-                Err(denial) => (Ok(quorum_denied(version, denial)?), offset),
-            }
+            let body = match allowed {
+                Ok(()) => call.answer(&self.steward, body).await?,
+                Err(denial) => call.response(Some(denial)),
+            };
+            (body, self.node.view.progress().offset)
         } else {
             let author = request.context.map(|sender| {
                 history::author(&sender.principal, &sender.client_id, &sender.client_address, &sender.software)

@@ -101,6 +101,16 @@ impl CallGrant {
         }
     }
 
+    /// Refuses a controller's certificate that speaks for another controller.
+    pub fn check_controller(&self, claimed: i32) -> Result<(), Status> {
+        match self.rights.identity.node {
+            Some(NodeName { kind: NodeKind::Controller, id }) if id != claimed => {
+                Err(self.wrong_certificate(&format!("the certificate of controller {claimed}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn check_first(&self) -> Result<(), Status> {
         let kind = self.rights.identity.node.map(|node| node.kind);
         let needed = match self.permission {

@@ -13,6 +13,7 @@ mod broker_messages;
 pub mod broker_service;
 pub mod gate;
 mod liveness_stream;
+pub mod membership_service;
 mod metadata_frames;
 mod metadata_stream;
 mod permissions;

@@ -30,10 +30,14 @@ const RAFT: MethodTable = &[
     ("Vote", Controller),
     ("PreVote", Controller),
     ("InstallSnapshot", Controller),
+    ("ResumeSnapshot", Controller),
     ("TransferLeader", Controller),
     ("DescribeFormation", Controller),
     ("DescribeRecordLevel", Controller),
 ];
+
+/// The handler compares the id of a certificate with the announced one.
+const MEMBERSHIP: MethodTable = &[("Announce", Controller)];
 
 const BROKERS: MethodTable = &[
     ("RegisterBroker", Broker),
@@ -84,6 +88,9 @@ const ADMIN: MethodTable = &[
     ("BatchAlterConfigs", PerItem),
     ("SetLogLevels", OnCluster(AlterConfigs)),
     ("QuorumStatus", PerItem),
+    ("AddController", OnCluster(Alter)),
+    ("RemoveController", OnCluster(Alter)),
+    ("MoveController", OnCluster(Alter)),
     ("DescribeFeatures", Login),
     ("UpdateFeature", OnCluster(Alter)),
     ("ListGroups", PerItem),
@@ -110,6 +117,7 @@ const REFLECTION: MethodTable = &[("ServerReflectionInfo", OnCluster(Describe))]
 
 const SERVICES: &[(&str, MethodTable)] = &[
     ("odradek.raft.v1.RaftService", RAFT),
+    ("odradek.raft.v1.MembershipService", MEMBERSHIP),
     ("odradek.broker.v1.BrokerService", BROKERS),
     (AdminVersion::V2.service(), ADMIN),
     (AdminVersion::V1.service(), ADMIN),

@@ -1,14 +1,13 @@
 //! Raft's messages from the other controllers.
 //!
 //! A message of another cluster or quorum is refused with FAILED_PRECONDITION, so that a wrong `controller.quorum.voters` shows
-//! on both sides and harms neither.
+//! on both sides and harms neither. [`QuorumSeat`] refuses a message for another controller.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::io::IoSlice;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use odradek_node::World;
 use odradek_proto::raft as proto;
@@ -18,17 +17,21 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::raft::convert::{self, Malformed};
 use crate::raft::formation::Formation;
 use crate::raft::network::{MESSAGE_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
+use crate::raft::receipt::SnapshotReceipt;
+use crate::raft::seat::QuorumSeat;
 use crate::raft::snapshot::{self, SnapshotFile};
 use crate::raft::state_machine::Snapshot;
 use crate::raft::tick_control::LeaderContact;
 use crate::raft::types::{
-    AppendEntriesRequest, AppendEntriesResponse, NodeId, TransferLeaderRequest, TypeConfig, Vote, VoteRequest,
+    AppendEntriesRequest, AppendEntriesResponse, LogId, NodeId, TransferLeaderRequest, TypeConfig, Vote, VoteRequest,
     VoteResponse, WatchReceiver,
 };
 use crate::raft::{Raft, RaftNode};
 
 /// A larger snapshot is an error of the sender.
 const SNAPSHOT_BYTES_MAX: u64 = 16 * 1024 * 1024 * 1024;
+/// A heartbeat is answered after this time, even if entries that arrived before it still wait for the disk.
+const HEARTBEAT_WAIT_MAX: Duration = Duration::from_millis(20);
 
 /// Serves one node of the quorum.
 pub struct RaftApi {
@@ -37,102 +40,113 @@ pub struct RaftApi {
     leader_contact: Arc<LeaderContact>,
     formation: Arc<Formation>,
     cluster_id: Arc<str>,
-    snapshots: PathBuf,
-    /// The number of the next snapshot to be received. Each attempt has a file of its own.
-    received: AtomicU64,
+    seat: Arc<QuorumSeat>,
+    receipt: SnapshotReceipt,
 }
 
 impl RaftApi {
     pub fn new(world: World, node: &RaftNode, cluster_id: Arc<str>, snapshots: PathBuf) -> RaftServiceServer<Self> {
         let service = Self {
+            receipt: SnapshotReceipt::new(world.clone(), snapshots),
             world,
             raft: node.raft.clone(),
             leader_contact: node.leader_contact.clone(),
             formation: node.formation.clone(),
             cluster_id,
-            snapshots,
-            received: AtomicU64::new(0),
+            seat: node.seat.clone(),
         };
         RaftServiceServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
 
-    fn check_cluster(&self, cluster_id: &str) -> Result<(), Status> {
-        if cluster_id == &*self.cluster_id {
-            return Ok(());
-        }
-        tracing::error!(
-            event = "quorum.refused", recurring = "", theirs = cluster_id, ours = %self.cluster_id,
-            "a controller of another cluster sent a Raft message; its or our `controller.quorum.voters` is wrong"
-        );
-        Err(Status::failed_precondition(format!(
-            "this controller belongs to cluster {}, the message comes from cluster {cluster_id}: \
-             check `controller.quorum.voters` on both sides",
-            self.cluster_id
-        )))
-    }
-
-    /// Accepts votes and entries from members of this controller's quorum only. Other controllers of the same cluster id have
-    /// formed a quorum of their own, and their log would replace this one. A controller without a log accepts everything.
-    fn check_member(&self, vote: &Vote) -> Result<(), Status> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let members: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
+    /// Checks the cluster, the receiver and the sender of a message, and returns the sender's vote.
+    ///
+    /// A message that names this directory comes from this controller's quorum, even if its sender joined after the end of this log.
+    /// Any other must come from a known voter: controllers of the same cluster id may have formed a quorum of their own, and their
+    /// log would replace this one.
+    async fn admit(
+        &self,
+        cluster_id: &str,
+        receiver: Option<&proto::Receiver>,
+        vote: Option<&proto::Vote>,
+    ) -> Result<Vote, Status> {
+        check_cluster(&self.cluster_id, cluster_id)?;
+        let vote = convert::vote_from_proto(vote).map_err(invalid)?;
+        let voters: Vec<NodeId> = self.raft.voter_ids().collect();
+        self.seat.admit(receiver, !voters.is_empty()).await?;
         let sender = vote.leader_id.voted_for;
-        if members.is_empty() || members.contains(&sender) {
-            return Ok(());
+        if receiver.is_some() || voters.is_empty() || voters.contains(&sender) {
+            return Ok(vote);
         }
         Err(Status::failed_precondition(format!(
-            "controller {sender} is not a member of the quorum of controllers {members:?}, and has to be stopped: \
+            "controller {sender} is not a member of the quorum of controllers {voters:?}, and has to be stopped: \
              `controller.quorum.voters` adds none to a quorum"
         )))
     }
 
-    fn vote_request(&self, request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
-        self.check_cluster(&request.cluster_id)?;
-        let vote = convert::vote_from_proto(request.vote.as_ref()).map_err(invalid)?;
-        self.check_member(&vote)?;
+    async fn vote_request(&self, request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+        let vote = self.admit(&request.cluster_id, request.receiver.as_ref(), request.vote.as_ref()).await?;
         let last_log_id = request.last_log_id.as_ref().map(convert::log_id_from_proto);
         let mut vote = VoteRequest::new(vote, last_log_id);
         vote.leadership_transfer = request.leadership_transfer;
         Ok(vote)
     }
 
-    /// Writes the chunks to an unfinished file. It is removed at the next start if this attempt fails.
+    /// Completes after a moment if the disk already holds this leader's vote and its log up to `previous`. That is all which a
+    /// successful heartbeat confirms. openraft's own response also waits for every later entry, and a slow disk would look like a
+    /// dead controller.
+    async fn confirms_heartbeat(&self, vote: Vote, previous: Option<LogId>) {
+        self.world.sleep(HEARTBEAT_WAIT_MAX).await;
+        let flushed = self.raft.watch_log_progress().get();
+        if !flushed.is_some_and(|flushed| flushed.vote == vote && previous <= flushed.last_log_id) {
+            std::future::pending().await
+        }
+    }
+
+    /// Stores the chunks of a stream, and returns the complete file.
     async fn receive(
         &self,
-        length: u64,
+        start: &proto::SnapshotStart,
         stream: &mut Streaming<proto::InstallSnapshotRequest>,
     ) -> Result<SnapshotFile, Status> {
-        let (fs, dir) = (self.world.fs.clone(), self.snapshots.clone());
-        let name = format!("received-{}", self.received.fetch_add(1, Ordering::Relaxed));
-        let (file, path) = self.world.on_disk(move || snapshot::begin(&*fs, &dir, &name)).await.map_err(disk)?;
-        let mut position = 0;
+        let mut transfer = self.receipt.open(start).await.map_err(disk)?;
         while let Some(message) = stream.message().await? {
             let Some(proto::install_snapshot_request::Part::Chunk(chunk)) = message.part else {
                 return Err(Status::invalid_argument("a snapshot goes on with chunks"));
             };
-            if chunk.len() > SNAPSHOT_CHUNK_BYTES * 2 || position + chunk.len() as u64 > length {
+            if chunk.len() > SNAPSHOT_CHUNK_BYTES * 2 || transfer.file.length + chunk.len() as u64 > start.bytes {
                 return Err(Status::invalid_argument("the snapshot is longer than was announced"));
             }
-            let file = file.clone();
-            position = self
-                .world
-                .on_disk(move || {
-                    file.write_all_at(&[IoSlice::new(&chunk)], position).map(|()| position + chunk.len() as u64)
-                })
-                .await
-                .map_err(disk)?;
+            self.receipt.append(&mut transfer, chunk).await.inspect_err(|_| self.receipt.close()).map_err(disk)?;
         }
-        if position != length {
-            return Err(Status::aborted(format!("the snapshot ended after {position} of {length} bytes")));
+        if transfer.file.length != start.bytes {
+            let message = format!("the snapshot ended after {} of {} bytes", transfer.file.length, start.bytes);
+            return Err(Status::aborted(message));
         }
-        Ok(SnapshotFile { path, file, length })
+        Ok(transfer.file)
     }
 }
 
-fn invalid(error: Malformed) -> Status {
+/// Refuses a message from a controller of another cluster.
+pub(super) fn check_cluster(ours: &str, theirs: &str) -> Result<(), Status> {
+    if ours == theirs {
+        return Ok(());
+    }
+    tracing::error!(
+        event = "quorum.refused",
+        recurring = "",
+        theirs,
+        ours,
+        "a controller of another cluster sent a Raft message; its or our `controller.quorum.voters` is wrong"
+    );
+    Err(Status::failed_precondition(format!(
+        "this controller belongs to cluster {ours}, the message comes from cluster {theirs}: check \
+         `controller.quorum.voters` on both sides"
+    )))
+}
+
+pub(super) fn invalid(error: Malformed) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -173,13 +187,13 @@ impl RaftService for RaftApi {
         request: Request<proto::AppendEntriesRequest>,
     ) -> Result<Response<proto::AppendEntriesResponse>, Status> {
         let request = request.into_inner();
-        self.check_cluster(&request.cluster_id)?;
+        let vote = self.admit(&request.cluster_id, request.receiver.as_ref(), request.vote.as_ref()).await?;
+        self.receipt.close_if_idle();
         let entries = request.entries.into_iter().map(convert::entry_from_proto).collect::<Result<Vec<_>, _>>();
         let entries = entries.map_err(invalid)?;
         let previous = request.previous.as_ref().map(convert::log_id_from_proto);
         check_consecutive(previous.map_or(0, |id| id.index.saturating_add(1)), &entries)?;
-        let vote = convert::vote_from_proto(request.vote.as_ref()).map_err(invalid)?;
-        self.check_member(&vote)?;
+        let is_heartbeat = entries.is_empty();
         let rpc = AppendEntriesRequest {
             vote,
             prev_log_id: previous,
@@ -187,7 +201,11 @@ impl RaftService for RaftApi {
             leader_commit: request.committed.as_ref().map(convert::log_id_from_proto),
         };
         let received_at = self.world.instant();
-        let response = self.raft.append_entries(rpc).await.map_err(stopped)?;
+        let response = tokio::select! {
+            biased;
+            response = self.raft.append_entries(rpc) => response.map_err(stopped)?,
+            () = self.confirms_heartbeat(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
+        };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.leader_contact.heard(received_at);
         }
@@ -195,12 +213,12 @@ impl RaftService for RaftApi {
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
-        let rpc = self.vote_request(&request.into_inner())?;
+        let rpc = self.vote_request(&request.into_inner()).await?;
         Ok(vote_response(&self.raft.vote(rpc).await.map_err(stopped)?))
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
-        let rpc = self.vote_request(&request.into_inner())?;
+        let rpc = self.vote_request(&request.into_inner()).await?;
         Ok(vote_response(&self.raft.pre_vote(rpc).await.map_err(stopped)?))
     }
 
@@ -213,19 +231,18 @@ impl RaftService for RaftApi {
         let Some(proto::install_snapshot_request::Part::Start(start)) = first else {
             return Err(Status::invalid_argument("a snapshot begins with its start"));
         };
-        self.check_cluster(&start.cluster_id)?;
-        let vote: Vote = convert::vote_from_proto(start.vote.as_ref()).map_err(invalid)?;
-        self.check_member(&vote)?;
+        let vote = self.admit(&start.cluster_id, start.receiver.as_ref(), start.vote.as_ref()).await?;
         let meta = start.meta.as_ref().ok_or_else(|| invalid(Malformed::Missing("meta")))?;
         let meta = convert::meta_from_proto(meta).map_err(invalid)?;
         if start.bytes > SNAPSHOT_BYTES_MAX {
             return Err(invalid(Malformed::Invalid("bytes")));
         }
-        let file = self.receive(start.bytes, &mut stream).await?;
+        let file = self.receive(&start, &mut stream).await?;
         // Checked here, because openraft stops the node when the state machine refuses a snapshot.
         let announced = meta.last_log_id;
         let checked = file.clone();
         let found = self.world.on_disk(move || snapshot::read(&checked).map(|(meta, _)| meta)).await;
+        self.receipt.close();
         let found = found.map_err(|error| Status::invalid_argument(error.to_string()))?;
         if found.last_log_id != announced {
             return Err(invalid(Malformed::Invalid("meta.last_log_id")));
@@ -235,13 +252,21 @@ impl RaftService for RaftApi {
         Ok(Response::new(proto::InstallSnapshotResponse { vote: Some(convert::vote_to_proto(&response.vote)) }))
     }
 
+    async fn resume_snapshot(
+        &self,
+        request: Request<proto::SnapshotStart>,
+    ) -> Result<Response<proto::ResumeSnapshotResponse>, Status> {
+        let start = request.into_inner();
+        self.admit(&start.cluster_id, start.receiver.as_ref(), start.vote.as_ref()).await?;
+        Ok(Response::new(proto::ResumeSnapshotResponse { position: self.receipt.position(&start) }))
+    }
+
     async fn transfer_leader(
         &self,
         request: Request<proto::TransferLeaderRequest>,
     ) -> Result<Response<proto::TransferLeaderResponse>, Status> {
         let request = request.into_inner();
-        self.check_cluster(&request.cluster_id)?;
-        let from = convert::vote_from_proto(request.from.as_ref()).map_err(invalid)?;
+        let from = self.admit(&request.cluster_id, request.receiver.as_ref(), request.from.as_ref()).await?;
         // The message goes to all voters. Those other than the successor must drop the old leader's lease, or they would refuse to
         // vote.
         let last = request.last_log_id.as_ref().map(convert::log_id_from_proto);
@@ -257,7 +282,7 @@ impl RaftService for RaftApi {
         request: Request<proto::DescribeFormationRequest>,
     ) -> Result<Response<proto::DescribeFormationResponse>, Status> {
         let request = request.into_inner();
-        self.check_cluster(&request.cluster_id)?;
+        check_cluster(&self.cluster_id, &request.cluster_id)?;
         self.formation.describe(&self.raft, request.node_id).await.map(Response::new).map_err(stopped)
     }
 
@@ -265,7 +290,7 @@ impl RaftService for RaftApi {
         &self,
         request: Request<proto::DescribeRecordLevelRequest>,
     ) -> Result<Response<proto::DescribeRecordLevelResponse>, Status> {
-        self.check_cluster(&request.into_inner().cluster_id)?;
+        check_cluster(&self.cluster_id, &request.into_inner().cluster_id)?;
         let node_id = self.raft.server_metrics().borrow_watched().id;
         let record_level = odradek_metadata::features::RECORD_LEVEL.unsigned_abs().into();
         Ok(Response::new(proto::DescribeRecordLevelResponse { node_id, record_level }))

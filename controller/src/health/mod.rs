@@ -29,10 +29,10 @@ const PLANNED_GRACE_MS: u64 = 30_000;
 
 /// Logs conditions until the result is dropped.
 pub fn watch(world: World, node: RaftNode, settings: Settings) -> LogWatch {
-    let (mut brokers, mut checked_offset) = (BrokerHealth::default(), -1);
+    let (mut brokers, mut checked_offset, mut voters) = (BrokerHealth::default(), -1, Vec::new());
     telemetry::watch(move || {
         let has_majority = node.hears_majority(world.instant());
-        quorum::check(&node, has_majority);
+        quorum::check(&node, has_majority, &mut voters);
         let image = node.view.image();
         // Without a majority, the metadata may be out of date.
         if has_majority && image.offset() != checked_offset {

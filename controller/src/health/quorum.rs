@@ -4,13 +4,20 @@ use odradek_node::telemetry;
 
 use super::{GRACE_MS, joined};
 use crate::raft::RaftNode;
-use crate::raft::types::{RaftInstant as _, WatchReceiver};
+use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
 
-pub(super) fn check(node: &RaftNode, has_majority: bool) {
+/// `watched` has the other voters of the last check.
+pub(super) fn check(node: &RaftNode, has_majority: bool, watched: &mut Vec<NodeId>) {
     let metrics = node.raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
-    let nodes = || membership.nodes().map(|(id, peer)| (id, node.formation.address_of(*id).unwrap_or(peer)));
-    let others = || nodes().filter(|(id, _)| **id != metrics.id);
+    let mut others = node.roster.others();
+    others.retain(|id, _| membership.voter_ids().any(|voter| voter == *id));
+    let others = || others.iter();
+    for former in std::mem::replace(watched, others().map(|(id, _)| *id).collect()) {
+        if !watched.contains(&former) {
+            telemetry::ended("controller.down", former, format_args!("controller {former} is no longer a voter"));
+        }
+    }
     if has_majority {
         telemetry::ended("quorum.lost", "", "this controller is part of a majority again");
     } else {
@@ -20,7 +27,7 @@ pub(super) fn check(node: &RaftNode, has_majority: bool) {
             grace_ms = GRACE_MS,
             needed = membership.voter_ids().count() / 2 + 1,
             others = joined(others().map(|(id, peer)| format!("{id}@{peer}"))),
-            remedy = "start the other controllers or repair the network to them; do not format a controller",
+            remedy = "start the other controllers or repair the network to them; do not format a controller; if they are lost for good, run `odradek quorum recover`",
             "this controller reaches no majority of the controllers: without one, no leader is elected and no \
              metadata changes"
         );

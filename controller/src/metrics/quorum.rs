@@ -111,8 +111,8 @@ impl QuorumMetrics {
             ("number_of_voters", "The controllers of the quorum.", voters().count() as f64),
             (
                 "number_unknown_voter_connections",
-                "Voters whose address is not configured.",
-                voters().filter(|id| self.node.formation.address_of(*id).is_none()).count() as f64,
+                "Voters whose address is not known.",
+                voters().filter(|id| self.node.roster.address_of(*id).is_none()).count() as f64,
             ),
             (
                 "number_of_observers",

@@ -1,6 +1,6 @@
-//! The Kafka requests that a controller serves: its versions, the list of controllers, diagnostics and log levels.
+//! The Kafka requests that a controller serves: its versions, the list of controllers, diagnostics, log levels, and the quorum.
 //!
-//! They concern this process only, so they need no majority. Their permissions are those of Kafka's `ControllerApis`.
+//! All but those about the quorum concern this process only, and need no majority. Their permissions are those of Kafka's `ControllerApis`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,15 +8,16 @@ use std::sync::Arc;
 use anyhow::bail;
 use bytes::Bytes;
 use odradek_common::ErrorCode;
-use odradek_common::config::{HostPort, Voter};
+use odradek_common::config::HostPort;
 use odradek_common::security::{Identity, Operation, Resource};
+use odradek_controller_core::ApiError;
 use odradek_node::World;
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_node::loggers::{self, LoggerRefusal};
 use odradek_relay::CallRights;
 use odradek_wire::describe_cluster_response::DescribeClusterBroker;
 use odradek_wire::describe_configs_response::DescribeConfigsResult;
-use odradek_wire::frame::{RequestFrame, encode_response};
+use odradek_wire::frame::{RequestFrame, encode_response, frame_response};
 use odradek_wire::incremental_alter_configs_response::AlterConfigsResourceResponse;
 use odradek_wire::{
     ApiKey, ApiVersionsResponse, DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest,
@@ -24,15 +25,20 @@ use odradek_wire::{
     SaslHandshakeResponse, Str, api_versions_entries, unsupported_api_versions_version,
 };
 
+use crate::membership::{QuorumCall, QuorumSteward};
 use crate::raft::RaftNode;
 use crate::raft::types::WatchReceiver;
 use crate::security::ControllerSecurity;
 
-const APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 4] = [
+const APIS: [(ApiKey, std::ops::RangeInclusive<i16>); 8] = [
     (ApiKey::ApiVersions, 0..=4),
     (ApiKey::DescribeConfigs, 1..=4),
     (ApiKey::IncrementalAlterConfigs, 0..=1),
+    (ApiKey::DescribeQuorum, 0..=2),
     (ApiKey::DescribeCluster, 0..=2),
+    (ApiKey::AddRaftVoter, 0..=1),
+    (ApiKey::RemoveRaftVoter, 0..=0),
+    (ApiKey::UnregisterController, 0..=0),
 ];
 
 /// Listed where the listener offers SASL. The connection's session serves them.
@@ -48,7 +54,9 @@ pub struct KafkaRequests {
     pub world: World,
     pub node: RaftNode,
     pub node_id: i32,
-    pub voters: Vec<Voter>,
+    pub steward: Arc<QuorumSteward>,
+    /// The name of the controllers' listener.
+    pub listener: String,
     pub cluster_id: Str,
     pub security: Arc<ControllerSecurity>,
 }
@@ -56,7 +64,7 @@ pub struct KafkaRequests {
 impl KafkaRequests {
     /// Returns the response to a frame. After an error the connection is closed, as in Kafka.
     pub async fn handle(&self, frame: Bytes, identity: &Identity, address: IpAddr) -> anyhow::Result<Vec<MessagePart>> {
-        let frame = RequestFrame::parse(frame)?;
+        let mut frame = RequestFrame::parse(frame)?;
         let (key, version, id) = (frame.api_key, frame.api_version, frame.correlation_id);
         let authorize = |operation| {
             let authorizer = self.security.authorizer.clone();
@@ -78,6 +86,24 @@ impl KafkaRequests {
             ),
             (ApiKey::IncrementalAlterConfigs, true) => {
                 encode_response(key, version, id, &self.alter(frame.decode()?, authorize(Operation::ClusterAction)))
+            }
+            (
+                ApiKey::DescribeQuorum | ApiKey::AddRaftVoter | ApiKey::RemoveRaftVoter | ApiKey::UnregisterController,
+                true,
+            ) => {
+                let (listener, cluster_id) = (&*self.listener, &*self.cluster_id);
+                let call = QuorumCall { api_key: key, version, listener, cluster_id, first_sent_after: None };
+                let body = match authorize(call.operation()) {
+                    Ok(()) => call.answer(&self.steward, frame.body.take_rest()).await.unwrap_or_else(|refusal| {
+                        let code = match key {
+                            ApiKey::UnregisterController => ErrorCode::NotController,
+                            _ => ErrorCode::NotLeaderOrFollower,
+                        };
+                        call.response(Some(ApiError::new(code, refusal.to_string())))
+                    }),
+                    Err((code, message)) => call.response(Some(ApiError::new(code, message))),
+                };
+                frame_response(key, version, id, &body?)
             }
             // The listener has no SASL, or the connection has logged in already.
             (ApiKey::SaslHandshake, _) => {
@@ -112,10 +138,10 @@ impl KafkaRequests {
             let (error_code, error_message) = error_fields(Some(refusal));
             return DescribeClusterResponse { error_code, error_message, ..Default::default() };
         }
-        let controllers = self.voters.iter().map(|voter| DescribeClusterBroker {
-            broker_id: voter.id,
-            host: voter.address.host.as_str().into(),
-            port: voter.address.port.into(),
+        let controllers = self.node.roster.addresses().into_iter().map(|(id, address)| DescribeClusterBroker {
+            broker_id: id.try_into().unwrap_or(-1),
+            host: address.host.as_str().into(),
+            port: address.port.into(),
             ..Default::default()
         });
         let leader = self.node.raft.server_metrics().borrow_watched().current_leader;

@@ -4,11 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_common::Uuid;
+use odradek_common::config::HostPort;
+use odradek_controller_core::membership::{QuorumMember, QuorumMembership};
 use odradek_proto::raft as proto;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
 
-use super::types::{EncodedBatch, Entry, LogId, Membership, Peer, SnapshotMeta, StoredMembership, Vote, log_id};
+use super::types::{EncodedBatch, Entry, LogId, Membership, SnapshotMeta, StoredMembership, Vote, log_id};
 
 /// A message that this version cannot use.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -43,9 +46,43 @@ pub fn membership_to_proto(membership: &Membership) -> proto::Membership {
     proto::Membership {
         configs: configs.map(|ids| proto::NodeIds { ids: ids.iter().copied().collect() }).collect(),
         nodes: nodes
-            .map(|(id, peer)| proto::Node { node_id: *id, host: peer.host.clone(), port: u32::from(peer.port) })
+            .map(|(id, member)| proto::Node {
+                node_id: *id,
+                host: member.address.host.clone(),
+                port: member.address.port.into(),
+                directory_id: member.directory.map(directory_to_proto).unwrap_or_default(),
+                announced: member.announced.as_ref().map(address_to_proto),
+                has_moved: member.has_moved,
+                is_joining: member.is_joining,
+            })
             .collect(),
     }
+}
+
+pub fn directory_to_proto(directory: Uuid) -> bytes::Bytes {
+    directory.0.to_vec().into()
+}
+
+pub fn directory_from_proto(bytes: &[u8]) -> Result<Uuid, Malformed> {
+    bytes.try_into().map(Uuid).map_err(|_| Malformed::Invalid("directory_id"))
+}
+
+pub fn address_to_proto(address: &HostPort) -> proto::Address {
+    proto::Address { host: address.host.clone(), port: address.port.into() }
+}
+
+pub fn address_from_proto(address: &proto::Address) -> Result<HostPort, Malformed> {
+    HostPort::text(&address.host, address.port).parse().map_err(|_| Malformed::Invalid("address"))
+}
+
+/// The membership as the core's decisions read it. Changes never pass through a joint configuration.
+pub fn membership_to_core(membership: &Membership) -> QuorumMembership {
+    let members = membership.nodes().map(|(id, member)| (*id, member.clone()));
+    QuorumMembership { voters: membership.voter_ids().collect(), members: members.collect() }
+}
+
+pub fn membership_from_core(membership: QuorumMembership) -> Result<Membership, Malformed> {
+    Membership::new(vec![membership.voters], membership.members).map_err(|_| Malformed::Invalid("membership"))
 }
 
 pub fn membership_from_proto(membership: Option<&proto::Membership>) -> Result<Membership, Malformed> {
@@ -53,7 +90,14 @@ pub fn membership_from_proto(membership: Option<&proto::Membership>) -> Result<M
     let mut nodes = BTreeMap::new();
     for node in &membership.nodes {
         let port = u16::try_from(node.port).map_err(|_| Malformed::Invalid("node.port"))?;
-        nodes.insert(node.node_id, Peer { host: node.host.clone(), port });
+        let member = QuorumMember {
+            address: HostPort { host: node.host.clone(), port },
+            directory: (!node.directory_id.is_empty()).then(|| directory_from_proto(&node.directory_id)).transpose()?,
+            announced: node.announced.as_ref().map(address_from_proto).transpose()?,
+            has_moved: node.has_moved,
+            is_joining: node.is_joining,
+        };
+        nodes.insert(node.node_id, member);
     }
     let configs: Vec<BTreeSet<u64>> =
         membership.configs.iter().map(|config| config.ids.iter().copied().collect()).collect();

@@ -1,7 +1,7 @@
 //! The messages by which a quorum is formed. `odradek_controller_core::formation` decides on them.
 //!
 //! When a controller with a log starts, [`Formation::check_stored`] compares its file with the quorum. A controller without a log
-//! runs [`Formation::run`], which asks the others until this one has a log, written here or sent by a leader. When a controller that
+//! runs [`Formation::run`], which asks the others until this one has a log, or has found a quorum to join. When a controller that
 //! was silent asks, it is asked back at once, so that a new quorum forms as soon as its last controller is up.
 
 use std::collections::BTreeMap;
@@ -9,19 +9,25 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use odradek_common::Uuid;
+use odradek_common::config::HostPort;
 use odradek_controller_core::formation::{
     self, EmptyController, FormationStep, Members, VoterResponse, WaitReason, WrongVoters,
 };
+use odradek_controller_core::membership::{QuorumMember, QuorumMembership};
+use odradek_metadata::features::KRAFT_VERSION;
 use odradek_node::World;
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_client::RaftServiceClient;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use tokio::sync::{Notify, watch};
-use tonic::Code;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
-use super::types::{NodeId, Peer, TypeConfig};
-use super::{Raft, RaftOptions};
+use super::seat::QuorumSeat;
+use super::types::{NodeId, TypeConfig};
+use super::view::MetadataView;
+use super::{Raft, RaftOptions, convert};
 
 /// The pause between two rounds of questions. The first ones are short, because the other controllers start at about the same time.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -31,9 +37,13 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// One controller's part in the formation of its quorum.
 pub struct Formation {
-    id: NodeId,
+    seat: Arc<QuorumSeat>,
+    view: Arc<MetadataView>,
     cluster_id: Arc<str>,
-    voters: BTreeMap<NodeId, Peer>,
+    /// The controllers that form a new quorum. Empty: this one only joins.
+    founders: BTreeMap<NodeId, HostPort>,
+    /// Other addresses at which a quorum may exist already.
+    bootstrap_servers: Vec<HostPort>,
     has_bootstrap: bool,
     has_first_users: bool,
     /// The controllers that did not answer in the last round.
@@ -42,39 +52,71 @@ pub struct Formation {
     returned: Notify,
     /// Set when this controller must stop, because its file lists another quorum.
     wrong: watch::Sender<Option<WrongVoters>>,
+    /// Set when this controller has a log, or knows of a quorum that it can join.
+    has_quorum: watch::Sender<bool>,
 }
 
 /// The part of Raft's state that matters for the formation.
 struct LocalState {
     /// Empty while there is no log.
-    members: Members,
+    membership: QuorumMembership,
     has_voted: bool,
 }
 
 async fn local_state(raft: &Raft) -> Result<LocalState, Fatal<TypeConfig>> {
     raft.with_raft_state(|state| LocalState {
-        members: state.membership_state.effective().voter_ids().collect(),
+        membership: convert::membership_to_core(state.membership_state.effective().membership()),
         has_voted: state.vote_ref().leader_id.term > 0,
     })
     .await
 }
 
 impl Formation {
-    pub(super) fn new(options: &RaftOptions) -> Self {
+    pub(super) fn new(options: &RaftOptions, seat: Arc<QuorumSeat>, view: Arc<MetadataView>) -> Self {
+        let mut founders = match seat.properties().initial_controllers {
+            Some(initial) => {
+                initial.into_iter().map(|one| (one.voter.id.unsigned_abs().into(), one.voter.address)).collect()
+            }
+            None => options.voters.clone(),
+        };
+        if !founders.contains_key(&seat.id) {
+            founders.clear();
+        }
+        let is_further =
+            |address: &&HostPort| **address != seat.address && !founders.values().any(|one| one == *address);
+        let bootstrap_servers = options.bootstrap_servers.iter().filter(is_further).cloned().collect();
         Self {
-            id: options.node_id,
+            seat,
+            view,
             cluster_id: options.cluster_id.clone(),
-            voters: options.voters.clone(),
+            founders,
+            bootstrap_servers,
             has_bootstrap: options.has_bootstrap,
             has_first_users: options.has_first_users,
             silent: Mutex::default(),
             returned: Notify::new(),
             wrong: watch::Sender::new(None),
+            has_quorum: watch::Sender::new(false),
         }
     }
 
     fn listed(&self) -> Members {
-        self.voters.keys().copied().collect()
+        self.founders.keys().copied().collect()
+    }
+
+    fn is_changeable(&self, membership: &QuorumMembership) -> bool {
+        membership.knows_directories()
+            || self.seat.generation().is_some()
+            || self.view.image().feature_level(KRAFT_VERSION) >= 1
+    }
+
+    /// Compares the list of the file with a quorum that cannot change.
+    fn check(&self, membership: &QuorumMembership) -> Result<(), WrongVoters> {
+        if !self.founders.is_empty() && !self.is_changeable(membership) {
+            formation::check_voters(&self.listed(), &membership.voters)?;
+        }
+        self.has_quorum.send_replace(true);
+        Ok(())
     }
 
     /// Whether this controller has a log.
@@ -82,12 +124,23 @@ impl Formation {
     /// # Errors
     /// [`WrongVoters`] when it is the log of another quorum than the file lists; or Raft has stopped.
     pub(super) async fn check_stored(&self, raft: &Raft) -> anyhow::Result<bool> {
-        let members = local_state(raft).await?.members;
-        if members.is_empty() {
+        let membership = local_state(raft).await?.membership;
+        if membership.voters.is_empty() {
             return Ok(false);
         }
-        formation::check_voters(&self.listed(), &members)?;
+        self.check(&membership)?;
         Ok(true)
+    }
+
+    /// Completes when this controller has a log, or knows of a quorum that it can join.
+    pub async fn ended(&self) {
+        // The sender is in `self`.
+        drop(self.has_quorum.subscribe().wait_for(|has_quorum| *has_quorum).await);
+    }
+
+    /// The addresses of the controllers with which this one would have formed a quorum.
+    pub fn founders(&self) -> impl Iterator<Item = &HostPort> {
+        self.founders.values()
     }
 
     /// Completes when this controller's file turns out to list another quorum than the existing one.
@@ -116,35 +169,32 @@ impl Formation {
             self.returned.notify_one();
         }
         Ok(proto::DescribeFormationResponse {
-            node_id: self.id,
-            members: local_state.members.into_iter().collect(),
-            listed: self.voters.keys().copied().collect(),
+            node_id: self.seat.id,
+            directory_id: convert::directory_to_proto(self.seat.directory),
+            address: Some(convert::address_to_proto(&self.seat.address)),
+            is_changeable: self.is_changeable(&local_state.membership),
+            members: local_state.membership.voters.into_iter().collect(),
+            listed: self.founders.keys().copied().collect(),
             has_voted: local_state.has_voted,
             has_bootstrap: self.has_bootstrap,
             has_first_users: self.has_first_users,
         })
     }
 
-    /// The address of a controller in `controller.quorum.voters`.
-    pub fn address_of(&self, id: NodeId) -> Option<&Peer> {
-        self.voters.get(&id)
-    }
-
-    /// Runs until this controller has a log or must stop.
+    /// Runs until this controller has a log, has found a quorum to join, or must stop.
     pub(super) async fn run(self: Arc<Self>, world: World, raft: Raft) {
-        let others = self.voters.iter().filter(|(id, _)| **id != self.id);
-        let clients = others.map(|(id, peer)| {
-            let channel = odradek_node::grpc::channel(&world, &peer.host, peer.port);
-            (*id, RaftServiceClient::new(channel))
-        });
-        let clients: BTreeMap<NodeId, RaftServiceClient<Channel>> = clients.collect();
+        let client = |address: &HostPort| {
+            RaftServiceClient::new(odradek_node::grpc::channel(&world, &address.host, address.port))
+        };
+        let others = self.founders.iter().filter(|(id, _)| **id != self.seat.id);
+        let clients: BTreeMap<NodeId, _> = others.map(|(id, address)| (*id, client(address))).collect();
+        let further: Vec<_> = self.bootstrap_servers.iter().map(client).collect();
         let mut pause = PAUSE_MIN;
         loop {
             // Raft has stopped, which the decider reports.
             let Ok(local_state) = local_state(&raft).await else { return };
-            if !local_state.members.is_empty() {
-                self.conclude(formation::check_voters(&self.listed(), &local_state.members));
-                return;
+            if !local_state.membership.voters.is_empty() || self.founders.is_empty() {
+                return self.conclude(self.check(&local_state.membership));
             }
             let own = EmptyController {
                 listed: self.listed(),
@@ -152,12 +202,14 @@ impl Formation {
                 has_bootstrap: self.has_bootstrap,
                 has_first_users: self.has_first_users,
             };
-            let answers = self.ask(&world, &clients).await;
+            let ((answers, members), exists) =
+                futures::join!(self.ask(&world, &clients), self.finds_quorum(&world, &further));
             let silent = answers.iter().filter(|(_, answer)| **answer == VoterResponse::Silent).map(|(id, _)| *id);
             *self.silent() = silent.collect();
-            match formation::step(self.id, &own, &answers) {
+            match if exists { FormationStep::Join } else { formation::step(self.seat.id, &own, &answers) } {
+                FormationStep::Join => return self.has_quorum.send_modify(|has_quorum| *has_quorum = true),
                 FormationStep::Refuse(wrong) => return self.conclude(Err(wrong)),
-                FormationStep::Form => match raft.initialize(self.voters.clone()).await {
+                FormationStep::Form => match raft.initialize(members).await {
                     Ok(()) => {
                         tracing::info!(event = "quorum.formed", voters = ?own.listed, "formed the controller quorum")
                     }
@@ -189,38 +241,74 @@ impl Formation {
         }
     }
 
+    async fn call(
+        &self,
+        world: &World,
+        client: &RaftServiceClient<Channel>,
+    ) -> Result<proto::DescribeFormationResponse, Status> {
+        let request =
+            proto::DescribeFormationRequest { cluster_id: self.cluster_id.to_string(), node_id: self.seat.id };
+        let response = world.timeout(ANSWER_MAX, client.clone().describe_formation(request)).await;
+        Ok(response.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))??.into_inner())
+    }
+
+    /// The id and the directory of the controller at an address.
+    pub async fn identify(&self, world: &World, address: &HostPort) -> Result<(NodeId, Option<Uuid>), Status> {
+        let client = RaftServiceClient::new(odradek_node::grpc::channel(world, &address.host, address.port));
+        let response = self.call(world, &client).await?;
+        Ok((response.node_id, convert::directory_from_proto(&response.directory_id).ok()))
+    }
+
+    /// Whether one of these controllers has a log. A founder whose disk was formatted again must not form a second quorum.
+    async fn finds_quorum(&self, world: &World, clients: &[RaftServiceClient<Channel>]) -> bool {
+        let responses = join_all(clients.iter().map(|client| self.call(world, client))).await;
+        responses.into_iter().flatten().any(|response| !response.members.is_empty())
+    }
+
+    /// The responses of the other founders, and all founders as a new quorum would register them.
     async fn ask(
         &self,
         world: &World,
         clients: &BTreeMap<NodeId, RaftServiceClient<Channel>>,
-    ) -> BTreeMap<NodeId, VoterResponse> {
-        let asking = clients.iter().map(|(id, client)| async move {
-            let request = proto::DescribeFormationRequest { cluster_id: self.cluster_id.to_string(), node_id: self.id };
-            let mut client = client.clone();
-            let answer = match world.timeout(ANSWER_MAX, client.describe_formation(request)).await {
-                Ok(Ok(response)) => answer(*id, response.into_inner()),
-                Ok(Err(status)) if status.code() == Code::Unimplemented => VoterResponse::Unspecific,
+    ) -> (BTreeMap<NodeId, VoterResponse>, BTreeMap<NodeId, QuorumMember>) {
+        let responses = join_all(clients.values().map(|client| self.call(world, client))).await;
+        let mut members: BTreeMap<_, _> =
+            self.founders.iter().map(|(id, address)| (*id, QuorumMember::at(address.clone()))).collect();
+        members.insert(self.seat.id, QuorumMember::announced(self.seat.directory, self.seat.address.clone()));
+        let mut answers = BTreeMap::new();
+        for (id, response) in clients.keys().copied().zip(responses) {
+            members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, member)));
+            let answer = match response {
+                Ok(response) => answer(id, response),
+                Err(status) if status.code() == Code::Unimplemented => VoterResponse::Unspecific,
                 // The controller belongs to another cluster.
-                Ok(Err(status)) if status.code() == Code::FailedPrecondition => {
+                Err(status) if status.code() == Code::FailedPrecondition => {
                     VoterResponse::Stranger(status.message().to_owned())
                 }
-                Ok(Err(status)) => {
-                    if let Some((peer, reason)) = self.voters.get(id).zip(odradek_node::grpc::refusal(&status)) {
-                        super::network::log_refusal(*id, peer, &reason);
+                Err(status) => {
+                    if let Some((address, reason)) = self.founders.get(&id).zip(odradek_node::grpc::refusal(&status)) {
+                        super::network::log_refusal(address, &reason);
                     }
                     VoterResponse::Silent
                 }
-                Err(_) => VoterResponse::Silent,
             };
-            (*id, answer)
-        });
-        join_all(asking).await.into_iter().collect()
+            answers.insert(id, answer);
+        }
+        (answers, members)
     }
+}
+
+fn announced(response: &proto::DescribeFormationResponse) -> Option<QuorumMember> {
+    let address = convert::address_from_proto(response.address.as_ref()?).ok()?;
+    Some(QuorumMember::announced(convert::directory_from_proto(&response.directory_id).ok()?, address))
 }
 
 fn answer(id: NodeId, response: proto::DescribeFormationResponse) -> VoterResponse {
     if response.node_id != id {
         return VoterResponse::Stranger(format!("controller {} answers at its address", response.node_id));
+    }
+    if response.is_changeable {
+        return VoterResponse::Changeable;
     }
     if !response.members.is_empty() {
         return VoterResponse::Member(response.members.into_iter().collect());

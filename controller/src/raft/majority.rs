@@ -18,18 +18,47 @@ use super::{Raft, RaftNode};
 /// process that was suspended has heard from no other controller.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SILENT_CHECKS: u32 = 3;
+/// The time that a leader gives another controller to take over.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The other voter whose log is the most complete.
+/// The other voter whose log is the most complete. Of several, the one that answered last.
 pub fn successor(raft: &Raft) -> Option<NodeId> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
-    let voters: Vec<NodeId> = metrics.membership_config.voter_ids().collect();
-    let progress = metrics.replication.iter().flatten();
-    let others = progress.filter(|(id, _)| **id != metrics.id && voters.contains(id));
-    others.filter_map(|(id, matched)| Some((matched.as_ref()?.index, *id))).max().map(|(_, id)| id)
+    let (progress, heartbeats) = metrics.replication.as_ref().zip(metrics.heartbeat.as_ref())?;
+    let others = metrics.membership_config.voter_ids().filter(|id| *id != metrics.id);
+    let answered = |id| heartbeats.get(&id).copied().flatten().map(|at| *at);
+    others.filter_map(|id| Some((progress.get(&id)?.as_ref()?.index, answered(id), id))).max().map(|(.., id)| id)
 }
 
 impl RaftNode {
+    /// Transfers the leadership to the voter with the most complete log, so that the others need not detect this controller's
+    /// absence first.
+    pub async fn hand_over(&self, world: &World) {
+        let Some(successor) = successor(&self.raft) else { return };
+        if self.raft.trigger().transfer_leader(successor).await.is_err() {
+            return;
+        }
+        let mut leadership = self.raft.server_metrics();
+        let handed_over = async {
+            while leadership.borrow_watched().current_leader.is_none_or(|leader| leader == self.seat.id) {
+                if leadership.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        match world.timeout(HANDOVER_TIMEOUT, handed_over).await {
+            Ok(()) => tracing::info!(event = "controller.handed_over", successor, "handed the leadership over"),
+            Err(_) => {
+                tracing::warn!(
+                    event = "controller.handover_failed",
+                    successor,
+                    "nobody took the leadership over in time; the others will elect a leader"
+                )
+            }
+        }
+    }
+
     /// Completes when this controller has been without a majority for a while.
     pub async fn is_cut_off(&self, world: &World) {
         let mut silent = 0;
@@ -41,8 +70,7 @@ impl RaftNode {
 
     /// Whether a majority answered this leader lately, or this follower heard from the leader.
     pub fn hears_majority(&self, now: Instant) -> bool {
-        let is_alone = self.raft.server_metrics().borrow_watched().membership_config.voter_ids().count() <= 1;
-        if is_alone || active(Bug::LonelyControllerFollowed) {
+        if self.roster.is_alone() || active(Bug::LonelyControllerFollowed) {
             return true;
         }
         let silence = match self.raft.as_leader() {

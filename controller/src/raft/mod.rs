@@ -10,11 +10,16 @@ pub mod formation;
 pub mod log_store;
 pub mod majority;
 pub mod network;
+pub mod receipt;
+pub mod recovery;
+pub mod roster;
 mod runtime;
+pub mod seat;
 pub mod segment_store;
 pub mod sled_store;
 pub mod snapshot;
 pub mod state_machine;
+mod survey;
 pub mod tick_control;
 pub mod types;
 pub mod view;
@@ -27,14 +32,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use odradek_common::config::HostPort;
 use odradek_node::World;
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
 
 use formation::Formation;
 use log_store::{LogChange, LogStore, RaftLog, Recovered};
+use roster::QuorumRoster;
+use seat::QuorumSeat;
 use state_machine::StateMachine;
-use types::{Entry, NodeId, Peer, TypeConfig};
+use types::{Entry, NodeId, TypeConfig};
 use view::MetadataView;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
@@ -52,13 +60,17 @@ pub enum LogStoreKind {
 pub struct RaftOptions {
     pub node_id: NodeId,
     pub cluster_id: Arc<str>,
-    /// The voters that the file lists. They form the quorum if none exists; otherwise they must be its members.
-    pub voters: BTreeMap<NodeId, Peer>,
+    /// The address that this controller announces.
+    pub address: HostPort,
+    /// The voters that the file lists. They form the quorum if none exists, unless the directory's format names others.
+    pub voters: BTreeMap<NodeId, HostPort>,
+    /// Further addresses at which this controller looks for its quorum.
+    pub bootstrap_servers: Vec<HostPort>,
     /// Whether this controller has the metadata that a new cluster starts from.
     pub has_bootstrap: bool,
     /// This node was formatted with the first users of a new cluster instead.
     pub has_first_users: bool,
-    /// Holds `raft-log/`, `raft-segments/` and `snapshots/`.
+    /// Formatted. Holds `raft-log/`, `raft-segments/` and `snapshots/`.
     pub dir: PathBuf,
     pub store: LogStoreKind,
     /// The size of sled's page cache.
@@ -78,6 +90,8 @@ pub struct RaftNode {
     /// Updated with every message of the leader.
     pub leader_contact: Arc<tick_control::LeaderContact>,
     pub formation: Arc<Formation>,
+    pub seat: Arc<QuorumSeat>,
+    pub roster: Arc<QuorumRoster>,
     /// After this time without a message, the majority counts as silent.
     pub silence_max: Duration,
 }
@@ -103,6 +117,8 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
         enable_pre_vote: Some(true),
         // `tick_control` turns it on, once it is certain that the file lists the quorum of this log. No election happens before.
         enable_tick: false,
+        // `tick_control` turns it on, once the membership names this directory.
+        enable_elect: false,
         // Otherwise a restarted leader would continue its old term, whose uncommitted decisions it has lost.
         enable_leader_restore: Some(false),
         // A controller with a new disk returns without its log, under the same id. The leader must then send the log from the
@@ -159,7 +175,7 @@ fn in_dir(dir: &Path, error: &io::Error) -> io::Error {
 ///
 /// # Errors
 /// When a file is damaged or of an unknown format, when the options contradict each other, or when they list other voters than
-/// the quorum has.
+/// a quorum that cannot change.
 pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNode> {
     runtime::seed(world.entropy.next_u64() ^ options.node_id);
     let config = Arc::new(config(&options)?);
@@ -171,17 +187,23 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         })
         .await
         .with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
+    let is_empty = recovered.vote.is_none() && recovered.last.is_none();
+    let seat = Arc::new(QuorumSeat::open(&world, &options, is_empty).await?);
+    let roster = Arc::new(QuorumRoster::new(options.node_id, options.voters.clone()));
     let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });
     let log = RaftLog::new(world.clone(), store, recovered);
     let writes = log.writes();
     let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
     let view = machine.view();
-    let network = network::Network::new(world.clone(), options.cluster_id.clone(), options.voters.clone());
+    let network = network::Network::new(world.clone(), options.cluster_id.clone(), seat.clone(), roster.clone());
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
-    let formation = Arc::new(Formation::new(&options));
+    roster.attach(&raft);
+    let formation = Arc::new(Formation::new(&options, seat.clone(), view.clone()));
     match formation.check_stored(&raft).await {
         // The only voter has no leader to wait for.
-        Ok(true) if options.voters.len() == 1 => raft.trigger().elect(false).await.context("Raft does not start")?,
+        Ok(true) if roster.is_alone() && seat.may_campaign(&roster.membership()) => {
+            raft.trigger().elect(false).await.context("Raft does not start")?;
+        }
         Ok(true) => {}
         Ok(false) => drop(TypeConfig::spawn(formation.clone().run(world.clone(), raft.clone()))),
         Err(refused) => {
@@ -195,6 +217,8 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         standstill: tick_control::StandstillWatcher::new(&world, writes, options.dir.clone()),
         world,
         raft: raft.clone(),
+        seat: seat.clone(),
+        roster: roster.clone(),
         leader_contact: leader_contact.clone(),
         heartbeat_interval: Duration::from_millis(options.heartbeat_interval_ms),
         quiet: Duration::from_millis(options.election_timeout_ms / 2),
@@ -202,5 +226,5 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     // On the thread of Raft's own tasks.
     drop(TypeConfig::spawn(tick_control.run()));
     let silence_max = Duration::from_millis(options.election_timeout_ms * 2);
-    Ok(RaftNode { raft, view, leader_contact, formation, silence_max })
+    Ok(RaftNode { raft, view, leader_contact, formation, seat, roster, silence_max })
 }

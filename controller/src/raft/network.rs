@@ -1,14 +1,16 @@
 //! Raft's messages to the other controllers, over gRPC.
 //!
-//! Every message carries the cluster's id, so that a message to a wrong address does no harm. Heartbeats and snapshots have
+//! Every message names its cluster and its receiver, so that a message to a wrong address does no harm. Heartbeats and snapshots have
 //! connections of their own and do not wait behind a large append. openraft retries, with pauses; this module does not.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::HostPort;
+use odradek_controller_core::membership::QuorumMember;
 use odradek_node::World;
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_client::RaftServiceClient;
@@ -24,13 +26,15 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::convert::{self, Malformed};
+use super::roster::QuorumRoster;
+use super::seat::QuorumSeat;
 use super::snapshot::SnapshotFile;
 use super::state_machine::Snapshot;
-use super::types::{NodeId, Peer, TypeConfig, Vote};
+use super::types::{NodeId, TypeConfig, Vote};
 
 /// An append of entries may wait for the follower's disk. Heartbeats have openraft's own, shorter limit.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// A follower reads and installs the whole snapshot before it answers.
+/// A follower reads and installs the whole snapshot before it answers. A longer transfer continues in the next attempt.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause before an unreachable peer is tried again.
 const BACKOFF: Duration = Duration::from_millis(100);
@@ -50,109 +54,136 @@ enum ConnectionPurpose {
     Snapshot,
 }
 
-/// Connections by peer and purpose. They connect on first use, and again after a failure.
+/// Connections by peer and purpose. They connect on first use, and again after a failure. Cheap to clone.
+#[derive(Clone)]
 pub struct Network {
     world: World,
     cluster_id: Arc<str>,
-    /// The configured addresses. They override those of the membership, so that a controller can change its port.
-    voters: BTreeMap<NodeId, Peer>,
-    clients: Mutex<HashMap<(NodeId, ConnectionPurpose), (Peer, Client)>>,
+    seat: Arc<QuorumSeat>,
+    roster: Arc<QuorumRoster>,
+    clients: Arc<Mutex<ClientTable>>,
 }
 
+type ClientTable = HashMap<(NodeId, ConnectionPurpose), (HostPort, Client)>;
+
 impl Network {
-    pub fn new(world: World, cluster_id: Arc<str>, voters: BTreeMap<NodeId, Peer>) -> Self {
-        Self { world, cluster_id, voters, clients: Mutex::default() }
+    pub fn new(world: World, cluster_id: Arc<str>, seat: Arc<QuorumSeat>, roster: Arc<QuorumRoster>) -> Self {
+        Self { world, cluster_id, seat, roster, clients: Arc::default() }
     }
 
-    fn connection(&self, target: NodeId, peer: &Peer, purpose: ConnectionPurpose) -> PeerConnection {
-        let peer = self.voters.get(&target).unwrap_or(peer);
+    fn connection(&self, target: NodeId, member: &QuorumMember, purpose: ConnectionPurpose) -> PeerConnection {
+        PeerConnection { network: self.clone(), target, member: member.clone(), purpose }
+    }
+
+    fn client(&self, target: NodeId, purpose: ConnectionPurpose, address: &HostPort) -> Client {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
-        let connect = || {
-            let client = Client::new(odradek_node::grpc::channel(&self.world, &peer.host, peer.port));
-            let client = client.max_decoding_message_size(MESSAGE_BYTES_MAX);
-            (peer.clone(), client.max_encoding_message_size(MESSAGE_BYTES_MAX))
-        };
-        let known = clients.entry((target, purpose)).or_insert_with(connect);
-        if known.0 != *peer {
-            *known = connect();
+        if let Some((_, client)) = clients.get(&(target, purpose)).filter(|(known, _)| known == address) {
+            return client.clone();
         }
-        PeerConnection {
-            world: self.world.clone(),
-            cluster_id: self.cluster_id.clone(),
-            target,
-            peer: peer.clone(),
-            client: known.1.clone(),
-        }
+        clients.retain(|(id, _), _| self.roster.member(*id).is_some());
+        let client = Client::new(odradek_node::grpc::channel(&self.world, &address.host, address.port))
+            .max_decoding_message_size(MESSAGE_BYTES_MAX)
+            .max_encoding_message_size(MESSAGE_BYTES_MAX);
+        clients.insert((target, purpose), (address.clone(), client.clone()));
+        client
     }
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = PeerConnection;
 
-    async fn new_client(&mut self, target: NodeId, node: &Peer) -> PeerConnection {
+    async fn new_client(&mut self, target: NodeId, node: &QuorumMember) -> PeerConnection {
         self.connection(target, node, ConnectionPurpose::Replication)
     }
 
-    async fn new_heartbeat_client(&mut self, target: NodeId, node: &Peer) -> PeerConnection {
+    async fn new_heartbeat_client(&mut self, target: NodeId, node: &QuorumMember) -> PeerConnection {
         self.connection(target, node, ConnectionPurpose::Heartbeat)
     }
 
-    async fn new_snapshot_client(&mut self, target: NodeId, node: &Peer) -> PeerConnection {
+    async fn new_snapshot_client(&mut self, target: NodeId, node: &QuorumMember) -> PeerConnection {
         self.connection(target, node, ConnectionPurpose::Snapshot)
     }
 }
 
-/// One connection to one peer.
+/// The calls of one purpose to one peer. openraft keeps it while the peer's address or directory changes.
 pub struct PeerConnection {
-    world: World,
-    cluster_id: Arc<str>,
+    network: Network,
     target: NodeId,
-    peer: Peer,
+    /// The peer as it was last seen in the membership.
+    member: QuorumMember,
+    purpose: ConnectionPurpose,
+}
+
+/// The destination of one call.
+struct CallTarget {
+    address: HostPort,
     client: Client,
+    receiver: Option<proto::Receiver>,
 }
 
 impl PeerConnection {
+    fn next_target(&mut self) -> CallTarget {
+        let Network { world, seat, roster, .. } = &self.network;
+        if let Some(member) = roster.member(self.target) {
+            self.member = member;
+        }
+        let address = roster.next_address(self.target, &self.member, world.instant());
+        let client = self.network.client(self.target, self.purpose, &address);
+        CallTarget { address, client, receiver: seat.receiver(self.target, self.member.directory) }
+    }
+
     async fn call<T>(
         &self,
+        address: &HostPort,
         limit: Duration,
         call: impl Future<Output = Result<tonic::Response<T>, Status>>,
     ) -> Result<T, RPCError<TypeConfig>> {
-        match self.world.timeout(limit, call).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(self.failed(&status)),
+        match self.network.world.timeout(limit, call).await {
+            Ok(Ok(response)) => {
+                self.network.roster.on_answer(self.target, address);
+                Ok(response.into_inner())
+            }
+            Ok(Err(status)) => Err(self.failed(address, &status)),
             Err(elapsed) => Err(RPCError::Unreachable(Unreachable::from_string(elapsed))),
         }
     }
 
-    fn failed(&self, status: &Status) -> RPCError<TypeConfig> {
-        if let Some(reason) = odradek_node::grpc::refusal(status) {
-            log_refusal(self.target, &self.peer, &reason);
-        } else if status.code() == Code::FailedPrecondition {
-            // One of the two configurations is wrong, so both controllers log the refusal.
-            tracing::error!(
-                event = "quorum.refused", recurring = self.target, controller = self.target, peer = %self.peer,
-                "a controller of `controller.quorum.voters` refuses this one: {}", status.message()
-            );
-        } else {
-            tracing::debug!(controller = self.target, peer = %self.peer, %status, "no answer from a controller");
-        }
+    fn failed(&self, address: &HostPort, status: &Status) -> RPCError<TypeConfig> {
+        log_failure(&self.network.seat, address, status);
         RPCError::Unreachable(Unreachable::from_string(status.message()))
     }
 
-    fn vote_request(&self, rpc: &VoteRequest<TypeConfig>) -> proto::VoteRequest {
+    fn vote_request(&self, rpc: &VoteRequest<TypeConfig>, receiver: Option<proto::Receiver>) -> proto::VoteRequest {
         proto::VoteRequest {
-            cluster_id: self.cluster_id.to_string(),
+            cluster_id: self.network.cluster_id.to_string(),
             vote: Some(convert::vote_to_proto(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(convert::log_id_to_proto),
             leadership_transfer: rpc.leadership_transfer,
+            receiver,
         }
     }
 }
 
+/// Logs a failed call to another controller, and passes its refusal to the seat.
+pub fn log_failure(seat: &QuorumSeat, peer: &HostPort, status: &Status) {
+    seat.on_refusal(status);
+    if let Some(reason) = odradek_node::grpc::refusal(status) {
+        log_refusal(peer, &reason);
+    } else if status.code() == Code::FailedPrecondition {
+        // One of the two configurations is wrong, so both controllers log the refusal.
+        tracing::error!(
+            event = "quorum.refused", recurring = %peer, %peer,
+            "another controller refuses this one: {}", status.message()
+        );
+    } else {
+        tracing::debug!(%peer, %status, "no answer from a controller");
+    }
+}
+
 /// Logs that this controller and another one do not accept each other's credentials.
-pub(super) fn log_refusal(controller: NodeId, peer: &Peer, reason: &str) {
+pub(super) fn log_refusal(peer: &HostPort, reason: &str) {
     tracing::error!(
-        event = "quorum.not_trusted", recurring = controller, controller, %peer, reason,
+        event = "quorum.not_trusted", recurring = %peer, %peer, reason,
         remedy = "compare the certificates, the logins and super.users of both controllers",
         "the authentication or authorisation between two controllers failed"
     );
@@ -195,15 +226,16 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let limit = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let has_previous = rpc.prev_log_id.is_some();
+        let CallTarget { address, mut client, receiver } = self.next_target();
         let request = proto::AppendEntriesRequest {
-            cluster_id: self.cluster_id.to_string(),
+            cluster_id: self.network.cluster_id.to_string(),
+            receiver,
             vote: Some(convert::vote_to_proto(&rpc.vote)),
             previous: rpc.prev_log_id.as_ref().map(convert::log_id_to_proto),
             entries: rpc.entries.iter().map(convert::entry_to_proto).collect(),
             committed: rpc.leader_commit.as_ref().map(convert::log_id_to_proto),
         };
-        let mut client = self.client.clone();
-        let response = self.call(limit, client.append_entries(request)).await?;
+        let response = self.call(&address, limit, client.append_entries(request)).await?;
         append_response(response, has_previous).map_err(malformed)
     }
 
@@ -212,8 +244,8 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.client.clone();
-        let response = self.call(option.hard_ttl(), client.vote(self.vote_request(&rpc))).await?;
+        let CallTarget { address, mut client, receiver } = self.next_target();
+        let response = self.call(&address, option.hard_ttl(), client.vote(self.vote_request(&rpc, receiver))).await?;
         vote_response(&response).map_err(malformed)
     }
 
@@ -222,8 +254,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let mut client = self.client.clone();
-        let response = self.call(option.hard_ttl(), client.pre_vote(self.vote_request(&rpc))).await?;
+        let CallTarget { address, mut client, receiver } = self.next_target();
+        let response =
+            self.call(&address, option.hard_ttl(), client.pre_vote(self.vote_request(&rpc, receiver))).await?;
         vote_response(&response).map_err(malformed)
     }
 
@@ -235,15 +268,21 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (chunks, queue) = mpsc::channel(SNAPSHOT_CHUNKS_QUEUED);
-        let start = proto::SnapshotStart {
-            cluster_id: self.cluster_id.to_string(),
+        let CallTarget { address, mut client, receiver } = self.next_target();
+        let mut start = proto::SnapshotStart {
+            position: 0,
+            cluster_id: self.network.cluster_id.to_string(),
+            receiver,
             vote: Some(convert::vote_to_proto(&vote)),
             meta: Some(convert::meta_to_proto(&snapshot.meta)),
             bytes: snapshot.snapshot.length,
         };
-        let send = send_chunks(self.world.clone(), start, snapshot.snapshot, chunks);
-        let mut client = self.client.clone();
         let call = async {
+            start.position = match client.resume_snapshot(start.clone()).await {
+                Err(status) if status.code() == Code::Unimplemented => 0,
+                response => response?.into_inner().position,
+            };
+            let send = send_chunks(self.network.world.clone(), start, snapshot.snapshot, chunks);
             let receive = client.install_snapshot(tokio_stream::wrappers::ReceiverStream::new(queue));
             // A file that cannot be read closes the stream early, which the receiver refuses.
             let (response, sent) = futures::future::join(receive, send).await;
@@ -255,7 +294,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
-            response = self.call(SNAPSHOT_TIMEOUT, call) => {
+            response = self.call(&address, SNAPSHOT_TIMEOUT, call) => {
                 let response = response.map_err(Unreachable::from_string)?;
                 let vote = convert::vote_from_proto(response.vote.as_ref())
                     .map_err(NetworkError::from_string)?;
@@ -269,20 +308,21 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        let CallTarget { address, mut client, receiver } = self.next_target();
         let request = proto::TransferLeaderRequest {
-            cluster_id: self.cluster_id.to_string(),
+            cluster_id: self.network.cluster_id.to_string(),
+            receiver,
             from: Some(convert::vote_to_proto(rpc.from_leader())),
             to: *rpc.to_node_id(),
             last_log_id: rpc.last_log_id().map(convert::log_id_to_proto),
         };
-        let mut client = self.client.clone();
-        let response = self.world.timeout(option.hard_ttl(), client.transfer_leader(request)).await;
+        let response = self.network.world.timeout(option.hard_ttl(), client.transfer_leader(request)).await;
         match response {
             Ok(Ok(_)) => Ok(Ok(())),
             Ok(Err(status)) if status.code() == Code::Aborted => {
                 Ok(Err(TransferLeaderError::LogNotFlushed { expected: rpc.last_log_id().copied(), actual: None }))
             }
-            Ok(Err(status)) => Err(self.failed(&status)),
+            Ok(Err(status)) => Err(self.failed(&address, &status)),
             Err(elapsed) => Err(RPCError::Unreachable(Unreachable::from_string(elapsed))),
         }
     }
@@ -299,11 +339,10 @@ async fn send_chunks(
     chunks: mpsc::Sender<proto::InstallSnapshotRequest>,
 ) -> std::io::Result<()> {
     use proto::install_snapshot_request::Part;
-    let length = start.bytes;
+    let (length, mut position) = (start.bytes, start.position);
     if chunks.send(proto::InstallSnapshotRequest { part: Some(Part::Start(start)) }).await.is_err() {
         return Ok(());
     }
-    let mut position = 0;
     while position < length {
         let (file, bytes) = (snapshot.file.clone(), (length - position).min(SNAPSHOT_CHUNK_BYTES as u64));
         let read = world.on_disk(move || {

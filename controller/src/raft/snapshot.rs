@@ -104,10 +104,7 @@ pub fn write(
     history: &MetadataHistory,
     timestamp_ms: i64,
 ) -> io::Result<StoredSnapshot> {
-    let name = file_name(meta);
-    let unfinished = dir.join(format!("{name}{UNFINISHED_SUFFIX}"));
-    let file = fs.open(&unfinished, OpenMode::Create)?;
-    file.set_len(0)?;
+    let (file, unfinished) = begin(fs, dir, &file_name(meta))?;
     let mut out = BufWriter::with_capacity(BUFFER_BYTES, FileWriter { file: file.clone(), position: 0 });
     let encoded = convert::meta_to_proto(meta).encode_to_vec();
     out.write_all(MAGIC)?;
@@ -128,7 +125,7 @@ pub fn write(
 }
 
 /// Gives a complete file its name, durably, and removes the older snapshots.
-pub fn finish(
+fn finish(
     fs: &dyn Fs,
     dir: &Path,
     meta: &SnapshotMeta,
@@ -150,7 +147,7 @@ pub fn finish(
     Ok(StoredSnapshot { meta: meta.clone(), snapshot: SnapshotFile { path, file, length } })
 }
 
-/// Copies a snapshot from another directory into `dir`.
+/// Copies a received snapshot into `dir`.
 pub fn copy(fs: &dyn Fs, dir: &Path, meta: &SnapshotMeta, from: &SnapshotFile) -> io::Result<StoredSnapshot> {
     let (file, path) = begin(fs, dir, &file_name(meta))?;
     let mut reader = FileReader { file: from.file.clone(), position: 0 };
@@ -161,7 +158,7 @@ pub fn copy(fs: &dyn Fs, dir: &Path, meta: &SnapshotMeta, from: &SnapshotFile) -
     finish(fs, dir, meta, &path, file)
 }
 
-/// An empty file to receive a snapshot into. It overwrites the file of an earlier attempt.
+/// An empty file for a snapshot. It overwrites the file of an earlier attempt.
 pub fn begin(fs: &dyn Fs, dir: &Path, name: &str) -> io::Result<(Arc<dyn File>, PathBuf)> {
     let path = dir.join(format!("{name}{UNFINISHED_SUFFIX}"));
     let file = fs.open(&path, OpenMode::Create)?;

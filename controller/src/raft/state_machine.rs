@@ -85,6 +85,11 @@ impl StateMachine {
         self.metadata.view.clone()
     }
 
+    /// The time of the last applied decision.
+    pub(super) fn timestamp_ms(&self) -> i64 {
+        self.metadata.timestamp_ms
+    }
+
     fn adopt(&mut self, stored: StoredSnapshot, content: SnapshotContent) {
         self.applied = stored.meta.last_log_id;
         self.membership = stored.meta.last_membership.clone();
@@ -95,10 +100,10 @@ impl StateMachine {
         *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
     }
 
-    async fn apply_payload(
+    pub(super) async fn apply_payload(
         &mut self,
         id: LogId,
-        payload: EntryPayload<super::types::EncodedBatch, u64, super::types::Peer>,
+        payload: super::types::Payload,
         is_own: bool,
     ) -> io::Result<Applied> {
         let batch = match payload {
@@ -225,12 +230,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                         format!("{} is another snapshot than was announced", snapshot.path.display()),
                     ));
                 }
-                let stored = if snapshot.path.parent() == Some(&dir) {
-                    snapshot::finish(&*fs, &dir, &meta, &snapshot.path, snapshot.file)?
-                } else {
-                    snapshot::copy(&*fs, &dir, &meta, &snapshot)?
-                };
-                Ok((stored, content))
+                Ok((snapshot::copy(&*fs, &dir, &meta, &snapshot)?, content))
             })
             .await
             .map_err(|error| in_dir(&self.dir, &error))?;

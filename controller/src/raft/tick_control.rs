@@ -26,6 +26,8 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Raft;
 use super::majority::successor;
+use super::roster::QuorumRoster;
+use super::seat::QuorumSeat;
 
 /// The time of the leader's last message. Written by the gRPC service, read by [`TickControl`].
 #[derive(Debug, Default)]
@@ -38,7 +40,7 @@ impl LeaderContact {
     }
 
     /// `None` before the first message.
-    pub(super) fn last(&self) -> Option<Instant> {
+    pub fn last(&self) -> Option<Instant> {
         let at = self.0.load(Ordering::Acquire);
         (at > 0).then_some(Instant(at))
     }
@@ -82,6 +84,8 @@ impl StandstillWatcher {
 pub(super) struct TickControl {
     pub world: World,
     pub raft: Raft,
+    pub seat: Arc<QuorumSeat>,
+    pub roster: Arc<QuorumRoster>,
     pub leader_contact: Arc<LeaderContact>,
     pub standstill: StandstillWatcher,
     pub heartbeat_interval: Duration,
@@ -95,10 +99,8 @@ impl TickControl {
         let mut heartbeat_due = self.world.instant();
         loop {
             let now = self.world.instant();
-            let (current, is_alone) = {
-                let metrics = state.borrow_watched();
-                (metrics.state, metrics.membership_config.voter_ids().count() <= 1)
-            };
+            let (current, is_alone) = (state.borrow_watched().state, self.roster.is_alone());
+            self.raft.runtime_config().elect(self.seat.may_campaign(&self.roster.membership()));
             let (stands_still, has_changed) = self.standstill.check(now);
             // A single controller has no successor.
             let stands_still = stands_still && !is_alone;
@@ -121,13 +123,14 @@ impl TickControl {
                     }
                     heartbeat_due
                 }
-                ServerState::Follower => {
+                // A voter whose removal is not committed counts as a learner, and may still have to lead.
+                ServerState::Follower | ServerState::Learner => {
                     heartbeat_due = now;
                     let quiet_until = self.leader_contact.last().map_or(now, |heard| heard + self.quiet);
                     self.raft.runtime_config().tick(quiet_until <= now && !stands_still);
                     if quiet_until > now { quiet_until } else { now + self.quiet }
                 }
-                // A candidate needs the tick. A learner does not, but no node stays one for long.
+                // A candidate needs the tick.
                 _ => {
                     heartbeat_due = now;
                     self.raft.runtime_config().tick(!stands_still);

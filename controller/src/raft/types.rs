@@ -6,6 +6,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use odradek_controller_core::membership::QuorumMember;
 // Re-exported, so that the rest of the controller does not name openraft.
 pub use openraft::Instant as RaftInstant;
 pub use openraft::async_runtime::WatchReceiver;
@@ -21,7 +22,7 @@ openraft::declare_raft_types!(
         D = EncodedBatch,
         R = Applied,
         NodeId = u64,
-        Node = Peer,
+        Node = QuorumMember,
         Term = u64,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
         AsyncRuntime = Runtime,
@@ -49,23 +50,6 @@ pub struct Applied {
     pub offset: i64,
 }
 
-/// The address of a controller.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Peer {
-    pub host: String,
-    pub port: u16,
-}
-
-impl fmt::Display for Peer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
-    }
-}
-
 pub type NodeId = u64;
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
 pub type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
@@ -73,7 +57,7 @@ pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub type Payload = openraft::alias::PayloadOf<TypeConfig>;
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-pub type Membership = openraft::Membership<NodeId, Peer>;
+pub type Membership = openraft::Membership<NodeId, QuorumMember>;
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type LogState = openraft::LogState<TypeConfig>;

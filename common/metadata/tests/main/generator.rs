@@ -153,6 +153,7 @@ fn broker_record(image: &Image, number: i32, arbitrary: i64) -> Record {
     match arbitrary % 3 {
         0 => record(Kind::UnregisterBroker(proto::UnregisterBrokerRecord { broker_id, broker_epoch })),
         1 => record(Kind::RegisterController(proto::RegisterControllerRecord {
+            has_moved: false,
             controller_id: number,
             host: "localhost".to_owned(),
             port: 9000 + arbitrary as u32 % 50,

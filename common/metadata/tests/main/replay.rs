@@ -64,6 +64,7 @@ fn records_that_do_not_fit_change_nothing() {
     let stale = record(Kind::UnregisterBroker(proto::UnregisterBrokerRecord { broker_id: 1, broker_epoch: 9 }));
     let short_id = record(Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: vec![1, 2] }));
     let bad_port = record(Kind::RegisterController(proto::RegisterControllerRecord {
+        has_moved: false,
         controller_id: 1,
         host: String::new(),
         port: 70_000,

@@ -181,6 +181,18 @@ impl World {
         Self { dialers: Dialers { brokers, controllers }, ..self.clone() }
     }
 
+    /// This machine's name, as the kernel has it.
+    pub fn host_name(&self) -> String {
+        let mut buffer = [0; 256];
+        let name = self
+            .fs
+            .open(std::path::Path::new("/proc/sys/kernel/hostname"), odradek_common::fs::OpenMode::Read)
+            .and_then(|file| file.read_at(&mut buffer, 0))
+            .ok()
+            .and_then(|len| std::str::from_utf8(buffer.get(..len)?).ok());
+        name.map(str::trim).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
+    }
+
     pub fn now(&self) -> Now {
         self.clock.now()
     }

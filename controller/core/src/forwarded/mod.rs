@@ -41,7 +41,7 @@ type Encoded = Result<Bytes, ForwardError>;
 pub enum ForwardedApi {
     /// From the metadata, by a decision: [`Decider::forward`].
     Decision(fn(&mut Decider, &mut Context<'_>, i16, Bytes) -> Decision<Encoded>),
-    /// From the state of the quorum: [`crate::quorum::answer`].
+    /// From the state of the quorum: [`crate::quorum::answer`] and [`crate::membership::step`].
     QuorumState,
 }
 
@@ -90,6 +90,9 @@ pub const FORWARDED_APIS: &[(ApiKey, ForwardedApi)] = &[
     decided!(ExpireDelegationTokenRequest, |decider, context, _, request| decider
         .answer_expire_token(context, request)),
     (ApiKey::DescribeQuorum, ForwardedApi::QuorumState),
+    (ApiKey::AddRaftVoter, ForwardedApi::QuorumState),
+    (ApiKey::RemoveRaftVoter, ForwardedApi::QuorumState),
+    (ApiKey::UnregisterController, ForwardedApi::QuorumState),
 ];
 
 /// How a controller answers the API with this key; `None` when it does not.
@@ -170,14 +173,16 @@ impl Decider {
     }
 }
 
-pub(crate) fn decode<Q: Request>(version: i16, body: Bytes) -> Result<Q, DecodeError> {
+/// Reads the whole body of a request.
+pub fn decode<Q: Request>(version: i16, body: Bytes) -> Result<Q, DecodeError> {
     let mut input = Decoder::new(body);
     let request = Q::decode(&mut input, version)?;
     input.finish()?;
     Ok(request)
 }
 
-pub(crate) fn encode<R: Message>(version: i16, response: &R) -> Encoded {
+/// Writes the body of a response.
+pub fn encode<R: Message>(version: i16, response: &R) -> Encoded {
     let mut out = Encoder::new();
     if response.encode(&mut out, version).is_err() {
         // The decision stands. Only the parts that cannot be encoded are answered with an error.

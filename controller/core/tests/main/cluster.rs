@@ -290,6 +290,7 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::ProducerIds(_) => "producer ids",
         Kind::Cluster(_) => "cluster",
         Kind::RegisterController(_) => "register controller",
+        Kind::UnregisterController(_) => "unregister controller",
         Kind::Acl(_) => "acl",
         Kind::RemoveAcl(_) => "remove acl",
         Kind::ScramCredential(_) => "credential",

@@ -153,7 +153,13 @@ fn a_change_of_the_log_waits_for_all_nodes_and_then_no_older_broker_registers() 
         let mut cluster = Cluster::beside_old_controller(None);
         let old = cluster.old_registration(7);
         cluster.register(&old).expect("no level is in its way");
-        cluster.run(|decider, context| decider.register_controller(context, ControllerId(2), "localhost", 9094));
+        let controller = |id| odradek_metadata::ControllerRegistration {
+            id: ControllerId(id),
+            host: "localhost".to_owned(),
+            port: 9094,
+            has_moved: false,
+        };
+        cluster.run(|decider, context| decider.register_controllers(context, &[controller(2)]));
         let refused = |cluster: &mut Cluster, words: &str| {
             let error = update(cluster, name, level, UpgradeType::Upgrade).expect_err(words);
             assert!(error.code == ErrorCode::InvalidUpdateVersion && error.message.contains(words), "{error}");

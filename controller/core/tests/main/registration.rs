@@ -163,8 +163,12 @@ fn a_cluster_is_born_once() {
     assert_eq!(cluster.image.feature_level("metadata.version"), 33);
     assert_eq!(cluster.image.feature_level("transaction.version"), 2);
     assert_eq!(cluster.image.feature_level("group.version"), 1);
-    let controller =
-        odradek_metadata::ControllerRegistration { id: 1.into(), host: "localhost".to_owned(), port: 9192 };
+    let controller = odradek_metadata::ControllerRegistration {
+        id: 1.into(),
+        host: "localhost".to_owned(),
+        port: 9192,
+        has_moved: false,
+    };
     let controllers = [controller];
     cluster.run(|d, context| d.begin(context, crate::cluster::CLUSTER_ID, &controllers, None)).expect("the same");
     assert_eq!(cluster.record_kinds(), ["register controller"]);

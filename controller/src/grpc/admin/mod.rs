@@ -19,6 +19,7 @@ pub(super) mod lists;
 mod once;
 mod partitions;
 mod peers;
+mod quorum_changes;
 mod quorum_status;
 mod relayed;
 mod topics;
@@ -44,6 +45,7 @@ use self::call::Call;
 use self::once::RunningRequests;
 use self::peers::PeerControllers;
 use crate::decider::DeciderHandle;
+use crate::membership::QuorumSteward;
 use crate::raft::{RaftNode, RaftOptions};
 
 /// A request may name very many partitions. The limit holds after decompression, too.
@@ -60,6 +62,7 @@ pub struct AdminApi {
     world: World,
     node: RaftNode,
     decider: DeciderHandle,
+    steward: Arc<QuorumSteward>,
     cluster_id: Arc<str>,
     peers: Arc<PeerControllers>,
     running: RunningRequests,
@@ -67,12 +70,20 @@ pub struct AdminApi {
 }
 
 impl AdminApi {
-    pub fn new(world: World, node: RaftNode, decider: DeciderHandle, options: &RaftOptions) -> Self {
-        let (cluster_id, peers) = (options.cluster_id.clone(), Arc::new(PeerControllers::new(&world, options)));
+    pub fn new(
+        world: World,
+        node: RaftNode,
+        decider: DeciderHandle,
+        steward: Arc<QuorumSteward>,
+        options: &RaftOptions,
+    ) -> Self {
+        let (cluster_id, peers) =
+            (options.cluster_id.clone(), Arc::new(PeerControllers::new(&world, node.roster.clone())));
         Self {
             world,
             node,
             decider,
+            steward,
             cluster_id,
             peers,
             running: RunningRequests::default(),
@@ -180,6 +191,9 @@ calls! {
         batch_alter_configs(BatchAlterConfigsRequest) => configs::alter_all;
         set_log_levels(SetLogLevelsRequest) => Call::relay_change;
         quorum_status(QuorumStatusRequest) => quorum_status::describe;
+        add_controller(AddControllerRequest) => quorum_changes::add;
+        remove_controller(RemoveControllerRequest) => quorum_changes::remove;
+        move_controller(MoveControllerRequest) => quorum_changes::relocate;
         describe_features(DescribeFeaturesRequest) => features::describe;
         update_feature(UpdateFeatureRequest) => features::update;
         list_groups(ListGroupsRequest) => relayed::list_groups;

@@ -192,6 +192,28 @@ impl Call {
         stage.await?.into_result()
     }
 
+    /// Makes a change outside the metadata that may be repeated, and logs its outcome afterwards.
+    pub async fn log_outcome<R: AdminCall>(
+        &self,
+        mut request: R,
+        change: impl Future<Output = Result<R::Response, Status>>,
+    ) -> Result<R::Response, Status> {
+        let ticket = self.ticket(&mut request).await;
+        if let Some(earlier) = ticket.as_ref().and_then(|ticket| ticket.recall()) {
+            return earlier.into_result();
+        }
+        let mut result = change.await;
+        if let Ok(response) = &mut result {
+            *R::offset_mut(response) = self.api.node.view.progress().offset;
+        }
+        let done = RequestStage::Done(result.clone());
+        if ticket.as_ref().is_some_and(|ticket| ticket.logged(&done).is_some()) {
+            // Without the entry, a repetition makes the change again and finds nothing left to do.
+            drop(self.advance(ticket, false, None, |decider, _| decider.answer(done)).await);
+        }
+        result
+    }
+
     /// Changes state that brokers hold.
     pub async fn relay_change<R: RelayedChange>(self, request: R) -> Result<R::Response, Status> {
         self.relay_noted(request, None).await

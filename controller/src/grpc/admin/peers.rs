@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::join_all;
+use odradek_common::config::HostPort;
 use odradek_node::{World, grpc};
 use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_proto::broker::ForwardRequest;
@@ -18,30 +20,44 @@ use tonic::transport::Channel;
 use tonic::{Request, Status};
 
 use crate::decider::NotActive;
-use crate::raft::RaftOptions;
+use crate::raft::roster::QuorumRoster;
 
 const CONTACT_INTERVAL: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_millis(500);
 
+#[derive(Clone)]
 struct PeerController {
+    address: HostPort,
     channel: Channel,
     /// Milliseconds since 1970 UTC; -1: never.
-    last_heard_ms: AtomicI64,
+    last_heard_ms: Arc<AtomicI64>,
 }
 
 /// See the module.
 pub struct PeerControllers {
     world: World,
-    by_id: BTreeMap<i32, PeerController>,
+    roster: Arc<QuorumRoster>,
+    by_id: Mutex<BTreeMap<i32, PeerController>>,
 }
 
 impl PeerControllers {
-    pub fn new(world: &World, options: &RaftOptions) -> Self {
-        let others = options.voters.iter().filter(|(id, _)| **id != options.node_id).filter_map(|(id, peer)| {
-            let channel = grpc::channel(world, &peer.host, peer.port);
-            Some((i32::try_from(*id).ok()?, PeerController { channel, last_heard_ms: AtomicI64::new(-1) }))
+    pub fn new(world: &World, roster: Arc<QuorumRoster>) -> Self {
+        Self { world: world.clone(), roster, by_id: Mutex::default() }
+    }
+
+    /// The other members of the quorum at their present addresses.
+    fn current(&self) -> BTreeMap<i32, PeerController> {
+        let others = self.roster.others().into_iter().filter_map(|(id, address)| Some((id.try_into().ok()?, address)));
+        let mut by_id = self.by_id.lock().unwrap_or_else(PoisonError::into_inner);
+        let peers = others.map(|(id, address)| match by_id.get(&id).filter(|peer| peer.address == address) {
+            Some(peer) => (id, peer.clone()),
+            None => {
+                let channel = grpc::channel(&self.world, &address.host, address.port);
+                (id, PeerController { address, channel, last_heard_ms: Arc::new(AtomicI64::new(-1)) })
+            }
         });
-        Self { world: world.clone(), by_id: others.collect() }
+        *by_id = peers.collect();
+        by_id.clone()
     }
 
     /// Never ends.
@@ -53,14 +69,15 @@ impl PeerControllers {
     }
 
     pub fn last_heard_ms(&self, id: i32) -> i64 {
-        self.by_id.get(&id).map_or(-1, |peer| peer.last_heard_ms.load(Ordering::Relaxed))
+        self.current().get(&id).map_or(-1, |peer| peer.last_heard_ms.load(Ordering::Relaxed))
     }
 
     /// The quorum as each other controller sees it. DEADLINE_EXCEEDED for a controller that is silent.
     pub async fn views(&self) -> BTreeMap<i32, Result<QuorumStatusResponse, Status>> {
-        let asking: Vec<_> = self.by_id.values().map(|peer| self.view_of(peer)).collect();
+        let peers = self.current();
+        let asking: Vec<_> = peers.values().map(|peer| self.view_of(peer)).collect();
         let views = join_all(asking).await;
-        self.by_id.keys().copied().zip(views).collect()
+        peers.keys().copied().zip(views).collect()
     }
 
     async fn view_of(&self, peer: &PeerController) -> Result<QuorumStatusResponse, Status> {
@@ -79,7 +96,7 @@ impl PeerControllers {
     /// The metadata offset of the controller that a refusal names, if that one is active. The response to any forwarded request has
     /// the offset, in every release; this request costs the least.
     pub async fn offset_of_leader(&self, refusal: &NotActive) -> Option<i64> {
-        let leader = self.by_id.get(&i32::try_from(refusal.leader.as_ref()?.0).ok()?)?;
+        let leader = self.current().remove(&i32::try_from(refusal.leader.as_ref()?.0).ok()?)?;
         let mut body = Encoder::new();
         ListPartitionReassignmentsRequest { topics: Some(Vec::new()), ..Default::default() }
             .encode(&mut body, 0)

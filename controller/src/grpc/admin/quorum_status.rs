@@ -66,6 +66,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         lag: lag(controller.progress.offset),
         last_fetch_timestamp_ms: controller.progress.last_fetch.max(peers.last_heard_ms(controller.id.0)),
         reachable: None,
+        directory_id: controller.directory.map(|directory| directory.to_string()).unwrap_or_default(),
         last_caught_up_timestamp_ms: controller.progress.last_caught_up,
     });
     let observers = known.observers.iter().map(|broker| proto::ObserverStatus {

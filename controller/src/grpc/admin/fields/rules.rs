@@ -20,6 +20,8 @@ macro_rules! rules {
 rules! { |m, f|
     String => f.short("", m);
     ListBrokersRequest, QuorumStatusRequest, DescribeFeaturesRequest => {};
+    AddControllerRequest, RemoveControllerRequest => f.number("controller_id", m.controller_id);
+    MoveControllerRequest => f.number("controller_id", m.controller_id).name("address", &m.address);
 
     CreateTopicRequest => {
         f.name("name", &m.name).each("assignments", &m.assignments).not_in_batch(m.validate_only, &m.request_id);

@@ -1,0 +1,91 @@
+//! `odradek quorum add`, `remove` and `move`.
+
+use odradek_proto::admin::{
+    AddControllerRequest, MoveControllerRequest, QuorumChangeResponse, RemoveControllerRequest,
+};
+use odradek_proto::call::AdminCall;
+use serde::Serialize;
+
+use super::Context;
+use crate::args::quorum::{QuorumAddArgs, QuorumMoveArgs, QuorumRemoveArgs};
+use crate::error::CliError;
+use crate::output::{self, Page, ids};
+
+/// The pause before a change that the active controller has refused for the moment.
+const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
+
+#[derive(Serialize)]
+struct QuorumChangeReport {
+    controller_id: i32,
+    changed: bool,
+    dry_run: bool,
+    voters: Vec<i32>,
+    observers: Vec<i32>,
+}
+
+impl QuorumChangeReport {
+    /// The line of the outcome, the voters, and a warning if their number tolerates no more failures than one fewer would.
+    fn page(&self, [done, possible, needless]: [&str; 3]) -> Page {
+        let outcome = match (self.changed, self.dry_run) {
+            (true, false) => done,
+            (true, true) => possible,
+            (false, _) => needless,
+        };
+        let (verb, count) = (if self.changed && self.dry_run { "would be" } else { "are" }, self.voters.len());
+        let page =
+            Page::of(format!("controller {} {outcome}; the voters {verb} {}", self.controller_id, ids(&self.voters)));
+        page.lines(
+            count
+                .is_multiple_of(2)
+                .then(|| format!("{count} voters survive no more failures than {}: add or remove one more", count - 1)),
+        )
+    }
+}
+
+/// Repeats a change while a controller starts or catches up.
+async fn change<R: AdminCall<Response = QuorumChangeResponse>>(
+    context: &Context,
+    command: &str,
+    controller_id: i32,
+    request: R,
+) -> Result<QuorumChangeReport, CliError> {
+    let deadline = context.world.instant() + context.global.timeout;
+    let (mut admin, dry_run) = (context.controllers(command).await?, request.is_dry_run());
+    loop {
+        match admin.call(&format!("controller {controller_id}"), request.clone()).await {
+            Err(error) if error.message.ends_with("(REQUEST_TIMED_OUT)") && context.world.instant() < deadline => {
+                context.world.sleep(PAUSE).await;
+                admin.renew();
+            }
+            response => {
+                let QuorumChangeResponse { changed, voters, observers, .. } = response?;
+                return Ok(QuorumChangeReport { controller_id, changed, dry_run, voters, observers });
+            }
+        }
+    }
+}
+
+pub async fn add(context: &Context, QuorumAddArgs { id, dry_run }: QuorumAddArgs) -> Result<(), CliError> {
+    let request = AddControllerRequest { controller_id: Some(id), validate_only: dry_run, ..Default::default() };
+    let report = change(context, "odradek quorum add", id, request).await?;
+    output::print(context.global.output, &report, |report| report.page(["votes", "can be added", "already votes"]))
+}
+
+pub async fn remove(context: &Context, QuorumRemoveArgs { id, dry_run }: QuorumRemoveArgs) -> Result<(), CliError> {
+    let request = RemoveControllerRequest { controller_id: Some(id), validate_only: dry_run, ..Default::default() };
+    let report = change(context, "odradek quorum remove", id, request).await?;
+    output::print(context.global.output, &report, |report| {
+        let advice = format!("controller {id} still runs as an observer: stop it, and take it out of the nodes' files");
+        let still_runs = report.observers.contains(&id) && !dry_run;
+        report.page(["is removed", "can be removed", "does not vote"]).lines(still_runs.then_some(advice))
+    })
+}
+
+pub async fn relocate(context: &Context, QuorumMoveArgs { id, to, dry_run }: QuorumMoveArgs) -> Result<(), CliError> {
+    let address = to.to_string();
+    let request =
+        MoveControllerRequest { controller_id: Some(id), address, validate_only: dry_run, ..Default::default() };
+    let report = change(context, "odradek quorum move", id, request).await?;
+    let [done, possible, needless] = ["is", "can be", "already is"].map(|verb| format!("{verb} registered at {to}"));
+    output::print(context.global.output, &report, |report| report.page([&done, &possible, &needless]))
+}

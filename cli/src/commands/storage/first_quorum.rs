@@ -1,0 +1,75 @@
+//! `--standalone`, `--initial-controllers` and `--no-initial-controllers`: how a new controller finds its quorum (KIP-853).
+
+use std::path::Path;
+
+use odradek_common::Uuid;
+use odradek_common::config::{ControllerConfig, Voter};
+use odradek_common::fs::Fs;
+use odradek_common::meta_properties::MetaProperties;
+use odradek_common::quorum_properties::{InitialController, QuorumProperties};
+use odradek_node::World;
+
+use crate::args::quorum::InitialQuorumFlags;
+use crate::error::CliError;
+
+pub struct FirstQuorum {
+    /// Empty: the controller only joins.
+    controllers: Vec<InitialController>,
+    directory_id: Uuid,
+}
+
+impl FirstQuorum {
+    /// `None`: `controller.quorum.voters` names the quorum.
+    pub fn of(world: &World, flags: &InitialQuorumFlags, config: &ControllerConfig) -> Result<Option<Self>, CliError> {
+        let (id, directory_id) = (config.node_id.0, world.random_uuid());
+        let is_listed = config.voters.iter().any(|voter| voter.id == id);
+        if flags.no_initial_controllers {
+            return Ok(Some(Self { controllers: Vec::new(), directory_id }));
+        }
+        if !flags.standalone && flags.initial_controllers.is_none() {
+            let problem = format!(
+                "controller.quorum.voters does not name controller {id}, so it needs --standalone (the first controller \
+                 of a new cluster), --initial-controllers (several of them) or --no-initial-controllers (any later one)"
+            );
+            return if is_listed { Ok(None) } else { Err(CliError::usage(problem)) };
+        }
+        if !config.voters.is_empty() {
+            return Err(CliError::usage(
+                "--standalone and --initial-controllers contradict controller.quorum.voters: leave the flag out, or \
+                 replace that config by controller.quorum.bootstrap.servers",
+            ));
+        }
+        let Some(list) = &flags.initial_controllers else {
+            let mut address = config.advertised.clone();
+            if address.host.is_empty() {
+                address.host = world.host_name();
+            }
+            let own = InitialController { voter: Voter { id, address }, directory_id };
+            return Ok(Some(Self { controllers: vec![own], directory_id }));
+        };
+        let wrong = |problem| CliError::usage(format!("--initial-controllers: {problem}"));
+        let controllers = InitialController::list(list).map_err(wrong)?;
+        let own = controllers.iter().find(|one| one.voter.id == id).ok_or_else(|| {
+            wrong(format!("the list lacks controller {id}; a later controller needs --no-initial-controllers"))
+        })?;
+        Ok(Some(Self { directory_id: own.directory_id, controllers }))
+    }
+
+    /// Formats the directory. Returns false if it has `meta.properties` already. That file comes last, because it admits a start.
+    pub fn format(&self, fs: &dyn Fs, dir: &Path, cluster_id: &str, node_id: i32) -> Result<bool, CliError> {
+        let failed = |error: &dyn std::fmt::Display| CliError::failed(error.to_string());
+        if MetaProperties::read(fs, dir).map_err(|error| failed(&error))?.is_some() {
+            return Ok(false);
+        }
+        let in_dir = |error| CliError::failed(format!("{}: {error}", dir.display()));
+        fs.create_dir_all(dir).map_err(in_dir)?;
+        let properties = QuorumProperties { initial_controllers: Some(self.controllers.clone()), ..Default::default() };
+        properties.write(fs, dir).map_err(|error| failed(&error))?;
+        let meta = MetaProperties { cluster_id: cluster_id.to_owned(), node_id, directory_id: Some(self.directory_id) };
+        meta.write(fs, dir).map_err(|error| failed(&error))?;
+        // The name of a new directory is durable once its parent is synced.
+        let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+        parent.map_or(Ok(()), |parent| fs.sync_dir(parent)).map_err(in_dir)?;
+        Ok(true)
+    }
+}

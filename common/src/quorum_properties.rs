@@ -1,0 +1,158 @@
+//! `quorum.properties`: a controller's relation to its quorum, in its metadata directory.
+//!
+//! `odradek storage format` writes the first controllers of a new cluster into it. The controller adds the generation of the quorum
+//! that it belongs to. A directory without the file belongs to the quorum of `controller.quorum.voters`.
+
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
+
+use std::path::Path;
+use std::str::FromStr;
+use std::{fmt, io};
+
+use crate::config::{Properties, Voter};
+use crate::fs::{Fs, read_file, write_file_atomically};
+use crate::types::Uuid;
+
+pub const FILE_NAME: &str = "quorum.properties";
+/// The version that is written. Others are refused.
+const VERSION: &str = "1";
+const BYTES_MAX: u64 = 64 * 1024;
+
+/// One of the controllers that form a new quorum: `ID@HOST:PORT:DIRECTORY_ID`, as in Kafka.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InitialController {
+    pub voter: Voter,
+    pub directory_id: Uuid,
+}
+
+impl FromStr for InitialController {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || {
+            format!("`{text}` is not ID@HOST:PORT:DIRECTORY_ID; `odradek storage random-uuid` prints a directory id")
+        };
+        let (voter, directory_id) = text.trim().rsplit_once(':').ok_or_else(wrong)?;
+        let directory_id = directory_id.parse().ok().filter(|id: &Uuid| !id.is_zero()).ok_or_else(wrong)?;
+        Ok(Self { voter: voter.parse().map_err(|_| wrong())?, directory_id })
+    }
+}
+
+impl fmt::Display for InitialController {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}@{}:{}", self.voter.id, self.voter.address, self.directory_id)
+    }
+}
+
+impl InitialController {
+    /// Parses a list with commas. No two entries may share an id, an address or a directory id.
+    pub fn list(text: &str) -> Result<Vec<Self>, String> {
+        let mut list: Vec<Self> = Vec::new();
+        for item in text.split(',').filter(|item| !item.trim().is_empty()) {
+            let one: Self = item.parse()?;
+            let clashes = |other: &Self| {
+                other.voter.id == one.voter.id
+                    || other.voter.address == one.voter.address
+                    || other.directory_id == one.directory_id
+            };
+            if list.iter().any(clashes) {
+                return Err(format!("{one} shares its id, address or directory id with another controller"));
+            }
+            list.push(one);
+        }
+        Ok(list)
+    }
+}
+
+/// The content of the file.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct QuorumProperties {
+    /// The controllers that form the quorum. Empty: this one only joins a quorum. `None`: `controller.quorum.voters` names them.
+    pub initial_controllers: Option<Vec<InitialController>>,
+    /// Present once a quorum knows this directory by its id. 0 until the quorum is recovered; each recovery raises it.
+    pub generation: Option<u64>,
+    /// The directory has held a log. An empty log then means that its files were removed.
+    pub has_log: bool,
+}
+
+impl QuorumProperties {
+    fn parse(text: &str) -> Result<Self, String> {
+        let properties = Properties::parse(text, FILE_NAME).map_err(|error| error.to_string())?;
+        let value = |name| properties.get(name).map(|entry| entry.value.trim());
+        match value("version") {
+            Some(VERSION) => {}
+            Some(other) => return Err(format!("version={other} is not known; this program reads version {VERSION}")),
+            None => return Err("version is missing".to_owned()),
+        }
+        let generation = value("generation").map(str::parse).transpose();
+        Ok(Self {
+            initial_controllers: value("initial.controllers").map(InitialController::list).transpose()?,
+            generation: generation.map_err(|_| "generation is no number")?,
+            has_log: value("has.log").unwrap_or("false").parse().map_err(|_| "has.log is neither true nor false")?,
+        })
+    }
+
+    fn format(&self) -> String {
+        let mut text = format!("version={VERSION}\n");
+        if let Some(controllers) = &self.initial_controllers {
+            let list: Vec<String> = controllers.iter().map(ToString::to_string).collect();
+            text.push_str(&format!("initial.controllers={}\n", list.join(",")));
+        }
+        if let Some(generation) = self.generation {
+            text.push_str(&format!("generation={generation}\n"));
+        }
+        text + &format!("has.log={}\n", self.has_log)
+    }
+
+    /// Reads a directory's file; the default without one. An error names the file.
+    pub fn read(fs: &dyn Fs, dir: &Path) -> io::Result<Self> {
+        let path = dir.join(FILE_NAME);
+        let parsed = match read_file(fs, &path, BYTES_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(error.to_string()),
+            Ok(bytes) => Self::parse(&String::from_utf8_lossy(&bytes)),
+        };
+        parsed.map_err(|problem| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {problem}", path.display())))
+    }
+
+    /// Replaces a directory's file durably. An error names the file.
+    pub fn write(&self, fs: &dyn Fs, dir: &Path) -> io::Result<()> {
+        let path = dir.join(FILE_NAME);
+        write_file_atomically(fs, &path, self.format().as_bytes())
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DIRECTORIES: [&str; 2] = ["vVzLGdZCm4P9iQIZ3ZgQtQ", "MkU3OEVBNTcwNTJENDM2Qg"];
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        let [first, second] = DIRECTORIES;
+        for text in [
+            format!("version=1\ninitial.controllers=1@a:9093:{first},2@[::1]:9093:{second}\nhas.log=false\n"),
+            "version=1\ninitial.controllers=\ngeneration=1798275600000\nhas.log=true\n".to_owned(),
+        ] {
+            assert_eq!(QuorumProperties::parse(&text).map(|parsed| parsed.format()), Ok(text));
+        }
+    }
+
+    #[test]
+    fn a_wrong_file_or_list_is_refused_with_its_problem() {
+        let [first, second] = DIRECTORIES;
+        for (text, expected) in [
+            (String::new(), "version is missing"),
+            ("version=2".to_owned(), "version=2 is not known"),
+            ("version=1\ngeneration=-1".to_owned(), "generation is no number"),
+            ("version=1\ninitial.controllers=1@a:9093".to_owned(), "is not ID@HOST:PORT:DIRECTORY_ID"),
+            (format!("version=1\ninitial.controllers=1@a:1:{first},1@b:1:{second}"), "shares its id"),
+            (format!("version=1\ninitial.controllers=1@a:1:{first},2@b:1:{first}"), "shares its id"),
+        ] {
+            let problem = QuorumProperties::parse(&text).expect_err(&text);
+            assert!(problem.contains(expected), "{text}: {problem}");
+        }
+    }
+}

@@ -1,0 +1,360 @@
+//! Changes of the quorum's members (KIP-853).
+//!
+//! A member is a node id together with the id of its directory. Voters count for the majority; observers only receive the log.
+//! The active controller calls [`step`] again and again with a fresh [`QuorumSurvey`], and commits each change before the next call.
+//! No state lies outside the membership, so another leader continues where this one stopped.
+//!
+//! **Invariants:** one change adds or removes at most one voter, so the majorities before and after it overlap. A directory becomes
+//! a voter only as an observer that has caught up. The directory of a voter never changes once it is known.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use odradek_common::config::HostPort;
+use odradek_common::{ErrorCode, Uuid};
+
+use crate::error::ApiError;
+use crate::formation::{Ids, Members, NodeId};
+
+/// Voters and observers together. The leader sends every entry to each of them.
+pub const MEMBERS_MAX: usize = 16;
+
+/// A controller as its quorum knows it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct QuorumMember {
+    pub address: HostPort,
+    /// `None` in a quorum that release 0.1.0 has formed, until `kraft.version` is 1.
+    pub directory: Option<Uuid>,
+    /// The address that the controller itself stated last. An operator may have registered another one since.
+    pub announced: Option<HostPort>,
+    /// The controller has left an earlier address, which config files may still name.
+    pub has_moved: bool,
+    /// The controller replaces a voter that lost its disk, and votes once it has caught up.
+    pub is_joining: bool,
+}
+
+impl QuorumMember {
+    /// A member of which only the address is known.
+    pub fn at(address: HostPort) -> Self {
+        Self { address, directory: None, announced: None, has_moved: false, is_joining: false }
+    }
+
+    /// A member that has stated its directory and its address.
+    pub fn announced(directory: Uuid, address: HostPort) -> Self {
+        Self { directory: Some(directory), announced: Some(address.clone()), ..Self::at(address) }
+    }
+
+    /// This member after an announcement. A repeated address does not replace the one that an operator has registered.
+    fn updated(&self, announcement: &Announcement) -> Self {
+        let mut member = Self { directory: Some(announcement.directory), ..self.clone() };
+        if self.announced.as_ref() != Some(&announcement.address) {
+            member.has_moved |= self.announced.is_some();
+            member.announced = Some(announcement.address.clone());
+            member.address = announcement.address.clone();
+        }
+        member
+    }
+}
+
+/// The members of a quorum.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct QuorumMembership {
+    /// Invariant: each is in `members`.
+    pub voters: Members,
+    pub members: BTreeMap<NodeId, QuorumMember>,
+}
+
+impl QuorumMembership {
+    /// The membership after a change.
+    pub fn with(&self, change: &MembershipChange) -> Self {
+        let mut after = self.clone();
+        match change {
+            MembershipChange::Register(id, member) => drop(after.members.insert(*id, member.clone())),
+            MembershipChange::Promote(id) => drop(after.voters.insert(*id)),
+            MembershipChange::Demote(id) => drop(after.voters.remove(id)),
+            MembershipChange::Unregister(id) => drop(after.members.remove(id)),
+        }
+        after
+    }
+
+    pub fn observers(&self) -> impl Iterator<Item = NodeId> {
+        self.members.keys().copied().filter(|id| !self.voters.contains(id))
+    }
+
+    /// Whether the quorum identifies members by their directories.
+    pub fn knows_directories(&self) -> bool {
+        self.members.values().any(|member| member.directory.is_some())
+    }
+
+    /// Whether a controller with this membership in its log may stand for election.
+    ///
+    /// A new directory receives the log from its start, and with it memberships in which an earlier directory voted under the same
+    /// id. `is_named`: a quorum knows this directory by its id, so a member without a directory id is such an earlier one.
+    pub fn admits_candidate(&self, id: NodeId, directory: Uuid, is_named: bool) -> bool {
+        self.members.get(&id).is_some_and(|member| member.directory.map_or(!is_named, |known| known == directory))
+    }
+}
+
+/// One entry of the log that changes the membership.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MembershipChange {
+    /// Adds an observer, or replaces the facts of a member.
+    Register(NodeId, QuorumMember),
+    Promote(NodeId),
+    Demote(NodeId),
+    /// Removes an observer.
+    Unregister(NodeId),
+}
+
+impl fmt::Display for MembershipChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Register(id, member) => {
+                write!(f, "controller {id} is registered at {}", member.address)?;
+                member.directory.map_or(Ok(()), |directory| write!(f, " with directory {directory}"))
+            }
+            Self::Promote(id) => write!(f, "controller {id} is a voter"),
+            Self::Demote(id) => write!(f, "controller {id} is no longer a voter"),
+            Self::Unregister(id) => write!(f, "controller {id} is unregistered"),
+        }
+    }
+}
+
+/// A controller's statement about itself.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Announcement {
+    pub id: NodeId,
+    pub directory: Uuid,
+    pub address: HostPort,
+    /// `controller.quorum.auto.join.enable`, until the controller has been a voter.
+    pub wants_vote: bool,
+}
+
+impl Announcement {
+    /// Whether the membership leaves nothing to do for this controller.
+    pub fn is_reflected_in(&self, membership: &QuorumMembership) -> bool {
+        let is_registered = |member: &QuorumMember| *member == member.updated(self) && !member.is_joining;
+        membership.members.get(&self.id).is_some_and(is_registered)
+            && (!self.wants_vote || membership.voters.contains(&self.id))
+    }
+}
+
+/// A wanted state of the quorum. A request with a directory id applies only to a member with that directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum QuorumRequest {
+    Announce(Announcement),
+    AddVoter {
+        id: NodeId,
+        directory: Option<Uuid>,
+    },
+    RemoveVoter {
+        id: NodeId,
+        directory: Option<Uuid>,
+    },
+    /// A running observer announces itself again, so `keeps_running` leaves it registered.
+    Unregister {
+        id: NodeId,
+        keeps_running: bool,
+    },
+    Move {
+        id: NodeId,
+        address: HostPort,
+    },
+}
+
+/// The state of the quorum, as its leader has just seen it.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct QuorumSurvey {
+    pub leader: NodeId,
+    /// Committed.
+    pub membership: QuorumMembership,
+    /// The members that answered a heartbeat during the survey, and the leader.
+    pub alive: Members,
+    /// Those of them that hold all entries which were committed when the survey began.
+    pub caught_up: Members,
+    /// `kraft.version` is 1.
+    pub is_changeable: bool,
+}
+
+/// The leader's next step towards a request.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MembershipStep {
+    Done,
+    /// Commit this change, and ask again.
+    Prepare(MembershipChange),
+    /// Commit this change, which completes the request.
+    Complete(MembershipChange),
+    /// Make another voter the leader, which then serves the request.
+    HandOver,
+    /// Ask again later. The error is the answer when the caller can wait no longer.
+    Wait(ApiError),
+}
+
+/// Decides the next step.
+///
+/// # Errors
+/// - UNSUPPORTED_VERSION: `kraft.version` is 0.
+/// - DUPLICATE_VOTER, VOTER_NOT_FOUND, CONTROLLER_ID_NOT_REGISTERED: the request does not fit the members.
+/// - INVALID_REQUEST: the change would cost the majority, or exceed a limit.
+pub fn step(survey: &QuorumSurvey, request: &QuorumRequest) -> Result<MembershipStep, ApiError> {
+    let replaces_member = matches!(request, QuorumRequest::Announce(announcement)
+        if survey.membership.knows_directories() && survey.membership.members.contains_key(&announcement.id));
+    if !survey.is_changeable && !replaces_member {
+        let message = "The quorum cannot change because the kraft.version feature is 0. Upgrade all nodes, and run \
+                       `odradek quorum features upgrade`.";
+        return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+    }
+    match request {
+        QuorumRequest::Announce(announcement) => survey.on_announcement(announcement),
+        QuorumRequest::AddVoter { id, directory } => survey.add_voter(*id, *directory),
+        QuorumRequest::RemoveVoter { id, directory } => survey.remove_voter(*id, *directory),
+        QuorumRequest::Unregister { id, keeps_running } => survey.unregister(*id, *keeps_running),
+        QuorumRequest::Move { id, address } => survey.move_member(*id, address),
+    }
+}
+
+impl QuorumSurvey {
+    fn on_announcement(&self, announcement: &Announcement) -> Result<MembershipStep, ApiError> {
+        let id = announcement.id;
+        let register = |member| Ok(MembershipStep::Prepare(MembershipChange::Register(id, member)));
+        let Some(member) = self.membership.members.get(&id) else {
+            if self.membership.members.len() >= MEMBERS_MAX {
+                return Err(invalid(format!("A quorum has at most {MEMBERS_MAX} controllers. Remove one first.")));
+            }
+            return register(QuorumMember::announced(announcement.directory, announcement.address.clone()));
+        };
+        let is_voter = self.membership.voters.contains(&id);
+        if member.directory.is_some_and(|known| known != announcement.directory) {
+            if self.alive.contains(&id) {
+                let message = format!(
+                    "Controller {id} runs at {} with another directory. Give this one a node.id of its own.",
+                    member.address
+                );
+                return Err(ApiError::new(ErrorCode::DuplicateVoter, message));
+            }
+            // The lost disk leaves the voters before the new one receives anything. The mark outlasts a change of leaders.
+            if is_voter && !member.is_joining {
+                return register(QuorumMember { is_joining: true, ..member.clone() });
+            }
+            if is_voter {
+                return Ok(self.with_majority(MembershipChange::Demote(id), MembershipStep::Prepare));
+            }
+        }
+        let updated = QuorumMember { is_joining: member.is_joining && !is_voter, ..member.updated(announcement) };
+        if updated != *member {
+            return register(updated);
+        }
+        if !is_voter && (member.is_joining || announcement.wants_vote) {
+            return Ok(self.promote(id, MembershipStep::Prepare));
+        }
+        Ok(MembershipStep::Done)
+    }
+
+    fn add_voter(&self, id: NodeId, directory: Option<Uuid>) -> Result<MembershipStep, ApiError> {
+        if self.membership.voters.contains(&id) {
+            let message = format!("Controller {id} is already one of the voters {}.", Ids(&self.membership.voters));
+            return Err(ApiError::new(ErrorCode::DuplicateVoter, message));
+        }
+        if self.member(id, directory).is_none() {
+            let with = directory.map(|directory| format!(" with directory {directory}")).unwrap_or_default();
+            return Ok(wait(format!(
+                "Controller {id}{with} has not contacted the quorum. Format it with this cluster's id and \
+                 --no-initial-controllers, set its controller.quorum.bootstrap.servers, and start it."
+            )));
+        }
+        Ok(self.promote(id, MembershipStep::Complete))
+    }
+
+    fn promote(&self, id: NodeId, step: fn(MembershipChange) -> MembershipStep) -> MembershipStep {
+        if !self.alive.contains(&id) {
+            let address = self.membership.members.get(&id).map(|member| member.address.to_string());
+            return wait(format!("Controller {id} does not answer at {}.", address.unwrap_or_default()));
+        }
+        if !self.caught_up.contains(&id) {
+            return wait(format!("Controller {id} has not caught up with the metadata log yet."));
+        }
+        self.with_majority(MembershipChange::Promote(id), step)
+    }
+
+    fn remove_voter(&self, id: NodeId, directory: Option<Uuid>) -> Result<MembershipStep, ApiError> {
+        let voters = &self.membership.voters;
+        let Some(member) = self.member(id, directory).filter(|_| voters.contains(&id)) else {
+            let with = directory.map(|directory| format!(" with directory {directory}")).unwrap_or_default();
+            let message = format!("Controller {id}{with} is not one of the voters {}.", Ids(voters));
+            return Err(ApiError::new(ErrorCode::VoterNotFound, message));
+        };
+        if voters.len() == 1 {
+            return Err(invalid(format!("Controller {id} is the only voter. Add another one first.")));
+        }
+        Ok(match self.with_majority(MembershipChange::Demote(id), MembershipStep::Complete) {
+            waiting @ MembershipStep::Wait(_) => waiting,
+            _ if id == self.leader => MembershipStep::HandOver,
+            _ if member.is_joining => MembershipStep::Prepare(MembershipChange::Register(
+                id,
+                QuorumMember { is_joining: false, ..member.clone() },
+            )),
+            demotion => demotion,
+        })
+    }
+
+    fn unregister(&self, id: NodeId, keeps_running: bool) -> Result<MembershipStep, ApiError> {
+        let member = self.registered(id)?;
+        if self.membership.voters.contains(&id) || id == self.leader {
+            return Err(invalid(format!("Controller {id} is a voter. Remove it from the quorum first.")));
+        }
+        Ok(match keeps_running && self.alive.contains(&id) {
+            true if member.is_joining => MembershipStep::Complete(MembershipChange::Register(
+                id,
+                QuorumMember { is_joining: false, ..member.clone() },
+            )),
+            true => MembershipStep::Done,
+            false => MembershipStep::Complete(MembershipChange::Unregister(id)),
+        })
+    }
+
+    fn move_member(&self, id: NodeId, address: &HostPort) -> Result<MembershipStep, ApiError> {
+        let member = self.registered(id)?;
+        if member.address == *address {
+            return Ok(MembershipStep::Done);
+        }
+        let moved = QuorumMember { address: address.clone(), has_moved: true, ..member.clone() };
+        Ok(MembershipStep::Complete(MembershipChange::Register(id, moved)))
+    }
+
+    fn member(&self, id: NodeId, directory: Option<Uuid>) -> Option<&QuorumMember> {
+        self.membership.members.get(&id).filter(|member| directory.is_none() || member.directory == directory)
+    }
+
+    fn registered(&self, id: NodeId) -> Result<&QuorumMember, ApiError> {
+        self.member(id, None).ok_or_else(|| {
+            ApiError::new(
+                ErrorCode::ControllerIdNotRegistered,
+                format!("Controller ID {id} is not currently registered."),
+            )
+        })
+    }
+
+    /// The step of a change of voters, if a majority of the new voters is alive. A single missed heartbeat refuses nothing.
+    fn with_majority(&self, change: MembershipChange, step: fn(MembershipChange) -> MembershipStep) -> MembershipStep {
+        let voters = self.membership.with(&change).voters;
+        let silent: Members = voters.difference(&self.alive).copied().collect();
+        if silent.len() * 2 < voters.len() {
+            return step(change);
+        }
+        MembershipStep::Wait(invalid(format!(
+            "The change would cost the majority: the voters would be {}, {} of them must answer, and {} do not. Start \
+             or remove those first.",
+            Ids(&voters),
+            voters.len() / 2 + 1,
+            Ids(&silent)
+        )))
+    }
+}
+
+fn invalid(message: String) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
+}
+
+fn wait(message: String) -> MembershipStep {
+    MembershipStep::Wait(ApiError::new(ErrorCode::RequestTimedOut, message))
+}

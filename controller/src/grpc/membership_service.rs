@@ -1,0 +1,59 @@
+//! The announcements of other controllers. The active controller changes the quorum for them; any other names the active one.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::sync::Arc;
+
+use odradek_controller_core::membership::Announcement;
+use odradek_proto::raft::membership_service_server::{MembershipService, MembershipServiceServer};
+use odradek_proto::raft::{AnnounceRequest, AnnounceResponse};
+use tonic::{Request, Response, Status};
+
+use super::gate::CallGrant;
+use super::raft_service::{check_cluster, invalid};
+use crate::membership::{QuorumRefusal, QuorumSteward};
+use crate::raft::convert::{self, Malformed};
+
+/// Far above any announcement.
+const MESSAGE_BYTES_MAX: usize = 4096;
+
+pub struct MembershipApi {
+    steward: Arc<QuorumSteward>,
+    cluster_id: Arc<str>,
+}
+
+impl MembershipApi {
+    pub fn new(steward: Arc<QuorumSteward>, cluster_id: Arc<str>) -> MembershipServiceServer<Self> {
+        MembershipServiceServer::new(Self { steward, cluster_id }).max_decoding_message_size(MESSAGE_BYTES_MAX)
+    }
+}
+
+fn announcement(request: &AnnounceRequest) -> Result<Announcement, Malformed> {
+    let address = convert::address_from_proto(request.address.as_ref().ok_or(Malformed::Missing("address"))?)?;
+    if address.host.is_empty() || address.port == 0 {
+        return Err(Malformed::Invalid("address"));
+    }
+    let directory = convert::directory_from_proto(&request.directory_id)?;
+    Ok(Announcement { id: request.node_id, directory, address, wants_vote: request.wants_vote })
+}
+
+#[tonic::async_trait]
+impl MembershipService for MembershipApi {
+    async fn announce(&self, request: Request<AnnounceRequest>) -> Result<Response<AnnounceResponse>, Status> {
+        let id = i32::try_from(request.get_ref().node_id).map_err(|_| invalid(Malformed::Invalid("node_id")))?;
+        CallGrant::of(request.extensions())?.check_controller(id)?;
+        let (request, node) = (request.into_inner(), &self.steward.node);
+        check_cluster(&self.cluster_id, &request.cluster_id)?;
+        request.generation.map_or(Ok(()), |generation| node.seat.check_generation(generation))?;
+        let announcement = announcement(&request).map_err(invalid)?;
+        node.roster.on_announcement(&announcement);
+        Ok(Response::new(match self.steward.on_announcement(announcement).await {
+            Ok(()) => AnnounceResponse::default(),
+            Err(QuorumRefusal::Refused(error)) => AnnounceResponse { leader: None, refusal: error.message },
+            Err(QuorumRefusal::NotActive(refusal)) => AnnounceResponse {
+                leader: refusal.leader.map(|(_, address)| convert::address_to_proto(&address)),
+                refusal: String::new(),
+            },
+        }))
+    }
+}

@@ -1,0 +1,145 @@
+//! Announces this controller to its quorum.
+//!
+//! An announcement goes to every known address, because any of them may be out of date. It is repeated while the membership lacks
+//! this directory, this address or a wanted vote, and while no leader is heard: the others may be calling an old address.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_common::config::HostPort;
+use odradek_controller_core::membership::{Announcement, QuorumMembership};
+use odradek_node::{grpc, telemetry};
+use odradek_proto::raft::AnnounceRequest;
+use odradek_proto::raft::membership_service_client::MembershipServiceClient;
+use tonic::transport::Channel;
+
+use super::QuorumSteward;
+use crate::raft::types::WatchReceiver;
+use crate::raft::{RaftOptions, convert, network};
+
+/// The pause between two rounds doubles from the first value to the second.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The active controller responds after its changes are committed.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// See the module.
+pub struct QuorumAnnouncer {
+    steward: Arc<QuorumSteward>,
+    cluster_id: Arc<str>,
+    /// The addresses of the config and the format.
+    seeds: BTreeSet<HostPort>,
+    announcement: Announcement,
+    /// The active controller, as the last round has named it.
+    leader: Option<HostPort>,
+    channels: BTreeMap<HostPort, Channel>,
+}
+
+impl QuorumAnnouncer {
+    /// `auto_join` is `controller.quorum.auto.join.enable`.
+    pub fn new(steward: Arc<QuorumSteward>, options: &RaftOptions, auto_join: bool) -> Self {
+        let (seat, founders) = (&steward.node.seat, steward.node.formation.founders());
+        let seeds = options.voters.values().chain(&options.bootstrap_servers).chain(founders).cloned().collect();
+        let announcement = Announcement {
+            id: seat.id,
+            directory: seat.directory,
+            address: seat.address.clone(),
+            wants_vote: auto_join,
+        };
+        Self {
+            steward,
+            cluster_id: options.cluster_id.clone(),
+            seeds,
+            announcement,
+            leader: None,
+            channels: BTreeMap::new(),
+        }
+    }
+
+    /// Ends only with an error of the disk.
+    pub async fn run(mut self) -> std::io::Error {
+        let (world, node) = (self.steward.world.clone(), self.steward.node.clone());
+        node.formation.ended().await;
+        let mut pause = PAUSE_MIN;
+        loop {
+            let committed = node.raft.server_metrics().borrow_watched().committed_membership_config.clone();
+            let committed = convert::membership_to_core(committed.membership());
+            let own = committed.members.get(&node.seat.id).filter(|own| own.directory == Some(node.seat.directory));
+            if own.is_some() {
+                if let Err(error) = node.seat.confirm().await {
+                    return error;
+                }
+                // An operator's removal must outlast the next announcement.
+                self.announcement.wants_vote &= !committed.voters.contains(&node.seat.id);
+            }
+            let membership = node.roster.membership();
+            let is_static = !membership.voters.is_empty()
+                && !membership.knows_directories()
+                && node.seat.generation().is_none()
+                && !node.is_changeable();
+            let is_settled = self.announcement.is_reflected_in(&membership) && node.hears_majority(world.instant());
+            if is_static || is_settled {
+                telemetry::ended("quorum.not_joined", "", "the quorum has accepted this controller");
+                self.channels.clear();
+                pause = if own.is_some() || is_static { PAUSE_MAX } else { (pause * 2).min(PAUSE_MAX) };
+            } else {
+                self.announce(&membership).await;
+                pause = (pause * 2).min(PAUSE_MAX);
+            }
+            world.sleep(pause).await;
+        }
+    }
+
+    async fn announce(&mut self, membership: &QuorumMembership) {
+        let (world, node) = (&self.steward.world, &self.steward.node);
+        if node.raft.is_leader() {
+            // The next round repeats a failure.
+            return drop(self.steward.on_announcement(self.announcement.clone()).await);
+        }
+        let others = membership.members.iter().filter(|(id, _)| **id != node.seat.id);
+        let mut addresses: BTreeSet<HostPort> =
+            others.flat_map(|(id, member)| node.roster.candidates(*id, member)).collect();
+        addresses.extend(self.seeds.iter().cloned().chain(self.leader.take()));
+        addresses.remove(&node.seat.address);
+        self.channels.retain(|address, _| addresses.contains(address));
+        for address in addresses {
+            self.channels.entry(address).or_insert_with_key(|to| grpc::channel(world, &to.host, to.port));
+        }
+        let has_log = !membership.voters.is_empty();
+        let request = AnnounceRequest {
+            cluster_id: self.cluster_id.to_string(),
+            node_id: node.seat.id,
+            directory_id: convert::directory_to_proto(node.seat.directory),
+            address: Some(convert::address_to_proto(&node.seat.address)),
+            generation: node.seat.generation().or(has_log.then_some(0)),
+            wants_vote: self.announcement.wants_vote,
+        };
+        let calls = self.channels.values().map(|channel| {
+            let (mut client, request) = (MembershipServiceClient::new(channel.clone()), request.clone());
+            world.timeout(ANSWER_MAX, async move { client.announce(request).await })
+        });
+        let mut refusal = None;
+        for (address, answer) in self.channels.keys().zip(join_all(calls).await) {
+            match answer {
+                Ok(Ok(response)) => {
+                    let response = response.into_inner();
+                    let leader = response.leader.and_then(|leader| convert::address_from_proto(&leader).ok());
+                    self.leader = leader.or(self.leader.take());
+                    refusal = refusal.or(Some(response.refusal).filter(|refusal| !refusal.is_empty()));
+                }
+                Ok(Err(status)) => network::log_failure(&node.seat, address, &status),
+                Err(_) => {}
+            }
+        }
+        if refusal.is_some() || !has_log {
+            let asked: Vec<String> = self.channels.keys().map(ToString::to_string).collect();
+            tracing::error!(
+                event = "quorum.not_joined", ongoing = "", grace_ms = 5_000, asked = asked.join(","), own = %node.seat.address,
+                remedy = "check controller.quorum.bootstrap.servers, and that the other controllers reach this one's address",
+                "this controller has not joined its quorum: {}", refusal.as_deref().unwrap_or("no leader has sent its log")
+            );
+        }
+    }
+}

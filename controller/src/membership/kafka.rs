@@ -1,0 +1,136 @@
+//! DescribeQuorum, AddRaftVoter, RemoveRaftVoter and UnregisterController, from a broker or from the controller's own port.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use bytes::Bytes;
+use odradek_common::security::Operation;
+use odradek_common::{ErrorCode, Uuid};
+use odradek_controller_core::membership::QuorumRequest;
+use odradek_controller_core::{ApiError, ForwardError, decode, encode, quorum};
+use odradek_wire::{
+    AddRaftVoterRequest, AddRaftVoterResponse, ApiKey, DescribeQuorumRequest, DescribeQuorumResponse,
+    RemoveRaftVoterRequest, RemoveRaftVoterResponse, UnregisterControllerRequest, UnregisterControllerResponse,
+};
+
+use super::{QuorumRefusal, QuorumSteward};
+use crate::decider::NotActive;
+use crate::raft::types::{NodeId, WatchReceiver};
+
+/// One of the four requests.
+pub struct QuorumCall<'a> {
+    pub api_key: ApiKey,
+    pub version: i16,
+    /// The name of the controllers' listener.
+    pub listener: &'a str,
+    pub cluster_id: &'a str,
+    /// Present on a repetition: a metadata offset from before the first attempt.
+    pub first_sent_after: Option<i64>,
+}
+
+impl QuorumCall<'_> {
+    /// The operation on the cluster that the caller needs.
+    pub fn operation(&self) -> Operation {
+        if self.api_key == ApiKey::DescribeQuorum { Operation::Describe } else { Operation::Alter }
+    }
+
+    /// The body of the response.
+    ///
+    /// # Errors
+    /// [`NotActive`]; inside, a body that cannot be decoded.
+    pub async fn answer(&self, steward: &QuorumSteward, body: Bytes) -> Result<Result<Bytes, ForwardError>, NotActive> {
+        if self.api_key == ApiKey::DescribeQuorum {
+            // Only the active controller knows how far the others are.
+            let brokers = steward.decider.decide(|decider, _| decider.broker_progress()).await?;
+            let known = crate::quorum::describe(&steward.world, &steward.node, brokers);
+            let request = decode::<DescribeQuorumRequest>(self.version, body).map_err(ForwardError::from);
+            let response = request.map(|request| quorum::answer(&known, self.listener, self.version, &request));
+            return Ok(response.and_then(|response| encode(self.version, &response)));
+        }
+        let request = match self.request(body) {
+            Ok(Ok(request)) => request,
+            Ok(Err(error)) => return Ok(self.response(Some(error))),
+            Err(error) => return Ok(Err(error)),
+        };
+        Ok(self.response(match steward.carry_out(&request, false).await {
+            Ok(_) => None,
+            Err(QuorumRefusal::NotActive(refusal)) => return Err(refusal),
+            Err(QuorumRefusal::Refused(error)) => Some(error).filter(|error| !self.was_carried_out(steward, error)),
+        }))
+    }
+
+    /// Whether a repetition finds the result of its own first attempt.
+    fn was_carried_out(&self, steward: &QuorumSteward, error: &ApiError) -> bool {
+        use ErrorCode::{ControllerIdNotRegistered, DuplicateVoter, VoterNotFound};
+        let changed_at = *steward.node.raft.server_metrics().borrow_watched().membership_config.log_id();
+        matches!(error.code, DuplicateVoter | VoterNotFound | ControllerIdNotRegistered)
+            && self
+                .first_sent_after
+                .zip(changed_at)
+                .is_some_and(|(sent, changed)| changed.index > sent.max(0).unsigned_abs())
+    }
+
+    fn request(&self, body: Bytes) -> Result<Result<QuorumRequest, ApiError>, ForwardError> {
+        Ok(match self.api_key {
+            ApiKey::AddRaftVoter => {
+                let request = decode::<AddRaftVoterRequest>(self.version, body)?;
+                let voter = self.voter(request.cluster_id.as_deref(), request.voter_id, request.voter_directory_id);
+                // The controller announces its own address, which follows it when it moves.
+                match request.listeners.iter().any(|listener| listener.name.eq_ignore_ascii_case(self.listener)) {
+                    true => voter.map(|(id, directory)| QuorumRequest::AddVoter { id, directory }),
+                    false => voter
+                        .and(Err(invalid(format!("The request has no endpoint for the listener {}.", self.listener)))),
+                }
+            }
+            ApiKey::RemoveRaftVoter => {
+                let request = decode::<RemoveRaftVoterRequest>(self.version, body)?;
+                let voter = self.voter(request.cluster_id.as_deref(), request.voter_id, request.voter_directory_id);
+                voter.map(|(id, directory)| QuorumRequest::RemoveVoter { id, directory })
+            }
+            _ => {
+                let id = decode::<UnregisterControllerRequest>(self.version, body)?.controller_id;
+                let unknown = |_| {
+                    let message = format!("Controller ID {id} is not currently registered.");
+                    ApiError::new(ErrorCode::ControllerIdNotRegistered, message)
+                };
+                id.try_into().map(|id| QuorumRequest::Unregister { id, keeps_running: false }).map_err(unknown)
+            }
+        })
+    }
+
+    fn voter(&self, cluster_id: Option<&str>, id: i32, directory: Uuid) -> Result<(NodeId, Option<Uuid>), ApiError> {
+        if let Some(other) = cluster_id.filter(|given| *given != self.cluster_id) {
+            let message = format!("The request is for cluster {other}, and this is cluster {}.", self.cluster_id);
+            return Err(ApiError::new(ErrorCode::InconsistentClusterId, message));
+        }
+        let id = NodeId::try_from(id).ok().filter(|_| !directory.is_zero());
+        Ok((id.ok_or_else(|| invalid("The request needs a voter's id and directory id.".to_owned()))?, Some(directory)))
+    }
+
+    /// The body of a response with this error, or without any.
+    ///
+    /// # Errors
+    /// When the message cannot be encoded.
+    pub fn response(&self, error: Option<ApiError>) -> Result<Bytes, ForwardError> {
+        let (version, error_code) = (self.version, error.as_ref().map_or(0, |error| error.code.code()));
+        let error_message = error.map(|error| error.message.into());
+        match self.api_key {
+            ApiKey::AddRaftVoter => {
+                encode(version, &AddRaftVoterResponse { error_code, error_message, ..Default::default() })
+            }
+            ApiKey::RemoveRaftVoter => {
+                encode(version, &RemoveRaftVoterResponse { error_code, error_message, ..Default::default() })
+            }
+            ApiKey::UnregisterController => {
+                encode(version, &UnregisterControllerResponse { error_code, error_message, ..Default::default() })
+            }
+            _ => {
+                let error_message = error_message.filter(|_| version >= 2);
+                encode(version, &DescribeQuorumResponse { error_code, error_message, ..Default::default() })
+            }
+        }
+    }
+}
+
+fn invalid(message: String) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
+}

@@ -1,0 +1,13 @@
+//! Changes of the quorum's members while it serves. `odradek_controller_core::membership` decides on them.
+//!
+//! - `announcer`: every controller compares the membership with its own directory and address, and announces itself until both agree
+//! - `steward`: the active controller carries out announcements and operators' requests, one change at a time
+//! - `kafka`: the requests of Kafka's tools about the quorum
+
+mod announcer;
+mod kafka;
+mod steward;
+
+pub use self::announcer::QuorumAnnouncer;
+pub use self::kafka::QuorumCall;
+pub use self::steward::{QuorumRefusal, QuorumSteward};

@@ -1,0 +1,174 @@
+//! The active controller's part in changes of the quorum.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_controller_core::ApiError;
+use odradek_controller_core::membership::{
+    self, Announcement, MembershipChange, MembershipStep, QuorumMembership, QuorumRequest,
+};
+use odradek_node::World;
+use tokio::sync::Mutex;
+
+use crate::decider::{DeciderHandle, NotActive};
+use crate::raft::RaftNode;
+use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
+
+/// The longest wait of a request for a member. A broker gives each attempt of a forwarded request 2 s.
+const PATIENCE: Duration = Duration::from_millis(1_200);
+/// The pause before a request that has to wait is decided again.
+const PAUSE: Duration = Duration::from_millis(50);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// An observer that is silent for this time is unregistered, as in Kafka. It returns with its next announcement.
+const OBSERVER_SILENCE_MAX: Duration = Duration::from_secs(300);
+
+/// The reason why a request was not carried out.
+#[derive(Debug, thiserror::Error)]
+pub enum QuorumRefusal {
+    #[error(transparent)]
+    NotActive(#[from] NotActive),
+    #[error("{}", .0.message)]
+    Refused(ApiError),
+}
+
+/// The result of a request.
+pub struct QuorumOutcome {
+    pub changed: bool,
+    pub membership: QuorumMembership,
+}
+
+/// See the module.
+pub struct QuorumSteward {
+    pub(super) world: World,
+    pub node: RaftNode,
+    pub(super) decider: DeciderHandle,
+    /// Held from a survey until its change is committed.
+    turn: Mutex<()>,
+}
+
+impl QuorumSteward {
+    pub fn new(world: World, node: RaftNode, decider: DeciderHandle) -> Self {
+        Self { world, node, decider, turn: Mutex::default() }
+    }
+
+    /// Makes the changes of a request. A dry run only decides them.
+    ///
+    /// # Errors
+    /// As [`membership::step`], and the reason of a wait that has lasted too long.
+    pub async fn carry_out(&self, request: &QuorumRequest, is_dry_run: bool) -> Result<QuorumOutcome, QuorumRefusal> {
+        let (deadline, mut changed) = (self.world.instant() + PATIENCE, false);
+        loop {
+            let turn = self.turn.lock().await;
+            // Returns when all earlier changes are applied.
+            self.decider.decide(|decider, _| decider.answer(())).await?;
+            let (survey, based_on) = self.node.survey(&self.world).await.ok_or_else(|| NotActive::of(&self.node))?;
+            let mut step = membership::step(&survey, request).map_err(QuorumRefusal::Refused)?;
+            if let (QuorumRequest::Move { id, address }, MembershipStep::Complete(_)) = (request, &step) {
+                self.check_move(&survey.membership, *id, address).await.map_err(QuorumRefusal::Refused)?;
+            }
+            if let (
+                true,
+                QuorumRequest::RemoveVoter { id, .. },
+                MembershipStep::HandOver | MembershipStep::Prepare(_),
+            ) = (is_dry_run, request, &step)
+            {
+                step = MembershipStep::Complete(MembershipChange::Demote(*id));
+            }
+            match &step {
+                MembershipStep::Done => return Ok(QuorumOutcome { changed, membership: survey.membership }),
+                MembershipStep::Prepare(change) | MembershipStep::Complete(change) => {
+                    let after = survey.membership.with(change);
+                    if !is_dry_run {
+                        self.decider.change_membership(change.clone(), after.clone(), based_on).await?;
+                        tracing::info!(event = "quorum.changed", voters = ?after.voters, "{change}");
+                        self.register_controllers().await?;
+                    }
+                    if is_dry_run || matches!(step, MembershipStep::Complete(_)) {
+                        return Ok(QuorumOutcome { changed: true, membership: after });
+                    }
+                    changed = true;
+                }
+                MembershipStep::HandOver => {
+                    self.node.hand_over(&self.world).await;
+                    return Err(NotActive::of(&self.node).into());
+                }
+                MembershipStep::Wait(error) if self.world.instant() >= deadline => {
+                    return Err(QuorumRefusal::Refused(error.clone()));
+                }
+                MembershipStep::Wait(_) => {
+                    drop(turn);
+                    self.world.sleep(PAUSE).await;
+                }
+            }
+        }
+    }
+
+    /// Takes the steps that an announcement needs now. A step that has to wait follows the next announcement.
+    ///
+    /// # Errors
+    /// As [`Self::carry_out`].
+    pub async fn on_announcement(&self, announcement: Announcement) -> Result<(), QuorumRefusal> {
+        if !self.node.raft.is_leader() {
+            return Err(NotActive::of(&self.node).into());
+        }
+        if announcement.is_reflected_in(&self.node.roster.membership()) {
+            return Ok(());
+        }
+        match self.carry_out(&QuorumRequest::Announce(announcement), false).await {
+            Err(QuorumRefusal::Refused(error)) if error.code == ErrorCode::RequestTimedOut => Ok(()),
+            outcome => outcome.map(drop),
+        }
+    }
+
+    /// Followers would send callers to a wrong address. The only voter has none, and its brokers need the address in advance.
+    async fn check_move(&self, membership: &QuorumMembership, id: NodeId, address: &HostPort) -> Result<(), ApiError> {
+        if membership.voters.iter().all(|voter| *voter == id) {
+            return Ok(());
+        }
+        let directory = membership.members.get(&id).and_then(|member| member.directory);
+        let problem = match self.node.formation.identify(&self.world, address).await {
+            Ok(found) if found == (id, directory) => return Ok(()),
+            Ok((found, _)) if found == id => "It answers there with another directory.".to_owned(),
+            Ok((found, _)) => format!("Controller {found} answers there."),
+            Err(status) => format!("Start it there first ({}).", odradek_node::grpc::cause(&status)),
+        };
+        Err(ApiError::new(ErrorCode::InvalidRequest, format!("Controller {id} is not at {address}. {problem}")))
+    }
+
+    /// Brokers learn the members from the metadata.
+    async fn register_controllers(&self) -> Result<(), NotActive> {
+        let roster = self.node.roster.clone();
+        self.decider
+            .decide(move |decider, context| decider.register_controllers(context, &roster.registrations()))
+            .await
+    }
+
+    /// Keeps the metadata in step with the membership, and unregisters silent observers. Never ends.
+    pub async fn run(&self) {
+        let mut heard: BTreeMap<NodeId, Instant> = BTreeMap::new();
+        loop {
+            self.world.sleep(UPKEEP_INTERVAL).await;
+            self.node.roster.prune();
+            let Some(answers) = self.node.raft.metrics().borrow_watched().heartbeat.clone() else {
+                heard.clear();
+                continue;
+            };
+            let (membership, now) = (self.node.roster.membership(), self.world.instant());
+            if !self.node.view.image().controllers().eq(&self.node.roster.registrations()) {
+                // The next pass repeats a failure.
+                let _ = self.register_controllers().await;
+            }
+            let observers = membership.observers().filter(|id| !membership.members[id].is_joining);
+            let is_heard =
+                |id| answers.get(&id).copied().flatten().is_some_and(|at| at.elapsed() <= self.node.silence_max);
+            heard =
+                observers.map(|id| (id, heard.get(&id).copied().filter(|_| !is_heard(id)).unwrap_or(now))).collect();
+            if let Some((id, _)) = heard.iter().find(|(_, at)| now.saturating_since(**at) > OBSERVER_SILENCE_MAX) {
+                let _ = self.carry_out(&QuorumRequest::Unregister { id: *id, keeps_running: true }, false).await;
+            }
+        }
+    }
+}

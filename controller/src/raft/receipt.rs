@@ -1,0 +1,119 @@
+//! The snapshot that is arriving from the leader.
+//!
+//! Its file is removed from the directory as soon as it is open, so no interruption leaves anything behind. The open file keeps the
+//! received bytes, and the sender's next attempt continues behind them.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, IoSlice};
+use std::path::PathBuf;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_common::time::Instant;
+use odradek_node::World;
+use odradek_proto::raft::{SnapshotMeta, SnapshotStart, Vote};
+
+use super::snapshot::{self, SnapshotFile};
+
+/// An interrupted transfer that is not continued within this time releases its disk space.
+const IDLE_MAX: Duration = Duration::from_secs(120);
+
+/// Two controllers' snapshots of one offset may differ in their bytes, so a transfer belongs to one leadership.
+type TransferKey = (Option<Vote>, Option<SnapshotMeta>, u64);
+
+/// One transfer. `file.length` is the number of received bytes.
+#[derive(Clone)]
+pub struct SnapshotTransfer {
+    key: TransferKey,
+    pub file: SnapshotFile,
+}
+
+/// Keeps the newest transfer between attempts.
+pub struct SnapshotReceipt {
+    world: World,
+    dir: PathBuf,
+    /// The transfer, and the time of its last chunk.
+    kept: Mutex<Option<(SnapshotTransfer, Instant)>>,
+    /// Numbers the files, because attempts may overlap.
+    files: AtomicU64,
+}
+
+fn key(start: &SnapshotStart) -> TransferKey {
+    (start.vote, start.meta.clone(), start.bytes)
+}
+
+impl SnapshotReceipt {
+    pub fn new(world: World, dir: PathBuf) -> Self {
+        Self { world, dir, kept: Mutex::default(), files: AtomicU64::new(0) }
+    }
+
+    fn kept(&self) -> MutexGuard<'_, Option<(SnapshotTransfer, Instant)>> {
+        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn interrupted(&self, start: &SnapshotStart) -> Option<SnapshotTransfer> {
+        self.kept().as_ref().map(|(transfer, _)| transfer.clone()).filter(|transfer| transfer.key == key(start))
+    }
+
+    /// The position at which the sender can continue.
+    pub fn position(&self, start: &SnapshotStart) -> u64 {
+        self.interrupted(start).map_or(0, |transfer| transfer.file.length)
+    }
+
+    /// Begins or continues a transfer at `start.position`.
+    pub async fn open(&self, start: &SnapshotStart) -> io::Result<SnapshotTransfer> {
+        if start.position > 0 {
+            let kept = self.interrupted(start).filter(|transfer| transfer.file.length >= start.position);
+            let mut transfer = kept.ok_or_else(|| io::Error::other("the first part is no longer kept"))?;
+            transfer.file.length = start.position;
+            tracing::info!(
+                event = "raft.snapshot_resumed",
+                recurring = "",
+                position = start.position,
+                bytes = start.bytes,
+                "an interrupted transfer of a snapshot continues"
+            );
+            return Ok(transfer);
+        }
+        let (fs, dir) = (self.world.fs.clone(), self.dir.clone());
+        let name = format!("received-{}", self.files.fetch_add(1, Ordering::Relaxed));
+        let opening = self.world.on_disk(move || -> io::Result<_> {
+            let (file, path) = snapshot::begin(&*fs, &dir, &name)?;
+            fs.remove_file(&path)?;
+            Ok(SnapshotFile { path, file, length: 0 })
+        });
+        Ok(SnapshotTransfer { key: key(start), file: opening.await? })
+    }
+
+    pub async fn append(&self, transfer: &mut SnapshotTransfer, chunk: Bytes) -> io::Result<()> {
+        let (file, position, bytes) = (Arc::clone(&transfer.file.file), transfer.file.length, chunk.len() as u64);
+        self.world.on_disk(move || file.write_all_at(&[IoSlice::new(&chunk)], position)).await?;
+        transfer.file.length += bytes;
+        let former = self.kept().replace((transfer.clone(), self.world.instant()));
+        self.release(former.filter(|(former, _)| !Arc::ptr_eq(&former.file.file, &transfer.file.file)));
+        Ok(())
+    }
+
+    /// Forgets the transfer, because it is complete or unusable.
+    pub fn close(&self) {
+        let kept = self.kept().take();
+        self.release(kept);
+    }
+
+    /// Forgets a transfer that its sender has given up.
+    pub fn close_if_idle(&self) {
+        let now = self.world.instant();
+        let idle = self.kept().take_if(|(_, last)| now.saturating_since(*last) > IDLE_MAX);
+        self.release(idle);
+    }
+
+    /// Closing the file frees its blocks, which Raft's thread must not wait for.
+    fn release(&self, kept: Option<(SnapshotTransfer, Instant)>) {
+        if kept.is_some() {
+            self.world.disk.execute(odradek_node::world::DiskWork::Removal.into(), Box::new(move || drop(kept)));
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! The members of the quorum, and the addresses at which this controller calls them.
+//!
+//! `controller.quorum.voters` outweighs a member's registration, because it may name a way that only this machine has. That ends
+//! when the member has moved. Its addresses are then tried in turn until one answers. Messages name their receiver, so an address
+//! that another controller has taken over does no harm.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+use odradek_common::ControllerId;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_controller_core::membership::{Announcement, QuorumMember, QuorumMembership};
+use odradek_metadata::ControllerRegistration;
+use openraft::alias::WatchReceiverOf;
+use openraft::async_runtime::WatchReceiver;
+use openraft::metrics::RaftServerMetrics;
+
+use super::types::{NodeId, StoredMembership, TypeConfig};
+use super::{Raft, convert};
+
+/// An address that has not answered for this time yields to the member's next one.
+const SILENCE_MAX: Duration = Duration::from_secs(1);
+
+/// The way to one member.
+#[derive(Default)]
+struct MemberRoute {
+    /// The address of its last announcement, if the membership lacks it.
+    heard: Option<HostPort>,
+    /// The address of the last call.
+    current: Option<HostPort>,
+    unanswered_since: Option<Instant>,
+}
+
+/// See the module.
+pub struct QuorumRoster {
+    own_id: NodeId,
+    configured: BTreeMap<NodeId, HostPort>,
+    /// Set when Raft exists, which needs the roster for its network first.
+    metrics: OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>,
+    /// Has members only.
+    routes: Mutex<BTreeMap<NodeId, MemberRoute>>,
+}
+
+impl QuorumRoster {
+    pub(super) fn new(own_id: NodeId, configured: BTreeMap<NodeId, HostPort>) -> Self {
+        Self { own_id, configured, metrics: OnceLock::new(), routes: Mutex::default() }
+    }
+
+    pub(super) fn attach(&self, raft: &Raft) {
+        self.metrics.get_or_init(|| raft.server_metrics());
+    }
+
+    fn stored(&self) -> Arc<StoredMembership> {
+        self.metrics.get().map(|metrics| metrics.borrow_watched().membership_config.clone()).unwrap_or_default()
+    }
+
+    fn routes(&self) -> MutexGuard<'_, BTreeMap<NodeId, MemberRoute>> {
+        self.routes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The newest membership in this controller's log. Empty without a log.
+    pub fn membership(&self) -> QuorumMembership {
+        convert::membership_to_core(self.stored().membership())
+    }
+
+    pub fn member(&self, id: NodeId) -> Option<QuorumMember> {
+        self.stored().membership().get_node(&id).cloned()
+    }
+
+    /// Whether no other controller votes.
+    pub fn is_alone(&self) -> bool {
+        self.stored().voter_ids().all(|id| id == self.own_id)
+    }
+
+    /// The addresses at which a member may be, the most likely first.
+    pub fn candidates(&self, id: NodeId, member: &QuorumMember) -> Vec<HostPort> {
+        let heard = self.routes().get(&id).and_then(|route| route.heard.clone());
+        let configured = self.configured.get(&id);
+        let known = match member.has_moved {
+            true => [Some(&member.address), member.announced.as_ref(), configured],
+            false => [configured.or(Some(&member.address)), None, None],
+        };
+        let mut candidates: Vec<HostPort> = Vec::new();
+        for address in heard.iter().chain(known.into_iter().flatten()) {
+            if !candidates.contains(address) {
+                candidates.push(address.clone());
+            }
+        }
+        candidates
+    }
+
+    /// The most likely address of a controller.
+    pub fn address_of(&self, id: NodeId) -> Option<HostPort> {
+        match self.member(id) {
+            Some(member) => self.candidates(id, &member).into_iter().next(),
+            None => self.configured.get(&id).cloned(),
+        }
+    }
+
+    /// All members with their addresses. Without a log: the configured voters.
+    pub fn addresses(&self) -> BTreeMap<NodeId, HostPort> {
+        let stored = self.stored();
+        let members = stored.nodes().filter_map(|(id, _)| Some((*id, self.address_of(*id)?)));
+        Some(members.collect::<BTreeMap<_, _>>())
+            .filter(|all| !all.is_empty())
+            .unwrap_or_else(|| self.configured.clone())
+    }
+
+    /// As [`Self::addresses`], without this controller.
+    pub fn others(&self) -> BTreeMap<NodeId, HostPort> {
+        let mut others = self.addresses();
+        others.remove(&self.own_id);
+        others
+    }
+
+    /// The members as the metadata registers them.
+    pub fn registrations(&self) -> Vec<ControllerRegistration> {
+        let stored = self.stored();
+        let registrations = stored.nodes().filter_map(|(id, member)| {
+            // Only an edited file moves a member that never announces itself.
+            let edited = self.configured.get(id).filter(|_| member.announced.is_none() && !member.has_moved);
+            let HostPort { host, port } = edited.unwrap_or(&member.address).clone();
+            Some(ControllerRegistration {
+                id: ControllerId((*id).try_into().ok()?),
+                host,
+                port,
+                has_moved: member.has_moved,
+            })
+        });
+        registrations.collect()
+    }
+
+    /// Notes the address of a member that has moved. It holds even while no leader can register it.
+    pub fn on_announcement(&self, announcement: &Announcement) {
+        let Announcement { id, directory, address, .. } = announcement;
+        let Some(member) = self.member(*id).filter(|member| member.directory == Some(*directory)) else { return };
+        let heard = (member.announced.as_ref() != Some(address)).then(|| address.clone());
+        let mut routes = self.routes();
+        let route = routes.entry(*id).or_default();
+        if heard.is_some() && route.heard != heard {
+            *route = MemberRoute::default();
+        }
+        route.heard = heard;
+    }
+
+    /// The address for the next call to a member.
+    pub(super) fn next_address(&self, id: NodeId, member: &QuorumMember, now: Instant) -> HostPort {
+        let candidates = self.candidates(id, member);
+        let mut routes = self.routes();
+        let route = routes.entry(id).or_default();
+        let position = candidates.iter().position(|address| Some(address) == route.current.as_ref());
+        let is_silent = route.unanswered_since.is_some_and(|since| now.saturating_since(since) > SILENCE_MAX);
+        let next = position.map_or(0, |position| (position + usize::from(is_silent)) % candidates.len());
+        if position != Some(next) || route.unanswered_since.is_none() {
+            route.unanswered_since = Some(now);
+        }
+        route.current.insert(candidates.get(next).unwrap_or(&member.address).clone()).clone()
+    }
+
+    pub(super) fn on_answer(&self, id: NodeId, address: &HostPort) {
+        if let Some(route) = self.routes().get_mut(&id).filter(|route| route.current.as_ref() == Some(address)) {
+            route.unanswered_since = None;
+        }
+    }
+
+    /// Drops the routes of former members, and announced addresses that the membership has by now.
+    pub fn prune(&self) {
+        let stored = self.stored();
+        self.routes().retain(|id, route| {
+            let member = stored.membership().get_node(id);
+            route.heard.take_if(|heard| member.is_some_and(|member| member.announced.as_ref() == Some(heard)));
+            member.is_some()
+        });
+    }
+}

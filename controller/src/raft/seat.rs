@@ -1,0 +1,173 @@
+//! This controller's identity in its quorum: node id, directory id and generation.
+//!
+//! Raft's messages name the directory that they are for. A controller with a new disk therefore neither votes nor acknowledges in
+//! the place of its lost disk (rule 11). The generation separates a recovered quorum from members of the old one that return.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+
+use odradek_common::Uuid;
+use odradek_common::config::HostPort;
+use odradek_common::meta_properties::MetaProperties;
+use odradek_common::quorum_properties::QuorumProperties;
+use odradek_controller_core::membership::QuorumMembership;
+use odradek_node::World;
+use odradek_proto::raft::Receiver;
+use tokio::sync::watch;
+use tonic::{Code, Status};
+
+use super::types::NodeId;
+use super::{RaftOptions, convert};
+
+/// The reason for which a controller of a replaced quorum stops.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "`odradek quorum recover` has replaced the quorum of this controller. Move {} away, format it with \
+     --no-initial-controllers, start the controller, and run `odradek quorum add {id}`", .dir.display()
+)]
+pub struct QuorumReplaced {
+    id: NodeId,
+    dir: PathBuf,
+}
+
+/// See the module.
+pub struct QuorumSeat {
+    pub id: NodeId,
+    pub directory: Uuid,
+    /// The address that this controller announces.
+    pub address: HostPort,
+    world: World,
+    dir: PathBuf,
+    /// As on disk.
+    properties: Mutex<QuorumProperties>,
+    /// Held while the file is replaced.
+    writing: tokio::sync::Mutex<()>,
+    is_replaced: watch::Sender<bool>,
+}
+
+impl QuorumSeat {
+    /// Reads the directory's files. `is_empty`: it holds neither a vote nor a log.
+    pub(super) async fn open(world: &World, options: &RaftOptions, is_empty: bool) -> anyhow::Result<Self> {
+        let (inner, dir) = (world.clone(), options.dir.clone());
+        let (directory, properties) = world.on_disk(move || read_identity(&inner, &dir, is_empty)).await?;
+        Ok(Self {
+            id: options.node_id,
+            directory,
+            address: options.address.clone(),
+            world: world.clone(),
+            dir: options.dir.clone(),
+            properties: Mutex::new(properties),
+            writing: tokio::sync::Mutex::default(),
+            is_replaced: watch::Sender::new(false),
+        })
+    }
+
+    pub fn properties(&self) -> QuorumProperties {
+        self.properties.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// `None` until a quorum knows this directory by its id.
+    pub fn generation(&self) -> Option<u64> {
+        self.properties.lock().unwrap_or_else(PoisonError::into_inner).generation
+    }
+
+    /// Whether this controller may stand for election with this membership.
+    pub fn may_campaign(&self, membership: &QuorumMembership) -> bool {
+        membership.admits_candidate(self.id, self.directory, self.generation().is_some())
+    }
+
+    /// The header of a message for a member.
+    pub fn receiver(&self, id: NodeId, directory: Option<Uuid>) -> Option<Receiver> {
+        let (directory_id, generation) = (convert::directory_to_proto(directory?), self.generation().unwrap_or(0));
+        Some(Receiver { node_id: id, directory_id, generation })
+    }
+
+    /// Refuses a controller of another generation.
+    pub fn check_generation(&self, theirs: u64) -> Result<(), Status> {
+        match self.generation() {
+            Some(own) if theirs < own => Err(Status::out_of_range("the sender's quorum was replaced by a recovery")),
+            Some(own) if theirs > own => {
+                Err(Status::not_found("this controller belongs to a quorum that was replaced"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Refuses a message for another controller, directory or generation. Before its first entry, an empty directory stores the
+    /// generation of the quorum that names it.
+    pub async fn admit(&self, receiver: Option<&Receiver>, has_log: bool) -> Result<(), Status> {
+        self.check_generation(receiver.map_or(0, |receiver| receiver.generation))?;
+        let Some(receiver) = receiver else { return Ok(()) };
+        if receiver.node_id != self.id || *receiver.directory_id != self.directory.0 {
+            let message = format!("controller {} with directory {} answers at this address", self.id, self.directory);
+            return Err(Status::not_found(message));
+        }
+        if self.generation().is_some() || has_log && receiver.generation == 0 {
+            return Ok(());
+        }
+        if has_log {
+            return Err(Status::not_found("this controller belongs to a quorum that was replaced"));
+        }
+        let stored = self.update(|properties| properties.generation = Some(receiver.generation)).await;
+        stored.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Stores that a committed membership names this directory.
+    pub async fn confirm(&self) -> io::Result<()> {
+        self.update(|properties| {
+            (properties.has_log, properties.generation) = (true, properties.generation.or(Some(0)))
+        })
+        .await
+    }
+
+    async fn update(&self, change: impl FnOnce(&mut QuorumProperties)) -> io::Result<()> {
+        let _writing = self.writing.lock().await;
+        let (before, mut after) = (self.properties(), self.properties());
+        change(&mut after);
+        if after != before {
+            let (fs, dir, stored) = (self.world.fs.clone(), self.dir.clone(), after.clone());
+            self.world.on_disk(move || stored.write(&*fs, &dir)).await?;
+            *self.properties.lock().unwrap_or_else(PoisonError::into_inner) = after;
+        }
+        Ok(())
+    }
+
+    /// Notes another controller's refusal. One of a later generation ends this controller.
+    pub fn on_refusal(&self, status: &Status) {
+        // tonic uses the same code for a message above its limit.
+        if status.code() == Code::OutOfRange && status.message().ends_with("replaced by a recovery") {
+            self.is_replaced.send_replace(true);
+        }
+    }
+
+    /// Completes when a recovered quorum has refused this controller.
+    pub async fn replaced(&self) -> QuorumReplaced {
+        // The sender is in `self`.
+        drop(self.is_replaced.subscribe().wait_for(|is_replaced| *is_replaced).await);
+        QuorumReplaced { id: self.id, dir: self.dir.clone() }
+    }
+}
+
+/// A directory whose log was removed has forgotten its vote as a new disk has, and therefore gets a new id.
+fn read_identity(world: &World, dir: &Path, is_empty: bool) -> anyhow::Result<(Uuid, QuorumProperties)> {
+    let fs = &*world.fs;
+    let mut properties = QuorumProperties::read(fs, dir)?;
+    let mut meta =
+        MetaProperties::read(fs, dir)?.ok_or_else(|| anyhow::anyhow!("{} is not formatted", dir.display()))?;
+    let has_lost_log = is_empty && properties.has_log;
+    if let Some(directory) = meta.directory_id.filter(|_| !has_lost_log) {
+        return Ok((directory, properties));
+    }
+    let directory = *meta.directory_id.insert(world.random_uuid());
+    meta.write(fs, dir)?;
+    if has_lost_log {
+        tracing::warn!(
+            event = "quorum.log_missing", dir = %dir.display(), %directory,
+            "the Raft log of this directory is gone; the controller joins its quorum as with a new disk"
+        );
+        properties = QuorumProperties { initial_controllers: Some(Vec::new()), ..QuorumProperties::default() };
+        properties.write(fs, dir)?;
+    }
+    Ok((directory, properties))
+}
