@@ -28,13 +28,36 @@ plain_text() { # FILE
     esac | LC_ALL=C sed '1s/^\xef\xbb\xbf//; s/\r$//'
 }
 
-set_property() { # FILE NAME=VALUE: replaces the file's lines for NAME
-    local file=$1 name=${2%%=*} text line kept=()
-    text=$(plain_text "$file")
+# Prints a .properties file without the settings whose names match a pattern, and without their continuation lines.
+without_properties() { # FILE PATTERN
+    local text line pattern="^[[:blank:]]*($2)[[:blank:]=:]" continuation='(^|[^\\])(\\\\)*\\$' continues=0 drops=0
+    text=$(plain_text "$1")
     while IFS= read -r line; do
-        [[ $line =~ ^[[:blank:]]*"$name"[[:blank:]=:] ]] || kept+=("$line")
+        if ((!continues)); then
+            if [[ $line =~ $pattern ]]; then drops=1; else drops=0; fi
+        fi
+        ((drops)) || printf '%s\n' "$line"
+        if [[ $line =~ $continuation && ! $line =~ ^[[:blank:]]*[\#!] ]]; then continues=1; else continues=0; fi
     done <<<"$text"
-    printf '%s\n' "${kept[@]}" "$2" >"$file"
+}
+
+set_property() { # FILE NAME=VALUE: replaces the file's lines for NAME
+    local file name=${2%%=*}
+    file=$(realpath -- "$1")
+    # The copy has the file's permissions. A full disk or an interrupt leaves the file as it was.
+    cp -p -- "$file" "$file.new"
+    without_properties "$file" "${name//./\\.}" >"$file.new"
+    printf '%s\n' "$2" >>"$file.new"
+    mv -f -- "$file.new" "$file"
+}
+
+property() { # FILE NAME: prints the last value
+    local line value=''
+    # shellcheck disable=SC2162 # As in a .properties file, a backslash escapes a character or continues the line.
+    while read line || [[ -n $line ]]; do
+        if [[ $line =~ ^"$2"([[:blank:]]*[=:]|[[:blank:]])[[:blank:]]*(.*)$ ]]; then value=${BASH_REMATCH[2]}; fi
+    done < <(plain_text "$1")
+    printf '%s' "$value"
 }
 
 # Fills the tables for a node. A node without a file gets the defaults.

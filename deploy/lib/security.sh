@@ -41,6 +41,10 @@ shared_security_lines() { # NODE
     write_private "$dir/metrics.curlrc" "user = \"metrics:$password\"" "cacert = \"$dir/certs/ca.pem\""
 }
 
+keystore_line() { # NODE
+    printf 'ssl.keystore.location=%s\n' "$dir/certs/${1%-*}-$(node_id "$1").pem"
+}
+
 security_lines() { # NODE
     local role=${1%-*} mechanism
     if [[ $role == broker ]]; then
@@ -57,7 +61,7 @@ security_lines() { # NODE
     fi
     printf '%s\n' listener.security.protocol.map=CONTROLLER:SSL,INTERNAL:SSL,CLIENTS:SASL_SSL \
         inter.broker.listener.name=INTERNAL \
-        ssl.keystore.type=PEM "ssl.keystore.location=$dir/certs/$role-$(node_id "$1").pem" \
+        ssl.keystore.type=PEM "$(keystore_line "$1")" \
         ssl.truststore.type=PEM "ssl.truststore.location=$dir/certs/ca.pem" \
         odradek.node.certificates=true \
         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \

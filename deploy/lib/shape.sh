@@ -65,8 +65,29 @@ voters() {
     printf '%s' "${all[*]}"
 }
 
+save_shape() {
+    printf 'cluster.id=%s\ncontrollers=%s\nbrokers=%s\nport=%s\n' "$cluster_id" "$controllers" "$brokers" "$port" \
+        >"$dir/cluster.new"
+    ((!secure)) || printf 'secure=true\n' >>"$dir/cluster.new"
+    # A full disk must not leave the file empty.
+    mv -f "$dir/cluster.new" "$dir/cluster"
+}
+
+# Any controller may become the active one, so a further one takes the settings and secrets of this file.
+model_controller_file() {
+    local node
+    for node in "${controller_nodes[@]}"; do
+        [[ -f $dir/$node/server.properties ]] || continue
+        printf '%s' "$dir/$node/server.properties"
+        return
+    done
+}
+
 write_properties() { # NODE
-    local at=$dir/$1 role=${1%-*} replicas=$((brokers < 3 ? brokers : 3))
+    local at=$dir/$1 role=${1%-*} replicas=$((brokers < 3 ? brokers : 3)) model=''
+    local own='#|process\.roles|node\.id|controller\.(quorum\.voters|listener\.names)|(advertised\.)?listeners'
+    own+='|metadata\.log\.dir|log\.dirs?|odradek\.(metrics\.listener|logging\.file)|ssl\.keystore\.location'
+    [[ $role == broker ]] || model=$(model_controller_file)
     (
         ((!secure)) || umask 077
         exec >"$at/server.properties.new"
@@ -81,6 +102,11 @@ write_properties() { # NODE
             printf 'log.dirs=%s/data\n' "$at"
         fi
         printf 'odradek.metrics.listener=%s\n' "${metrics_of[$1]}"
+        if [[ -n $model ]]; then
+            ((!secure)) || keystore_line "$1"
+            without_properties "$model" "$own"
+            exit
+        fi
         printf 'default.replication.factor=%s\nmin.insync.replicas=%s\n' "$replicas" $((replicas > 1 ? replicas - 1 : 1))
         # What Kafka's defaults ask of three brokers must fit the brokers that there are.
         ((replicas == 3)) || printf 'offsets.topic.replication.factor=%s\n' "$replicas"
