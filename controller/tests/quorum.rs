@@ -336,6 +336,7 @@ async fn a_message_of_another_cluster_is_refused() {
         vote: Some(vote),
         last_log_id: None,
         leadership_transfer: false,
+        receiver: None,
     };
     let refused = client.vote(request.clone()).await.expect_err("refused");
     assert_eq!(refused.code(), tonic::Code::FailedPrecondition);
@@ -361,6 +362,7 @@ async fn a_controller_lets_another_take_over() {
         cluster_id: "test-cluster".to_owned(),
         from: Some(odradek_proto::raft::Vote { term, node_id: Some(old), committed: true }),
         to: followers[1],
+        receiver: None,
         last_log_id: None,
     };
     client.transfer_leader(request).await.expect("the old leader's lease is given up");
@@ -380,19 +382,16 @@ async fn new_controllers_do_not_outvote_the_one_with_data() {
     quorum.voters = all.clone();
     quorum.start(2).await;
     quorum.start(3).await;
-    let refused = quorum.try_start(1).await.expect_err("another list than the quorum");
-    assert!(refused.contains("lists the controllers [1, 2, 3], but the quorum consists of [1]"), "{refused}");
 
-    quorum.voters.retain(|id, _| *id == 1);
     quorum.start(1).await;
     assert!(quorum.write(2).await > written);
     for id in [2, 3] {
         let node = quorum.nodes[&id].node.clone();
-        let wrong = quorum.world.timeout(PATIENCE, node.formation.refused()).await.expect("in time");
-        assert_eq!((wrong.listed.len(), wrong.members.len()), (3, 1));
+        quorum.world.timeout(PATIENCE, node.formation.ended()).await.expect("it finds the quorum");
         assert_eq!(quorum.last_log_index(id), None);
         assert_eq!(node.raft.metrics().borrow_watched().current_term, 0, "no vote was ever asked for");
     }
+    assert_eq!(quorum.nodes[&1].node.roster.membership().voters, [1].into());
     let image = quorum.nodes[&1].node.view.image();
     assert_eq!([1, 2].map(|n| level(&image, n)), [1, 2]);
 }
@@ -414,26 +413,35 @@ async fn a_new_quorum_forms_when_its_last_controller_is_there() {
     }
 }
 
+/// Rule 11. The cases with real processes show how such a controller returns.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_empty_disk_under_an_old_id_is_taught_by_the_leader() {
-    // Once from the log, once from a snapshot.
-    for snapshot_interval in [1000, 10] {
-        let mut quorum = Quorum::new(3, LogStoreKind::Segments, snapshot_interval).await;
-        let mut last = 0;
-        for n in 1..=30 {
-            last = quorum.write(n).await;
-        }
-        for id in 1..=3 {
-            // Rule 11: a disk is replaced only while all controllers have each other's entries.
-            for any in 1..=3 {
-                quorum.image_at(any, last).await;
-            }
-            quorum.stop(id).await;
-            std::fs::remove_dir_all(quorum.path(id)).expect("removed");
-            quorum.start(id).await;
-            last = quorum.write(30 + id as i32).await;
-            let image = quorum.image_at(id, last).await;
-            assert!((1..=30 + id as i32).all(|n| level(&image, n) == n as i16), "node {id}");
-        }
+async fn an_empty_disk_neither_votes_nor_acknowledges_for_the_lost_one() {
+    // A new disk, and a directory from which only the log was removed.
+    for removed in ["", "raft-segments"] {
+        let mut quorum = Quorum::new(3, LogStoreKind::Segments, 1000).await;
+        let written = quorum.write(1).await;
+        let leader = quorum.leader().await;
+        let id = leader % 3 + 1;
+        quorum.image_at(id, written).await;
+        let seat = quorum.nodes[&id].node.seat.clone();
+        seat.confirm().await.expect("stored");
+        quorum.stop(id).await;
+        std::fs::remove_dir_all(quorum.path(id).join(removed)).expect("removed");
+        quorum.start(id).await;
+        assert_ne!(quorum.nodes[&id].node.seat.directory, seat.directory);
+
+        let channel = odradek_node::grpc::channel(&quorum.world, "127.0.0.1", quorum.voters[&id].port);
+        let request = odradek_proto::raft::VoteRequest {
+            cluster_id: "test-cluster".to_owned(),
+            vote: Some(odradek_proto::raft::Vote { term: 99, node_id: Some(leader), committed: false }),
+            receiver: seat.receiver(id, Some(seat.directory)),
+            ..Default::default()
+        };
+        let refused = odradek_proto::raft::raft_service_client::RaftServiceClient::new(channel).vote(request).await;
+        assert_eq!(refused.expect_err("refused").code(), tonic::Code::NotFound);
+        quorum.write(2).await;
+        let (survey, _) = quorum.nodes[&leader].node.survey(&quorum.world).await.expect("it leads");
+        assert!(!survey.alive.contains(&id), "{survey:?}");
+        assert_eq!(quorum.last_log_index(id), None);
     }
 }

@@ -1,4 +1,7 @@
-//! The voters of the controller quorum are fixed when it forms; later changes of `controller.quorum.voters` do not alter them.
+//! The controller quorum: its members change by commands and announcements, and never by `controller.quorum.voters`.
+
+mod changes;
+mod recovery;
 
 use std::fs;
 use std::path::PathBuf;
@@ -6,16 +9,16 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{Node, format_storage, free_port, program};
+use odradek_tests::cluster::{Node, free_port, program};
 use odradek_tests::faults::LinkEnd;
-use odradek_tests::process::{Process, run_ok};
+use odradek_tests::process::{Process, ProcessOutput, run, run_ok};
 use odradek_tests::real::quorum_status;
 use odradek_tests::{Client, Cluster, Spec, wait_for};
 
-const LIMIT: Duration = Duration::from_secs(30);
+const LIMIT: Duration = Duration::from_secs(60);
 const VOTERS: &str = "controller.quorum.voters=";
 
-/// A new controller's files, beside those of the cluster.
+/// A further controller's files, beside those of the cluster.
 struct AddedController {
     id: i32,
     address: String,
@@ -24,28 +27,71 @@ struct AddedController {
 
 impl AddedController {
     fn new(cluster: &Cluster, id: i32) -> anyhow::Result<Self> {
-        let first = cluster.node("controller-1");
-        let dir = first.dir.with_file_name(format!("added-{id}"));
-        fs::create_dir_all(&dir)?;
-        Ok(Self { id, address: format!("127.0.0.1:{}", free_port()), dir })
+        Ok(Self { id, address: format!("127.0.0.1:{}", free_port()), dir: cluster.scratch(&format!("added-{id}"))? })
     }
 
-    /// As the first controller's file, with an address and a directory of its own.
-    fn start(&self, cluster: &Cluster, voters: &str) -> anyhow::Result<Process> {
-        let file = self.dir.join("server.properties");
-        let text = format!(
-            "process.roles=controller\nnode.id={}\n{VOTERS}{voters}\ncontroller.listener.names=CONTROLLER\n\
-             listeners=CONTROLLER://{}\nlog.dirs={}\n",
-            self.id,
-            self.address,
-            self.dir.join("data").display()
-        );
-        fs::write(&file, text)?;
-        format_storage(&cluster.cluster_id, &file)?;
+    /// Writes the controller's file with these further lines, and formats its directory with these flags.
+    fn format(&self, cluster: &Cluster, lines: &str, flags: &[&str]) -> anyhow::Result<ProcessOutput> {
+        let (file, data) = (self.dir.join("server.properties"), self.dir.join("data"));
+        let (id, address, data) = (self.id, &self.address, data.display());
+        fs::write(
+            &file,
+            format!(
+                "process.roles=controller\nnode.id={id}\nlisteners=CONTROLLER://{address}\nlog.dirs={data}\n{lines}\n"
+            ),
+        )?;
+        let mut command = program("odradek");
+        command.args(["storage", "format", "--cluster-id", &cluster.cluster_id, "--config"]).arg(file).args(flags);
+        run(command, LIMIT)
+    }
+
+    fn start(&self) -> anyhow::Result<Process> {
         let mut command = program("odradek-controller");
-        command.arg("--config").arg(&file);
+        command.arg("--config").arg(self.dir.join("server.properties"));
         Process::start(command, &self.dir.join("log"))
     }
+
+    /// Formats and starts the controller as one that looks for its quorum at this address.
+    fn join(&self, cluster: &Cluster, quorum: &str, more: &str) -> anyhow::Result<Process> {
+        let lines = format!("controller.quorum.bootstrap.servers={quorum}\n{more}");
+        let formatted = self.format(cluster, &lines, &["--no-initial-controllers"])?;
+        ensure!(formatted.status.success(), "{}", formatted.output);
+        self.start()
+    }
+}
+
+/// Runs `odradek` against the cluster's brokers.
+fn odradek(cluster: &Cluster, line: &str) -> anyhow::Result<ProcessOutput> {
+    let mut command = program("odradek");
+    command.args(["-b", cluster.bootstrap()]).args(line.split(' '));
+    run(command, LIMIT)
+}
+
+/// Fails unless the command prints these words and ends as expected.
+fn expect(cluster: &Cluster, line: &str, succeeds: bool, words: &str) -> anyhow::Result<()> {
+    let ProcessOutput { status, output } = odradek(cluster, line)?;
+    ensure!(status.success() == succeeds && output.contains(words), "odradek {line}: {status}\n{output}");
+    Ok(())
+}
+
+/// Waits until the controller at this address knows an active one, and these voters and observers.
+fn wait_members(address: &str, voters: &[i32], observers: &[i32]) -> anyhow::Result<()> {
+    wait_for(&format!("the voters {voters:?} and the observers {observers:?}"), LIMIT, || {
+        let status = quorum_status(address)?;
+        let ids = |voter| status.controllers.iter().filter(move |one| one.voter == voter).map(|one| one.controller_id);
+        ensure!(
+            ids(true).eq(voters.to_vec()) && ids(false).eq(observers.to_vec()) && status.leader_id >= 0,
+            "{status:?}"
+        );
+        Ok(Some(()))
+    })
+}
+
+/// Creates a topic on all brokers, and writes to it.
+fn fill(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
+    let (mut client, brokers) = (cluster.client(), Vec::from_iter(cluster.brokers().map(|broker| broker.id)));
+    client.create_topic(&NewTopic::assigned(topic, &[&brokers]))?;
+    client.produce(topic, 0, &crate::values(topic, 10, 20)).map(drop)
 }
 
 /// An operator's attempt to grow a quorum: all files get the longer list, and the one controller with data restarts beside two
@@ -53,33 +99,27 @@ impl AddedController {
 #[test]
 fn a_longer_list_in_the_files_makes_no_second_quorum() {
     Spec::new(1, 1).run(|cluster| {
-        cluster.client().create_topic(&NewTopic::assigned("orders", &[&[1]]))?;
+        fill(cluster, "orders")?;
         let first = cluster.node("controller-1");
         let added = [AddedController::new(cluster, 102)?, AddedController::new(cluster, 103)?];
-        let before = fs::read_to_string(first.config())?;
-        let voters = cluster.voters();
+        let (before, voters) = (fs::read_to_string(first.config())?, cluster.voters());
         let longer = added.iter().fold(voters.clone(), |list, one| format!("{list},{}@{}", one.id, one.address));
         ensure!(first.stop()?.success(), "a clean stop");
         let mut processes = Vec::new();
         for one in &added {
-            processes.push(one.start(cluster, &longer)?);
+            ensure!(one.format(cluster, &format!("{VOTERS}{longer}"), &[])?.status.success());
+            processes.push(one.start()?);
         }
         fs::write(first.config(), before.replace(&format!("{VOTERS}{voters}"), &format!("{VOTERS}{longer}")))?;
         first.start()?;
-        ensure!(!first.wait_exit(LIMIT)?.success(), "the contradiction is refused");
-        let words = "lists the controllers [101, 102, 103], but the quorum consists of [101]";
-        ensure!(first.log_text().contains(words), "{}", first.log_text());
-
-        fs::write(first.config(), before)?;
-        first.start()?;
-        for (mut process, one) in processes.into_iter().zip(&added) {
-            ensure!(!process.wait(LIMIT)?.success(), "controller {} has no part in it", one.id);
+        for one in &added {
+            wait_members(&one.address, &[101], &[102, 103])?;
             let log = fs::read_to_string(one.dir.join("log"))?;
-            ensure!(log.contains(words) && !log.contains("active controller"), "{log}");
+            ensure!(!log.contains("this is the active controller"), "{log}");
         }
-        cluster.client().create_topic(&NewTopic::assigned("more", &[&[1]]))?;
+        fill(cluster, "more")?;
         let mut list = program("odradek");
-        list.args(["topic", "list", "--admin", &first.address]);
+        list.args(["topic", "list", "--admin", &added[1].address]);
         let topics = run_ok(list, LIMIT).context("the topics")?;
         ensure!(topics.contains("orders") && topics.contains("more"), "{topics}");
         Ok(())

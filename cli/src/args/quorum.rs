@@ -69,6 +69,10 @@ pub struct QuorumRecoverArgs {
     /// A config that overrides the file.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
+    /// The .properties file of a stopped broker whose log directories are on this machine. Topics that only these directories
+    /// know return. Can be repeated; give all brokers.
+    #[arg(long, value_name = "FILE")]
+    pub broker_config: Vec<PathBuf>,
     /// Replace the quorum. This cannot be taken back.
     #[arg(long)]
     pub execute: bool,

@@ -26,12 +26,16 @@ mod large;
 mod liveness;
 #[path = "main/losses.rs"]
 mod losses;
+#[path = "main/membership.rs"]
+mod membership;
 #[path = "main/partition_change.rs"]
 mod partition_change;
 #[path = "main/placement.rs"]
 mod placement;
 #[path = "main/reassignment.rs"]
 mod reassignment;
+#[path = "main/recovery.rs"]
+mod recovery;
 #[path = "main/registration.rs"]
 mod registration;
 #[path = "main/room.rs"]

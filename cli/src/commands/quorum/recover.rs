@@ -1,14 +1,19 @@
 //! `odradek quorum recover`: a new quorum from one stopped controller and the metadata of the running brokers.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::join_all;
+use odradek_broker_storage::{checkpoints, parse_partition, verify};
 use odradek_common::BrokerId;
-use odradek_common::config::{ControllerConfig, HostPort};
+use odradek_common::config::{BrokerConfig, ControllerConfig, HostPort};
+use odradek_common::fs::Fs;
+use odradek_common::meta_properties::MetaProperties;
 use odradek_controller::ControllerOptions;
 use odradek_controller::raft::recovery::SurvivingLog;
+use odradek_controller_core::recovery::{FoundLog, add_found_logs};
 use odradek_metadata::{Image, snapshot};
 use odradek_node::diagnostics::{NodeQuery, NodeRole};
 use odradek_node::grpc;
@@ -42,6 +47,8 @@ struct RecoveryReport {
     metadata_from_broker: Option<i32>,
     topics: usize,
     partitions: usize,
+    /// The topics of which only the directories of `--broker-config` knew partitions.
+    topics_from_disks: Vec<String>,
     running_brokers: Vec<i32>,
     silent_brokers: Vec<i32>,
     /// The partitions without a running replica.
@@ -67,7 +74,12 @@ pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<()
     let log = SurvivingLog::open(&context.world, &config, &ControllerOptions::default()).await;
     let log = log.map_err(|error| failed(&error))?;
     check_others(context, &config, &log).await?;
-    let newest = ask_brokers(context, log.image.clone()).await?;
+    let mut newest = ask_brokers(context, log.image.clone()).await?;
+    let mut logs = Vec::new();
+    for file in &command.broker_config {
+        logs.extend(found_logs(&*context.world.fs, file, log.image.cluster_id())?);
+    }
+    let topics_from_disks = add_found_logs(&mut newest.image, &logs).map_err(|error| failed(&error))?;
     let plan = log.plan(&newest.image, &newest.running).map_err(|error| failed(&error))?;
     let registered = newest.image.brokers().map(|broker| broker.id);
     let report = RecoveryReport {
@@ -81,6 +93,7 @@ pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<()
         metadata_from_broker: newest.from.map(|id| id.0),
         topics: newest.image.topics_by_name().count(),
         partitions: newest.image.partition_count(),
+        topics_from_disks,
         running_brokers: newest.running.iter().map(|id| id.0).collect(),
         silent_brokers: registered.filter(|id| !newest.running.contains(id)).map(|id| id.0).collect(),
         waiting_partitions: plan.waiting_partitions,
@@ -169,21 +182,47 @@ async fn ask_brokers(context: &Context, image: Image) -> Result<NewestMetadata, 
     Ok(newest)
 }
 
+/// The partitions in the log directories of a stopped broker.
+fn found_logs(fs: &dyn Fs, file: &Path, cluster_id: &str) -> Result<Vec<FoundLog>, CliError> {
+    let properties = read_properties(fs, file, &[])?.without_need_of_secrets();
+    let (config, _) =
+        BrokerConfig::from_properties(&properties).map_err(|errors| CliError::failed(errors.to_string()))?;
+    let mut logs = Vec::new();
+    for dir in &config.log_dirs {
+        let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{}: {error}", dir.display()));
+        if verify::is_in_use(fs, dir).map_err(|error| failed(&error))? {
+            return Err(failed(&"the broker runs; --broker-config is only for stopped ones"));
+        }
+        let meta = MetaProperties::read(fs, dir).map_err(|error| CliError::failed(error.to_string()))?;
+        let checked = meta.ok_or_else(|| failed(&"the directory is not formatted"))?.check(
+            dir,
+            config.node_id.0,
+            Some(cluster_id),
+        );
+        checked.map_err(|error| CliError::failed(error.to_string()))?;
+        for entry in fs.read_dir(dir).map_err(|error| failed(&error))? {
+            let Some(partition) = parse_partition(&entry.name).filter(|_| entry.is_dir) else { continue };
+            let topic_id = checkpoints::read_topic_id(fs, &dir.join(&entry.name)).map_err(|error| failed(&error))?;
+            logs.extend(topic_id.map(|topic_id| FoundLog { broker: config.node_id, topic_id, partition }));
+        }
+    }
+    Ok(logs)
+}
+
 impl RecoveryReport {
     fn page(&self, format: OutputFormat) -> Page {
         let (id, time) = (self.controller_id, format.time(self.log_end_timestamp_ms));
         let source = self.metadata_from_broker.map_or("this log".to_owned(), |broker| format!("broker {broker}"));
         let fields = [
             ("cluster", self.cluster_id.clone()),
-            ("former voters", ids(&self.former_voters)),
+            ("voters", ids(&self.former_voters)),
             (
                 "this log",
                 format!("ends at offset {} of epoch {}, written {time}", self.log_end_offset, self.log_end_epoch),
             ),
-            ("newest metadata", format!("offset {}, from {source}", self.metadata_offset)),
+            ("metadata", format!("offset {}, from {source}", self.metadata_offset)),
             ("topics", format!("{}, with {} partitions", self.topics, self.partitions)),
-            ("running brokers", ids(&self.running_brokers)),
-            ("silent brokers", ids(&self.silent_brokers)),
+            ("brokers", format!("running: {}; silent: {}", ids(&self.running_brokers), ids(&self.silent_brokers))),
         ];
         let last = match self.recovered {
             true => format!(
@@ -207,8 +246,15 @@ impl RecoveryReport {
                 format!("May be missing: all changes of topics, configs, users and ACLs after {log_end_time}.")
             }
         }];
-        if !self.silent_brokers.is_empty() {
-            lines.push("A silent broker keeps the logs of missing topics, in directories named *-stray.".to_owned());
+        if !self.topics_from_disks.is_empty() {
+            let names = self.topics_from_disks.join(", ");
+            lines.push(format!(
+                "Found only on the brokers' disks: {names}. A missing topic returns without its configs."
+            ));
+        } else if !self.silent_brokers.is_empty() {
+            lines.push(
+                "A silent broker sets the logs of missing topics aside, as *-stray. With --broker-config such topics return.".to_owned(),
+            );
         }
         if self.waiting_partitions > 0 {
             lines.push(format!(

@@ -113,3 +113,22 @@ fn a_broker_with_an_older_copy_of_its_directories_does_not_lead() {
     cluster.start_after(3, brokers[2].epoch);
     assert_eq!(cluster.state("t"), "leader -1 isr []");
 }
+
+#[test]
+fn an_unclean_election_takes_the_longest_log_that_was_reported() {
+    let (mut cluster, brokers) = stopped(1);
+    let three = cluster.start_after(3, brokers[2].epoch);
+    report(&mut cluster, &three, true, (-1, 0)).expect("taken down");
+    cluster.kill(&three);
+    cluster.pass(std::time::Duration::from_secs(10), &mut []);
+    // The report of its former process no longer counts.
+    cluster.start(3);
+    for (id, end) in [(1, 60), (2, 70)] {
+        let broker = cluster.start_after(id, brokers[id as usize - 1].epoch);
+        report(&mut cluster, &broker, false, (0, end)).expect("taken down");
+    }
+    assert_eq!(cluster.state("t"), "leader -1 isr []");
+    let unclean = odradek_controller_core::elect_leaders::ElectionType::Unclean;
+    cluster.run(|decider, context| decider.elect_leaders(context, unclean, None));
+    assert_eq!(cluster.state("t"), "leader 2 isr [2] recovering");
+}

@@ -21,7 +21,7 @@ pub async fn describe(call: Call, request: proto::QuorumStatusRequest) -> Result
     {
         if request.local {
             // Kafka's Metadata gives the cluster's id to every client.
-            let cluster_id = call.image.cluster_id().to_owned();
+            let cluster_id = call.api.cluster_id.to_string();
             return Ok(proto::QuorumStatusResponse { cluster_id, leader_id: -1, ..Default::default() });
         }
         call.authorize(Operation::Describe, Resource::Cluster)?;
@@ -77,7 +77,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         last_caught_up_timestamp_ms: broker.progress.last_caught_up,
     });
     proto::QuorumStatusResponse {
-        cluster_id: node.view.image().cluster_id().to_owned(),
+        cluster_id: api.cluster_id.to_string(),
         leader_id: known.leader.map_or(-1, |id| id.0),
         leader_epoch: i64::try_from(known.term).unwrap_or(i64::MAX),
         high_watermark: known.committed,

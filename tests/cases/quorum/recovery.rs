@@ -1,0 +1,96 @@
+//! `odradek quorum recover`, on a survivor whose log lacks the last changes.
+
+use std::fs;
+
+use anyhow::ensure;
+use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::{Node, format_storage};
+use odradek_tests::{Cluster, Spec};
+
+use super::{LIMIT, expect, fill, wait_members};
+use crate::values;
+
+fn recover(cluster: &Cluster, node: &Node, flags: &str, succeeds: bool, words: &str) -> anyhow::Result<()> {
+    expect(cluster, &format!("quorum recover --config {}{flags}", node.config().display()), succeeds, words)
+}
+
+fn count(cluster: &Cluster, topic: &str) -> anyhow::Result<usize> {
+    Ok(cluster.client().read_all(topic, 0, 0)?.len())
+}
+
+#[test]
+fn running_brokers_fill_in_the_missing_changes_and_the_old_majority_cannot_return() {
+    Spec::new(3, 2).run(|cluster| {
+        let [survivor, second, third] = ["controller-1", "controller-2", "controller-3"].map(|name| cluster.node(name));
+        fill(cluster, "known")?;
+        recover(cluster, survivor, "", false, "is in use by another process")?;
+        recover(cluster, cluster.broker(1), "", false, "is not the file of a controller")?;
+        ensure!(survivor.stop()?.success());
+        fill(cluster, "missed")?;
+        recover(cluster, survivor, " --execute", false, "the quorum works")?;
+        second.kill()?;
+        recover(cluster, survivor, " --execute", false, "")?;
+        third.kill()?;
+
+        recover(cluster, survivor, "", true, "Nothing is changed yet")?;
+        recover(cluster, survivor, " --execute", true, "May be missing: only changes that no broker has seen")?;
+        survivor.start()?;
+        fill(cluster, "after")?;
+        for topic in ["known", "missed"] {
+            cluster.client().produce(topic, 0, &values("later", 1, 20))?;
+            ensure!(count(cluster, topic)? == 11, "{topic}");
+        }
+        ensure!(cluster.brokers().all(Node::is_running), "no broker has to restart");
+
+        second.start()?;
+        third.start()?;
+        for node in [second, third] {
+            ensure!(!node.wait_exit(LIMIT)?.success());
+            ensure!(node.log_text().contains("has replaced the quorum of this controller"), "{}", node.log_text());
+        }
+        for node in [second, third] {
+            fs::remove_dir_all(node.data())?;
+            format_storage(&cluster.cluster_id, &node.config())?;
+            node.start()?;
+            expect(cluster, &format!("quorum add {}", node.id), true, "votes")?;
+        }
+        wait_members(&third.address, &[101, 102, 103], &[])?;
+        survivor.kill()?;
+        fill(cluster, "without-the-survivor")?;
+        ensure!(count(cluster, "after")? == 10);
+        Ok(())
+    });
+}
+
+#[test]
+fn after_a_loss_of_power_the_longest_log_leads_and_missing_topics_return_from_the_disks() {
+    Spec::new(3, 2).run(|cluster| {
+        let survivor = cluster.node("controller-1");
+        fill(cluster, "known")?;
+        cluster.client().wait_isr("known", 0, &[1, 2])?;
+        ensure!(survivor.stop()?.success());
+        // The survivor takes broker 1 for the leader, which lacks these records.
+        ensure!(cluster.broker(1).stop()?.success());
+        cluster.client().produce("known", 0, &values("later", 5, 20))?;
+        cluster.client().create_topic(&NewTopic::assigned("missed", &[&[2]]))?;
+        cluster.client().produce("missed", 0, &values("missed", 5, 20))?;
+        cluster.kill_all()?;
+
+        recover(cluster, survivor, "", true, "May be missing: all changes of topics")?;
+        let flags = cluster.brokers().map(|broker| format!(" --broker-config {}", broker.config().display()));
+        recover(
+            cluster,
+            survivor,
+            &(flags.collect::<String>() + " --execute"),
+            true,
+            "on the brokers' disks: missed.",
+        )?;
+        survivor.start()?;
+        cluster.brokers().try_for_each(Node::start)?;
+        cluster.wait_served()?;
+        cluster.client().wait_isr("known", 0, &[1, 2])?;
+        ensure!(count(cluster, "known")? == 15);
+        ensure!(count(cluster, "missed")? == 5);
+        Ok(())
+    });
+}
