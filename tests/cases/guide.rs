@@ -60,6 +60,7 @@ pages! {
     groups: "groups.md",
     replication: "replication.md",
     brokers: "brokers.md",
+    controllers: "controllers.md",
     reassignment: "reassignment.md",
     storage: "storage.md",
     tuning: "tuning.md",
