@@ -362,9 +362,10 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("quorum", &["raft"]),
             ("security", &["raft"]),
             ("decider", &["health", "raft"]),
-            ("grpc", &["decider", "history", "quorum", "raft", "security"]),
-            ("port", &["grpc", "raft", "security"]),
-            ("server", &["decider", "grpc", "health", "metrics", "port", "raft", "security"]),
+            ("membership", &["decider", "quorum", "raft"]),
+            ("grpc", &["decider", "history", "membership", "quorum", "raft", "security"]),
+            ("port", &["grpc", "membership", "raft", "security"]),
+            ("server", &["decider", "grpc", "health", "membership", "metrics", "port", "raft", "security"]),
         ],
     ),
 ];

@@ -6,6 +6,7 @@
 
 pub mod activity;
 pub mod convert;
+pub mod directory;
 pub mod formation;
 pub mod log_store;
 pub mod majority;

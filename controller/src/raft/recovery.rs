@@ -16,13 +16,13 @@ use odradek_metadata::{ControllerRegistration, Image};
 use odradek_node::World;
 use openraft::storage::RaftStateMachine;
 
+use super::directory::{ControllerOptions, open_directory};
 use super::log_store::{LogChange, LogStore};
 use super::seat::QuorumSeat;
 use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 use super::{RaftOptions, convert, open_store, snapshot};
 use crate::history::MetadataHistory;
-use crate::server::{ControllerOptions, open_directory};
 
 /// More than the elections that a surviving controller can have missed. Brokers use the term as the controller epoch.
 const TERM_GAP: u64 = 10_000;

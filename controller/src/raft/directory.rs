@@ -1,0 +1,111 @@
+//! The controller's directory: its checks, its lock, and the options with which Raft opens it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, bail};
+use odradek_common::config::ControllerConfig;
+use odradek_common::meta_properties;
+use odradek_metadata::{Image, bootstrap};
+use odradek_node::World;
+
+use super::types::NodeId;
+use super::{LogStoreKind, RaftOptions};
+
+/// Locked by the process that uses the directory.
+const LOCK_FILE: &str = ".lock";
+
+/// Options for tests and simulations, which the configuration does not have.
+#[derive(Clone, Debug)]
+pub struct ControllerOptions {
+    /// `None`: as configured.
+    pub log_store: Option<LogStoreKind>,
+    /// A snapshot is taken after this many entries, whatever their size, so that a restart stays quick.
+    pub snapshot_interval_entries: u64,
+}
+
+impl Default for ControllerOptions {
+    fn default() -> Self {
+        Self { log_store: None, snapshot_interval_entries: 20_000 }
+    }
+}
+
+/// Checks and locks the directory. Returns the options of Raft, the metadata that a new cluster starts from, and the lock's guard.
+pub(crate) async fn open_directory(
+    world: &World,
+    config: &ControllerConfig,
+    options: &ControllerOptions,
+) -> anyhow::Result<(RaftOptions, Option<Image>, Box<dyn Send + Sync>)> {
+    let (inner, config, options) = (world.clone(), config.clone(), options.clone());
+    let opening = world.on_disk(move || {
+        let (cluster_id, bootstrap, lock) = open_dir(&*inner.fs, &config.metadata_log_dir, config.node_id.0)?;
+        let mut raft_options = raft_options(&config, &options, cluster_id.into(), bootstrap.as_ref())?;
+        if raft_options.address.host.is_empty() {
+            raft_options.address.host = inner.host_name();
+        }
+        Ok((raft_options, bootstrap, lock))
+    });
+    opening.await
+}
+
+/// The cluster's id, the metadata that a new cluster starts from, and the guard of the directory's lock.
+fn open_dir(
+    fs: &dyn odradek_common::fs::Fs,
+    dir: &Path,
+    node_id: i32,
+) -> anyhow::Result<(String, Option<Image>, Box<dyn Send + Sync>)> {
+    let properties = meta_properties::read_all(fs, &[dir.to_owned()], node_id)?;
+    let cluster_id = properties.into_iter().next().map(|meta| meta.cluster_id).context("no directory is configured")?;
+    // Older versions made the directory readable for all. A volume may belong to another user, so a failure stops nothing.
+    if let Err(error) = fs.exclude_others(dir) {
+        tracing::warn!(
+            event = "storage.readable_by_others", dir = %dir.display(), %error,
+            "other users may read the credentials in this directory: run chmod o-rwx on it"
+        );
+    }
+    match fs.lock(&dir.join(LOCK_FILE)) {
+        Ok(lock) => Ok((cluster_id, bootstrap::read(fs, dir)?, lock)),
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
+            bail!("{} is in use by another process; stop that one first", dir.display())
+        }
+        Err(error) => Err(error).with_context(|| format!("{} cannot be locked", dir.display())),
+    }
+}
+
+fn raft_options(
+    config: &ControllerConfig,
+    options: &ControllerOptions,
+    cluster_id: Arc<str>,
+    bootstrap: Option<&Image>,
+) -> anyhow::Result<RaftOptions> {
+    let node_id = |id: i32| NodeId::try_from(id).with_context(|| format!("node.id {id} is negative"));
+    let mut voters = BTreeMap::new();
+    for voter in &config.voters {
+        voters.insert(node_id(voter.id)?, voter.address.clone());
+    }
+    let store = match config.quorum.log_store.as_str() {
+        "segments" => LogStoreKind::Segments,
+        _ => LogStoreKind::Sled,
+    };
+    Ok(RaftOptions {
+        node_id: node_id(config.node_id.0)?,
+        cluster_id,
+        address: config.advertised.clone(),
+        voters,
+        bootstrap_servers: config.bootstrap_servers.clone(),
+        has_bootstrap: bootstrap.is_some_and(bootstrap::is_adopted),
+        has_first_users: bootstrap.is_some_and(|image| !bootstrap::is_adopted(image)),
+        dir: config.metadata_log_dir.clone(),
+        store: options.log_store.unwrap_or(store),
+        cache_bytes: config.quorum.log_cache_bytes,
+        heartbeat_interval_ms: millis(config.quorum.heartbeat_interval),
+        election_timeout_ms: millis(config.quorum.election_timeout),
+        snapshot_interval_entries: options.snapshot_interval_entries,
+    })
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
