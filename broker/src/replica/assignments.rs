@@ -184,7 +184,7 @@ impl Assignments {
         self.moves.cancel_move(&partition);
         self.deletion.take_name(&partition);
         // A log that is being opened is deleted by the opener, which finds the partition gone.
-        (!was_opening).then(|| DepartedLog::new(&partition, log.map(Box::new)))
+        (!was_opening).then(|| self.deletion.depart(&partition, log.map(Box::new)))
     }
 
     /// Keeps logs under other names, for a person to look at, that the first metadata does not give to this broker, as Kafka

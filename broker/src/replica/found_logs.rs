@@ -196,10 +196,10 @@ impl FoundLogs {
         line
     }
 
-    /// Closes a log for keeping. The request remembers a suspicion of lost records.
-    pub fn close(&self, log: Log) -> LoadRequest {
-        let high_watermark = self.checkpoint(&log).high_watermark;
-        LoadRequest { high_watermark, ..log.into_request() }
+    /// Counts a deleted topic's log among the closed ones until it is kept. The checkpoints then have its offsets, with a suspicion of
+    /// lost records, and no mark of a clean stop vouches for it.
+    pub fn add_departing(&self, log: &Log) {
+        self.add_closed(LoadRequest { high_watermark: self.checkpoint(log).high_watermark, ..log.request() });
     }
 
     /// The names and ids of all logs.

@@ -52,22 +52,18 @@ impl KeptLogReview {
     }
 
     fn remove_unwanted(&self) {
-        // The image is read second: it knows the deletion of every listed log.
-        let (logs, image, local) = (self.kept.all(), self.registry.image(), self.registry.local());
         let mut by_dir = BTreeMap::<Uuid, Vec<TopicIdPartition>>::new();
-        for (id, dir) in logs.into_iter().filter(|(_, dir)| self.dirs.online_dir(*dir).is_some()) {
-            let partition = image.existing_or_kept_topic(id.topic_id).and_then(|topic| topic.partition(id.partition));
-            let is_replica = partition.is_some_and(|partition| partition.replicas.contains(&local));
-            // A restored partition that serves has taken another copy.
-            let is_replaced = || self.registry.get(id).is_some_and(|partition| partition.saved_dir().is_some());
-            if !is_replica || image.topic(id.topic_id).is_some() && is_replaced() {
+        for (id, dir) in self.kept.all() {
+            if self.dirs.online_dir(dir).is_some() && !is_wanted(id, &self.registry) {
                 by_dir.entry(dir).or_default().push(id);
             }
         }
         for (dir, unwanted) in by_dir {
-            let kept = self.kept.clone();
+            let (kept, registry) = (self.kept.clone(), self.registry.clone());
             let remove = move || {
-                let logs = unwanted.into_iter().filter(|id| kept.remove(*id, dir)).count();
+                // A restored topic may have been deleted again while this waited.
+                let logs =
+                    unwanted.into_iter().filter(|id| !is_wanted(*id, &registry) && kept.remove(*id, dir)).count();
                 if logs > 0 {
                     tracing::info!(event = "log.deleted", logs, "the logs of deleted topics are removed");
                 }
@@ -109,4 +105,12 @@ impl KeptLogReview {
         };
         replicas.filter(is_missing).map(|(id, _)| id)
     }
+}
+
+/// Whether a kept log may still be needed. A restored partition that serves has taken its log, or another copy.
+fn is_wanted(id: TopicIdPartition, registry: &PartitionRegistry) -> bool {
+    let image = registry.image();
+    let partition = image.existing_or_kept_topic(id.topic_id).and_then(|topic| topic.partition(id.partition));
+    partition.is_some_and(|partition| partition.replicas.contains(&registry.local()))
+        && registry.get(id).is_none_or(|partition| partition.saved_dir().is_none())
 }

@@ -18,7 +18,7 @@ use super::log_store::{LogStore, OpenError};
 use super::opening_attempts::OpeningAttempts;
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
-use super::removal::{DepartedLog, FreedPartitions, LogDeletion};
+use super::removal::{FreedPartitions, LogDeletion};
 
 /// Jobs into which the opening of many logs of one disk is split.
 const OPENING_JOBS: usize = 4;
@@ -133,7 +133,7 @@ impl LogOpener {
     }
 
     fn delete(&self, partition: &Partition, log: Option<Box<Log>>) {
-        self.deletion.delete(vec![DepartedLog::new(partition, log)]);
+        self.deletion.delete(vec![self.deletion.depart(partition, log)]);
     }
 
     fn on_failure(self: &Arc<Self>, partition: &Arc<Partition>, error: &OpenError) {

@@ -68,23 +68,11 @@ pub(super) struct DepartedLog {
     /// `None`: it could not be opened.
     log: Option<Box<Log>>,
     delete_delay_ms: i64,
-    /// Its topic was deleted, and may be restorable.
+    /// Its topic was deleted, and can be restored.
     may_return: bool,
 }
 
 impl DepartedLog {
-    /// `log`: `None` if it is not open. There may be something in its place all the same.
-    pub fn new(partition: &Partition, log: Option<Box<Log>>) -> Self {
-        let delete_delay_ms = partition.log_config().file_delete_delay_ms;
-        Self {
-            id: partition.id,
-            name: partition.name.clone(),
-            log,
-            delete_delay_ms,
-            may_return: partition.is_deleted(),
-        }
-    }
-
     /// Where it is renamed. A log that was not opened is looked for in all directories.
     fn lane(&self) -> Lane {
         Lane { work: DiskWork::Open, disk: self.log.as_ref().map(|log| log.log_dir().id) }
@@ -161,11 +149,20 @@ impl LogDeletion {
         }
     }
 
+    /// The log of a partition that is gone. `log`: `None` if it is not open. There may be something in its place all the same.
+    pub fn depart(&self, partition: &Partition, log: Option<Box<Log>>) -> DepartedLog {
+        let (id, delete_delay_ms) = (partition.id, partition.log_config().file_delete_delay_ms);
+        let may_return = partition.is_deleted() && self.registry.image().existing_or_kept_topic(id.topic_id).is_some();
+        log.iter().filter(|_| may_return).for_each(|log| self.found.add_departing(log));
+        DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, may_return }
+    }
+
     /// Takes the names of a log that the start has found, and whose topic was deleted while this broker was down.
     pub fn depart_found(&self, name: TopicPartition, topic_id: TopicId) -> DepartedLog {
         let id = TopicIdPartition { topic_id, partition: name.partition };
         self.count_logs(LogName::both(&name, id), 1);
         let log = self.found.take_open(&name, topic_id).map(Box::new);
+        log.iter().for_each(|log| self.found.add_departing(log));
         DepartedLog { id, name, log, delete_delay_ms: 0, may_return: true }
     }
 
@@ -260,8 +257,8 @@ impl LogDeletion {
         (deferred, left_over)
     }
 
-    /// Keeps the logs of topics that can be restored, or are restored by now. Returns the others, and those for which the disk has
-    /// no room.
+    /// Keeps the logs of topics that can be restored, or are restored by now. Returns the others, and those that cannot be kept,
+    /// as on a full disk.
     fn keep_restorable(
         &self,
         departed: Vec<(DepartedLog, Uuid)>,
@@ -270,9 +267,9 @@ impl LogDeletion {
     ) -> Vec<(DepartedLog, Uuid)> {
         let (image, mut others) = (self.registry.image(), Vec::new());
         let mut by_dir: BTreeMap<Uuid, Vec<(DepartedLog, Uuid, LoadRequest)>> = BTreeMap::new();
-        for (mut log, unique) in departed {
-            let is_wanted = log.may_return && image.existing_or_kept_topic(log.id.topic_id).is_some();
-            match is_wanted.then(|| self.close(&mut log, &image)).flatten() {
+        for (log, unique) in departed {
+            log.log.iter().for_each(|open| open.end_cleaning());
+            match log.may_return.then(|| self.request_to_keep(&log, &image)).flatten() {
                 Some(request) => by_dir.entry(request.location.log_dir.id).or_default().push((log, unique, request)),
                 None => others.push((log, unique)),
             }
@@ -286,16 +283,16 @@ impl LogDeletion {
                     Ok(one) => kept.push(one),
                     // The next start finds the log.
                     Err(_) if dir.failure().is_some() => {}
+                    Err(error) if error.lacks_descriptor => {
+                        left_over.push(log);
+                        continue;
+                    }
                     Err(error) => {
                         tracing::warn!(
                             event = "topic.records_removed", partition = %log.name, %error,
                             "the log of a deleted topic cannot be kept"
                         );
-                        if error.lacks_descriptor {
-                            left_over.push(log)
-                        } else {
-                            others.push((log, unique))
-                        }
+                        others.push((log, unique));
                         continue;
                     }
                 }
@@ -310,13 +307,8 @@ impl LogDeletion {
         others
     }
 
-    /// Closes a departed log if it is open. It counts among the found logs until it is renamed, so the checkpoints keep its offsets.
-    fn close(&self, departed: &mut DepartedLog, image: &Image) -> Option<LoadRequest> {
-        if let Some(log) = departed.log.take() {
-            let request = self.found.close(*log);
-            self.found.add_closed(request.clone());
-            return Some(request);
-        }
+    /// The closed log that is to be kept: of several, the one in the directory that the metadata names.
+    fn request_to_keep(&self, departed: &DepartedLog, image: &Image) -> Option<LoadRequest> {
         let partition = image.existing_or_kept_topic(departed.id.topic_id)?.partition(departed.id.partition)?;
         let home = partition.directory(self.registry.local());
         let closed = self.found.closed_of(&departed.name, departed.id.topic_id);
@@ -325,8 +317,8 @@ impl LogDeletion {
 
     fn rename_one(&self, departed: DepartedLog, unique: Uuid) -> Result<Vec<DeferredDelete>, DepartedLog> {
         let DepartedLog { id, name, log, delete_delay_ms, may_return } = departed;
+        self.found.forget_closed(&name, id.topic_id);
         let Some(log) = log else {
-            self.found.forget_closed(&name, id.topic_id);
             return Ok(self.dirs.delete_unopened(&name, id.topic_id, unique, delete_delay_ms));
         };
         match log.delete_unsynced(unique) {

@@ -65,13 +65,13 @@ Examples:
     /// Copy records to another topic, with their keys, headers and times.
     #[command(visible_alias = "cp")]
     Copy(records::TopicCopyArgs),
-    /// Delete topics. `odradek topic undelete` restores them for a day.
+    /// Delete topics. `odradek topic undelete` can restore them, by default for a day.
     #[command(after_help = "\
 Examples:
   odradek topic delete orders
   odradek topic delete 'test-*'                  shows their number, size and recent readers
   odradek topic delete 'test-*' --execute        deletes them
-  odradek topic delete orders --purge            frees the space now; the topic cannot be restored
+  odradek topic delete orders --purge            keeps nothing; the files are removed after a minute
   odradek topic delete orders --deleted          frees the space of a topic that was deleted before")]
     #[command(visible_alias = "rm", aliases = ["remove", "del"])]
     Delete(TopicDeleteArgs),
@@ -127,7 +127,7 @@ pub struct TopicDeleteArgs {
     /// Delete even an internal topic, and with it all groups or transactions.
     #[arg(long)]
     pub force: bool,
-    /// Remove the records now. The topics cannot be restored.
+    /// Keep nothing, so that the topics cannot be restored.
     #[arg(long)]
     pub purge: bool,
     /// Remove the records of topics that were deleted before. Existing topics stay.

@@ -126,7 +126,17 @@ impl Log {
 
     /// Converts a failed log to a request that opens it again as after a crash. Waits for the current step of a cleaning.
     pub fn into_request(self) -> LoadRequest {
+        self.end_cleaning();
+        self.request()
+    }
+
+    /// Waits for the current step of a cleaning, and prevents further ones.
+    pub fn end_cleaning(&self) {
         drop(self.dir.end_cleaning());
+    }
+
+    /// The request that would open this log again as after a crash.
+    pub fn request(&self) -> LoadRequest {
         let (fs, log_dir) = (self.dir.fs.clone(), self.dir.log_dir.clone());
         LoadRequest {
             location: LogLocation { fs, log_dir, partition: self.partition.clone() },

@@ -79,13 +79,21 @@ impl LogDirs {
         let rename = |(written, (topic_id, request)): (Result<(), StorageError>, &(TopicId, &LoadRequest))| {
             written?;
             let (from, partition) = (request.location.dir(), &request.location.partition);
+            let id = TopicIdPartition { topic_id: *topic_id, partition: partition.partition };
             if !is_synced {
                 self.sync_files(dir, &from, [OFFSETS])?;
             }
-            let renamed = departure::rename(&*self.fs, &from, partition, &hex(*topic_id), KEPT_SUFFIX);
+            let rename = || departure::rename(&*self.fs, &from, partition, &hex(*topic_id), KEPT_SUFFIX);
+            let renamed = rename().or_else(|error| {
+                // A copy from an earlier deletion, which the log has replaced.
+                let is_copy = |log: &KeptLog| log.dir.id == dir.id && log.id == id;
+                let copy =
+                    (error.kind() == ErrorKind::AlreadyExists).then(|| self.kept_logs().into_iter().find(is_copy));
+                self.remove_kept(&copy.flatten().ok_or(error)?).map_err(|error| io::Error::from(error.kind))?;
+                rename()
+            });
             let path = dir.guard("renaming", || from, renamed)?;
             self.count(dir, -1);
-            let id = TopicIdPartition { topic_id: *topic_id, partition: partition.partition };
             Ok(KeptLog { id, dir: dir.clone(), path })
         };
         written.into_iter().zip(logs).map(rename).collect()
