@@ -9,6 +9,7 @@ mod large;
 mod liveness;
 mod people;
 mod power;
+mod quorum;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_odradek-sim");
 

@@ -15,6 +15,7 @@ mod admin;
 mod data;
 mod groups;
 mod operator;
+mod quorum;
 mod transactions;
 
 pub use data::{BatchOptions, EARLIEST, FetchPosition, FetchResult, FetchedRecord, LATEST, PROBE, RecordToSend};

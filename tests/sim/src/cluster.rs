@@ -14,11 +14,13 @@ use odradek_test_disks::{Crash, MemFs};
 
 use self::security::ClusterAuthority;
 use crate::linux_fs::LinuxFs;
+use crate::oracle::quorum::QuorumOracle;
 use crate::slow_disk::SlowDisk;
 use crate::workload::History;
 use crate::world::NodeWorld;
 
 mod hands;
+mod quorum;
 pub mod security;
 
 pub(crate) const CONTROLLER_PORT: u16 = 9192;
@@ -99,6 +101,10 @@ pub struct Cluster<'a> {
     damaged: BTreeSet<String>,
     /// Nodes that a fault has reserved.
     busy: BTreeSet<String>,
+    /// Controllers that are out of service.
+    retired: BTreeSet<String>,
+    quorum: QuorumOracle,
+    quorum_checked_at: Duration,
     clients: usize,
     twins: usize,
     shape: Shape,
@@ -129,6 +135,9 @@ impl<'a> Cluster<'a> {
 
     fn build(seed: u64, shape: Shape, settings: &[&str], authority: Option<ClusterAuthority>) -> Self {
         crate::stall::clear();
+        crate::addresses::clear();
+        (1..=shape.controllers)
+            .for_each(|n| crate::addresses::set_controller(&format!("controller-{n}"), Some(CONTROLLER_PORT)));
         let security = if authority.is_some() { security::common_lines() } else { String::new() };
         let mut builder = turmoil::Builder::new();
         builder
@@ -148,6 +157,9 @@ impl<'a> Cluster<'a> {
             faults: BTreeMap::new(),
             damaged: BTreeSet::new(),
             busy: BTreeSet::new(),
+            retired: BTreeSet::new(),
+            quorum: QuorumOracle::default(),
+            quorum_checked_at: Duration::ZERO,
             clients: 0,
             twins: 0,
             shape,
@@ -182,13 +194,17 @@ impl<'a> Cluster<'a> {
         format_all(fs, dirs, CLUSTER_ID, id, false, &mut rng).expect("an empty disk is formatted");
     }
 
-    fn add_controller(&mut self, name: &str, id: i32, fs: MemFs) {
-        let text = format!(
+    fn controller_file(&self, name: &str, id: i32) -> String {
+        format!(
             "{}process.roles=controller\nnode.id={id}\nlisteners=CONTROLLER://{name}:{CONTROLLER_PORT}\n\
              controller.listener.names=CONTROLLER\nmetadata.log.dir=/data\nlog.dirs=/data\n\
              odradek.quorum.log.store=segments\n",
             self.common
-        );
+        )
+    }
+
+    fn add_controller(&mut self, name: &str, id: i32, fs: MemFs) {
+        let text = self.controller_file(name, id);
         let snapshot_interval_entries = self.shape.snapshot_interval_entries;
         self.add_node(name, id, fs, vec![PathBuf::from("/data")], move |world, shutdown, settings| {
             let loaded = ControllerConfig::load(&text, "simulated", &settings);
@@ -240,11 +256,12 @@ impl<'a> Cluster<'a> {
         let (node, failure, history) = (world.clone(), self.failure.clone(), self.history.clone());
         let (host, life) = (name.to_owned(), process.clone());
         let (settings, edits) = (self.settings.clone(), Edits::default());
-        let edited = edits.clone();
+        let (edited, founders) = (edits.clone(), self.shape.controllers);
         self.sim.host(name, move || {
             let shutdown = Shutdown::new();
             *life.shutdown.lock().expect("no holder panics") = shutdown.clone();
-            let settings = [&settings[..], &edited.lock().expect("no holder panics")].concat();
+            let mut settings = [&settings[..], &edited.lock().expect("no holder panics")].concat();
+            settings.extend(quorum::bootstrap_line(founders));
             let running = node.gate.clone().pass(software(node.boot(), shutdown.clone(), settings));
             let running = node.disk.clone().pass(false, running);
             let (failure, history, host, life) = (failure.clone(), history.clone(), host.clone(), life.clone());
@@ -290,8 +307,9 @@ impl<'a> Cluster<'a> {
         (1..=self.shape.brokers).map(|n| (format!("broker-{n}"), BROKER_PORT)).collect()
     }
 
+    /// The nodes in service whose names begin with `prefix`.
     pub fn node_names(&self, prefix: &str) -> Vec<String> {
-        self.nodes.keys().filter(|name| name.starts_with(prefix)).cloned().collect()
+        self.nodes.keys().filter(|name| name.starts_with(prefix) && !self.retired.contains(*name)).cloned().collect()
     }
 
     /// Starts a client, which runs beside all others until its future ends.
@@ -339,6 +357,10 @@ impl<'a> Cluster<'a> {
         }
         self.end_stopped();
         self.renew_certificates();
+        if self.sim.elapsed() >= self.quorum_checked_at + quorum::CHECK_INTERVAL {
+            self.quorum_checked_at = self.sim.elapsed();
+            self.check_quorum();
+        }
         let failure = self.failure.lock().expect("no holder panics").clone();
         let broken = self.history.broken.lock().expect("no holder panics").first().cloned();
         if let Some(text) = failure.or(broken) {

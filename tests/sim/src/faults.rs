@@ -148,6 +148,24 @@ impl Fault {
         PauseBroker,
     ];
 
+    /// Faults that disturb the controllers most.
+    pub const OF_QUORUM: [Fault; 14] = [
+        KillController,
+        PowerOffController,
+        LoseUnsyncedOfController,
+        LoseMinorityOfControllers,
+        LoseMajorityOfControllers,
+        WipeController,
+        PauseController,
+        PartControllers,
+        LonelyController,
+        PartOneWay,
+        PartHalves,
+        LoseMessages,
+        LongDelays,
+        HoldMessages,
+    ];
+
     /// Manual changes to the directories and the configuration file of a broker.
     pub const BY_HAND: [Fault; 10] = [
         CopiedDirectory,
@@ -192,15 +210,13 @@ impl Fault {
         }
     }
 
-    /// Whether the fault excludes all others, because it is a sequence of steps or needs healthy nodes. A controller that
-    /// has lost its vote and log, for example, may rejoin only while all others are healthy.
-    fn is_alone(self) -> bool {
+    /// Whether the fault excludes all others, because it is a sequence of steps or needs healthy nodes.
+    pub(crate) fn is_alone(self) -> bool {
         matches!(
             self,
             RestartAllInTurn
                 | DamageRaftLog
                 | DamageControllerSnapshot
-                | WipeController
                 | DuplicateBroker
                 | ReplaceByDuplicate
                 | NewerFiles
@@ -311,6 +327,16 @@ pub fn inject(cluster: &mut Cluster<'_>, faults: &[Fault]) -> Option<Fault> {
 /// Draws up to `count` faults that may overlap, begins them one after another, and ends them in random order. Returns their
 /// kinds.
 pub fn overlap(cluster: &mut Cluster<'_>, faults: &[Fault], count: usize) -> Vec<Fault> {
+    overlap_with(cluster, faults, count, |_| ()).0
+}
+
+/// As [`overlap`], and calls `meanwhile` when all have begun.
+pub fn overlap_with<T>(
+    cluster: &mut Cluster<'_>,
+    faults: &[Fault],
+    count: usize,
+    meanwhile: impl FnOnce(&mut Cluster<'_>) -> T,
+) -> (Vec<Fault>, T) {
     let mut done: Vec<Fault> = Vec::new();
     let mut ongoing = Vec::new();
     for _ in 0..count {
@@ -324,13 +350,14 @@ pub fn overlap(cluster: &mut Cluster<'_>, faults: &[Fault], count: usize) -> Vec
         }
         cluster.run_for(pause / 2);
     }
+    let outcome = meanwhile(cluster);
     while !ongoing.is_empty() {
-        let next = cluster.rng.below(ongoing.len() as u64) as usize;
-        ongoing.swap_remove(next).end(cluster);
         let pause = cluster.rng.below(2_000);
         cluster.run_for(Duration::from_millis(pause));
+        let next = cluster.rng.below(ongoing.len() as u64) as usize;
+        ongoing.swap_remove(next).end(cluster);
     }
-    done
+    (done, outcome)
 }
 
 fn draw(cluster: &mut Cluster<'_>, faults: &[Fault]) -> Option<Fault> {
@@ -359,7 +386,7 @@ fn free(cluster: &Cluster<'_>, prefix: &str) -> Vec<String> {
 }
 
 /// `victim`, or a random free node with this prefix.
-fn pick(cluster: &mut Cluster<'_>, prefix: &str, victim: Option<&str>) -> Option<String> {
+pub(crate) fn pick(cluster: &mut Cluster<'_>, prefix: &str, victim: Option<&str>) -> Option<String> {
     if let Some(victim) = victim {
         return Some(victim.to_owned());
     }

@@ -4,11 +4,11 @@
 //! - `entropy` replaces the kernel's randomness, so that hash tables and libraries draw from the seed too.
 //! - `world` implements `odradek_node::World` for simulated nodes.
 //! - `cluster` starts controllers and brokers as hosts, crashes and restarts them, and cuts and heals their links.
-//!   `cluster/hands` changes their files as operators do, and `cluster/security` secures them.
-//!   `linux_fs` returns the errors of Linux, `slow_disk` delays file
-//!   system calls, and `stall` fills sockets.
+//!   `cluster/hands` changes their files as operators do, `cluster/quorum` adds, moves and recovers controllers, and
+//!   `cluster/security` secures them. `addresses` tracks the controllers' ports, `linux_fs` returns the errors of Linux,
+//!   `slow_disk` delays file system calls, and `stall` fills sockets.
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
-//!   faults of all kinds. `report` is the result of a run.
+//!   faults of all kinds. `quorum_changes` is the operator of a changing quorum. `report` is the result of a run.
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
 //! - `workload` contains the clients, one module per workload. `oracle` checks the rules that hold in every run.
@@ -32,6 +32,7 @@
 //! `tests/sim/run --bugs --bug NAME` searches for one bug only.
 //! `tests/sim/run --trace --scenario STORY --seed S --bug NAME` shows the trace of a run with the bug.
 
+mod addresses;
 mod bad_days;
 pub mod client;
 pub mod cluster;
@@ -41,6 +42,7 @@ pub mod large;
 mod linux_fs;
 pub mod mixes;
 pub mod oracle;
+mod quorum_changes;
 pub mod report;
 pub mod scenario;
 pub mod scripts;

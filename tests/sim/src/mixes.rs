@@ -12,6 +12,7 @@ use odradek_common::rng::Rng;
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
 use crate::oracle::{liveness, metadata::Metadata, replicas};
+use crate::quorum_changes;
 use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
 use crate::workload::aging::Aging;
@@ -133,6 +134,14 @@ pub fn secure(cluster: &mut Cluster<'_>) {
     play(cluster, mix_secure);
 }
 
+pub fn quorum(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_quorum);
+}
+
+pub fn recovery(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_recovery);
+}
+
 pub fn all(cluster: &mut Cluster<'_>) {
     play(cluster, mix_all);
 }
@@ -228,6 +237,23 @@ const SECURE_FAULTS: [Fault; 8] = [
     Fault::PauseController,
 ];
 
+fn mix_quorum(mix: &mut Mix<'_, '_>) {
+    mix.round = Some(quorum_changes::change);
+    mix.produce(2, 100);
+    mix.with(&[], Admin::new(CHANGING, 2, Duration::from_millis(400)));
+}
+
+/// A recovery may lose the last changes of topics, so no administrator works here.
+fn mix_recovery(mix: &mut Mix<'_, '_>) {
+    mix.round = Some(quorum_changes::recover);
+    mix.produce(3, 100);
+    if mix.draws(2) {
+        mix.with(&[WHOLE], Transactions::new(WHOLE, 1));
+    } else {
+        mix.with(&[], Consumers::new(SIMULATED, "consumers", 2));
+    }
+}
+
 fn mix_all(mix: &mut Mix<'_, '_>) {
     mix.produce(2, 60);
     // Draws one workload of each pair: runs stay small, and many runs cover all combinations.
@@ -260,6 +286,8 @@ struct Mix<'m, 'c> {
     usual: &'static [Fault],
     /// Replaces the faults of the other rounds.
     only: Option<&'static [Fault]>,
+    /// Plays each round, and draws its faults from the given ones.
+    round: Option<fn(&mut Cluster<'_>, &[Fault])>,
 }
 
 impl Mix<'_, '_> {
@@ -301,11 +329,17 @@ impl Mix<'_, '_> {
 
 /// Runs the workloads under faults, stops them, lets the cluster heal, and collects the verdicts.
 fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
-    let controllers = cluster.node_names("controller-").len();
-    let metadata = Metadata::new(controllers);
-    let mut mix = Mix { cluster, topics: Vec::new(), parts: vec![metadata.clone()], usual: &Fault::BRIEF, only: None };
+    let metadata = Metadata::new();
+    let mut mix = Mix {
+        cluster,
+        topics: Vec::new(),
+        parts: vec![metadata.clone()],
+        usual: &Fault::BRIEF,
+        only: None,
+        round: None,
+    };
     draw(&mut mix);
-    let Mix { topics, parts, usual, only, .. } = mix;
+    let Mix { topics, parts, usual, only, round: own_round, .. } = mix;
     let made = topics.clone();
     let done = ask(cluster, move |context| {
         vec![Box::pin(async move {
@@ -324,9 +358,10 @@ fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
     let faults = only.map_or_else(|| admissible(&topics), <[Fault]>::to_vec);
     let mut recovered = Duration::MAX;
     for round in 1..=ROUNDS {
-        match cluster.rng.below(4) {
-            0 | 1 => drop(faults::inject(cluster, usual)),
-            2 => drop(faults::inject(cluster, &faults)),
+        match (own_round, cluster.rng.below(4)) {
+            (Some(own_round), _) => own_round(cluster, &faults),
+            (None, 0 | 1) => drop(faults::inject(cluster, usual)),
+            (None, 2) => drop(faults::inject(cluster, &faults)),
             _ => drop(faults::overlap(cluster, &faults, 2)),
         }
         if round == ROUNDS {

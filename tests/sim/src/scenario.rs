@@ -77,6 +77,20 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::secure,
     },
     Scenario {
+        name: "quorum",
+        about: "controllers are added, removed, replaced and moved, and get new disks",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::quorum,
+    },
+    Scenario {
+        name: "recovery",
+        about: "the majority of the controllers is lost for good, and a new quorum grows from the survivor",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::recovery,
+    },
+    Scenario {
         name: "all",
         about: "some of everything, as the seed draws it",
         brokers: 4,

@@ -159,7 +159,7 @@ impl Net for SimNet {
     }
 
     fn connect(&self, host: &str, port: u16) -> BoxFuture<io::Result<Socket>> {
-        let (host, gate) = (host.to_owned(), self.gate.clone());
+        let (host, gate) = (crate::addresses::resolve(host), self.gate.clone());
         Box::pin(async move {
             let stream = gate.clone().pass(TcpStream::connect((host.as_str(), port))).await?;
             socket(stream, gate)

@@ -26,8 +26,6 @@ use super::{Client, PATIENCE, RequestFailure};
 const TOPIC: i8 = 2;
 const TIMEOUT_MS: i32 = 4_000;
 
-const CONTROLLER_PORT: u16 = 9192;
-
 /// A connection to one controller.
 pub(super) type Admin = AdminServiceClient<tonic::transport::Channel>;
 
@@ -167,15 +165,15 @@ impl Client {
         }
     }
 
-    /// Sends a request to the active controller: asks the controllers in turn until one does not point to another.
+    /// Sends a request to the active controller: asks up to `controllers` in turn, until one does not point to another.
     pub(super) async fn ask_controller<T, F: Future<Output = Result<T, tonic::Status>>>(
         &mut self,
         controllers: usize,
         request: impl Fn(Admin) -> F,
     ) -> Result<T, tonic::Status> {
         let mut last = tonic::Status::unavailable("there are no controllers");
-        for n in 1..=controllers {
-            let channel = grpc::channel(&self.world, &format!("controller-{n}"), CONTROLLER_PORT);
+        for (host, port) in crate::addresses::controllers().into_iter().take(controllers) {
+            let channel = grpc::channel(&self.world, &host, port);
             match self.world.timeout(PATIENCE, request(AdminServiceClient::new(channel))).await {
                 Ok(Err(status)) if is_elsewhere(&status) => last = status,
                 Ok(response) => return response,

@@ -9,7 +9,7 @@
 //! - Checkpoints are lines of numbers without a checksum, as Kafka's. A wrong number can cost the replica its log, as a
 //!   damaged record can, so the same guarantees hold.
 //! - A controller with a damaged log or snapshot refuses to start, because it might have lost a vote or an acknowledged
-//!   entry. An operator replaces its disk while all other controllers are healthy.
+//!   entry. An operator replaces its disk.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,14 +17,11 @@ use std::time::Duration;
 use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
-use super::{ActiveFault, Fault, pick, revive};
+use super::{ActiveFault, Fault, pick};
 use crate::cluster::Cluster;
 
 /// Upper bound for the refusal of a damaged disk.
 const REFUSAL_PATIENCE: Duration = Duration::from_secs(10);
-
-/// Time without faults before an empty controller joins. Controllers that lag catch up within it.
-const QUORUM_REST: Duration = Duration::from_secs(10);
 
 const STOP_PATIENCE: Duration = Duration::from_secs(30);
 
@@ -105,7 +102,7 @@ pub(super) fn replace(cluster: &mut Cluster<'_>, node: &str) {
 
 fn controller(cluster: &mut Cluster<'_>, victim: Option<&str>, suffix: &str) -> Option<ActiveFault> {
     let node = pick(cluster, "controller-", victim)?;
-    if files(cluster, &node, &[suffix]).is_empty() {
+    if files(cluster, &node, &[suffix]).is_empty() || !cluster.can_lose_a_controller() {
         return None;
     }
     cluster.kill(&node, Crash::Process);
@@ -118,21 +115,15 @@ fn controller(cluster: &mut Cluster<'_>, victim: Option<&str>, suffix: &str) -> 
         cluster.fail(&format!("{node} has started with a damaged {suffix}"));
     }
     Some(ActiveFault::new(vec![node.clone()], move |cluster| {
-        cluster.run_for(QUORUM_REST);
         cluster.allow_stop(&node, false);
-        cluster.replace_disk(&node);
-        revive(cluster, &node);
-        cluster.run_for(QUORUM_REST);
+        replace(cluster, &node);
     }))
 }
 
-/// Replaces the disk of a controller by an empty one, while all others are healthy.
+/// Replaces the disk of a controller by an empty one. The others may be down or lag, but must have their disks.
 pub(super) fn wipe_controller(cluster: &mut Cluster<'_>, victim: Option<&str>) -> Option<ActiveFault> {
-    let node = pick(cluster, "controller-", victim)?;
+    let node = pick(cluster, "controller-", victim).filter(|_| cluster.can_lose_a_controller())?;
     cluster.kill(&node, Crash::Process);
-    Some(ActiveFault::new(vec![node.clone()], move |cluster| {
-        cluster.run_for(QUORUM_REST);
-        replace(cluster, &node);
-        cluster.run_for(QUORUM_REST);
-    }))
+    cluster.replace_disk(&node);
+    Some(ActiveFault::new(vec![node.clone()], move |cluster| cluster.restart(&node)))
 }

@@ -31,6 +31,8 @@ const RACKS_MAX: i32 = 10;
 
 /// Longer than the interval at which controllers check whether a snapshot is due.
 const SNAPSHOT_WAIT: Duration = Duration::from_secs(6);
+/// A controller with a new disk becomes a voter with its next announcement.
+const PROMOTION_WAIT: Duration = Duration::from_secs(3);
 /// Longer than `broker.session.timeout.ms`, after which a new active controller fences the brokers that it has not heard.
 const SESSION_WAIT: Duration = Duration::from_secs(10);
 
@@ -127,6 +129,7 @@ impl LargeRun {
             cluster.restart_controller(standby);
             cluster.operate(move |operator| operator.await_offset(standby, offset))
         })?;
+        self.cluster.run_for(PROMOTION_WAIT)?;
         let is_snapshot_installed = self.cluster.has_snapshot(standby);
         self.phase("active controller dies", &none, |cluster| {
             cluster.kill_controller(active);

@@ -18,7 +18,6 @@ use tonic::Streaming;
 
 use crate::workload::{Job, JobContext, Workload, held};
 
-const CONTROLLER_PORT: u16 = 9192;
 const OPEN_PATIENCE: Duration = Duration::from_secs(3);
 /// Number of images that are kept for comparison, those of the last offsets.
 const IMAGES_MAX: usize = 2_000;
@@ -35,13 +34,12 @@ struct MetadataHistory {
 
 /// Watches the metadata of a cluster.
 pub struct Metadata {
-    controllers: usize,
     known: Mutex<MetadataHistory>,
 }
 
 impl Metadata {
-    pub fn new(controllers: usize) -> Rc<Self> {
-        Rc::new(Self { controllers, known: Mutex::default() })
+    pub fn new() -> Rc<Self> {
+        Rc::new(Self { known: Mutex::default() })
     }
 
     fn note_leader(&self, context: &JobContext, at: (Uuid, i32, i32), leader: i32, source: &str) {
@@ -82,8 +80,9 @@ impl Metadata {
     /// Opens the metadata stream of a random controller, from `next_offset` on.
     async fn open(&self, context: &JobContext, next_offset: i64) -> Option<(String, Streaming<MetadataUpdate>)> {
         let cluster_id = held(&self.known).cluster_id.clone();
-        let host = format!("controller-{}", 1 + context.below(self.controllers as u64));
-        let mut client = BrokerServiceClient::new(grpc::channel(&context.world, &host, CONTROLLER_PORT));
+        let mut controllers = crate::addresses::controllers();
+        let (host, port) = controllers.swap_remove(context.below(controllers.len() as u64) as usize);
+        let mut client = BrokerServiceClient::new(grpc::channel(&context.world, &host, port));
         let request = MetadataRequest { broker_id: 1, cluster_id, next_offset };
         let opened = context.world.timeout(OPEN_PATIENCE, client.metadata(request)).await;
         Some((host, opened.ok()?.ok()?.into_inner()))

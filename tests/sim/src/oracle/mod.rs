@@ -3,6 +3,7 @@
 //! - `visible`: every later reader sees what one reader has seen.
 //! - `metadata`: each leader epoch has one leader, a snapshot and the changes after it equal the whole log, and all
 //!   brokers have the same metadata.
+//! - `quorum`: each term has one leader, and the controllers' disks never replace a committed entry.
 //! - `committed`: committed offsets do not go back, and no record is skipped.
 //! - `linear`: some order of the administrators' calls explains all responses.
 //! - `replicas`: the replicas on the brokers' disks agree.
@@ -12,5 +13,6 @@ pub mod committed;
 pub mod linear;
 pub mod liveness;
 pub mod metadata;
+pub mod quorum;
 pub mod replicas;
 pub mod visible;

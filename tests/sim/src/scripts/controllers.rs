@@ -1,11 +1,8 @@
 //! Stories of controllers, and of their metadata about brokers.
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::rng::Rng;
-use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_node::World;
 use odradek_test_disks::{Crash, MemFs};
 
@@ -13,6 +10,7 @@ use super::plain::{create_assigned, elect};
 use super::{PartitionLoad, PartitionWatcher, Script, Table, ask};
 use crate::client::{Client, RequestFailure};
 use crate::cluster::Cluster;
+use crate::oracle::quorum::ControllerDisk;
 use crate::workload::{RETRY_PAUSE, Topic, create_topic};
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -44,10 +42,7 @@ pub(super) const SCRIPTS: &[Script] = &[
 
 /// The term of the vote on a controller's disk, and whether that vote has won.
 fn vote_on(disk: &MemFs) -> Option<(u64, bool)> {
-    // Opened on a copy, because opening repairs torn entries.
-    let (copy, dir) = (disk.copy(), PathBuf::from("/data/raft-segments"));
-    let (_, recovered) = SegmentStore::open(Arc::new(copy), &dir).expect("a sound log");
-    recovered.vote.map(|vote| (vote.leader_id.term, vote.committed))
+    ControllerDisk::read(disk).expect("a sound log").stored.vote.map(|vote| (vote.leader_id.term, vote.committed))
 }
 
 /// Rule 11: a vote is durable before its response is sent. An elected controller therefore always has the votes of a

@@ -24,11 +24,14 @@ mod controllers;
 mod directories;
 mod files;
 mod leaders;
+mod leadership;
 mod liveness;
 mod losses;
 mod members;
+mod membership;
 mod plain;
 mod quorums;
+mod recoveries;
 mod replication;
 mod transactions;
 
@@ -55,7 +58,8 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         quorums::SCRIPTS,
         liveness::SCRIPTS,
     ];
-    known.into_iter().chain(people).flatten()
+    let quorum = [membership::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
+    known.into_iter().chain(people).chain(quorum).flatten()
 }
 
 impl Script {
@@ -214,7 +218,7 @@ fn replicas_agree(cluster: &mut Cluster<'_>, topic: &str) {
 }
 
 /// Runs a client to its end, and returns its result.
-fn ask<T: 'static, F>(cluster: &mut Cluster<'_>, what: &str, client: impl FnOnce(World) -> F + 'static) -> T
+pub(crate) fn ask<T: 'static, F>(cluster: &mut Cluster<'_>, what: &str, client: impl FnOnce(World) -> F + 'static) -> T
 where
     F: Future<Output = T> + 'static,
 {

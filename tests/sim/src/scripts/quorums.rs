@@ -1,11 +1,8 @@
 //! Quorums that operators change by editing configuration files.
 
-use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_controller::raft::segment_store::SegmentStore;
-use odradek_test_disks::{Crash, MemFs};
+use odradek_test_disks::Crash;
 
 use super::plain::{check_kept, create_assigned, send};
 use super::{PartitionWatcher, Script};
@@ -20,13 +17,6 @@ pub(super) const SCRIPTS: &[Script] = &[Script {
     play: second_quorum,
 }];
 
-/// The last elected controller according to a controller's disk.
-fn elected_on(disk: &MemFs) -> Option<u64> {
-    let (copy, dir) = (disk.copy(), PathBuf::from("/data/raft-segments"));
-    let (_, recovered) = SegmentStore::open(Arc::new(copy), &dir).expect("a sound log");
-    recovered.vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.voted_for)
-}
-
 /// A quorum is formed once. Controllers without data must not elect a leader while another one has the history of the
 /// cluster.
 fn second_quorum(cluster: &mut Cluster<'_>) {
@@ -39,7 +29,8 @@ fn second_quorum(cluster: &mut Cluster<'_>) {
     for _ in 0..200 {
         cluster.run_for(Duration::from_millis(100));
         for name in cluster.node_names("controller-") {
-            let elected = elected_on(&cluster.disk(&name)).filter(|elected| *elected != WITH_DATA);
+            let elected = cluster.controller_disk(&name).expect("a sound log").elected();
+            let elected = elected.filter(|(_, leader)| *leader != WITH_DATA);
             assert_eq!(elected, None, "rule 11: a second quorum: {name} knows a leader that had no data");
         }
     }
