@@ -1,5 +1,6 @@
 //! Models of what several parts of the cluster do together. `ODRADEK_LONG` has larger scopes.
 
+mod quorum;
 mod reconciliation;
 mod replication;
 mod transactions;
