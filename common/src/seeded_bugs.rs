@@ -104,6 +104,12 @@ bugs! {
     DeadTargetAwaited = "dead-target-awaited", noticed by "dead-target";
     /// A follower continues to wait as its former replication quota required.
     FormerQuotaHolds = "former-quota-holds", noticed by "raised-throttle";
+    /// A new disk stands for election with a membership from the start of the log, whose majority the quorum has left.
+    FormerMembershipCampaigns = "former-membership-campaigns", noticed by "former-majority";
+    /// A controller with a new disk votes in the place of its lost one, before it has caught up.
+    NewDiskVotes = "new-disk-votes", noticed by "forgetful-voter";
+    /// A removed controller that has taken over the address of a voter votes in that one's place.
+    RemovedMemberVotes = "removed-member-votes", noticed by "taken-address";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use odradek_common::config::HostPort;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{ErrorCode, Uuid};
 
 use crate::error::ApiError;
@@ -92,6 +93,7 @@ impl QuorumMembership {
     /// id. `is_named`: a quorum knows this directory by its id, so a member without a directory id is such an earlier one.
     pub fn admits_candidate(&self, id: NodeId, directory: Uuid, is_named: bool) -> bool {
         self.members.get(&id).is_some_and(|member| member.directory.map_or(!is_named, |known| known == directory))
+            || active(Bug::FormerMembershipCampaigns)
     }
 }
 

@@ -11,6 +11,7 @@ use odradek_common::Uuid;
 use odradek_common::config::HostPort;
 use odradek_common::meta_properties::MetaProperties;
 use odradek_common::quorum_properties::QuorumProperties;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_controller_core::membership::QuorumMembership;
 use odradek_node::World;
 use odradek_proto::raft::Receiver;
@@ -99,7 +100,11 @@ impl QuorumSeat {
     pub async fn admit(&self, receiver: Option<&Receiver>, has_log: bool) -> Result<(), Status> {
         self.check_generation(receiver.map_or(0, |receiver| receiver.generation))?;
         let Some(receiver) = receiver else { return Ok(()) };
-        if receiver.node_id != self.id || *receiver.directory_id != self.directory.0 {
+        let is_for_another = match receiver.node_id == self.id {
+            true => *receiver.directory_id != self.directory.0 && !active(Bug::NewDiskVotes),
+            false => !active(Bug::RemovedMemberVotes),
+        };
+        if is_for_another {
             let message = format!("controller {} with directory {} answers at this address", self.id, self.directory);
             return Err(Status::not_found(message));
         }
