@@ -171,8 +171,7 @@ impl Front {
         };
         drop(health);
         stop_decider.trigger();
-        // Errors of Raft are in `result` already.
-        let _ = node.raft.shutdown().await;
+        node.stop().await;
         deciding.abort();
         drop(exporter);
         tracing::info!(event = "controller.stopped", controller = self.options.node_id, "controller stopped");

@@ -111,6 +111,9 @@ pub enum MembershipChange {
 impl fmt::Display for MembershipChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Register(id, member) if member.is_joining => {
+                write!(f, "controller {id} has a new disk, and votes when it has caught up")
+            }
             Self::Register(id, member) => {
                 write!(f, "controller {id} is registered at {}", member.address)?;
                 member.directory.map_or(Ok(()), |directory| write!(f, " with directory {directory}"))

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_node::World;
+use odradek_node::{Shutdown, World};
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
 use tonic::{Request, Response, Status, Streaming};
@@ -42,6 +42,7 @@ pub struct RaftApi {
     cluster_id: Arc<str>,
     seat: Arc<QuorumSeat>,
     receipt: SnapshotReceipt,
+    stopping: Shutdown,
 }
 
 impl RaftApi {
@@ -54,6 +55,7 @@ impl RaftApi {
             formation: node.formation.clone(),
             cluster_id,
             seat: node.seat.clone(),
+            stopping: node.stopping.clone(),
         };
         RaftServiceServer::new(service)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -83,6 +85,15 @@ impl RaftApi {
             "controller {sender} is not a member of the quorum of controllers {voters:?}, and has to be stopped: \
              `controller.quorum.voters` adds none to a quorum"
         )))
+    }
+
+    /// Waits for a call of Raft, unless this controller stops.
+    async fn in_raft<T>(&self, call: impl Future<Output = Result<T, impl std::fmt::Display>>) -> Result<T, Status> {
+        tokio::select! {
+            biased;
+            () = self.stopping.wait() => Err(Status::unavailable("this controller is stopping")),
+            result = call => result.map_err(|error| Status::unavailable(format!("this controller is stopping: {error}"))),
+        }
     }
 
     async fn vote_request(&self, request: &proto::VoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
@@ -154,11 +165,6 @@ fn disk(error: std::io::Error) -> Status {
     Status::internal(format!("the snapshot cannot be stored: {error}"))
 }
 
-/// Raft on this node has stopped, and the process will stop too.
-fn stopped(error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("this controller is stopping: {error}"))
-}
-
 fn vote_response(response: &VoteResponse<TypeConfig>) -> Response<proto::VoteResponse> {
     Response::new(proto::VoteResponse {
         vote: Some(convert::vote_to_proto(&response.vote)),
@@ -203,7 +209,7 @@ impl RaftService for RaftApi {
         let received_at = self.world.instant();
         let response = tokio::select! {
             biased;
-            response = self.raft.append_entries(rpc) => response.map_err(stopped)?,
+            response = self.in_raft(self.raft.append_entries(rpc)) => response?,
             () = self.confirms_heartbeat(vote, previous), if is_heartbeat => AppendEntriesResponse::Success,
         };
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
@@ -214,12 +220,12 @@ impl RaftService for RaftApi {
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
         let rpc = self.vote_request(&request.into_inner()).await?;
-        Ok(vote_response(&self.raft.vote(rpc).await.map_err(stopped)?))
+        Ok(vote_response(&self.in_raft(self.raft.vote(rpc)).await?))
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
         let rpc = self.vote_request(&request.into_inner()).await?;
-        Ok(vote_response(&self.raft.pre_vote(rpc).await.map_err(stopped)?))
+        Ok(vote_response(&self.in_raft(self.raft.pre_vote(rpc)).await?))
     }
 
     async fn install_snapshot(
@@ -248,7 +254,7 @@ impl RaftService for RaftApi {
             return Err(invalid(Malformed::Invalid("meta.last_log_id")));
         }
         let snapshot = Snapshot { meta, snapshot: file };
-        let response = self.raft.install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
+        let response = self.in_raft(self.raft.install_full_snapshot(vote, snapshot)).await?;
         Ok(Response::new(proto::InstallSnapshotResponse { vote: Some(convert::vote_to_proto(&response.vote)) }))
     }
 
@@ -271,7 +277,7 @@ impl RaftService for RaftApi {
         // vote.
         let last = request.last_log_id.as_ref().map(convert::log_id_from_proto);
         let rpc = TransferLeaderRequest::new(from, request.to, last);
-        match self.raft.handle_transfer_leader(rpc).await.map_err(stopped)? {
+        match self.in_raft(self.raft.handle_transfer_leader(rpc)).await? {
             Ok(()) => Ok(Response::new(proto::TransferLeaderResponse {})),
             Err(rejected) => Err(Status::aborted(rejected.to_string())),
         }
@@ -283,7 +289,7 @@ impl RaftService for RaftApi {
     ) -> Result<Response<proto::DescribeFormationResponse>, Status> {
         let request = request.into_inner();
         check_cluster(&self.cluster_id, &request.cluster_id)?;
-        self.formation.describe(&self.raft, request.node_id).await.map(Response::new).map_err(stopped)
+        self.in_raft(self.formation.describe(&self.raft, request.node_id)).await.map(Response::new)
     }
 
     async fn describe_record_level(

@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odradek_common::config::HostPort;
-use odradek_node::World;
+use odradek_node::{Shutdown, World};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
 
@@ -95,6 +95,16 @@ pub struct RaftNode {
     pub roster: Arc<QuorumRoster>,
     /// After this time without a message, the majority counts as silent.
     pub silence_max: Duration,
+    /// Triggered before Raft stops, which logs an error for each call that it then receives or has not answered.
+    pub stopping: Shutdown,
+}
+
+impl RaftNode {
+    /// Stops Raft and closes the log. An error of Raft has ended the decider before.
+    pub async fn stop(&self) {
+        self.stopping.trigger();
+        let _ = self.raft.shutdown().await;
+    }
 }
 
 fn config(options: &RaftOptions) -> anyhow::Result<Config> {
@@ -227,5 +237,5 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     // On the thread of Raft's own tasks.
     drop(TypeConfig::spawn(tick_control.run()));
     let silence_max = Duration::from_millis(options.election_timeout_ms * 2);
-    Ok(RaftNode { raft, view, leader_contact, formation, seat, roster, silence_max })
+    Ok(RaftNode { raft, view, leader_contact, formation, seat, roster, silence_max, stopping: Shutdown::new() })
 }

@@ -125,7 +125,10 @@ fn a_new_disk_counts_only_after_it_has_caught_up() {
 
         complete.start()?;
         wait_for("the new directory", LIMIT, || Ok((directory_of(cluster, lost.id)? != former).then_some(())))?;
-        wait_members(&lost.address, &[101, 102, 103], &[])?;
+        // The new disk passes through the old memberships.
+        for node in [complete, behind, lost] {
+            wait_members(&node.address, &[101, 102, 103], &[])?;
+        }
         complete.kill()?;
         fill(cluster, "after")?;
         expect(cluster, "topic list", true, "committed")

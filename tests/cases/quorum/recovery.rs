@@ -74,7 +74,7 @@ fn after_a_loss_of_power_the_longest_log_leads_and_missing_topics_return_from_th
         cluster.client().produce("known", 0, &values("later", 5, 20))?;
         cluster.client().create_topic(&NewTopic::assigned("missed", &[&[2]]))?;
         cluster.client().produce("missed", 0, &values("missed", 5, 20))?;
-        cluster.kill_all()?;
+        cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(Node::kill)?;
 
         recover(cluster, survivor, "", true, "May be missing: all changes of topics")?;
         let flags = cluster.brokers().map(|broker| format!(" --broker-config {}", broker.config().display()));
