@@ -126,6 +126,9 @@ fn check(subject: &str, code: i16) -> Result<(), CliError> {
         ErrorCode::DelegationTokenOwnerMismatch => "only its owner and its renewers may change a token",
         ErrorCode::DelegationTokenExpired => "the token has expired; `odradek token create` makes another",
         ErrorCode::DelegationTokenNotFound => "there is no such token",
+        ErrorCode::UnsupportedVersion => {
+            "the cluster's levels allow no tokens; upgrade all nodes, and then run `odradek quorum features upgrade`"
+        }
         _ => return super::client::check(subject, code, None),
     };
     let exit = if error == ErrorCode::DelegationTokenNotFound { Exit::NotFound } else { Exit::Failed };

@@ -8,7 +8,7 @@ use odradek_proto::admin::{DescribeFeaturesRequest, FeatureDescription, UpdateFe
 use serde::Serialize;
 
 use crate::args::features::FeaturesUpgradeArgs;
-use crate::commands::Context;
+use crate::commands::{Context, quorum};
 use crate::error::CliError;
 use crate::output::{self, Page, Table};
 
@@ -39,12 +39,12 @@ pub async fn execute(context: &Context, args: &FeaturesUpgradeArgs) -> Result<()
     let finalized = context.admin()?.call("features", DescribeFeaturesRequest::default()).await?.features;
     let features = plan(&finalized);
     for entry in &features {
-        raise(context, entry, true).await.map_err(|error| explained("no level is changed", error))?;
+        raise(context, entry, true).await.map_err(|error| with_outcome("no level is changed", error))?;
     }
     if args.execute {
         for entry in &features {
             let raised = raise(context, entry, false).await;
-            raised.map_err(|error| explained("the upgrade is incomplete; repeat the command", error))?;
+            raised.map_err(|error| with_outcome("the upgrade is incomplete; repeat the command", error))?;
         }
     }
     let report = FeatureUpgradeReport { changed: args.execute && !features.is_empty(), features };
@@ -71,19 +71,21 @@ async fn raise(context: &Context, entry: &FeatureUpgradeEntry, validate_only: bo
         validate_only,
         ..Default::default()
     };
-    context.admin()?.call(entry.feature, request).await.map(drop)
+    let Err(mut error) = context.admin()?.call(entry.feature, request).await else { return Ok(()) };
+    // Only the reason of a refusal is kept, without the preamble that Kafka's tools expect.
+    let reason = error.message.split_once("Invalid update version ").and_then(|(_, rest)| rest.split_once(". "));
+    if let Some((_, reason)) = reason {
+        // The active controller speaks of itself; that of release 0.1.0 does so without its id.
+        error.message = match reason.starts_with("Local controller") || reason.starts_with("The controllers") {
+            true => format!("Controller {} is too old. Upgrade it.", quorum::read(context).await?.leader_id),
+            false => reason.trim_end_matches(" (INVALID_UPDATE_VERSION)").to_owned(),
+        };
+    }
+    Err(error)
 }
 
-/// Keeps only the reason of a refusal, without the preamble that Kafka's tools expect.
-fn explained(outcome: &str, mut error: CliError) -> CliError {
-    let reason = error.message.split_once("Invalid update version ").and_then(|(_, rest)| rest.split_once(". "));
-    error.message = match reason.map(|(_, reason)| reason.trim_end_matches(" (INVALID_UPDATE_VERSION)")) {
-        Some(reason) => match reason.strip_prefix("Local controller ").and_then(|rest| rest.split_once(' ')) {
-            Some((id, _)) => format!("{outcome}: Controller {id} is too old. Upgrade it."),
-            None => format!("{outcome}: {reason}"),
-        },
-        None => format!("{outcome}: {}", error.message),
-    };
+fn with_outcome(outcome: &str, mut error: CliError) -> CliError {
+    error.message = format!("{outcome}: {}", error.message);
     error
 }
 
