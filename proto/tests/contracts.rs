@@ -1,10 +1,13 @@
 //! The contracts stay compatible with those in `released/`, and the admin API documents each of its parts.
+//!
+//! A released node skips a field that it does not know. It cannot skip an unknown variant of a `oneof`, which it reads as absent, or
+//! an unknown value of an enum. Between nodes and on disk, each of these must wait for a finalized level, and its comment names it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
 
 use protox::file::{File, FileResolver};
-use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
+use protox::prost_reflect::{DescriptorPool, FieldDescriptor, FileDescriptor, Kind};
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -25,6 +28,7 @@ fn compile(dir: impl AsRef<Path>, edit: (&'static str, &'static str)) -> Descrip
     let dir = dir.as_ref().to_owned();
     let files = std::fs::read_dir(dir.join("odradek")).expect("a directory");
     let mut compiler = protox::Compiler::with_file_resolver(EditedFiles { dir, edit });
+    compiler.include_source_info(true);
     compiler.open_files(files.map(|file| Path::new("odradek").join(file.expect("a file").file_name()))).expect("valid");
     compiler.descriptor_pool()
 }
@@ -68,11 +72,15 @@ fn field_facts(field: &FieldDescriptor) -> [String; 2] {
     ]
 }
 
+fn releases() -> Vec<DescriptorPool> {
+    let dirs = std::fs::read_dir(Path::new(ROOT).join("released")).expect("a directory");
+    dirs.map(|release| compile(release.expect("a release").path(), ("", ""))).collect()
+}
+
 /// The facts of released files that the present ones lack after this edit.
 fn breaks(edit: (&'static str, &'static str)) -> Vec<String> {
     let present = facts(&compile(ROOT, edit));
-    let releases = std::fs::read_dir(Path::new(ROOT).join("released")).expect("a directory");
-    let released = releases.flat_map(|release| facts(&compile(release.expect("a release").path(), ("", ""))));
+    let released = releases().into_iter().flat_map(|release| facts(&release));
     // The messages of version 2 serve version 1. They may detect a missing zero, which the service then accepts.
     let of_v1 = present.iter().filter(|fact| fact.starts_with("odradek.admin.v1") && !fact.ends_with("zero: false"));
     let served = of_v1.map(|fact| fact.replace("admin.v1", "admin.v2"));
@@ -103,6 +111,121 @@ fn each_kind_of_breaking_change_is_noticed() {
         assert!(!breaks(edit).is_empty(), "{edit:?}");
     }
     assert_eq!(breaks(("int32 undone = 1;", "int32 undone = 1; bool added = 99;")), [""; 0]);
+}
+
+/// One variant of a `oneof`, or one value of an enum.
+struct Alternative {
+    /// The full name of the `oneof` or the enum.
+    of: String,
+    name: String,
+    /// Whether its comment names the level from which it is written.
+    names_level: bool,
+}
+
+/// The alternatives in the messages between nodes and on disk, in the order of their files.
+fn alternatives(pool: &DescriptorPool) -> Vec<Alternative> {
+    let alternative = |of: &str, name: &str, file: FileDescriptor, path: &[i32]| {
+        let mut locations = file.file_descriptor_proto().source_code_info.iter().flat_map(|info| &info.location);
+        let comment = locations.find(|location| location.path == path).map_or("", |found| found.leading_comments());
+        let comment = comment.to_lowercase().replace('`', "").split_whitespace().collect::<Vec<_>>().join(" ");
+        let is_named =
+            |words| comment.split(words).skip(1).any(|rest| rest.starts_with(|first: char| first.is_ascii_digit()));
+        Alternative {
+            of: of.to_owned(),
+            name: name.to_owned(),
+            names_level: ["record level ", "kraft.version "].into_iter().any(is_named),
+        }
+    };
+    let mut found = Vec::new();
+    for message in pool.all_messages() {
+        for oneof in message.oneofs() {
+            let fields = oneof.fields().filter(|field| !field.field_descriptor_proto().proto3_optional());
+            found.extend(
+                fields.map(|field| alternative(oneof.full_name(), field.name(), field.parent_file(), field.path())),
+            );
+        }
+    }
+    for values in pool.all_enums() {
+        found.extend(
+            values
+                .values()
+                .map(|value| alternative(values.full_name(), value.name(), value.parent_file(), value.path())),
+        );
+    }
+    found.retain(|alternative| !alternative.of.starts_with("odradek.admin."));
+    found
+}
+
+/// The new alternatives that a released node may receive and misread. A comment also covers the new alternatives below it.
+fn misread(present: &DescriptorPool, releases: &[DescriptorPool]) -> Vec<String> {
+    let released: Vec<Alternative> = releases.iter().flat_map(alternatives).collect();
+    let (mut guarded, mut misread) = (BTreeSet::new(), Vec::new());
+    for Alternative { of, name, names_level } in alternatives(present) {
+        let mut known = released.iter().filter(|known| known.of == of).peekable();
+        if known.peek().is_none() || known.any(|known| known.name == name) {
+            continue;
+        }
+        if names_level {
+            guarded.insert(of);
+        } else if !guarded.contains(&of) {
+            misread.push(format!("{of}: {name} is new; write it only from a finalized level on, and name `record level N` or `kraft.version N` in its comment"));
+        }
+    }
+    misread
+}
+
+/// The numbers that a release has reserved, and that the present files do not reserve. An older node may still send them.
+fn reused(present: &DescriptorPool, releases: &[DescriptorPool]) -> Vec<String> {
+    let reserved = |pool: &DescriptorPool| {
+        let mut numbers = BTreeSet::new();
+        for message in pool.all_messages() {
+            numbers
+                .extend(message.reserved_ranges().flatten().map(|number| format!("{} {number}", message.full_name())));
+        }
+        for values in pool.all_enums() {
+            numbers.extend(values.reserved_ranges().flatten().map(|number| format!("{} {number}", values.full_name())));
+        }
+        numbers
+    };
+    let kept = reserved(present);
+    releases.iter().flat_map(reserved).filter(|number| !kept.contains(number)).collect()
+}
+
+#[test]
+fn released_nodes_misread_no_message() {
+    let (present, releases) = (compile(ROOT, ("", "")), releases());
+    assert_eq!([misread(&present, &releases), reused(&present, &releases)].concat(), [""; 0]);
+}
+
+#[test]
+fn each_change_that_a_released_node_would_misread_is_noticed() {
+    // The present files stand for the last release, so that no comment of theirs covers an edit.
+    let released = [compile(ROOT, ("", ""))];
+    let problems = |edit| misread(&compile(ROOT, edit), &released).len();
+    let (kind, state) = ("TopicRecord topic = 1;", "enum LeaderRecoveryState {\n");
+    assert_eq!(problems((kind, "TopicRecord topic = 1;\n ClusterRecord added = 99;")), 1);
+    assert_eq!(problems((kind, "TopicRecord topic = 1;\n // A record level.\n ClusterRecord added = 99;")), 1);
+    assert_eq!(problems((kind, "TopicRecord topic = 1;\n // Record level 9.\n bool one = 98;\n bool two = 99;")), 0);
+    assert_eq!(problems(("oneof payload {", "oneof payload { bool added = 99;")), 1);
+    assert_eq!(problems(("oneof payload {", "oneof payload {\n // From `kraft.version` 2.\n bool added = 99;")), 0);
+    assert_eq!(problems((state, "enum LeaderRecoveryState { option allow_alias = true; ADDED = 0;\n")), 1);
+    assert_eq!(
+        problems(("message TopicRecord {", "message TopicRecord { oneof added { bool one = 98; } bool two = 99;")),
+        0
+    );
+
+    let reserving = [compile(ROOT, ("message TopicRecord {", "message TopicRecord { reserved 99;"))];
+    assert_eq!(reused(&released[0], &reserving), ["odradek.metadata.v1.TopicRecord 99"]);
+    // A field that takes the number of another one, or moves into a `oneof`.
+    for edit in [
+        (
+            "string cluster_id = 1;\n}\n\nmessage RegisterControllerRecord",
+            "string other = 1;\n}\n\nmessage RegisterControllerRecord",
+        ),
+        ("uint32 format_version = 1;", "oneof moved { uint32 format_version = 1; }"),
+    ] {
+        assert!(!breaks(edit).is_empty(), "{edit:?}");
+    }
 }
 
 #[test]
