@@ -39,6 +39,24 @@ pub fn bin_dir() -> PathBuf {
     std::env::var_os("ODRADEK_BIN_DIR").map_or_else(|| repository().join("target/release"), PathBuf::from)
 }
 
+/// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or the one of `tests/compat/build`. A long run builds
+/// them. `None`, and `case` is reported as skipped, if they do not exist.
+pub fn released_bin_dir(case: &str) -> Option<PathBuf> {
+    if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
+        return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
+    }
+    let dir = repository().join("target/released/0.1.0");
+    if !dir.exists() && crate::is_long() {
+        let build = Command::new(repository().join("tests/compat/build"));
+        process::run_ok(build, Duration::from_secs(3_600)).expect("the last release is built");
+    }
+    if !dir.exists() {
+        crate::skip(&format!("{case}: the programs of release 0.1.0 are not built (tests/compat/build)"));
+        return None;
+    }
+    Some(dir)
+}
+
 /// The top of the repository.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ stands in the repository").to_owned()
