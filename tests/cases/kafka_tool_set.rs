@@ -142,7 +142,8 @@ fn elects(session: &Session<'_>) -> anyhow::Result<()> {
 fn tells(session: &Session<'_>) -> anyhow::Result<()> {
     let said = session.says(LOG_DIRS, "--describe --topic-list tools", "\"partition\":\"tools-0\"")?;
     ensure!(said.matches("\"partition\":\"tools-0\"").count() == 2, "two replicas:\n{said}");
-    session.says(FEATURES, "describe", "metadata.version")?;
+    let said = session.says(FEATURES, "describe", "metadata.version")?;
+    ensure!(said.contains("kraft.version") && !said.contains("odradek"), "only Kafka's features:\n{said}");
     session.says(QUORUM, "describe --status", "LeaderId:               101")?;
     let said = session.says(QUORUM, "describe --replication", "Leader")?;
     ensure!(said.matches("Observer").count() == 3, "three brokers look on:\n{said}");

@@ -55,6 +55,7 @@ impl GuideReader {
         if !bash.get_envs().any(|(name, _)| name == "XDG_CONFIG_HOME") {
             bash.env("XDG_CONFIG_HOME", profiles.path());
         }
+        bash.env("XDG_STATE_HOME", profiles.path());
         // The errors of a wrapper arrive with the output of the first command.
         let (output, writer) = std::io::pipe()?;
         bash.stdin(Stdio::piped()).stdout(writer.try_clone()?).stderr(writer);
