@@ -219,7 +219,8 @@ impl Context {
         if let Some(refusal) = of_brokers.or(of_controllers).filter(|_| brokers.is_empty() && controllers.is_empty()) {
             return Err(refusal);
         }
-        let mut nodes = brokers.iter().chain(&controllers);
+        // A controller that joins a quorum names no cluster until it has the metadata.
+        let mut nodes = brokers.iter().chain(&controllers).filter(|node| !node.cluster_id.is_empty());
         if let Some(first) = nodes.next() {
             if let Some(other) = nodes.find(|node| node.cluster_id != first.cluster_id) {
                 let [first, other] =
