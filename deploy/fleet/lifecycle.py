@@ -6,12 +6,12 @@ import shlex
 from dataclasses import dataclass
 from functools import partial
 
-from . import configs, health, programs, ssh
+from . import configs, health, programs, quorum, ssh
 from .inventory import BROKER, CONSOLE, CONTROLLER, endpoint
 from .machine import Machine
 from .nodes import NodeControl, supervisor
 from .output import FleetError, UsageError, counted, indented, say, some_of, warn
-from .placement import Node, warnings
+from .placement import Node, add_controller, warnings
 from .record import ACTIVE, RETIRED, RETIRING
 from .survey import Fleet
 
@@ -39,16 +39,47 @@ def up(fleet: Fleet, names: list[str], options: StartOptions) -> None:
         fleet.report(conflict)
     for node in chosen:
         if node.entry.state == RETIRED and node.name in names:
-            raise FleetError(f"{node.name} is retired; deploy/hosts add {node.host_name} makes a new broker")
+            hint = f"; deploy/hosts add {node.host_name} makes a new broker" * (node.role == BROKER)
+            raise FleetError(f"{node.name} is retired{hint}")
     started = start(control, [node for node in chosen if node.entry.state == ACTIVE and node.role != CONSOLE], options)
     started += _start_retiring(control, chosen, options)
     if names and not _may_serve(fleet):
         return
     await_service(fleet, started)
+    if not names:
+        change_quorum(control, options)
+    elif any(node.role == CONTROLLER for node in started):
+        quorum.complete(fleet)
     if any(node.role == CONSOLE for node in chosen) or not names:
         control.update_console(may_start=True)
     advise(control)
     _print_addresses(fleet)
+
+
+def change_quorum(control: NodeControl, options: StartOptions) -> None:
+    """Carries out `joining` and `leaving`, one controller at a time. A running one leaves only after all successors vote."""
+    fleet, placed = control.fleet, control.fleet.placement
+    if placed.joining or placed.leaving:
+        quorum.require_changeable(fleet)
+    absent = quorum.complete(fleet)
+
+    def dismiss(nodes: list[Node]) -> None:
+        for node in nodes:
+            quorum.dismiss(control, node)
+            placed.leaving.remove(node)
+            say(f"{node} has left the quorum")
+
+    # A dead voter only makes the majority larger.
+    dismiss([node for node in placed.leaving if not fleet.is_running(node)])
+    while placed.joining:
+        host, reason = placed.joining.pop(0)
+        node = add_controller(placed, host, reason, fleet.facts())
+        if not start(control, [node], options):
+            raise FleetError(f"no controller is added on {host.name}, so the quorum changes no further")
+        absent = quorum.complete(fleet)
+    if absent and placed.leaving:
+        raise FleetError(f"{placed.leaving[0]} stays in the quorum until {absent[0]} runs and votes, or is retired")
+    dismiss(list(placed.leaving))
 
 
 def _check_creation(fleet: Fleet, names: list[str], options: StartOptions) -> None:
@@ -108,7 +139,7 @@ def start(control: NodeControl, nodes: list[Node], options: StartOptions) -> lis
 
 
 def _save_without_rejected(fleet: Fleet, admitted: list[Node]) -> None:
-    """A new broker that was rejected leaves no trace in the record."""
+    """A new node that was rejected leaves no trace in the record."""
     placement = fleet.placement
     saved = {entry.id for facts in fleet.facts().values() if facts.record for entry in facts.record.nodes}
     placement.nodes = [node for node in placement.nodes if node.entry.id in saved or node in admitted]
@@ -129,19 +160,21 @@ def _admit(fleet: Fleet, node: Node, options: StartOptions) -> None:
         raise FleetError(f"it still runs; deploy/hosts down {node.name} comes first")
     if (node.unformatted or node.lost) and not fleet.may_save():
         raise FleetError("it is not formatted until a majority of the controllers' machines is reachable")
-    if node.lost and node.role == CONTROLLER:
+    if node.lost and node.role == CONTROLLER and not quorum.admits_new_disk(fleet):
         _check_other_controllers(fleet, node)
 
 
 def _check_other_controllers(fleet: Fleet, emptied: Node) -> None:
-    """Rule 11 of docs/RELIABILITY.md: an empty controller has forgotten its vote and the entries that it acknowledged."""
+    """At kraft.version 0 an empty controller votes at once, and has forgotten its vote and the entries that it acknowledged."""
     others = [node for node in fleet.placement.of_role(CONTROLLER) if node is not emptied]
     if len(others) < 2:
-        raise FleetError("the other controllers are no majority, so the metadata cannot be restored; restore its disk")
+        raise FleetError(
+            "the other controllers are no majority; restore its disk, or see `odradek quorum recover` in disasters.md"
+        )
     if absent := [node.name for node in others if not fleet.is_running(node) or node.obstacle()]:
         raise FleetError(
-            f"an empty controller may join only while all others run with their data, and {some_of(absent)} does not; "
-            "committed metadata could be lost"
+            "an empty controller joins only a quorum that serves, and at kraft.version 0 only while all others run with "
+            f"their data; {some_of(absent)} does not"
         )
     health.wait_until(fleet, health.QuorumWatch(fleet, others).obstacle, others, fleet.timeout)
 
@@ -187,7 +220,9 @@ def advise(control: NodeControl) -> None:
     fleet = control.fleet
     if outdated := [node for node in fleet.placement.members() if not node.obstacle() and control.changes(node)]:
         warn(f"{some_of(node.name for node in outdated)}: an older version or config runs until: deploy/hosts roll")
-    retired = {node.host_name for node in fleet.placement.nodes if node.entry.state == RETIRED}
+    if fleet.placement.joining or fleet.placement.leaving:
+        warn("the controllers differ from the inventory until: deploy/hosts up")
+    retired = {node.host_name for node in fleet.placement.nodes if node.entry.state == RETIRED and node.role == BROKER}
     if waiting := [host.name for host in fleet.placement.candidates if host.name not in retired]:
         warn(f"{some_of(waiting)}: no broker runs there until: deploy/hosts add {' '.join(waiting)}")
     for node in fleet.placement.nodes:

@@ -391,6 +391,11 @@ wipe() { # ROLE CLUSTER-ID NODE-ID DIRECTORY...
     done
 }
 
+# A former controller's machine keeps no key with which it could act as a node or issue certificates.
+forget_secrets() {
+    rm -rf "$dir/authority" "$dir/controller/node.pem" "$dir/controller/operator.properties"
+}
+
 # Deletes all but the programs and the data of brokers and controllers. The record is last.
 forget() {
     for role in controller broker; do

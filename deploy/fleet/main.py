@@ -22,8 +22,9 @@ Runs a cluster on machines that are reached by ssh. The machines need sshd, a PO
   deploy/hosts install ARCHIVE
       Copies an archive of `deploy/package tar` to all hosts, beside the earlier versions. Restarts nothing.
   deploy/hosts up [NAME]... [--replace NODE]... [--new] [--no-doctor]
-      Creates the cluster, or starts its stopped nodes, and waits until clients can write and read. --replace gives up the missing
-      data of a node, which then copies it from the others. --new allows a second cluster on the same hosts.
+      Creates the cluster, or starts its stopped nodes, and waits until clients can write and read. Without a NAME, it then adds
+      and removes controllers, one at a time, as the inventory's roles and controllers say. --replace gives up the missing data of
+      a node, which then copies it from the others. --new allows a second cluster on the same hosts.
   deploy/hosts down [NAME]... [--wipe [--execute]]
       Stops nodes cleanly; a reboot does not start them. --wipe shows the cluster's data, and with --execute deletes it.
   deploy/hosts status [NAME]...
@@ -36,7 +37,8 @@ Runs a cluster on machines that are reached by ssh. The machines need sshd, a PO
   deploy/hosts add HOST... [--rebalance] [--no-doctor]
       Starts brokers on new hosts of the inventory. --rebalance then spreads the replicas over all brokers.
   deploy/hosts retire NAME [--wipe]
-      Moves a broker's replicas to the others and removes it, also if its machine is dead. --wipe deletes its directories.
+      Removes a node, or those of a host, also if the machine is dead. A broker's replicas move to the others; a controller gets
+      a successor if a host is free. --wipe deletes their directories.
 
 NAME is a host of the inventory, or a node as broker-1, controller-2 or console. `odradek doctor` checks a node before its first start.
 

@@ -1,15 +1,15 @@
-"""`add` and `retire`: brokers join and leave. The controllers of a cluster are fixed."""
+"""`add` and `retire`: brokers join, and brokers and controllers leave."""
 
 from __future__ import annotations
 
 import json
 import math
 
-from . import health, lifecycle, placement
+from . import health, lifecycle, placement, quorum
 from .inventory import BROKER, CONTROLLER, suggestion
 from .nodes import NodeControl
 from .output import FleetError, UsageError, counted, say, some_of, warn
-from .placement import FIXED_QUORUM, Node
+from .placement import Node
 from .record import ACTIVE, RETIRED, RETIRING
 from .survey import Fleet
 
@@ -55,7 +55,7 @@ def _broker_for(fleet: Fleet, name: str, taken: frozenset[int]) -> Node:
     if machine.failure:
         raise FleetError(f"{name} is not added: {machine.failure}")
     if machine.host not in fleet.placement.candidates:
-        raise FleetError(f"{name} lacks the role broker, and only brokers can be added: {FIXED_QUORUM}")
+        raise FleetError(f"{name} lacks the role broker; deploy/hosts up adds controllers")
     if BROKER in machine.facts.processes:
         raise FleetError(f"a former broker still runs on {name}; deploy/hosts retire {name} comes first")
     node = placement.add_broker(fleet.placement, machine.host, fleet.facts(), taken)
@@ -83,8 +83,20 @@ def retire(fleet: Fleet, name: str, wipe: bool) -> None:
     fleet.lock("retire")
     fleet.place()
     fleet.require_cluster()
-    node = _choose(fleet, name)
-    control, was_retired = NodeControl(fleet), node.entry.state == RETIRED
+    control = NodeControl(fleet)
+    for node in _choose(fleet, name):
+        was_retired = node.entry.state == RETIRED
+        if node.role == BROKER:
+            _retire_broker(fleet, node)
+        else:
+            _retire_controller(control, node)
+        say(f"{node} {'was already' if was_retired else 'is'} retired")
+        _clear_machine(control, node, wipe)
+    control.update_console(may_start=False)
+    lifecycle.advise(control)
+
+
+def _retire_broker(fleet: Fleet, node: Node) -> None:
     # The machine of a retired broker may have returned, and started it.
     if node.entry.id in health.registered(fleet):
         _decommission(fleet, node)
@@ -95,19 +107,33 @@ def retire(fleet: Fleet, name: str, wipe: bool) -> None:
         )
     node.entry.state = RETIRED
     fleet.save()
-    say(f"{node} {'was already' if was_retired else 'is'} retired")
+
+
+def _retire_controller(control: NodeControl, node: Node) -> None:
+    if node.entry.state == RETIRED:
+        quorum.dismiss(control, node)
+    else:
+        lifecycle.change_quorum(control, lifecycle.StartOptions())
+
+
+def _clear_machine(control: NodeControl, node: Node, wipe: bool) -> None:
+    fleet = control.fleet
     if not (machine := fleet.machine_of(node)):
-        message = f"{node.host_name} cannot be reached; if it returns, repeat this command to keep its broker stopped"
+        message = (
+            f"{node.host_name} cannot be reached; if it returns, repeat this command to keep its {node.role} stopped"
+        )
         if wipe:
             fleet.report(f"nothing is deleted: {message}")
         else:
             warn(message)
     elif fleet.placement.has_successor(node):
         if wipe and node.entry.directories:
-            fleet.report(f"nothing is deleted, because {machine.name} has a new broker; remove the directories by hand")
+            fleet.report(
+                f"nothing is deleted, because {machine.name} has a new {node.role}; remove the directories by hand"
+            )
     else:
-        control.stop(machine, BROKER)
-        machine.facts.processes.pop(BROKER, None)
+        control.stop(machine, node.role)
+        machine.facts.processes.pop(node.role, None)
         if wipe:
             for path in lifecycle.wipe_node(fleet, node):
                 say(f"{path} is deleted")
@@ -115,26 +141,22 @@ def retire(fleet: Fleet, name: str, wipe: bool) -> None:
             fleet.save()
         elif node.entry.directories:
             say(f"Its directories stay: {', '.join(node.entry.directories.values())}; --wipe deletes them.")
-    control.update_console(may_start=False)
-    lifecycle.advise(control)
 
 
-def _choose(fleet: Fleet, name: str) -> Node:
-    nodes = fleet.select([name])
-    brokers = [node for node in reversed(nodes) if node.role == BROKER]
-    brokers.sort(key=lambda node: node.entry.state == RETIRED)
-    for node in nodes:
-        if node.role == CONTROLLER:
-            broker = f"; deploy/hosts retire {brokers[0].name} retires only the broker there" if brokers else ""
-            raise FleetError(
-                f"{node} cannot retire: {FIXED_QUORUM}. Another machine can take its address and then its place, "
-                f"by deploy/hosts up --replace {node.name}{broker}"
-            )
-    if not brokers:
-        raise UsageError("only brokers retire; to remove the console, delete [console] and run deploy/hosts up")
-    if brokers[0].entry.state == ACTIVE and len(health.active_brokers(fleet)) == 1:
-        raise FleetError(f"{brokers[0]} is the last broker; deploy/hosts down ends the cluster")
-    return brokers[0]
+def _choose(fleet: Fleet, name: str) -> list[Node]:
+    """The newest broker and the newest controller with this name or on this host. Refuses before anything changes."""
+    nodes = sorted(fleet.select([name]), key=lambda node: (node.entry.state == RETIRED, -node.entry.id))
+    broker, controller = (next((node for node in nodes if node.role == role), None) for role in (BROKER, CONTROLLER))
+    if not broker and not controller:
+        raise UsageError("the console does not retire; delete [console] and run deploy/hosts up")
+    if broker and broker.entry.state == ACTIVE and len(health.active_brokers(fleet)) == 1:
+        raise FleetError(f"{broker} is the last broker; deploy/hosts down ends the cluster")
+    if controller and controller.entry.state == ACTIVE:
+        placement.plan_quorum(fleet.placement, fleet.inventory, fleet.facts(), controller)
+        if controller not in fleet.placement.leaving:
+            raise FleetError(f"{controller} cannot retire: {fleet.placement.conflicts[-1]}")
+        quorum.require_changeable(fleet)
+    return [node for node in (broker, controller) if node]
 
 
 def _decommission(fleet: Fleet, node: Node) -> None:

@@ -60,7 +60,9 @@ class NodeControl:
         if errors:
             text = "\n".join(one[part] for one in errors for part in ("problem", "consequence", "remedy"))
             raise FleetError(f"odradek doctor found errors (--no-doctor skips it):\n{indented(text)}")
-        return [f"{one['problem']} ({one['remedy']})" for one in findings if one["severity"] == "warning"]
+        # A quorum that grows by two has an even size for a moment; `plan` warns of the final one.
+        warnings = (one for one in findings if one["severity"] == "warning" and one["check"] != "config.even_quorum")
+        return [f"{one['problem']} ({one['remedy']})" for one in warnings]
 
     def _staged(self, node: Node) -> str:
         return self.fleet.at(node).path(f"{node.role}/config.next")

@@ -15,8 +15,6 @@ from .inventory import BROKER, CONTROLLER, CONTROLLERS_MAX, Host, Inventory, end
 from .output import FleetError, UsageError, counted, some_of
 from .record import ACTIVE, CONTROLLER_ID_BASE, RETIRED, ClusterRecord, NodeEntry
 
-FIXED_QUORUM = "the controllers of a cluster are fixed"
-
 # By the names of the reachable hosts.
 FleetFacts = Mapping[str, MachineFacts]
 
@@ -63,6 +61,9 @@ class Placement:
     nodes: list[Node]
     # Hosts that `add` can make brokers.
     candidates: list[Host] = field(default_factory=list)
+    # The hosts on which `up` starts a further controller, each with the reason, and the controllers that it removes.
+    joining: list[tuple[Host, str]] = field(default_factory=list)
+    leaving: list[Node] = field(default_factory=list)
     # Lines of the inventory that cannot take effect.
     conflicts: list[str] = field(default_factory=list)
 
@@ -73,8 +74,8 @@ class Placement:
         return self.of_role(CONTROLLER) + self.of_role(BROKER)
 
     def has_successor(self, node: Node) -> bool:
-        """Whether the node is retired, and another broker has taken its machine."""
-        return node.entry.state == RETIRED and any(other.host == node.host for other in self.of_role(BROKER))
+        """Whether the node is retired, and another one of its role has taken its machine."""
+        return node.entry.state == RETIRED and any(other.host == node.host for other in self.of_role(node.role))
 
     def replicas(self) -> tuple[int, int]:
         """The default replication factor and min.insync.replicas."""
@@ -94,7 +95,13 @@ def choose_controllers(inventory: Inventory) -> dict[str, str]:
             f"the cluster needs {counted(wanted, 'controller')} (at most {CONTROLLERS_MAX}), but the roles of the "
             f"inventory name {len(chosen)} and leave {counted(len(free), 'host')} open; change roles or controllers"
         )
-    while len(chosen) < wanted:
+    return reasons | _spread(chosen, free, wanted - len(chosen))
+
+
+def _spread(taken: list[Host], free: list[Host], count: int) -> dict[str, str]:
+    """Chooses further hosts for controllers, each in the rack with the fewest. Returns the reason for each."""
+    chosen, free, reasons = list(taken), list(free), {}
+    for _ in range(count):
         load = Counter(host.rack for host in chosen)
         host = min(free, key=lambda host: load[host.rack])
         if not host.rack:
@@ -106,6 +113,50 @@ def choose_controllers(inventory: Inventory) -> dict[str, str]:
         chosen.append(host)
         free.remove(host)
     return reasons
+
+
+def plan_quorum(placement: Placement, inventory: Inventory, facts: FleetFacts, retiring: Node | None = None) -> None:
+    """Sets `joining` and `leaving`. A controller stays unless its host has lost the role, or the inventory wants fewer."""
+    present = placement.of_role(CONTROLLER)
+    staying = [node for node in present if node is not retiring and (not node.host or _may_be_controller(node.host))]
+    # The directory of a retired controller occupies its host until it is wiped.
+    taken = {
+        node.host_name
+        for node in placement.nodes
+        if node.role == CONTROLLER and (node in present or node.entry.directories)
+    }
+    open_hosts = [host for host in inventory.hosts if host.name not in taken and _may_be_controller(host)]
+    named = [host for host in open_hosts if host.roles]
+    free = [host for host in open_hosts if not host.roles and host.name in facts]
+    movable = [node for node in staying if node.host and not node.host.roles]
+    count = len(staying) + len(named)
+    least, most = count - len(movable), min(count + len(free), CONTROLLERS_MAX)
+    wanted = inventory.controllers or max(count, min(len(present), 3, most))
+    placement.joining, placement.leaving = [], []
+    if not max(least, 1) <= wanted <= most:
+        placement.conflicts.append(
+            f"the cluster needs {counted(max(wanted, 1), 'controller')} (at most {CONTROLLERS_MAX}), but the roles of "
+            f"the inventory name {least} and leave {counted(len(movable) + len(free), 'usable host')} open; change "
+            "roles or controllers"
+        )
+        return
+
+    def hosts() -> list[Host]:
+        return named + [node.host for node in staying if node.host]
+
+    def dispensability(node: Node) -> tuple[bool, int, int]:
+        in_rack = sum(host.rack == node.host.rack for host in hosts() if node.host)
+        return node.host_name not in facts, in_rack, node.entry.id
+
+    for _ in range(count - wanted):
+        staying.remove(max((node for node in movable if node in staying), key=dispensability))
+    reasons = {host.name: "named in the inventory" for host in named} | _spread(hosts(), free, wanted - count)
+    placement.joining = [(host, reasons[host.name]) for host in open_hosts if host.name in reasons]
+    placement.leaving = [node for node in present if node not in staying]
+
+
+def _may_be_controller(host: Host) -> bool:
+    return host.roles is None or CONTROLLER in host.roles
 
 
 def _may_be_broker(host: Host) -> bool:
@@ -137,6 +188,12 @@ def add_broker(placement: Placement, host: Host, facts: FleetFacts, taken: froze
     return node
 
 
+def add_controller(placement: Placement, host: Host, reason: str, facts: FleetFacts) -> Node:
+    node = Node(new_entry(CONTROLLER, placement.record.next_controller_id(), host, facts), host, reason)
+    _admit(placement, node, facts)
+    return node
+
+
 def _admit(placement: Placement, node: Node, facts: FleetFacts) -> None:
     placement.record.nodes.append(node.entry)
     placement.nodes.append(node)
@@ -156,13 +213,9 @@ def place_existing(inventory: Inventory, facts: FleetFacts, record: ClusterRecor
             _follow_inventory(node, node.host, facts)
     used = {(node.host.name, node.role) for node in placement.members() if node.host}
     for host in inventory.hosts:
-        if CONTROLLER in (host.roles or ()) and (host.name, CONTROLLER) not in used:
-            placement.conflicts.append(f"{host.name} cannot become a controller: {FIXED_QUORUM}; change its roles")
         if _may_be_broker(host) and (host.name, BROKER) not in used:
             placement.candidates.append(host)
-    count = len(placement.of_role(CONTROLLER))
-    if inventory.controllers not in (None, count):
-        placement.conflicts.append(f"the cluster has {counted(count, 'controller')}: {FIXED_QUORUM}")
+    plan_quorum(placement, inventory, facts)
     return placement
 
 
@@ -185,7 +238,7 @@ def _find_hosts(inventory: Inventory, facts: FleetFacts, record: ClusterRecord) 
         lambda entry, host: entry.host == host.name,
     ]
     found: dict[int, Host] = {}
-    # A host may have had several brokers, of which only one is not retired.
+    # A host may have had several nodes of a role, of which only one is not retired.
     for is_retired in (False, True):
         entries = [entry for entry in reversed(record.nodes) if (entry.state == RETIRED) == is_retired]
         taken = {(found[entry.id].name, entry.role) for entry in record.nodes if entry.id in found}
@@ -201,10 +254,13 @@ def _find_hosts(inventory: Inventory, facts: FleetFacts, record: ClusterRecord) 
 def _follow_inventory(node: Node, host: Host, facts: FleetFacts) -> None:
     entry = node.entry
     if entry.role == CONTROLLER and (entry.address, entry.port) != (host.address, host.port):
-        node.problem = f"{FIXED_QUORUM}, with their addresses; set address = {entry.address} and port = {entry.port}"
-    elif host.roles is not None and entry.role not in host.roles and entry.state == ACTIVE:
-        remedy = FIXED_QUORUM if entry.role == CONTROLLER else f"or run: deploy/hosts retire {node.name}"
-        node.problem = f"its host lacks the role {entry.role} in the inventory; restore the role ({remedy})"
+        node.problem = (
+            f"deploy/hosts changes no controller's address; set address = {entry.address} and port = {entry.port}, or "
+            f"make way for a new controller by: deploy/hosts retire {node.name} --wipe"
+        )
+    elif entry.role == BROKER and not _may_be_broker(host) and entry.state == ACTIVE:
+        remedy = f"or run: deploy/hosts retire {node.name}"
+        node.problem = f"its host lacks the role broker in the inventory; restore the role ({remedy})"
     elif host.name in facts and not node.obstacle():
         adopt_host(node, facts)
 

@@ -52,7 +52,14 @@ class ClusterRecord:
 
     def next_broker_id(self, taken: frozenset[int] = frozenset()) -> int:
         candidate = max((node.id for node in self.nodes if node.role == BROKER), default=0) + 1
+        taken |= {node.id for node in self.nodes}
         while candidate in taken or 0 < candidate - CONTROLLER_ID_BASE <= CONTROLLERS_MAX:
+            candidate += 1
+        return candidate
+
+    def next_controller_id(self) -> int:
+        taken, candidate = {node.id for node in self.nodes}, CONTROLLER_ID_BASE + 1
+        while candidate in taken:
             candidate += 1
         return candidate
 

@@ -52,7 +52,7 @@ def _check_members(fleet: Fleet) -> None:
         if node.entry.state != ACTIVE:
             raise FleetError(f"{node} is retiring; deploy/hosts retire {node.name} comes first")
         if not node.host:
-            raise FleetError(f"{node}: the inventory lacks its host; restore it, or retire the broker")
+            raise FleetError(f"{node}: the inventory lacks its host; restore it, or retire the node")
         if obstacle := node.obstacle():
             raise FleetError(f"{node}: {obstacle}")
         if fleet.machine_of(node) and not fleet.is_running(node):
@@ -107,7 +107,8 @@ def _restart_in_turn(control: NodeControl, due: list[Node], force: bool) -> None
         _await_health(fleet, [], with_quorum=True)
         while due:
             quorum = health.query(fleet, "quorum", "status")
-            if silent := [str(one["controller_id"]) for one in quorum["controllers"] if not one["reachable"]]:
+            voters = (one for one in quorum["controllers"] if one["voter"])
+            if silent := [str(one["controller_id"]) for one in voters if not one["reachable"]]:
                 raise FleetError(f"controller {some_of(silent)} does not respond")
             node = min(due, key=lambda node: (node.entry.id == quorum["leader_id"], node.role == BROKER))
             if not force:

@@ -72,7 +72,7 @@ class Fleet:
         ]
 
     def report_failures(self) -> None:
-        """A machine whose broker is retired may be gone."""
+        """A machine whose nodes are retired may be gone."""
         needed = {node.host_name for node in self.placement.members()} | {self.inventory.console_host}
         retired = {node.host_name for node in self.placement.nodes if node.entry.state == RETIRED} - needed
         failed = (name for name, machine in self.machines.items() if machine.failure)
@@ -171,7 +171,7 @@ class Fleet:
         return Node(placement.new_entry(CONSOLE, -1, host, {}), host, "named in the inventory")
 
     def select(self, names: list[str]) -> list[Node]:
-        """The nodes with these names, or on these hosts; all without a name. Retired brokers are included."""
+        """The nodes with these names, or on these hosts; all without a name. Retired nodes are included."""
         console = self.console()
         nodes = self.placement.nodes + ([console] if console else [])
         known = [*dict.fromkeys([node.name for node in nodes] + [node.host_name for node in nodes])]

@@ -39,7 +39,9 @@ def _pending(control: NodeControl, node: Node) -> str | None:
     if node.entry.state in (RETIRING, RETIRED):
         return f"retire {node.name}: finishes its retirement"
     if not node.host:
-        return f"retire {node.name}: its host is not in the inventory" if node.role == BROKER else None
+        return f"retire {node.name}: its host is not in the inventory"
+    if node in fleet.placement.leaving:
+        return f"up: removes {node} from the quorum"
     if not fleet.machine_of(node) or node.obstacle():
         return None
     formats = f"formats {', '.join(node.unformatted)}, and " if node.unformatted else ""
@@ -76,7 +78,8 @@ def plan(fleet: Fleet, is_offline: bool) -> None:
         changes = ["unknown: a host that cannot be used may have a cluster already"] if fleet.failures() else changes
     if bare := [machine.name for machine in fleet.usable() if not machine.facts.version]:
         changes.insert(0, f"install ARCHIVE: copies the programs to {some_of(bare)}")
-    retired = {node.host_name for node in placement.nodes if node.entry.state == RETIRED}
+    changes += [f"up: adds a controller on {host.name} ({reason})" for host, reason in placement.joining]
+    retired = {node.host_name for node in placement.nodes if node.entry.state == RETIRED and node.role == BROKER}
     changes += [f"add {host.name}: starts a new broker" for host in placement.candidates if host.name not in retired]
     _list("Changes", changes or ["none"])
     _report_obstacles(fleet, nodes)

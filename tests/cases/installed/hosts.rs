@@ -98,7 +98,8 @@ fn one_machine_fails_one_joins_and_one_retires_as_the_page_shows() -> anyhow::Re
     shell.run(&format!("lab write orders && lab power-off node4 {}", if is_long() { "silently" } else { "" }))?;
     shell.follow(&page.section("A machine fails")?)?;
     shell.run("lab await-writes && lab power-on node4")?;
-    for section in ["The machine returns", "A machine joins", "A machine retires", "Upgrade, or change a config"] {
+    let changes = ["The machine returns", "A machine joins", "A machine retires", "A controller moves"];
+    for section in changes.into_iter().chain(["Upgrade, or change a config"]) {
         shell.follow(&page.section(section)?)?;
         shell.run("lab await-writes")?;
     }
@@ -133,6 +134,11 @@ fn lost_disks_are_formatted_only_on_request() -> anyhow::Result<()> {
 #[test]
 fn a_dead_machine_retires_and_its_id_stays_unused() -> anyhow::Result<()> {
     trouble("retirements", &[])
+}
+
+#[test]
+fn the_controllers_of_a_secure_cluster_follow_the_inventory() -> anyhow::Result<()> {
+    trouble("controllers", &[])
 }
 
 #[test]

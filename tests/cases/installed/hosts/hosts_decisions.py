@@ -210,10 +210,41 @@ class ExistingClusterTest(unittest.TestCase):
         placed = self.place()
         self.assertEqual(placement.add_broker(placed, placed.candidates[0], {}, frozenset({5})).entry.id, 6)
 
-    def test_controllers_and_security_are_fixed(self) -> None:
+    def test_controllers_follow_the_inventory(self) -> None:
+        def with_count(count: int, text: str = FOUR) -> str:
+            return text.replace("[all]", f"[all]\ncontrollers = {count}")
+
+        without_a, named = FOUR.replace("[host a]", "[host a]\nroles=broker"), "[host e]\nrack=y\nroles=controller"
+        for text, joining, leaving in [
+            (FOUR, "", ""),
+            (FOUR.replace("[host a]\nrack=x\n", ""), "", ""),
+            (with_count(4), "b", ""),
+            (with_count(1), "", "cd"),
+            (without_a, "b", "a"),
+            (without_a.replace("[host b]", "[host b]\nroles=broker"), "", "a"),
+            (without_a + named, "e", "a"),
+            (FOUR + named, "e", ""),
+            (with_count(3) + named, "e", "c"),
+        ]:
+            placed = self.place(text)
+            found = "".join(host.name for host, _ in placed.joining), "".join(one.host_name for one in placed.leaving)
+            self.assertEqual((found, placed.conflicts), ((joining, leaving), []), text)
+        for text in (with_count(5), FOUR.replace("[all]", "[all]\nroles = broker")):
+            placed = self.place(text)
+            self.assertEqual((placed.joining, placed.leaving, len(placed.conflicts)), ([], [], 1), text)
+        del self.facts["a"]
+        self.assertEqual([node.name for node in self.place(with_count(2)).leaving], ["controller-1"])
+
+    def test_a_retired_controller_keeps_its_id_and_its_host_until_it_is_wiped(self) -> None:
+        self.record.nodes[0].state = record.RETIRED
+        text = FOUR.replace("[all]", "[all]\ncontrollers = 3")
+        self.assertEqual([host.name for host, _ in self.place(text).joining], ["b"])
+        self.record.nodes[0].directories = {}
+        placed = self.place(text)
+        self.assertEqual(str(placement.add_controller(placed, *placed.joining[0], {})), "controller-4 on a")
+
+    def test_addresses_of_controllers_and_security_are_fixed(self) -> None:
         self.assertIn("set address = a", self.obstacles(FOUR.replace("[host a]", "[host a]\nssh=e"))["controller-1"])
-        self.assertIn("are fixed", self.obstacles(FOUR.replace("[host a]", "[host a]\nroles=broker"))["controller-1"])
-        self.assertIn("cannot become a controller", self.place(FOUR + "[host e]\nroles=controller").conflicts[0])
         self.assertRaises(FleetError, self.place, FOUR.replace("[all]", "[all]\nsecure = yes"))
 
     def test_the_newest_record_of_one_cluster_counts(self) -> None:

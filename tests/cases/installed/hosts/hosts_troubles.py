@@ -173,6 +173,42 @@ class TroubleTest(unittest.TestCase):
         self.assertEqual([broker["broker_id"] for broker in listed], [1, 2, 3, 4, 6])
         run("lab", "check-writes", "orders")
 
+    def test_controllers(self) -> None:
+        def voters() -> list[int]:
+            listed = json.loads(run("odradek", "quorum", "status", "--output", "json"))["controllers"]
+            return [one["controller_id"] for one in listed if one["voter"]]
+
+        secure = ALL + "secure = yes\n"
+        said = create(secure + "controllers = 1\n" + THREE)
+        run("sh", "-c", next(line for line in said.splitlines() if "umask" in line))
+        os.environ["ODRADEK_COMMAND_CONFIG"] = "client.properties"
+        run("odradek", "topic", "create", "orders")
+        run("lab", "write", "orders")
+        describe(secure + "controllers = 5\n" + THREE)
+        self.refused("up", "the cluster needs 5 controllers")
+
+        further = "[host node4]\nroles = controller\n"
+        describe(secure + "controllers = 3\n" + THREE + further)
+        self.assertIn("up: adds a controller on node4", hosts("plan"))
+        with subprocess.Popen([HOSTS, "up"], stdout=subprocess.PIPE, text=True) as growing:
+            assert growing.stdout
+            next(line for line in growing.stdout if "controller-2 on node2 is started" in line)
+            growing.send_signal(signal.SIGINT)
+        hosts("up")
+        self.assertEqual(voters(), [101, 102, 103])
+
+        run("lab", "power-off", "node4")
+        self.assertIn("controller-4 on node3 votes", hosts("retire node4"))
+        self.assertEqual(voters(), [101, 102, 104])
+        describe(secure + "controllers = 1\n" + THREE.replace("[host node1]", "[host node1]\nroles = broker"))
+        hosts("up")
+        self.assertEqual(voters(), [102])
+        self.assertEqual([path.parts[4] for path in MACHINES.glob("node[123]/srv/odradek/authority")], ["node2"])
+        self.refused("retire controller-2", "cannot retire: the cluster needs 1 controller")
+        run("lab", "check-writes", "orders")
+        hosts("down")
+        self.assertIn("1 controller and 3 brokers serve", hosts("up"))
+
     def test_rolls(self) -> None:
         create(ALL + THREE)
         run("odradek", "topic", "create", "orders", "--partitions", "3")
