@@ -134,7 +134,15 @@ fn compose_services() -> anyhow::Result<Vec<(String, BTreeMap<String, String>)>>
     Ok(services)
 }
 
-/// Three combined nodes under another user id. They find each other by DNS, and themselves in /etc/hosts.
+/// The variables of the guide's node that joins a running quorum.
+fn joining_variables() -> anyhow::Result<BTreeMap<String, String>> {
+    let block = GuidePage::read("containers.md")?.blocks_of("yaml").into_iter().nth(1).context("a further node")?;
+    let lines = block.lines().filter_map(|line| line.trim().split_once(": "));
+    Ok(lines.map(|(name, value)| (name.to_owned(), value.trim_matches('"').to_owned())).collect())
+}
+
+/// Three combined nodes under another user id, and a fourth that joins them. They find each other by DNS, and themselves in
+/// /etc/hosts.
 fn guides_cluster(engine: &Engine) -> anyhow::Result<()> {
     let mut nodes = Vec::new();
     for (hostname, variables) in compose_services()? {
@@ -152,6 +160,15 @@ fn guides_cluster(engine: &Engine) -> anyhow::Result<()> {
         node.exec_with_input(&format!("odradek produce orders --partition {partition} -b kafka-2:19092"), "pen\n")
     };
     (0..3).try_for_each(|partition| produce(&first, partition).map(drop))?;
+
+    let mut spec = engine.spec("kafka-4")?;
+    spec.variables.extend(joining_variables()?);
+    let mut fourth = engine.start(&spec)?;
+    fourth.wait_healthy()?;
+    wait_for("the vote of the fourth node", LIMIT, || {
+        let rows = fourth.exec("odradek quorum status --output tsv --admin kafka-4:9093")?;
+        Ok(rows.lines().any(|row| row.starts_with("4\tfollower\tkafka-4:9093")).then_some(()))
+    })?;
 
     let log = first.stop()?;
     ensure_has(&log, &["broker.stopping", "broker.stopped"])?;

@@ -32,6 +32,8 @@ pub struct RoleFile {
     /// The settings that differ from their defaults, without secrets.
     pub shown: BTreeMap<String, String>,
     pub dirs: Vec<PathBuf>,
+    /// A controller that the voters name. With an empty directory it may form a new quorum; any other one only joins.
+    pub is_founder: bool,
 }
 
 type ConfigRead<C> = fn(&Properties) -> Result<(C, Vec<ConfigWarning>), ConfigErrors>;
@@ -69,7 +71,8 @@ fn broker_file(settings: &ContainerSettings, sources: &ContainerSources) -> Resu
 
 fn controller_file(settings: &ContainerSettings, sources: &ContainerSources) -> Result<(i32, RoleFile), Vec<String>> {
     let (config, file) = checked(settings, sources, ControllerConfig::from_properties)?;
-    Ok((config.node_id.0, RoleFile { dirs: vec![config.metadata_log_dir], ..file }))
+    let is_founder = config.voters.iter().any(|voter| voter.id == config.node_id.0);
+    Ok((config.node_id.0, RoleFile { dirs: vec![config.metadata_log_dir], is_founder, ..file }))
 }
 
 /// The node logs the warnings itself.
@@ -81,7 +84,10 @@ fn checked<C>(
     let located = |errors| problems(settings, errors);
     let properties = resolved(settings, sources)?;
     let (config, _) = read(&properties).map_err(located)?;
-    Ok((config, RoleFile { text: settings.text(), shown: properties.public_changes(), dirs: Vec::new() }))
+    Ok((
+        config,
+        RoleFile { text: settings.text(), shown: properties.public_changes(), dirs: Vec::new(), is_founder: false },
+    ))
 }
 
 /// The settings with the values of their config providers.
@@ -106,7 +112,13 @@ fn broker_part(settings: &ContainerSettings) -> ContainerSettings {
     broker.remove(METADATA_DIR);
     // A broker refuses voters that have its id, and needs only their addresses.
     let addresses = items(settings.get(VOTERS)).filter_map(|voter| Some(voter.split_once('@')?.1));
-    broker.set(BOOTSTRAP_SERVERS, &addresses.collect::<Vec<_>>().join(","));
+    let mut servers: Vec<&str> = items(settings.get(BOOTSTRAP_SERVERS)).collect();
+    for address in addresses {
+        if !servers.contains(&address) {
+            servers.push(address);
+        }
+    }
+    broker.set(BOOTSTRAP_SERVERS, &servers.join(","));
     broker.remove(VOTERS);
     broker
 }

@@ -75,6 +75,16 @@ fn each_role_gets_its_listeners_and_directories() {
 }
 
 #[test]
+fn bootstrap_servers_stand_in_for_the_voters_or_beside_them() {
+    let servers = ("KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "c:9093,d:9093");
+    let joining = [COMBINED[0], COMBINED[1], COMBINED[3], servers];
+    let listed = ["controller.quorum.bootstrap.servers=c:9093,d:9093"];
+    check(&joining, &listed, &listed);
+    let both = [&COMBINED[..], &[servers]].concat();
+    check(&both, &listed, &["controller.quorum.bootstrap.servers=c:9093,d:9093,a:9093,b:9093"]);
+}
+
+#[test]
 fn names_and_escapes_are_those_of_kafkas_image() {
     for (variable, value, name, expected) in [
         ("KAFKA_LISTENER_NAME_A__B___C_SSL_CLIENT_AUTH", "none", "listener.name.a_b-c.ssl.client.auth", "none"),
@@ -199,6 +209,10 @@ async fn only_new_storage_is_formatted() {
     refused(&[("KAFKA_PROCESS_ROLES", "controller"), ("KAFKA_LISTENERS", "CONTROLLER://:9093")], "with both roles");
     fs::remove_dir_all(dir.join("controller")).unwrap();
     refused(&[], "the controller's directory");
+    let joining =
+        [("KAFKA_CONTROLLER_QUORUM_VOTERS", "1@a:9093"), ("KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS", "a:9093")];
+    assert_eq!(prepare(dir, &joining), Ok(1));
+    fs::remove_dir_all(dir.join("controller")).unwrap();
     fs::create_dir(dir.join("__cluster_metadata-0")).unwrap();
     refused(&[], "odradek adopt");
     fs::write(dir.join("__cluster_metadata-0/0.log"), "").unwrap();

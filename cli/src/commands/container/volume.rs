@@ -1,6 +1,6 @@
 //! Formats the directories of a new node, and refuses those on which a start would lose data.
 //!
-//! A controller without its metadata starts an empty cluster, whose brokers set their logs aside. Each way into that state is
+//! A founding controller without its metadata starts an empty cluster, whose brokers set their logs aside. Each way into that state is
 //! refused here. All directories are checked before the first one is written.
 
 use std::io::ErrorKind;
@@ -50,8 +50,12 @@ pub fn prepare(world: &World, node: &ContainerNode, cluster_id: &str) -> Result<
             None => check_without_logs(fs, dir)?,
         }
     }
-    if let Some(dir) = node.controller.as_ref().and_then(|controller| controller.dirs.first()) {
-        check_metadata(fs, dir, &dirs, &formatted).map_err(CliError::failed)?;
+    if let Some(controller) = &node.controller
+        && let Some(dir) = controller.dirs.first()
+    {
+        // A controller that only joins receives the metadata from its quorum, so it may be new beside a broker's data.
+        let used = if controller.is_founder { &formatted[..] } else { &[] };
+        check_metadata(fs, dir, &dirs, used).map_err(CliError::failed)?;
     }
     // A broker continues without a failed disk, so only a node without any writable directory is refused.
     if let Some(dir) = formatted.first().filter(|_| formatted.iter().all(|dir| access(*dir, Access::WRITE_OK).is_err()))
@@ -97,7 +101,8 @@ fn check_metadata(fs: &dyn Fs, dir: &Path, dirs: &[PathBuf], formatted: &[&Path]
         None => Ok(()),
         Some(used) => Err(format!(
             "{} is formatted, but the controller's directory {} is not: mount its volume, or correct KAFKA_METADATA_LOG_DIR and \
-             KAFKA_PROCESS_ROLES. Only a controller whose quorum has the metadata may start empty, after `odradek storage format`",
+             KAFKA_PROCESS_ROLES. To copy the metadata from a running quorum, replace KAFKA_CONTROLLER_QUORUM_VOTERS by \
+             KAFKA_CONTROLLER_QUORUM_BOOTSTRAP_SERVERS",
             used.display(),
             dir.display()
         )),
