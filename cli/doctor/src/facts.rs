@@ -144,6 +144,8 @@ pub struct DirFacts {
     pub device: String,
     pub space: Option<DiskRoom>,
     pub meta: Option<Result<MetaProperties, String>>,
+    /// A controller's directory that belongs to a changeable quorum, or was formatted with a quorum of its own.
+    pub ignores_voters: bool,
     pub partitions: u64,
     pub newest_file: Option<(PathBuf, Timestamp)>,
     pub lock_holder: Option<Holder>,

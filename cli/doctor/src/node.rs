@@ -145,14 +145,11 @@ impl Node {
             NodeConfig::Broker(config) => {
                 config.advertised_listeners.iter().map(|listener| (listener.name.as_str(), &listener.address)).collect()
             }
-            NodeConfig::Controller(config) => {
-                let own = config.voters.iter().filter(|voter| voter.id == config.node_id.0);
-                own.map(|voter| (config.listener.name.as_str(), &voter.address)).collect()
-            }
+            NodeConfig::Controller(config) => vec![(config.listener.name.as_str(), &config.advertised)],
         }
     }
 
-    /// Empty for a broker that names its controllers without their ids.
+    /// Empty for a node that names its controllers without their ids.
     pub fn voters(&self) -> &[Voter] {
         match &self.config {
             NodeConfig::Broker(config) => &config.voters,
@@ -160,10 +157,24 @@ impl Node {
         }
     }
 
+    /// Whether `controller.quorum.voters` names this node, which then takes part in forming a new quorum.
+    pub fn is_founder(&self) -> bool {
+        self.controller().is_some_and(|config| config.voters.iter().any(|voter| voter.id == config.node_id.0))
+    }
+
     pub fn controllers(&self) -> Vec<&HostPort> {
         match &self.config {
             NodeConfig::Broker(config) => config.controllers.iter().collect(),
-            NodeConfig::Controller(config) => config.voters.iter().map(|voter| &voter.address).collect(),
+            NodeConfig::Controller(config) => {
+                let mut all: Vec<_> = config.voters.iter().map(|voter| &voter.address).collect();
+                all.extend(
+                    config
+                        .bootstrap_servers
+                        .iter()
+                        .filter(|server| !config.voters.iter().any(|voter| voter.address == **server)),
+                );
+                all
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use odradek_broker_storage::{LOCK, parse_partition};
 use odradek_common::fs::{Fs, RealFs};
 use odradek_common::meta_properties::{self, MetaProperties};
+use odradek_common::quorum_properties::QuorumProperties;
 use odradek_common::time::Timestamp;
 use rustix::fs::{Access, Mode, OFlags};
 
@@ -43,6 +44,8 @@ pub fn read(dir: &Path) -> DirFacts {
     });
     if facts.exists && status.is_dir() {
         facts.meta = MetaProperties::read(&RealFs, dir).map_err(|error| error.to_string()).transpose();
+        let quorum = QuorumProperties::read(&RealFs, dir).unwrap_or_default();
+        facts.ignores_voters = quorum.generation.is_some() || quorum.initial_controllers.is_some();
         facts.lock_holder = lock_holder(&present.join(LOCK));
         read_entries(&mut facts, &present);
     }

@@ -61,9 +61,9 @@ pub fn judge_node(facts: &NodeFacts, earlier: &[NodeFacts], out: &mut Diagnosis)
         let remedy = "create its directory for the node's user, or choose another file";
         out.error("config.log_file", &problem, &cannot_start(&facts.node), remedy);
     }
-    for other in earlier.iter().map(|other| &other.node).filter(|other| is_one_cluster(&facts.node, other)) {
-        judge_quorum(&facts.node, other, out);
-        judge_pair(&facts.node, other, out);
+    for other in earlier.iter().filter(|other| is_one_cluster(&facts.node, &other.node)) {
+        judge_quorum(&facts.node, &other.node, needs_equal_voters(facts) && needs_equal_voters(other), out);
+        judge_pair(&facts.node, &other.node, out);
     }
 }
 
@@ -72,7 +72,12 @@ pub fn is_one_cluster(node: &Node, other: &Node) -> bool {
     node.controllers().iter().any(|address| other.controllers().contains(address))
 }
 
-fn judge_quorum(node: &Node, other: &Node, out: &mut Diagnosis) {
+/// The list forms a new quorum. In a changeable one it only helps to find the others.
+fn needs_equal_voters(facts: &NodeFacts) -> bool {
+    facts.node.is_founder() && !facts.usable_dirs().any(|(_, dir)| dir.ignores_voters)
+}
+
+fn judge_quorum(node: &Node, other: &Node, are_founders: bool, out: &mut Diagnosis) {
     let file = other.path.display();
     let remedy = "write the same controller.quorum.voters into all files";
     let voters = |node: &Node| -> BTreeSet<String> {
@@ -80,9 +85,9 @@ fn judge_quorum(node: &Node, other: &Node, out: &mut Diagnosis) {
     };
     if !node.voters().is_empty() && !other.voters().is_empty() && voters(node) != voters(other) {
         let problem = format!("controller.quorum.voters differs from that in {file}");
-        match node.controller().is_some() && other.controller().is_some() {
+        match are_founders {
             true => out.error("config.voters_differ", &problem, "these controllers cannot form a quorum", remedy),
-            false => out.warning("config.voters_differ", &problem, "a broker may miss the active controller", remedy),
+            false => out.warning("config.voters_differ", &problem, "a node may miss the active controller", remedy),
         }
     }
     for (broker, controller) in [(node, other), (other, node)] {
@@ -173,7 +178,7 @@ fn judge_pair(node: &Node, other: &Node, out: &mut Diagnosis) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{BROKER, CONTROLLER, SECOND_BROKER, check, check_configs};
+    use super::super::tests::{BROKER, CONTROLLER, SECOND_BROKER, check, check_all, check_configs};
 
     #[test]
     fn the_loader_speaks_for_itself() {
@@ -222,5 +227,7 @@ mod tests {
         let second = "node.id=102\nmetadata.log.dir=/other\n\
             controller.quorum.voters=101@10.0.0.1:9093,102@10.0.0.1:9095,103@10.0.0.1:9096";
         check_configs(&[CONTROLLER, &format!("{CONTROLLER}{second}")], "error config.voters_differ");
+        let grown = [CONTROLLER, &format!("{CONTROLLER}{second}")];
+        check_all(&grown, |facts| facts.dir().ignores_voters = true, "warning config.voters_differ");
     }
 }

@@ -123,7 +123,7 @@ fn judge_listener(
     (bound, advertised): (&HostPort, &HostPort),
     out: &mut Diagnosis,
 ) {
-    let setting = if node.broker().is_some() { "advertised.listeners" } else { "controller.quorum.voters" };
+    let setting = if node.is_founder() { "controller.quorum.voters" } else { "advertised.listeners" };
     let port = if advertised.port == 0 { bound.port } else { advertised.port };
     let advertised = HostPort { host: facts.host(&advertised.host).to_owned(), port };
     let (is_bound_locally, is_named_locally) =
@@ -209,6 +209,10 @@ mod tests {
                 expected,
             );
         }
+        let joining = CONTROLLER.replace("voters=101@10.0.0.1", "bootstrap.servers=10.0.0.2");
+        check_configs(&[&format!("{joining}listeners=CONTROLLER://:9093")], "");
+        let elsewhere = "listeners=CONTROLLER://:9093\nadvertised.listeners=CONTROLLER://10.0.0.1:9094";
+        check_configs(&[&format!("{joining}{elsewhere}")], "warning name.advertised_port");
         let voters = "controller.quorum.voters=101@debian:9093,102@10.0.0.2:9093,103@10.0.0.3:9093";
         check_configs(&[&format!("{CONTROLLER}{voters}")], "warning name.bound_to_loopback");
     }

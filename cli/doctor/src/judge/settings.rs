@@ -43,7 +43,7 @@ fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis)
     let factor = ("default.replication.factor", config.topic_creation.replication_factor_default);
     judge_minimum(("min.insync.replicas", node.topic_defaults().min_insync_replicas), factor, out);
     let voters = config.voters.len();
-    if voters.is_multiple_of(2) {
+    if voters > 0 && voters.is_multiple_of(2) {
         out.warning(
             "config.even_quorum",
             &format!("controller.quorum.voters names {voters} controllers"),
@@ -52,7 +52,7 @@ fn judge_controller(node: &Node, config: &ControllerConfig, out: &mut Diagnosis)
                 voters / 2 + 1,
                 voters - 1
             ),
-            "start a new cluster with one, three or five controllers; the list of a running one cannot change",
+            "use one, three or five controllers; `odradek quorum add` and `remove` change those of a running cluster",
         );
     }
     let session = config.brokers.session_timeout;

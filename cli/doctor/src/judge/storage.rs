@@ -158,8 +158,9 @@ fn judge_identity(facts: &NodeFacts, path: &Path, dir: &DirFacts, out: &mut Diag
             &format!("{shown} is not formatted{}", if dir.exists { "" } else { ", and does not exist yet" }),
             &format!("{effect} yet"),
             &format!(
-                "for a new node run `odradek storage format --cluster-id ID --config {}`; for one that has run, mount its disk",
-                out.path(&node.path)
+                "for a new node run `odradek storage format --cluster-id ID --config {}{}`; for one that has run, mount its disk",
+                out.path(&node.path),
+                if node.controller().is_some() && !node.is_founder() { " --no-initial-controllers" } else { "" }
             ),
         ),
     }
