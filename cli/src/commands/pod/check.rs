@@ -99,7 +99,8 @@ fn check_fixed(coming: &BTreeMap<String, String>, installed: &Value) -> Result<(
     for (name, value) in coming {
         let Some(old) = installed[name].as_str().filter(|old| old != value) else { continue };
         let reason = match name.as_str() {
-            "controllers.replicas" | "clusterDomain" => "the quorum is fixed, with the addresses of its controllers",
+            "controllers.replicas" => "the chart neither adds nor removes the quorum's voters",
+            "clusterDomain" => "the nodes reach each other by names in that domain",
             "clusterId" => "the volumes are formatted for that cluster",
             "security.enabled" => "a restarted node would not reach the others",
             _ => "a volume cannot change it",

@@ -188,7 +188,7 @@ def restart_out_of_sync(shop: Installation, objects: list[Object]) -> None:
 
 def grow_volumes(shop: Installation, installed: list[Object]) -> list[Object]:
     """Grows the volumes and rolls that back. Returns the revision with two brokers."""
-    shop.refusal(shop.render(controllers_replicas=3), "the quorum is fixed")
+    shop.refusal(shop.render(controllers_replicas=3), "the chart neither adds nor removes")
     larger, smaller = shop.render(brokers_storage_size="1.5Ti"), shop.render(brokers_replicas=2)
     assert pod_templates(larger) == pod_templates(installed), "a new size would restart the nodes"
     shop.api.allows_expansion = False
