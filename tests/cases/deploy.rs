@@ -1,6 +1,7 @@
 //! The script `deploy/cluster`: its commands, the files that it writes, and its messages for wrong arguments.
 
 mod console;
+mod quorum;
 mod safety;
 
 use std::collections::BTreeMap;

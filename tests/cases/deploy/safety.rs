@@ -16,13 +16,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{ClusterGuard, LIMIT, is_alive, pids, script};
 use crate::values;
 
-struct Deployment {
-    dir: PathBuf,
-    port: u16,
+pub struct Deployment {
+    pub dir: PathBuf,
+    pub port: u16,
 }
 
 impl Deployment {
-    fn run(flags: &str, body: impl FnOnce(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    pub fn run(flags: &str, body: impl FnOnce(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let (_permit, parent) = (Permit::take(), tempfile::tempdir()?);
         let deployment = Self { dir: parent.path().join("a cluster"), port: free_port_range(3) };
         let _down = ClusterGuard(&deployment.dir);
@@ -30,7 +30,7 @@ impl Deployment {
         body(&deployment)
     }
 
-    fn ok(&self, words: &str) -> anyhow::Result<String> {
+    pub fn ok(&self, words: &str) -> anyhow::Result<String> {
         self.ok_as(&self.dir, words)
     }
 
@@ -43,7 +43,7 @@ impl Deployment {
         run_ok(command, LIMIT)
     }
 
-    fn pid(&self, node: &str) -> anyhow::Result<u32> {
+    pub fn pid(&self, node: &str) -> anyhow::Result<u32> {
         pids(&self.dir)?.remove(node).with_context(|| format!("{node} has no pid file"))
     }
 
@@ -51,7 +51,7 @@ impl Deployment {
         Ok(kill_process(Pid::from_raw(self.pid(node)?.try_into()?).context("a pid")?, signal)?)
     }
 
-    fn address(&self) -> String {
+    pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port)
     }
 

@@ -1,0 +1,154 @@
+//! `deploy/cluster` and the quorum: further controllers, interrupted attempts, lost directories, and a recovered quorum.
+
+use std::fs;
+use std::net::TcpListener;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::{Client, NewTopic};
+use odradek_tests::cluster::{Permit, free_port_range, program, released_bin_dir};
+use odradek_tests::process::{run, run_ok};
+use serde_json::Value;
+
+use super::safety::Deployment;
+use super::{ClusterGuard, LIMIT, pids, script};
+use crate::values;
+
+const SMALL: &str = "--controllers 1 --brokers 1 --no-console";
+
+impl Deployment {
+    fn odradek(&self, words: &str) -> anyhow::Result<String> {
+        let (mut command, login) = (program("odradek"), self.dir.join("client.properties"));
+        let admin: Vec<String> = (100..103).map(|offset| format!("127.0.0.1:{}", self.port + offset)).collect();
+        command.current_dir(&self.dir).args(["--admin", &admin.join(",")]).args(words.split(' '));
+        if login.exists() {
+            command.arg("--command-config").arg(login);
+        }
+        run_ok(command, LIMIT)
+    }
+
+    fn refusal(&self, words: &str) -> anyhow::Result<String> {
+        let done = run(script(&self.dir, &words.split(' ').collect::<Vec<_>>()), LIMIT)?;
+        ensure!(!done.status.success(), "`{words}` has succeeded:\n{}", done.output);
+        Ok(done.output)
+    }
+
+    /// Three controllers vote with their present directories, and every node's file lists them.
+    fn check_three_voters(&self) -> anyhow::Result<()> {
+        let status: Value = serde_json::from_str(&self.odradek("quorum status --output json")?)?;
+        let members = status["controllers"].as_array().context("controllers")?;
+        ensure!(members.len() == 3, "{status}");
+        for (member, number) in members.iter().zip(1..) {
+            let meta = fs::read_to_string(self.dir.join(format!("controller-{number}/data/meta.properties")))?;
+            let has_directory = member["directory_id"].as_str().is_some_and(|id| meta.contains(id));
+            ensure!(member["voter"] == true && has_directory, "{meta}{status}");
+        }
+        let voters = [1, 2, 3].map(|number| format!("{}@127.0.0.1:{}", 100 + number, self.port + 99 + number));
+        for node in pids(&self.dir)?.keys() {
+            let text = fs::read_to_string(self.dir.join(node).join("server.properties"))?;
+            let lines: Vec<_> =
+                text.lines().filter_map(|line| line.strip_prefix("controller.quorum.voters=")).collect();
+            ensure!(lines == [voters.join(",")], "{node}:\n{text}");
+        }
+        Ok(())
+    }
+
+    fn lose_disk(&self, node: &str) -> anyhow::Result<()> {
+        self.ok(&format!("kill {node}"))?;
+        Ok(fs::remove_dir_all(self.dir.join(node).join("data"))?)
+    }
+}
+
+#[test]
+fn a_running_cluster_grows_and_outlives_its_first_controller() -> anyhow::Result<()> {
+    Deployment::run(&format!("{SMALL} --set num.partitions=5"), |cluster| {
+        let mut client = Client::new(&cluster.address());
+        client.create_topic(&NewTopic::new("kept", 1, 1))?;
+        client.produce("kept", 0, &values("kept", 10, 10))?;
+        let before = pids(&cluster.dir)?;
+
+        let taken = TcpListener::bind(("127.0.0.1", cluster.port + 102))?;
+        ensure!(cluster.refusal("up --controllers 3 --no-console")?.contains("(for controller-3)"));
+        drop(taken);
+        ensure!(cluster.ok("up --no-console")?.starts_with("1 controllers"), "a refused growth leaves no trace");
+
+        ensure!(cluster.ok("up --controllers 3 --no-console")?.starts_with("3 controllers"));
+        cluster.check_three_voters()?;
+        ensure!(before.iter().all(|(node, pid)| cluster.pid(node).ok() == Some(*pid)), "a node was restarted");
+        ensure!(cluster.refusal("up --controllers 1")?.contains("only adds nodes"));
+
+        cluster.lose_disk("controller-1")?;
+        client.create_topic(&NewTopic::new("later", -1, -1))?;
+        let partitions = client.metadata(Some(&["later"]))?.topics["later"].partitions.len();
+        ensure!(partitions == 5, "the new controllers lack the settings of the first");
+        cluster.ok("up --no-console")?;
+        cluster.check_three_voters()?;
+        ensure!(client.read_all("kept", 0, 0)?.len() == 10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_cluster_of_the_last_release_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
+    let Some(released) = released_bin_dir("the growth of a released cluster") else { return Ok(()) };
+    let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
+    let cluster = Deployment { dir: dir.path().to_owned(), port: free_port_range(3) };
+    let _down = ClusterGuard(&cluster.dir);
+    let words = format!("up --port {} {SMALL}", cluster.port);
+    let mut up = script(&cluster.dir, &words.split(' ').collect::<Vec<_>>());
+    up.env("ODRADEK_BIN_DIR", released);
+    run_ok(up, LIMIT)?;
+    cluster.ok("restart")?;
+    ensure!(cluster.refusal("up --controllers 3 --no-console")?.contains("odradek quorum features upgrade"));
+    ensure!(!cluster.dir.join("controller-2").exists());
+    cluster.odradek("quorum features upgrade --execute")?;
+    cluster.ok("up --controllers 3 --no-console")?;
+    cluster.check_three_voters()
+}
+
+#[test]
+fn a_stopped_secure_cluster_grows() -> anyhow::Result<()> {
+    Deployment::run(&format!("{SMALL} --secure"), |cluster| {
+        cluster.ok("down")?;
+        cluster.ok("up --controllers 3 --no-console")?;
+        cluster.check_three_voters()?;
+
+        // The secrets survive in the files of the others.
+        let secret = |node: &str| -> anyhow::Result<String> {
+            let text = fs::read_to_string(cluster.dir.join(node).join("server.properties"))?;
+            Ok(text.lines().find(|line| line.starts_with("delegation.token")).context("a key")?.to_owned())
+        };
+        cluster.ok("kill controller-1")?;
+        fs::remove_dir_all(cluster.dir.join("controller-1"))?;
+        cluster.odradek("topic create orders")?;
+        cluster.ok("up --no-console")?;
+        ensure!(secret("controller-1")? == secret("broker-1")?);
+        cluster.check_three_voters()
+    })
+}
+
+#[test]
+fn up_completes_an_interrupted_growth_and_a_recovered_quorum() -> anyhow::Result<()> {
+    Deployment::run(SMALL, |cluster| {
+        // An `up` that ended after it had saved the shape, and one that ended before the last vote.
+        let shape = cluster.dir.join("cluster");
+        fs::write(&shape, fs::read_to_string(&shape)?.replace("controllers=1", "controllers=3"))?;
+        cluster.ok("up --no-console")?;
+        cluster.odradek("quorum remove 103")?;
+        cluster.ok("up --no-console")?;
+        cluster.check_three_voters()?;
+
+        cluster.lose_disk("controller-2")?;
+        cluster.ok("start controller-2")?;
+        cluster.ok("up --no-console")?;
+        cluster.check_three_voters()?;
+
+        cluster.odradek("topic create kept")?;
+        ["controller-1", "controller-3"].into_iter().try_for_each(|node| cluster.lose_disk(node))?;
+        cluster.ok("stop controller-2")?;
+        cluster.odradek("quorum recover --config controller-2/server.properties --execute")?;
+        cluster.ok("up --no-console")?;
+        cluster.check_three_voters()?;
+        ensure!(cluster.odradek("topic list")?.contains("kept"));
+        Ok(())
+    })
+}
