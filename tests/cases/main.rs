@@ -33,6 +33,7 @@ mod idempotence;
 mod installed;
 mod installers;
 mod java;
+mod kafka_quorum;
 mod kafka_tool_set;
 mod kafka_tools;
 mod librdkafka;

@@ -77,7 +77,7 @@ pub struct KafkaNode {
     process: Process,
     pub bootstrap: String,
     dir: tempfile::TempDir,
-    cluster_id: String,
+    pub cluster_id: String,
     controller: u16,
     secured: Option<Secured>,
 }
@@ -88,7 +88,19 @@ impl KafkaNode {
     /// # Errors
     /// When it does not serve within a minute; its log is in the text.
     pub fn start(tools: &KafkaTools, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
-        Self::start_with(tools, None, properties)
+        Self::start_with(tools, None, properties, false)
+    }
+
+    /// Starts one that was formatted with `--standalone`, so that its quorum can change.
+    ///
+    /// # Errors
+    /// When it does not serve within a minute; its log is in the text.
+    pub fn start_standalone(tools: &KafkaTools) -> anyhow::Result<Self> {
+        Self::start_with(tools, None, &[], true)
+    }
+
+    pub fn controller_address(&self) -> String {
+        format!("127.0.0.1:{}", self.controller)
     }
 
     /// As [`Self::start`], with the listeners and users of a `Security::beside_plaintext`.
@@ -96,7 +108,7 @@ impl KafkaNode {
     /// # Errors
     /// When it does not serve within a minute; its log is in the text.
     pub fn start_secured(tools: &KafkaTools, security: Security, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
-        Self::start_with(tools, Some(security), properties)
+        Self::start_with(tools, Some(security), properties, false)
     }
 
     /// # Panics
@@ -105,11 +117,17 @@ impl KafkaNode {
         self.secured.as_ref().expect("the node was started with KafkaNode::start_secured")
     }
 
-    fn start_with(tools: &KafkaTools, security: Option<Security>, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
+    fn start_with(
+        tools: &KafkaTools,
+        security: Option<Security>,
+        properties: &[(&str, &str)],
+        is_standalone: bool,
+    ) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("apache-kafka-").tempdir()?;
         let (port, controller) = (free_port(), free_port());
+        let quorum = if is_standalone { "bootstrap.servers=" } else { "voters=1@" };
         let mut text = format!(
-            "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
+            "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.{quorum}127.0.0.1:{controller}\n\
              controller.listener.names=CONTROLLER\n\
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
              listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
@@ -139,6 +157,7 @@ impl KafkaNode {
         let users = secured.as_ref().map(Secured::format_arguments).unwrap_or_default();
         let mut arguments = vec!["format", "-t", &cluster_id, "-c", config];
         arguments.extend(users.iter().map(String::as_str));
+        arguments.extend(is_standalone.then_some("--standalone"));
         tools.ok("kafka.tools.StorageTool", &arguments)?;
         let mut command = tools.command("kafka.Kafka", &[config]);
         if let Some(secured) = &secured {

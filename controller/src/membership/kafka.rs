@@ -54,7 +54,16 @@ impl QuorumCall<'_> {
         Ok(self.response(match steward.carry_out(&request, false).await {
             Ok(_) => None,
             Err(QuorumRefusal::NotActive(refusal)) => return Err(refusal),
-            Err(QuorumRefusal::Refused(error)) => Some(error).filter(|error| !self.was_carried_out(steward, error)),
+            Err(QuorumRefusal::Refused(error)) if self.was_carried_out(steward, &error) => None,
+            // Kafka refuses the removal of the only voter with this code.
+            Err(QuorumRefusal::Refused(error))
+                if self.api_key == ApiKey::RemoveRaftVoter
+                    && error.code == ErrorCode::InvalidRequest
+                    && steward.node.roster.is_alone() =>
+            {
+                Some(ApiError::new(ErrorCode::VoterNotFound, error.message))
+            }
+            Err(QuorumRefusal::Refused(error)) => Some(error),
         }))
     }
 

@@ -358,5 +358,9 @@ fn cluster() -> Vec<Row> {
             with!(UpdateFeaturesRequest { feature_updates: vec![update], validate_only: true })
         }),
         Row::new(&[0], alter, |_| with!(UnregisterBrokerRequest { broker_id: 99 })),
+        // Another cluster's id gets the same error from a quorum that can change and from one that cannot.
+        Row::new(&[0, 1], alter, |_| with!(AddRaftVoterRequest { cluster_id: Some("other".into()), voter_id: 99 })),
+        Row::new(&[0], alter, |_| with!(RemoveRaftVoterRequest { cluster_id: Some("other".into()), voter_id: 99 })),
+        Row::new(&[0], alter, |_| with!(UnregisterControllerRequest { controller_id: 99 })),
     ]
 }

@@ -5,11 +5,9 @@ import static interop.Main.fails;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
-import java.util.Set;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.common.KafkaFuture;
-import org.apache.kafka.common.Uuid;
 import org.apache.kafka.common.errors.UnsupportedVersionException;
 
 /** What brokers do not serve yet is said at once and by name, to whoever asks: no client waits for it. */
@@ -26,8 +24,6 @@ final class NotServed {
 
     private static Map<String, KafkaFuture<?>> byVersion(Admin admin) {
         Map<String, KafkaFuture<?>> asked = new LinkedHashMap<>();
-        asked.put("addRaftVoter", admin.addRaftVoter(9, Uuid.randomUuid(), Set.of()).all());
-        asked.put("removeRaftVoter", admin.removeRaftVoter(9, Uuid.randomUuid()).all());
         asked.put("describeShareGroups", admin.describeShareGroups(List.of("g")).all());
         asked.put("describeStreamsGroups", admin.describeStreamsGroups(List.of("g")).all());
         return asked;
