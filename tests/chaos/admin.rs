@@ -1,5 +1,6 @@
 //! Administration: topics that are created, grown, configured and deleted, and partitions that move between brokers.
 
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -186,11 +187,21 @@ pub fn reassign(
     partitions: i32,
     random: &mut SmallRng,
 ) -> anyhow::Result<(String, bool)> {
-    let admin: Vec<String> = cluster.controllers().map(|node| node.address.clone()).collect();
     let mut brokers: Vec<String> = cluster.brokers().map(|broker| broker.id.to_string()).collect();
     brokers.shuffle(random);
     let partition = random.random_range(0..partitions);
     let order = format!("{topic}:{partition}={}", brokers[..3].join(","));
+    let mut command = odradek(cluster, history)?;
+    command.args(["reassign", "run", &order]);
+    // While controllers are down, the command fails or times out.
+    let said = run(command, Duration::from_secs(30))?;
+    let done = said.status.success();
+    Ok((format!("{order}: {}", if done { "accepted" } else { said.output.trim() }), done))
+}
+
+/// The command `odradek` with the addresses and the login of an operator.
+pub fn odradek(cluster: &Cluster, history: &History) -> anyhow::Result<Command> {
+    let admin: Vec<String> = cluster.controllers().map(|node| node.address.clone()).collect();
     let mut command = program("odradek");
     command.args(["--timeout", "5", "--admin", &admin.join(",")]);
     if crate::is_secured(history) {
@@ -198,11 +209,7 @@ pub fn reassign(
     } else {
         command.args(["--bootstrap", cluster.bootstrap()]);
     }
-    command.args(["reassign", "run", &order]);
-    // While controllers are down, the command fails or times out.
-    let said = run(command, Duration::from_secs(30))?;
-    let done = said.status.success();
-    Ok((format!("{order}: {}", if done { "accepted" } else { said.output.trim() }), done))
+    Ok(command)
 }
 
 /// Moves random partitions between brokers, as an operator would.

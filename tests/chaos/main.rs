@@ -1,6 +1,6 @@
 //! A cluster of real processes under load from clients of every kind. Meanwhile nodes are killed, stopped, cut off and
-//! starved, and operators administer the cluster. At the end a checker compares the cluster's records with its
-//! acknowledgements.
+//! starved, and operators administer the cluster and change its quorum. At the end a checker compares the cluster's
+//! records with its acknowledgements.
 //!
 //! The cluster has three controllers and four brokers, each behind a proxy that identifies the sender. The seed determines
 //! the faults, their victims and durations, and the actions of operators, but not the timing of the processes.
@@ -25,6 +25,7 @@ mod liveness;
 mod nemesis;
 mod people;
 mod producers;
+mod quorum;
 mod remade;
 mod requests;
 mod security;

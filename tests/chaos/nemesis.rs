@@ -17,6 +17,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use crate::admin::wait_well;
 use crate::consumers::check_committed;
 use crate::history::History;
+use crate::quorum;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -49,9 +50,13 @@ pub enum Fault {
     Exchange,
     /// A broker is stopped or killed, and an operator changes its files before it starts.
     Files,
+    /// A controller is removed from the voters, and added again.
+    Voter,
+    /// A controller is stopped or killed, and starts with an empty disk.
+    ControllerDisk,
 }
 
-const ALL_KINDS: [Fault; 16] = [
+const ALL_KINDS: [Fault; 18] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Part,
@@ -68,6 +73,8 @@ const ALL_KINDS: [Fault; 16] = [
     Fault::Exchange,
     Fault::Files,
     Fault::Files,
+    Fault::Voter,
+    Fault::ControllerDisk,
 ];
 /// Faults that may overlap another one.
 const SMALL_KINDS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::PartOneWay, Fault::Slow];
@@ -126,10 +133,11 @@ impl<'a> Nemesis<'a> {
         if self.history.is_left_out(&format!("{fault:?}")) {
             return Ok(());
         }
-        if fault == Fault::Files {
-            return self.change_files();
+        match fault {
+            Fault::Files => return self.change_files(),
+            Fault::Voter | Fault::ControllerDisk => return self.change_quorum(fault),
+            _ => self.apply(fault)?,
         }
-        self.apply(fault)?;
         let mut silence = self.random.random_range(500..6_000);
         if matches!(
             fault,
@@ -170,6 +178,44 @@ impl<'a> Nemesis<'a> {
         let kind = done.split(' ').next().unwrap_or_default();
         self.history.count(&format!("fault: Files, {kind}"), 1);
         wait_well(self.cluster, &mut client)
+    }
+
+    /// Changes the quorum, in half of the cases beside another fault. All controllers vote before and after that.
+    fn change_quorum(&mut self, fault: Fault) -> anyhow::Result<()> {
+        let (cluster, history) = (self.cluster, self.history);
+        // The quorum of a cluster with an older version cannot change.
+        if self.bins[0] != self.bins[1] {
+            return Ok(());
+        }
+        quorum::wait_whole(cluster, history)?;
+        let controller = match self.random.random_bool(0.5) {
+            true => cluster.active_controller()?,
+            false => cluster.controllers().choose(&mut self.random).context("a controller")?,
+        };
+        history.note(format_args!("{fault:?} {}", controller.name));
+        if fault == Fault::Voter {
+            quorum::remove_voter(cluster, history, controller)?;
+        } else {
+            if self.random.random_bool(0.5) {
+                controller.kill()?;
+            } else {
+                stop(controller, history);
+            }
+            quorum::replace_disk(cluster, controller)?;
+        }
+        sleep(self.random.random_range(0..1_000));
+        if self.random.random_bool(0.5) {
+            let more = *SMALL_KINDS.choose(&mut self.random).context("some kinds")?;
+            self.apply(more)?;
+        }
+        sleep(self.random.random_range(500..4_000));
+        self.heal()?;
+        if fault == Fault::Voter {
+            quorum::add_voter(cluster, history, controller)?;
+        }
+        quorum::wait_whole(cluster, history)?;
+        history.count(&format!("fault: {fault:?}"), 1);
+        Ok(())
     }
 
     /// Picks one or two nodes, without those that an earlier fault has killed.
@@ -262,7 +308,9 @@ impl<'a> Nemesis<'a> {
                 victims.iter().try_for_each(|node| node.kill())?;
                 names(&victims)
             }
-            Fault::Files => anyhow::bail!("files are changed while all else is well"),
+            Fault::Files | Fault::Voter | Fault::ControllerDisk => {
+                anyhow::bail!("{fault:?} begins while all else is well")
+            }
             Fault::Exchange => {
                 let node = cluster.nodes().choose(&mut self.random).context("a node")?;
                 stop(node, self.history);
