@@ -11,7 +11,8 @@ use std::time::Duration;
 use odradek_common::config::{HostPort, Voter};
 use odradek_common::time::Instant;
 use odradek_node::{World, grpc};
-use odradek_proto::admin::ResetOffsetsRequest;
+use odradek_proto::admin::admin_service_client::AdminServiceClient;
+use odradek_proto::admin::{ExportMetadataRequest, ExportMetadataResponse, ResetOffsetsRequest};
 use odradek_proto::call::{
     self, AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER, LEADER_TRAILER,
 };
@@ -71,6 +72,67 @@ enum CallFailure {
     Final(CliError),
 }
 
+/// One attempt of a call. A closure would keep the console's futures from being `Send`.
+trait CallExchange<R> {
+    type Output;
+    /// Whether the metadata of any controller will do while none is active.
+    const ACCEPTS_STALE: bool;
+
+    async fn attempt(
+        &self,
+        admin: &Admin,
+        channel: Channel,
+        request: &R,
+        limit: Duration,
+    ) -> Result<Self::Output, Status>;
+}
+
+struct SingleResponse;
+
+impl<R: AdminCall> CallExchange<R> for SingleResponse {
+    type Output = R::Response;
+    const ACCEPTS_STALE: bool = true;
+
+    async fn attempt(
+        &self,
+        admin: &Admin,
+        channel: Channel,
+        request: &R,
+        limit: Duration,
+    ) -> Result<R::Response, Status> {
+        admin.attempt(channel, request, limit).await
+    }
+}
+
+struct WholeExport;
+
+impl CallExchange<ExportMetadataRequest> for WholeExport {
+    type Output = Vec<ExportMetadataResponse>;
+    const ACCEPTS_STALE: bool = false;
+
+    async fn attempt(
+        &self,
+        admin: &Admin,
+        channel: Channel,
+        request: &ExportMetadataRequest,
+        limit: Duration,
+    ) -> Result<Self::Output, Status> {
+        let mut client = AdminServiceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let opened = client.export_metadata(admin.request(request, limit)).await;
+        let mut stream =
+            opened.map_err(|status| if status.code() == Code::Unimplemented { too_old() } else { status })?;
+        let mut parts = Vec::new();
+        while let Some(part) = stream.get_mut().message().await? {
+            parts.push(part);
+        }
+        Ok(parts)
+    }
+}
+
+fn too_old() -> Status {
+    Status::unimplemented("this controller is older than the command; upgrade the controllers")
+}
+
 impl Admin {
     pub fn new(world: &World, controllers: Vec<HostPort>, timeout: Duration) -> Self {
         let deadline = world.instant() + timeout;
@@ -87,7 +149,23 @@ impl Admin {
     }
 
     /// Repeats a call until a controller responds.
-    pub async fn call<R: AdminCall>(&mut self, subject: &str, mut request: R) -> Result<R::Response, CliError> {
+    pub async fn call<R: AdminCall>(&mut self, subject: &str, request: R) -> Result<R::Response, CliError> {
+        self.repeat(subject, request, ATTEMPT_MAX, &SingleResponse).await
+    }
+
+    /// Reads the whole stream of an export, within a timeout of its own. A stream that breaks is read again from its start.
+    pub async fn export(&mut self, request: ExportMetadataRequest) -> Result<Vec<ExportMetadataResponse>, CliError> {
+        self.renew();
+        self.repeat("cluster", request, self.timeout, &WholeExport).await
+    }
+
+    async fn repeat<R: AdminCall, E: CallExchange<R>>(
+        &mut self,
+        subject: &str,
+        mut request: R,
+        attempt_max: Duration,
+        exchange: &E,
+    ) -> Result<E::Output, CliError> {
         if let Some(id) = request.request_id_mut() {
             *id = self.world.random_uuid().to_string();
         }
@@ -111,7 +189,8 @@ impl Admin {
                     None => return Err(self.unreachable(&reason)),
                 },
             };
-            if self.world.instant() >= impatient_from
+            if E::ACCEPTS_STALE
+                && self.world.instant() >= impatient_from
                 && let Some(min_offset) = request.min_offset_mut()
             {
                 min_offset.get_or_insert(0);
@@ -120,8 +199,8 @@ impl Admin {
                     request.request_id_mut().map(std::mem::take);
                 }
             }
-            let (channel, limit) = (self.channel(&target), left.min(ATTEMPT_MAX));
-            let outcome = match self.world.timeout(limit, self.attempt(channel, &request, limit)).await {
+            let (channel, limit) = (self.channel(&target), left.min(attempt_max));
+            let outcome = match self.world.timeout(limit, exchange.attempt(self, channel, &request, limit)).await {
                 Ok(Ok(response)) => {
                     self.active = Some(target);
                     return Ok(response);
@@ -149,7 +228,7 @@ impl Admin {
                 CallFailure::Elsewhere(_) => self.world.sleep(PAUSE).await,
                 CallFailure::Later { reason: new, in_doubt } => {
                     // An attempt that the timeout has cut short says less than the one before it.
-                    if is_first || !in_doubt || left >= ATTEMPT_MAX {
+                    if is_first || !in_doubt || left >= attempt_max {
                         reason = new;
                     }
                     is_first = false;
@@ -184,30 +263,32 @@ impl Admin {
         message: &R,
         limit: Duration,
     ) -> Result<R::Response, Status> {
-        let request = || {
-            let mut request = Request::new(message.clone());
-            request.set_timeout(limit);
-            let client_id = std::env::var("USER").map_or(tool().to_owned(), |user| format!("{}-{user}", tool()));
-            let agent = format!("{}/{}", tool(), env!("CARGO_PKG_VERSION"));
-            for (name, value) in [
-                ("user-agent", Some(agent.as_str())),
-                (CLIENT_ID_HEADER, Some(&client_id)),
-                (CLUSTER_ID_HEADER, self.cluster_id.as_deref()),
-            ] {
-                if let Some(value) = value.and_then(|value| value.parse().ok()) {
-                    request.metadata_mut().insert(name, value);
-                }
-            }
-            request
-        };
+        let request = || self.request(message, limit);
         match call::send(channel.clone(), AdminVersion::V2, request()).await {
             Err(status) if status.code() == Code::Unimplemented => {}
             result => return result,
         }
         if !R::IS_IN_V1 || message.is_dry_run() && !R::HAS_DRY_RUN_IN_V1 {
-            return Err(Status::unimplemented("this controller is older than the command; upgrade the controllers"));
+            return Err(too_old());
         }
         call::send(channel, AdminVersion::V1, request()).await
+    }
+
+    fn request<R: Clone>(&self, message: &R, limit: Duration) -> Request<R> {
+        let mut request = Request::new(message.clone());
+        request.set_timeout(limit);
+        let client_id = std::env::var("USER").map_or(tool().to_owned(), |user| format!("{}-{user}", tool()));
+        let agent = format!("{}/{}", tool(), env!("CARGO_PKG_VERSION"));
+        for (name, value) in [
+            ("user-agent", Some(agent.as_str())),
+            (CLIENT_ID_HEADER, Some(&client_id)),
+            (CLUSTER_ID_HEADER, self.cluster_id.as_deref()),
+        ] {
+            if let Some(value) = value.and_then(|value| value.parse().ok()) {
+                request.metadata_mut().insert(name, value);
+            }
+        }
+        request
     }
 
     fn unreachable(&self, reason: &str) -> CliError {

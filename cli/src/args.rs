@@ -170,7 +170,7 @@ pub enum Command {
     /// Show, add, remove and recover controllers, and show the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),
-    /// Restart all nodes in turn.
+    /// Back up, restore and compare the cluster's metadata, and restart its nodes in turn.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
     /// Create, list and delete users with passwords (SCRAM).

@@ -1,1 +1,268 @@
 //! `odradek cluster backup`, `restore` and `diff`.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use odradek_tests::client::NewTopic;
+use odradek_tests::cluster::{program, repository};
+use odradek_tests::process::{run, spawn};
+use odradek_tests::secure::{Login, Security};
+use odradek_tests::{Cluster, Spec, wait_for};
+use serde_json::{Value, json};
+
+const LIMIT: Duration = Duration::from_secs(180);
+const GOLDEN: &str = "cli/src/commands/cluster/testdata/backup-1.jsonl";
+
+fn spec(controllers: u16, brokers: u16) -> Spec {
+    Spec::new(controllers, brokers).set("offsets.topic.replication.factor", 1).set("offsets.topic.num.partitions", 3)
+}
+
+/// A user's shell: a directory, and the flags that choose a cluster.
+struct OperatorShell<'a> {
+    dir: &'a Path,
+    flags: [String; 2],
+}
+
+impl<'a> OperatorShell<'a> {
+    fn new(cluster: &Cluster, dir: &'a Path) -> Self {
+        Self { dir, flags: ["-b".to_owned(), cluster.bootstrap().to_owned()] }
+    }
+
+    fn logged_in(cluster: &Cluster, dir: &'a Path, login: &Login) -> anyhow::Result<Self> {
+        let file = cluster.secured().client_properties(login)?;
+        Ok(Self { dir, flags: ["--command-config".to_owned(), file.display().to_string()] })
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = program("odradek");
+        command.current_dir(self.dir).args(&self.flags).args(["--timeout", "60"]).args(line.split(' '));
+        command
+    }
+
+    /// Returns the output, with single blanks.
+    fn says(&self, line: &str, exit: i32, words: &[&str]) -> anyhow::Result<String> {
+        let ran = run(self.command(line), LIMIT)?;
+        let said = ran.output.split_whitespace().collect::<Vec<_>>().join(" ");
+        ensure!(ran.status.code() == Some(exit), "{line}: {}, not {exit}:\n{}", ran.status, ran.output);
+        ensure!(words.iter().all(|word| said.contains(word)), "{line}: not all of {words:?}:\n{}", ran.output);
+        Ok(said)
+    }
+
+    fn ok(&self, lines: &[&str]) -> anyhow::Result<()> {
+        lines.iter().try_for_each(|line| self.says(line, 0, &[]).map(drop))
+    }
+
+    fn entries(&self, file: &str) -> anyhow::Result<Vec<Value>> {
+        let text = fs::read_to_string(self.dir.join(file))?;
+        let lines: Vec<Value> = text.lines().map(serde_json::from_str).collect::<Result<_, _>>()?;
+        Ok(lines[1..lines.len() - 1].to_vec())
+    }
+
+    /// Writes a file that needs `--edited`.
+    fn compose(&self, file: &str, entries: &[Value]) -> anyhow::Result<()> {
+        let header = json!({"format": "odradek-backup", "version": 1, "cluster_id": "", "created": "", "metadata_offset": 0, "without": []});
+        let end = json!({"type": "end", "crc32": ""});
+        let lines = [&header].into_iter().chain(entries).chain([&end]).map(|line| format!("{line}\n"));
+        Ok(fs::write(self.dir.join(file), lines.collect::<String>())?)
+    }
+}
+
+#[test]
+fn a_secured_cluster_is_restored_onto_fewer_brokers() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let dir = dir.path();
+    fs::write(dir.join("password"), "carol-secret")?;
+    let carol = Login::scram("carol").with_password("carol-secret");
+    spec(1, 3).secured(Security::closed()).run(|cluster| {
+        let admin = OperatorShell::logged_in(cluster, dir, &Login::certificate("admin"))?;
+        admin.ok(&[
+            "topic create orders -p 3 -r 3 -c retention.ms=1d",
+            "topic create audit --assignment 3",
+            "perf produce orders --records 30 --record-bytes 10",
+            "group reset-offsets billing --topic orders --to-latest --execute",
+            "config set brokers log.retention.ms=7200000",
+            "config set group/billing consumer.session.timeout.ms=50000",
+            "user create carol --password-file password",
+            "acl grant carol --observer --cluster --topic * --group *",
+            "quota set --user carol producer_byte_rate=1MiB/s",
+        ])?;
+        admin.says(
+            "cluster backup all",
+            0,
+            &["2 topics (4 partitions)", "3 offsets of 1 group", "as safe as a password"],
+        )?;
+        ensure!(fs::metadata(dir.join("all"))?.permissions().mode() & 0o777 == 0o600);
+        admin.says("cluster diff all", 0, &["agrees"])?;
+        admin.says("cluster restore all", 1, &["not empty", "orders has received records"])?;
+
+        let observer = OperatorShell::logged_in(cluster, dir, &Login::certificate("carol"))?;
+        observer.says("cluster backup public", 1, &["lacks the permission ALTER", "odradek acl grant carol"])?;
+        observer.says("cluster backup public --without secrets", 0, &["3 offsets"])?;
+        ensure!(!fs::read_to_string(dir.join("public"))?.contains("stored_key"));
+        observer.says("cluster restore public --merge --dry-run", 0, &["nothing of public is left"])?;
+        observer.says(
+            "cluster roll --command false --allow-unavailable --state-dir .",
+            1,
+            &["CLUSTER_AUTHORIZATION_FAILED"],
+        )?;
+        admin.ok(&["acl deny carol --operation describe --topic audit"])?;
+        observer.says("cluster backup public --without secrets", 1, &["DESCRIBE on topic audit"])?;
+
+        admin.ok(&["user password carol --password-file password", "config set topic/orders retention.ms=2d"])?;
+        admin.ok(&["topic delete audit", "group reset-offsets billing --topic orders --to-earliest --execute"])?;
+        let rows =
+            ["topic audit - exists -", "topic orders retention.ms 86400000 172800000", "credential [hidden] [hidden]"];
+        admin.says(
+            "cluster diff all",
+            1,
+            &[rows[0], rows[1], rows[2], "offsets billing in orders partition", "acl DENY User:carol"],
+        )?;
+        let said =
+            admin.says("cluster diff all --output json", 1, &[r#""same":false"#, r#""change":"only_in_file""#])?;
+        let keys = admin
+            .entries("all")?
+            .into_iter()
+            .filter_map(|entry| Some(entry["keys"]["stored_key"].as_str()?.to_owned()));
+        let keys: Vec<String> = keys.collect();
+        ensure!(!keys.is_empty() && !keys.iter().any(|key| said.contains(key)), "{said}");
+        Ok(())
+    });
+    spec(1, 2).secured(Security::closed()).run(|cluster| {
+        let admin = OperatorShell::logged_in(cluster, dir, &Login::certificate("admin"))?;
+        admin.says("cluster backup all", 1, &["backup of another cluster", "--force"])?;
+        admin.says("cluster restore all", 1, &["2 brokers", "orders", "--reduce-replicas"])?;
+        admin.says("cluster restore all --reduce-replicas --dry-run", 0, &["would restore 2 topics", "lacks broker 3"])?;
+        ensure!(!admin.says("topic list", 0, &[])?.contains("orders"));
+        admin.says("cluster restore all --reduce-replicas", 0, &["restored 2 topics", "keep their present passwords", "no records"])?;
+        let said = admin.says("cluster diff all --without placement,users --output json", 1, &[])?;
+        let only = json!([{"kind": "topic", "name": "orders", "change": "changed", "field": "replication factor", "file": "3", "cluster": "2"}]);
+        ensure!(serde_json::from_str::<Value>(&said)?["differences"] == only, "{said}");
+        // The password and the ACLs of the old cluster work.
+        OperatorShell::logged_in(cluster, dir, &carol)?.says("group describe billing", 0, &["orders"])?;
+        admin.says("cluster restore all --reduce-replicas", 0, &["nothing of all is left"]).map(drop)
+    });
+    Ok(())
+}
+
+#[test]
+fn the_golden_file_is_restored_whole_in_any_encoding_and_never_damaged() {
+    spec(1, 3).secured(Security::beside_plaintext()).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let (shell, golden) = (OperatorShell::new(cluster, &dir), fs::read_to_string(repository().join(GOLDEN))?);
+        let utf16 = format!("\u{feff}{golden}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for (name, bytes) in [
+            ("golden", golden.clone().into_bytes()),
+            ("windows", format!("\u{feff}{}", golden.replace('\n', "\r\n")).into_bytes()),
+            ("utf16", utf16),
+            ("cut", golden.as_bytes()[..golden.len() / 2].to_vec()),
+            ("flipped", golden.replace("5000,", "5001,").into_bytes()),
+            ("other", b"some notes\n".to_vec()),
+        ] {
+            fs::write(dir.join(name), bytes)?;
+        }
+        shell.says("cluster restore cut", 1, &["cut is incomplete"])?;
+        shell.says("cluster restore flipped", 1, &["checksum", "--edited"])?;
+        shell.says("cluster restore other", 1, &["is no backup"])?;
+        shell.says("cluster backup other", 1, &["is no backup", "--force"])?;
+        shell.says("cluster backup utf16", 1, &["another cluster"])?;
+
+        // As after an interruption: one topic exists, with one of its partitions.
+        let mut orders = shell.entries("golden")?.swap_remove(1);
+        orders["replicas"] = json!([[1, 2, 3]]);
+        shell.compose("part", &[orders])?;
+        shell.says("cluster restore part --edited", 0, &["restored 1 topic (1 partition)"])?;
+        shell.says("cluster restore windows", 0, &["restored 2 topics (3 partitions)", "3 offsets of 2 groups"])?;
+        shell.ok(&["cluster backup again"])?;
+        let is_of_harness = |entry: &Value| entry["type"] == "user";
+        let [mut saved, mut again] = [shell.entries("golden")?, shell.entries("again")?];
+        saved.retain(|entry| !is_of_harness(entry));
+        again.retain(|entry| !is_of_harness(entry));
+        ensure!(saved.len() == again.len() && saved.iter().all(|entry| again.contains(entry)), "{again:#?}");
+        shell.says("cluster diff utf16 --without users", 0, &["agrees"])?;
+
+        shell.ok(&["topic create sales -p 1 -r 1", "topic delete audit"])?;
+        shell.says("cluster restore golden", 1, &["not empty", "sales", "--merge"])?;
+        shell.says("cluster restore golden --merge", 5, &["topic audit", "odradek topic undelete"])?;
+        shell.ok(&["topic create audit -p 1 -r 1"])?;
+        shell.says("cluster restore golden --merge", 5, &["topic audit exists with another id"]).map(drop)
+    });
+}
+
+#[test]
+fn a_restore_outlasts_the_active_controller() {
+    spec(3, 1).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let shell = OperatorShell::new(cluster, &dir);
+        // Their configs spread these topics over several calls. The quotas take one call each.
+        let policy = format!("delete{}", " ".repeat(30_000));
+        let id = |number: usize| format!("topic{number:016}A");
+        let topics = (0..120).map(|number| {
+            json!({"type": "topic", "name": format!("t{number:03}"), "id": id(number), "replicas": [[1]], "configs": {"cleanup.policy": policy}})
+        });
+        let offsets = (0..120).map(|number| {
+            let (group, topic) = (format!("g{}", number % 7), format!("t{number:03}"));
+            json!({"type": "offsets", "group": group, "topic": topic, "topic_id": id(number), "partitions": [{"partition": 0, "offset": number}]})
+        });
+        let quotas = (0..100).map(|number| {
+            json!({"type": "quota", "entity": {"user": format!("u{number}")}, "key": "producer_byte_rate", "value": "1024"})
+        });
+        shell.compose("large", &topics.chain(offsets).chain(quotas).collect::<Vec<_>>())?;
+
+        let (active, mut client) = (cluster.active_controller()?, cluster.client());
+        let mut command = shell.command("cluster restore large --edited");
+        command.stdout(Stdio::null());
+        let mut restore = spawn(command)?;
+        let first = wait_for("the first topic", LIMIT, || Ok(client.metadata(None)?.partition("t000", 0).map(drop)));
+        active.kill()?;
+        ensure!(restore.wait()?.success() && first.is_ok());
+        shell.says("cluster diff large --edited --without configs", 0, &["120 topics", "100 quotas", "120 offsets of 7 groups"])?;
+
+        let mut left = cluster.controllers().filter(|node| node.id != active.id);
+        left.next().context("a second controller")?.kill()?;
+        let address = left.next().context("a third controller")?.address.clone();
+        let survivor = OperatorShell { dir: &dir, flags: ["--admin".to_owned(), address] };
+        survivor.says("cluster backup last --without offsets --allow-stale", 0, &["120 topics"]).map(drop)
+    });
+}
+
+#[test]
+fn offsets_never_pass_to_another_topic_of_the_same_name() {
+    spec(1, 1).run(|cluster| {
+        let dir = cluster.scratch("backups")?;
+        let (shell, stop) = (&OperatorShell::new(cluster, &dir), AtomicBool::new(false));
+        // Generation N of the topic has N in a config, and is the only one in which the group commits N.
+        let remake = || {
+            let mut client = cluster.client();
+            for generation in (1..).take_while(|_| !stop.load(Ordering::Relaxed)) {
+                client.create_topic(&NewTopic::new("orders", 1, 1).config("retention.bytes", generation))?;
+                client.produce("orders", 0, &vec![b"x".to_vec(); generation])?;
+                shell
+                    .ok(&["group reset-offsets billing --topic orders --to-latest --execute", "topic delete orders"])?;
+            }
+            anyhow::Ok(())
+        };
+        let mut with_offsets = 0;
+        let compare = move || {
+            shell.ok(&["cluster backup moving"]).expect("a backup while the cluster changes");
+            let entries = shell.entries("moving")?;
+            if let Some(offsets) = entries.iter().find(|entry| entry["type"] == "offsets") {
+                let topic = entries.iter().find(|entry| entry["id"] == offsets["topic_id"]);
+                let generation = topic.and_then(|topic| topic["configs"]["retention.bytes"].as_str());
+                assert_eq!(generation, Some(&*offsets["partitions"][0]["offset"].to_string()), "{entries:?}");
+                with_offsets += 1;
+            }
+            anyhow::Ok((with_offsets >= 3).then_some(()))
+        };
+        std::thread::scope(|scope| {
+            let remaking = scope.spawn(remake);
+            let compared = scope.spawn(|| wait_for("backups with offsets", LIMIT, compare)).join();
+            stop.store(true, Ordering::Relaxed);
+            remaking.join().expect("no panic").and(compared.ok().context("a comparison has failed")?)
+        })
+    });
+}

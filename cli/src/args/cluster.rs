@@ -10,6 +10,31 @@ use crate::format::units::seconds;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
+    /// Write topics, configs, users, ACLs, quotas and committed offsets into a file. A backup has no records.
+    #[command(after_help = "\
+Examples:
+  odradek cluster backup shop.backup
+  odradek cluster backup shop.backup --without secrets,offsets        for version control
+  odradek cluster backup - | gzip >shop.backup.gz")]
+    Backup(BackupArgs),
+    /// Restore a backup into an empty cluster. The topics keep their ids, and have no records.
+    #[command(after_help = "\
+Examples:
+  odradek cluster restore shop.backup --dry-run
+  odradek cluster restore shop.backup --zero-offsets
+  odradek cluster restore shop.backup --reduce-replicas --without users,acls      into a small cluster for tests
+
+The same command continues a restore that was interrupted. Start the clients after its end.")]
+    Restore(RestoreArgs),
+    /// Compare a backup with the cluster. Fails if they differ.
+    #[command(
+        alias = "compare",
+        after_help = "\
+Examples:
+  odradek cluster diff shop.backup --without offsets
+  odradek cluster diff shop.backup --output json"
+    )]
+    Diff(BackupSource),
     /// Restart node after node while the cluster serves, as for an upgrade.
     #[command(
         alias = "restart",
@@ -27,6 +52,73 @@ Examples:
   odradek cluster roll --role broker --skip 4 --command ./upgrade-node.sh"
     )]
     Roll(RollArgs),
+}
+
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// The file to write, with mode 0600. `-` is standard output.
+    pub file: PathBuf,
+    /// Leave these parts out.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub without: Vec<BackupPart>,
+    /// Accept the metadata of any controller, which may be old. For a cluster without a majority.
+    #[arg(long)]
+    pub allow_stale: bool,
+    /// Replace the file even if it is no earlier backup of this cluster.
+    #[arg(long)]
+    pub force: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct BackupSource {
+    /// The backup. `-` is standard input.
+    pub file: PathBuf,
+    /// Leave these parts out.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub without: Vec<BackupPart>,
+    /// Accept a wrong checksum, after you have changed the file.
+    #[arg(long)]
+    pub edited: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    #[command(flatten)]
+    pub source: BackupSource,
+    /// Check the restore, and change nothing.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Commit 0 in place of each offset, so that the groups read the new logs from their start.
+    #[arg(long)]
+    pub zero_offsets: bool,
+    /// Give a topic fewer replicas if the cluster has too few brokers.
+    #[arg(long)]
+    pub reduce_replicas: bool,
+    /// Add the missing items to a cluster that is not empty. Its own items stay as they are.
+    #[arg(long)]
+    pub merge: bool,
+}
+
+/// A part of a backup that a command can leave out.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupPart {
+    /// The brokers of each partition. The controller chooses new ones.
+    Placement,
+    /// The configs of brokers, groups and client metrics. Those of a topic stay with it.
+    Configs,
+    Users,
+    /// The keys of users, and the values of secret configs.
+    Secrets,
+    Acls,
+    Quotas,
+    Offsets,
+}
+
+impl BackupPart {
+    pub fn name(self) -> String {
+        self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+    }
 }
 
 #[derive(Debug, Args)]
@@ -61,7 +153,7 @@ pub struct RollArgs {
     /// The longest wait for the command, for a node to catch up, and for the cluster to become ready for a step.
     #[arg(long, value_name = "DURATION", default_value = "15m", value_parser = seconds)]
     pub step_timeout: Duration,
-    /// Resume the unfinished roll although its command was another one.
+    /// Resume the unfinished roll although it had another command, or is more than a day old.
     #[arg(long, conflicts_with = "start_over")]
     pub resume: bool,
     /// Forget the unfinished roll, and restart its finished nodes again.

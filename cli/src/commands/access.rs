@@ -115,6 +115,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
         Cluster(ClusterCommand::Roll(roll)) if !roll.dry_run => CommandEffect::Destroys,
+        Cluster(ClusterCommand::Restore(restore)) if !restore.dry_run => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))
         | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Throttle { .. })

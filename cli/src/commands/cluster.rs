@@ -1,5 +1,12 @@
 //! `odradek cluster`: the commands that concern all of a cluster.
+//!
+//! `backup`, `restore` and `diff` share `contents`, which reads a cluster, and `file`, the format of a backup.
 
+mod backup;
+mod contents;
+mod diff;
+mod file;
+mod restore;
 mod roll;
 
 use super::Context;
@@ -8,6 +15,14 @@ use crate::error::CliError;
 
 pub async fn execute(context: &Context, command: ClusterCommand) -> Result<(), CliError> {
     match command {
+        ClusterCommand::Backup(args) => backup::execute(context, args).await,
+        ClusterCommand::Restore(args) => restore::execute(context, args).await,
+        ClusterCommand::Diff(source) => diff::execute(context, source).await,
         ClusterCommand::Roll(args) => roll::execute(context, args).await,
     }
+}
+
+fn with_remedy(mut error: CliError, remedy: &str) -> CliError {
+    error.message = format!("{}; {remedy}", error.message.trim_end_matches('.'));
+    error
 }

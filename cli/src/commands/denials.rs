@@ -4,7 +4,7 @@
 
 use super::Context;
 use super::report::ReportCommand;
-use crate::args::cluster::ClusterCommand;
+use crate::args::cluster::{BackupArgs, BackupPart, BackupSource, ClusterCommand};
 use crate::args::{
     AclCommand, BrokerCommand, Command, ConfigCommand, ConfigOwner, ConfigOwnerKind, GroupCommand, PerfCommand,
     QuorumCommand, QuotaCommand, ReassignCommand, RecordsCommand, TokenCommand, TopicCommand, TxnCommand, UserCommand,
@@ -90,6 +90,13 @@ pub fn needed_grant(command: &Command) -> String {
             "--observer --cluster --topic '*'".to_owned()
         }
         Command::Cluster(ClusterCommand::Roll(_)) => "--observer --operation alter --cluster --topic '*'".to_owned(),
+        Command::Cluster(
+            ClusterCommand::Backup(BackupArgs { without, .. }) | ClusterCommand::Diff(BackupSource { without, .. }),
+        ) => {
+            let secrets = if without.contains(&BackupPart::Secrets) { "" } else { " --operation alter" };
+            format!("--observer{secrets} --cluster --topic '*' --group '*'")
+        }
+        Command::Cluster(ClusterCommand::Restore(_)) => "--operation all --cluster --topic '*' --group '*'".to_owned(),
         Command::Elect(_) => "--operation alter --cluster".to_owned(),
         Command::Broker(_) | Command::Reassign(_) => "--operation alter,alter-configs --cluster --topic '*'".to_owned(),
         Command::Token(TokenCommand::Create(create)) => {
@@ -107,7 +114,10 @@ fn of_topic(command: &TopicCommand) -> String {
         }
         TopicCommand::Alter(alter) => ("alter", topics([&alter.topic])),
         TopicCommand::Delete(delete) => ("delete", topics(&delete.topics)),
-        TopicCommand::Undelete(undelete) => ("create,delete,describe", topics([&undelete.topic])),
+        TopicCommand::Undelete(undelete) => match &undelete.new_name {
+            Some(new_name) => ("create,delete,describe,read", topics([&undelete.topic, new_name])),
+            None => ("create,delete,describe", topics([&undelete.topic])),
+        },
         TopicCommand::Describe { topics: names } => ("describe,describe-configs", topics(names)),
         TopicCommand::List(list) => ("describe", format!("--cluster {}", topics(&list.topics))),
         TopicCommand::Offsets { topic, .. } => ("describe", topics([topic])),
@@ -183,7 +193,8 @@ mod tests {
             topic create t|topic alter t -r 2|topic describe t|topic copy a b|group list|group delete g|group why g|\
             group delete-offsets g --topic t|config get topic/t|config get brokers|config unset group/g a|txn list|\
             txn describe x|txn fence x|txn find-hanging|broker fence 1|quorum status|elect preferred --all|log-level|\
-            user delete a|acl list|quota remove --user a|token create --owner a";
+            user delete a|acl list|quota remove --user a|token create --owner a|cluster backup f|cluster restore f|\
+            cluster diff f --without secrets|cluster roll --dry-run";
         for line in lines.split('|') {
             let grant = format!("odradek acl grant alice {}", grant_for(line).replace('\'', ""));
             let Command::Acl(AclCommand::Grant(grant)) = Args::parse_from(grant.split(' ')).command else {

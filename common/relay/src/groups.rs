@@ -1,6 +1,7 @@
 //! The operators' API of consumer groups. The brokers coordinate groups; this module relays each request to them over the Kafka
 //! protocol and combines their responses. It makes no decisions and keeps no state.
 
+pub mod backup;
 mod offsets;
 mod removal;
 mod reset;

@@ -6,7 +6,7 @@
 //! the response.
 //!
 //! - [`topics`], [`create_partitions`], [`configs`], [`elect_leaders`], [`reassignment`],
-//!   [`decommission`], [`fencing`], [`plan`], [`guards`], [`tokens`]: requests of administrators
+//!   [`decommission`], [`fencing`], [`plan`], [`guards`], [`tokens`], [`restore`]: requests of administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
@@ -54,6 +54,7 @@ mod record_level;
 pub mod recovery;
 mod replica_index;
 pub mod request_outcomes;
+pub mod restore;
 mod room;
 mod settings;
 pub mod tokens;

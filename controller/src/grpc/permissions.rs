@@ -108,6 +108,11 @@ const ADMIN: MethodTable = &[
     ("ListChanges", PerItem),
     ("ListReversibleChanges", PerItem),
     ("Watch", PerItem),
+    // The handler also checks each item, and ALTER for secrets.
+    ("ExportMetadata", OnCluster(Describe)),
+    // The choice of an id is an operator's matter. The decision also checks CREATE.
+    ("RestoreTopics", OnCluster(Alter)),
+    ("RestoreCredentials", OnCluster(Alter)),
 ];
 
 /// Clients select a controller by these calls before they send a password.

@@ -60,7 +60,7 @@ struct RollEvent<'a> {
 
 pub async fn execute(context: &Context, args: RollArgs) -> Result<(), CliError> {
     let surveyor = ClusterSurveyor::new(context).await?;
-    let journal = RollJournal::open(&args, &surveyor.cluster_id)?;
+    let journal = RollJournal::open(&args, &surveyor.cluster_id, context.world.timestamp().0)?;
     let mut run = RollRun { context, args: &args, surveyor, journal, nodes: Vec::new(), left: Vec::new() };
     let mut interrupt = Interrupt::catch()?;
     match interrupt.or(run.roll()).await {

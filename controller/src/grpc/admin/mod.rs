@@ -8,6 +8,7 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+mod backups;
 mod brokers;
 mod call;
 mod changes;
@@ -208,6 +209,8 @@ calls! {
         abort_transaction(AbortTransactionRequest) => Call::relay_change;
         list_changes(ListChangesRequest) => changes::list;
         list_reversible_changes(ListReversibleChangesRequest) => changes::list_reversible;
+        restore_topics(RestoreTopicsRequest) => backups::restore_topics;
+        restore_credentials(RestoreCredentialsRequest) => backups::restore_credentials;
     }
     streams {
         describe_topics(DescribeTopicsRequest) => topics::describe_all;
@@ -218,5 +221,6 @@ calls! {
         describe_groups(DescribeGroupsRequest) => relayed::describe_groups;
         list_transactions(ListTransactionsRequest) => relayed::list_transactions;
         watch(WatchRequest) => changes::watch;
+        export_metadata(ExportMetadataRequest) => backups::export;
     }
 }

@@ -97,6 +97,8 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
     let first = || vec![message!(PartitionName { topic: "orders", partition: 0 })];
     let staying = message!(Reassignment { topic: "orders", partition: 0, replicas: vec![1] });
     let level = message!(ConfigChange { name: "root", value: "INFO".to_owned() });
+    let restored = message!(ExportedTopic { name: "restored", topic_id: "Zx9mT4qKRb2w8fHn5sLd1A", partitions: 1, replication_factor: 1 });
+    let credential = message!(ExportedCredential { user: "alice", mechanism: "SCRAM-SHA-256", iterations: 4096u32, stored_key: vec![1; 32], server_key: vec![2; 32] });
     vec![
         check(&[(Create, Resource::Topic("one"))], OK, message!(CreateTopicRequest { name: "one" })),
         check(&[(Create, CLUSTER)], NO_ERROR, message!(BatchCreateTopicsRequest { topics: vec![message!(CreateTopicRequest { name: "two" })] })),
@@ -152,6 +154,9 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         list::<ListChangesRequest>(&[(Describe, ORDERS)], "orders"),
         list::<ListReversibleChangesRequest>(&[(DescribeConfigs, ORDERS)], "3000000"),
         MethodCheck { call: Box::new(watched), ..list::<WatchRequest>(&[(Describe, ORDERS)], "orders") },
+        check(&[(Describe, CLUSTER), (DescribeConfigs, CLUSTER), (DescribeConfigs, ORDERS), (Describe, ORDERS)], OK, ExportMetadataRequest::default()),
+        check(&[(Alter, CLUSTER), (Create, CLUSTER)], OK, message!(RestoreTopicsRequest { topics: vec![restored], validate_only: true })),
+        check(&[(Alter, CLUSTER)], OK, message!(RestoreCredentialsRequest { credentials: vec![credential], validate_only: true })),
     ]
 }
 

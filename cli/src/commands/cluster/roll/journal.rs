@@ -19,11 +19,15 @@ use crate::secrets::StagedFile;
 
 const FORMAT_VERSION: u32 = 1;
 const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Older progress may belong to an earlier upgrade with the same command.
+const AGE_MAX_MS: i64 = 24 * 3_600_000;
 
 #[derive(Serialize, Deserialize, Default)]
 struct RollProgress {
     version: u32,
     command: String,
+    /// The start of the last run, in milliseconds since 1970 UTC.
+    run_at_ms: i64,
     /// By node id.
     steps: BTreeMap<i32, RollStep>,
 }
@@ -32,7 +36,7 @@ struct RollProgress {
 pub struct RollStep {
     pub role: RollRole,
     pub stage: StepStage,
-    /// The broker's process: the old one until the step is done, then the new one.
+    /// The broker's process: the old one until the step is done, then the new one. `None` if no restart so far counts.
     pub incarnation: Option<String>,
     /// The duration of a step that is done, if one run has seen all of it.
     pub duration_ms: Option<u64>,
@@ -56,7 +60,7 @@ pub struct RollJournal {
 }
 
 impl RollJournal {
-    pub fn open(args: &RollArgs, cluster_id: &str) -> Result<Self, CliError> {
+    pub fn open(args: &RollArgs, cluster_id: &str, now_ms: i64) -> Result<Self, CliError> {
         let dir = args.state_dir.clone().or_else(default_dir);
         let dir =
             dir.ok_or_else(|| CliError::usage("HOME is not set; name a directory for the progress with --state-dir"))?;
@@ -64,18 +68,11 @@ impl RollJournal {
         let path = dir.join(format!("roll-{name}.json"));
         let lock = (!args.dry_run).then(|| lock(&dir, &path.with_extension("lock"))).transpose()?;
         let mut progress = if args.start_over || !path.exists() { RollProgress::default() } else { read(&path)? };
-        if let Some(command) = &args.command {
-            let done = progress.steps.values().filter(|step| step.stage != StepStage::Begun).count();
-            if done > 0 && *command != progress.command && !args.resume {
-                return Err(CliError::failed(format!(
-                    "an unfinished roll has restarted {} with another command, {}; add --resume to leave them out, or \
-                     --start-over to restart them again",
-                    counted(done, "node"),
-                    quote(&progress.command)
-                )));
-            }
-            progress.command.clone_from(command);
+        if !args.resume {
+            progress.check_same_roll(args.command.as_deref(), now_ms)?;
         }
+        progress.command = args.command.clone().unwrap_or_default();
+        progress.run_at_ms = now_ms;
         progress.version = FORMAT_VERSION;
         Ok(Self { path, progress, _lock: lock })
     }
@@ -108,6 +105,29 @@ impl RollJournal {
     fn save(&self) -> Result<(), CliError> {
         let text = serde_json::to_string_pretty(&self.progress).map_err(|error| CliError::failed(error.to_string()))?;
         StagedFile::write(&self.path, &text)?.publish()
+    }
+}
+
+impl RollProgress {
+    /// The restarts of another roll must not count for this one, unless the user says so.
+    fn check_same_roll(&mut self, command: Option<&str>, now_ms: i64) -> Result<(), CliError> {
+        let difference = if command.is_some_and(|command| command != self.command) {
+            format!("with another command, {}", quote(&self.command))
+        } else if now_ms.saturating_sub(self.run_at_ms) > AGE_MAX_MS {
+            "more than a day ago".to_owned()
+        } else {
+            return Ok(());
+        };
+        let restarted = self.steps.values().filter(|step| step.stage != StepStage::Begun).count();
+        if restarted > 0 {
+            return Err(CliError::failed(format!(
+                "an unfinished roll has restarted {} {difference}; add --resume to leave them out, or --start-over to restart \
+                 them again",
+                counted(restarted, "node")
+            )));
+        }
+        self.steps.values_mut().for_each(|step| step.incarnation = None);
+        Ok(())
     }
 }
 

@@ -14,6 +14,7 @@ use super::survey::{ClusterSurvey, RollNode, SurveyDepth};
 use super::witness::ProcessWitness;
 use crate::admin::PAGE;
 use crate::args::cluster::{RollArgs, RollRole};
+use crate::commands::cluster::with_remedy;
 use crate::error::CliError;
 use crate::format::units::span;
 use crate::output::{counted, quote, some_of};
@@ -27,7 +28,7 @@ impl RollRun<'_> {
         // The operator may have started a broker by hand after its command had failed.
         let has_restarted = earlier.as_ref().is_some_and(|step| match node.role {
             RollRole::Controller => step.stage == StepStage::Stopped && survey.is_up(node),
-            _ => step.incarnation != survey.incarnation(node.id),
+            _ => step.incarnation.is_some() && step.incarnation != survey.incarnation(node.id),
         });
         let old = match earlier.filter(|_| has_restarted) {
             Some(step) => step.incarnation,
@@ -156,9 +157,4 @@ fn obstacle(args: &RollArgs, survey: &ClusterSurvey, node: RollNode) -> Option<S
     risks.retain(|risk| risk.cause != RiskCause::TooFewReplicas || !accepts_too_few(args, survey));
     let names = some_of(risks.iter().map(preflight::PartitionRisk::name));
     (!risks.is_empty()).then(|| format!("{} cannot spare {node} ({names})", counted(risks.len(), "partition")))
-}
-
-fn with_remedy(mut error: CliError, remedy: &str) -> CliError {
-    error.message = format!("{}; {remedy}", error.message);
-    error
 }

@@ -143,4 +143,18 @@ rules! { |m, f|
 
     ListChangesRequest, ListReversibleChangesRequest => f.number("after_offset", Some(m.after_offset));
     WatchRequest => f.at_least("after_offset", m.after_offset, 0);
+
+    ExportMetadataRequest => {};
+    RestoreTopicsRequest => f.limited("topics", &m.topics);
+    ExportedTopic => {
+        f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1).each("assignments", &m.assignments);
+        f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is no id as ExportMetadata returns it");
+        let has_factor = (1..=i16::MAX.into()).contains(&m.replication_factor);
+        f.ensure("replication_factor", has_factor || !m.assignments.is_empty(), "must be from 1 to 32,767 without assignments")
+    };
+    RestoreCredentialsRequest => f.limited("credentials", &m.credentials);
+    ExportedCredential => {
+        let is_known = odradek_common::security::ScramMechanism::from_name(&m.mechanism).is_some();
+        f.name("user", &m.user).ensure("mechanism", is_known, "is neither SCRAM-SHA-256 nor SCRAM-SHA-512")
+    };
 }

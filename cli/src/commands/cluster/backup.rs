@@ -1,0 +1,76 @@
+//! `odradek cluster backup`.
+
+use std::fs::File;
+use std::io::{IsTerminal, Read};
+use std::path::Path;
+
+use serde::Serialize;
+
+use super::contents::{BackupHeader, ClusterContents, ContentCounts};
+use super::file;
+use crate::args::cluster::{BackupArgs, BackupPart};
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output::{self, Page};
+use crate::secrets::StagedFile;
+
+/// The header of an existing file lies within this size, also in UTF-16.
+const HEADER_BYTES_MAX: u64 = 4096;
+
+#[derive(Serialize)]
+struct BackupReport<'a> {
+    file: String,
+    #[serde(flatten)]
+    header: &'a BackupHeader,
+    #[serde(flatten)]
+    counts: ContentCounts,
+    has_secrets: bool,
+}
+
+pub async fn execute(context: &Context, args: BackupArgs) -> Result<(), CliError> {
+    let is_piped = args.file == Path::new("-");
+    if is_piped && std::io::stdout().is_terminal() && !args.without.contains(&BackupPart::Secrets) {
+        return Err(CliError::usage("a backup holds secrets; name a file, use a pipe, or add `--without secrets`"));
+    }
+    let mut admin = context.controllers("cluster backup").await?;
+    let contents = ClusterContents::read(context, &mut admin, &args.without, args.allow_stale).await?;
+    let text = file::encode(&contents).map_err(|error| CliError::failed(error.to_string()))?;
+    if is_piped {
+        // A reader that has left holds no backup, so a broken pipe is a failure here.
+        return output::verbatim(&text).map_err(|error| CliError::failed(format!("standard output: {error}")));
+    }
+    if let Some(loss) = loss(&args.file, &contents.header).filter(|_| !args.force) {
+        return Err(CliError::failed(format!(
+            "{} {loss}; name another file, or replace it with --force",
+            args.file.display()
+        )));
+    }
+    StagedFile::write(&args.file, &text)?.publish()?;
+    let (header, counts, has_secrets) = (&contents.header, contents.counts(), contents.has_secrets());
+    let report = BackupReport { file: args.file.display().to_string(), header, counts, has_secrets };
+    output::print(context.global.output, &report, |report| {
+        let secrets =
+            has_secrets.then(|| "It holds credentials or secret configs: keep it as safe as a password.".to_owned());
+        Page::of(format!("{} has {} of cluster {}", report.file, report.counts, header.cluster_id)).lines(secrets)
+    })
+}
+
+/// The reason not to replace a file. After a disaster, `backup` in place of `restore` would overwrite the only copy.
+fn loss(path: &Path, new: &BackupHeader) -> Option<String> {
+    std::fs::metadata(path).ok().filter(|old| old.is_file() && old.len() > 0)?;
+    let mut start = Vec::new();
+    if let Err(error) = File::open(path).and_then(|file| file.take(HEADER_BYTES_MAX).read_to_end(&mut start)) {
+        return Some(format!("exists and cannot be read ({error})"));
+    }
+    // The header is ASCII. This drops the marks and the zeros of other encodings.
+    let ascii = start.into_iter().filter(|byte| (1..0x80).contains(byte)).map(char::from);
+    match file::decode_header(&ascii.take_while(|letter| *letter != '\n').collect::<String>()) {
+        Err(_) => Some("exists and is no backup of this version".to_owned()),
+        Ok(old) if old.cluster_id != new.cluster_id => {
+            Some(format!("is a backup of another cluster, {}", old.cluster_id))
+        }
+        Ok(old) => {
+            (old.metadata_offset > new.metadata_offset).then(|| "has newer metadata than the cluster".to_owned())
+        }
+    }
+}

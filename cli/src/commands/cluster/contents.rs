@@ -1,0 +1,356 @@
+//! The contents of a backup, and their reading from a running cluster.
+//!
+//! The fields of the entries are those of the file. A change of one is a change of the format, which docs/guide/backups.md describes.
+
+use std::collections::BTreeMap;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use odradek_common::security::{
+    AclBinding, AclPermission, Operation, PatternKind, QuotaEntity, QuotaKey, ResourceKind,
+};
+use odradek_metadata::quota_entity;
+use odradek_proto::admin::{self as proto, ConfigResourceType};
+use odradek_relay::groups::backup::{TopicOffsets, read_offsets};
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{Admin, error_of};
+use crate::args::cluster::BackupPart;
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output::counted;
+
+#[derive(Default, Clone)]
+pub struct ClusterContents {
+    pub header: BackupHeader,
+    /// Ordered by name.
+    pub topics: Vec<TopicEntry>,
+    pub configs: Vec<ConfigEntry>,
+    pub users: Vec<UserEntry>,
+    pub acls: Vec<AclEntry>,
+    pub quotas: Vec<QuotaEntry>,
+    /// Ordered by group and topic. Invariant: each belongs to a partition of `topics`.
+    pub offsets: Vec<OffsetsEntry>,
+}
+
+#[derive(Serialize, Deserialize, Default, Clone)]
+pub struct BackupHeader {
+    pub cluster_id: String,
+    /// RFC 3339.
+    pub created: String,
+    pub metadata_offset: i64,
+    /// The parts that were left out.
+    pub without: Vec<BackupPart>,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct TopicEntry {
+    pub name: String,
+    pub id: String,
+    /// The brokers of each partition, the preferred leader first.
+    pub replicas: Vec<Vec<i32>>,
+    pub configs: BTreeMap<String, String>,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct ConfigEntry {
+    pub owner: ConfigEntryOwner,
+    /// Empty for the default of all brokers.
+    pub owner_name: String,
+    pub name: String,
+    /// `None` for a secret that was left out.
+    pub value: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub secret: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "kebab-case")]
+pub enum ConfigEntryOwner {
+    Broker,
+    Group,
+    ClientMetrics,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct UserEntry {
+    pub name: String,
+    pub mechanism: String,
+    pub iterations: u32,
+    /// `None` if the secrets were left out.
+    pub keys: Option<UserKeys>,
+}
+
+/// In base64.
+#[derive(Serialize, Deserialize, Clone, PartialEq)]
+pub struct UserKeys {
+    pub salt: String,
+    pub stored_key: String,
+    pub server_key: String,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AclEntry {
+    pub permission: String,
+    pub principal: String,
+    pub host: String,
+    pub operation: String,
+    pub resource_type: String,
+    pub pattern: String,
+    pub resource_name: String,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct QuotaEntry {
+    /// Names by their type. `None` is the default.
+    pub entity: BTreeMap<String, Option<String>>,
+    pub key: String,
+    /// A text, because readers of JSON round long numbers.
+    pub value: String,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct OffsetsEntry {
+    pub group: String,
+    pub topic: String,
+    pub topic_id: String,
+    pub partitions: Vec<OffsetEntry>,
+}
+
+#[derive(Serialize, Deserialize, Clone, PartialEq)]
+pub struct OffsetEntry {
+    pub partition: i32,
+    pub offset: i64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub metadata: String,
+}
+
+/// The numbers of items, as commands report them.
+#[derive(Serialize, Default, PartialEq)]
+pub struct ContentCounts {
+    pub topics: usize,
+    pub partitions: usize,
+    pub configs: usize,
+    pub users: usize,
+    pub acls: usize,
+    pub quotas: usize,
+    pub groups: usize,
+    pub offsets: usize,
+}
+
+impl ClusterContents {
+    /// Reads a cluster while it serves.
+    ///
+    /// The offsets come first, and the metadata second. A topic that is deleted between both loses its offsets with itself, and one
+    /// that is created between both had no offset before. The other order could keep a topic and miss its offsets.
+    pub async fn read(
+        context: &Context,
+        admin: &mut Admin,
+        without: &[BackupPart],
+        accepts_stale: bool,
+    ) -> Result<Self, CliError> {
+        let created = crate::time::format(context.world.timestamp().0);
+        let offsets = if without.contains(&BackupPart::Offsets) { Vec::new() } else { committed(context).await? };
+        let lacks = |part| without.contains(&part);
+        let include_secrets = !(lacks(BackupPart::Secrets) || lacks(BackupPart::Users) && lacks(BackupPart::Configs));
+        let request = proto::ExportMetadataRequest { include_secrets, min_metadata_offset: accepts_stale.then_some(0) };
+        let mut contents = Self { header: BackupHeader { created, ..Default::default() }, ..Default::default() };
+        for part in admin.export(request).await? {
+            contents.add(part)?;
+        }
+        contents.add_offsets(offsets);
+        contents.leave_out(without);
+        Ok(contents)
+    }
+
+    fn add(&mut self, part: proto::ExportMetadataResponse) -> Result<(), CliError> {
+        self.header.cluster_id.push_str(&part.cluster_id);
+        self.header.metadata_offset = part.metadata_offset;
+        for proto::ExportedTopic { name, topic_id: id, assignments, configs, .. } in part.topics {
+            let replicas = assignments.into_iter().map(|one| one.brokers);
+            match self.topics.last_mut().filter(|last| last.id == id) {
+                Some(last) => last.replicas.extend(replicas),
+                None => self.topics.push(TopicEntry { name, id, replicas: replicas.collect(), configs }),
+            }
+        }
+        for proto::ExportedConfig { resource, name, value, sensitive: secret } in part.configs {
+            let resource = resource.unwrap_or_default();
+            let owner = ConfigEntryOwner::ALL.into_iter().find(|owner| owner.resource_type() == resource.r#type());
+            let owner = owner
+                .ok_or_else(|| CliError::failed("the cluster has configs of a newer kind; upgrade this program"))?;
+            self.configs.push(ConfigEntry { owner, owner_name: resource.name().to_owned(), name, value, secret });
+        }
+        self.users.extend(part.credentials.into_iter().map(|one| {
+            let [salt, stored_key, server_key] =
+                [one.salt, one.stored_key, one.server_key].map(|key| BASE64.encode(key));
+            let keys = (!stored_key.is_empty()).then_some(UserKeys { salt, stored_key, server_key });
+            UserEntry { name: one.user, mechanism: one.mechanism, iterations: one.iterations, keys }
+        }));
+        self.acls.extend(part.acls.into_iter().map(|acl| {
+            let proto::ExportedAcl { resource_type, resource_name, pattern, principal, host, operation, permission } =
+                acl;
+            AclEntry { permission, principal, host, operation, resource_type, pattern, resource_name }
+        }));
+        self.quotas.extend(part.quotas.into_iter().map(|quota| {
+            let entity = quota.entity.into_iter().map(|part| (part.r#type, part.name)).collect();
+            QuotaEntry { entity, key: quota.key, value: quota.value.to_string() }
+        }));
+        Ok(())
+    }
+
+    fn add_offsets(&mut self, offsets: Vec<TopicOffsets>) {
+        let topics: BTreeMap<&str, &TopicEntry> = self.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
+        for TopicOffsets { group, topic_id, partitions, .. } in offsets {
+            let Some(topic) = topics.get(topic_id.to_string().as_str()) else { continue };
+            let partitions = partitions.into_iter().filter(|(partition, _)| topic.has_partition(*partition));
+            let partitions: Vec<_> =
+                partitions.map(|(partition, (offset, metadata))| OffsetEntry { partition, offset, metadata }).collect();
+            if !partitions.is_empty() {
+                self.offsets.push(OffsetsEntry {
+                    group,
+                    topic: topic.name.clone(),
+                    topic_id: topic.id.clone(),
+                    partitions,
+                });
+            }
+        }
+        self.offsets.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
+    }
+
+    /// Removes parts, and notes that in the header. The replicas stay without their placement, because they have a number.
+    pub fn leave_out(&mut self, parts: &[BackupPart]) {
+        for part in parts {
+            match part {
+                BackupPart::Placement => {}
+                BackupPart::Configs => self.configs.clear(),
+                BackupPart::Users => self.users.clear(),
+                BackupPart::Acls => self.acls.clear(),
+                BackupPart::Quotas => self.quotas.clear(),
+                BackupPart::Offsets => self.offsets.clear(),
+                BackupPart::Secrets => {
+                    self.users.iter_mut().for_each(|user| user.keys = None);
+                    self.configs.iter_mut().filter(|config| config.secret).for_each(|config| config.value = None);
+                }
+            }
+        }
+        self.header.without.extend(parts);
+        self.header.without.sort();
+        self.header.without.dedup();
+    }
+
+    pub fn has_secrets(&self) -> bool {
+        self.users.iter().any(|user| user.keys.is_some())
+            || self.configs.iter().any(|one| one.secret && one.value.is_some())
+    }
+
+    pub fn counts(&self) -> ContentCounts {
+        ContentCounts {
+            topics: self.topics.len(),
+            partitions: self.topics.iter().map(|topic| topic.replicas.len()).sum(),
+            configs: self.configs.len(),
+            users: self.users.chunk_by(|a, b| a.name == b.name).count(),
+            acls: self.acls.len(),
+            quotas: self.quotas.len(),
+            groups: self.offsets.chunk_by(|a, b| a.group == b.group).count(),
+            offsets: self.offsets.iter().map(|entry| entry.partitions.len()).sum(),
+        }
+    }
+}
+
+async fn committed(context: &Context) -> Result<Vec<TopicOffsets>, CliError> {
+    let read = async {
+        let offsets = context.brokers().await?.relayed(async |relay| read_offsets(relay).await).await?;
+        offsets.map_err(|error| error_of("offsets", &odradek_relay::status::status(&error)))
+    };
+    read.await.map_err(|mut error: CliError| {
+        if error.denial.is_none() {
+            error.message =
+                format!("the committed offsets cannot be read: {error}; `--without offsets` leaves them out");
+        }
+        error
+    })
+}
+
+impl TopicEntry {
+    pub fn has_partition(&self, partition: i32) -> bool {
+        usize::try_from(partition).is_ok_and(|index| index < self.replicas.len())
+    }
+}
+
+impl ConfigEntryOwner {
+    const ALL: [Self; 3] = [Self::Broker, Self::Group, Self::ClientMetrics];
+
+    pub fn resource_type(self) -> ConfigResourceType {
+        match self {
+            Self::Broker => ConfigResourceType::Broker,
+            Self::Group => ConfigResourceType::Group,
+            Self::ClientMetrics => ConfigResourceType::ClientMetrics,
+        }
+    }
+}
+
+impl ConfigEntry {
+    /// The owner as `odradek config` names it.
+    pub fn owner_text(&self) -> String {
+        match self.owner {
+            ConfigEntryOwner::Broker if self.owner_name.is_empty() => "brokers".to_owned(),
+            ConfigEntryOwner::Broker => format!("broker/{}", self.owner_name),
+            ConfigEntryOwner::Group => format!("group/{}", self.owner_name),
+            ConfigEntryOwner::ClientMetrics => format!("client-metrics/{}", self.owner_name),
+        }
+    }
+}
+
+impl UserEntry {
+    /// `None` without keys, or if they are no base64.
+    pub fn credential(&self) -> Option<proto::ExportedCredential> {
+        let keys = self.keys.as_ref()?;
+        Some(proto::ExportedCredential {
+            user: self.name.clone(),
+            mechanism: self.mechanism.clone(),
+            iterations: self.iterations,
+            salt: BASE64.decode(&keys.salt).ok()?,
+            stored_key: BASE64.decode(&keys.stored_key).ok()?,
+            server_key: BASE64.decode(&keys.server_key).ok()?,
+        })
+    }
+}
+
+impl AclEntry {
+    /// `None` for an unknown name.
+    pub fn binding(&self) -> Option<AclBinding> {
+        fn named<T: Copy + ToString>(all: &[T], name: &str) -> Option<T> {
+            all.iter().copied().find(|one| one.to_string() == name)
+        }
+        Some(AclBinding {
+            resource_kind: named(ResourceKind::ALL, &self.resource_type)?,
+            resource_name: self.resource_name.as_str().into(),
+            pattern: named(PatternKind::ALL, &self.pattern)?,
+            principal: self.principal.as_str().into(),
+            host: self.host.as_str().into(),
+            operation: named(Operation::ALL, &self.operation)?,
+            permission: named(AclPermission::ALL, &self.permission)?,
+        })
+    }
+}
+
+impl QuotaEntry {
+    /// `None` for an unknown name, or a value that is no number.
+    pub fn quota(&self) -> Option<(QuotaEntity, QuotaKey, f64)> {
+        let parts = self.entity.iter().map(|(kind, name)| (kind.as_str(), name.as_deref()));
+        Some((quota_entity::of_parts(parts)?, QuotaKey::from_name(&self.key)?, self.value.parse().ok()?))
+    }
+}
+
+/// `2 topics (9 partitions), 1 user, 6 offsets of 2 groups`.
+impl std::fmt::Display for ContentCounts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut items = vec![format!("{} ({})", counted(self.topics, "topic"), counted(self.partitions, "partition"))];
+        let others = [(self.configs, "config"), (self.users, "user"), (self.acls, "ACL"), (self.quotas, "quota")];
+        items.extend(others.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun)));
+        if self.offsets > 0 {
+            items.push(format!("{} of {}", counted(self.offsets, "offset"), counted(self.groups, "group")));
+        }
+        f.write_str(&items.join(", "))
+    }
+}

@@ -1,0 +1,209 @@
+//! `odradek cluster diff`: compares a backup with a running cluster. Secrets are compared and never printed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Serialize;
+
+use super::contents::{AclEntry, ClusterContents, QuotaEntry, TopicEntry};
+use super::file;
+use crate::args::cluster::{BackupPart, BackupSource};
+use crate::commands::Context;
+use crate::error::CliError;
+use crate::output::{self, Page, Table, counted, quote};
+
+const HIDDEN: &str = "[hidden]";
+
+/// The kinds of items, in the order of the output.
+#[derive(Serialize, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[serde(rename_all = "lowercase")]
+enum ItemKind {
+    Topic,
+    Config,
+    User,
+    Acl,
+    Quota,
+    Offsets,
+}
+
+/// A kind and a name. The name quotes the texts that it joins, so no two items share one.
+type ItemKey = (ItemKind, String);
+/// The values of an item, by a field's name and the number that follows it.
+type ItemFields = BTreeMap<(String, Option<i32>), FieldValue>;
+
+#[derive(PartialEq)]
+struct FieldValue {
+    text: String,
+    is_secret: bool,
+}
+
+#[derive(Serialize)]
+struct ItemDifference {
+    kind: ItemKind,
+    name: String,
+    change: ItemChange,
+    /// Absent if the whole item is on one side only.
+    field: Option<String>,
+    file: Option<String>,
+    cluster: Option<String>,
+}
+
+#[derive(Serialize, Clone, Copy, PartialEq)]
+#[serde(rename_all = "snake_case")]
+enum ItemChange {
+    OnlyInFile,
+    OnlyInCluster,
+    Changed,
+}
+
+#[derive(Serialize)]
+struct DiffReport {
+    same: bool,
+    without: Vec<BackupPart>,
+    differences: Vec<ItemDifference>,
+}
+
+pub async fn execute(context: &Context, source: BackupSource) -> Result<(), CliError> {
+    let saved = file::read(&source)?;
+    let mut unread = saved.header.without.clone();
+    // Without a secret to compare, the right to read them is not needed.
+    unread.extend((!saved.has_secrets()).then_some(BackupPart::Secrets));
+    let mut admin = context.controllers("cluster diff").await?;
+    let running = ClusterContents::read(context, &mut admin, &unread, false).await?;
+    let has_placement = !unread.contains(&BackupPart::Placement);
+    let differences = differences(items(&saved, has_placement), items(&running, has_placement));
+    let report = DiffReport { same: differences.is_empty(), without: saved.header.without.clone(), differences };
+    output::print_verdict(context.global.output, &report, |report| {
+        let backup = format!("{} of {}", file::name(&source.file), saved.header.created);
+        let names: Vec<_> = report.without.iter().map(|part| part.name()).collect();
+        let unread = (!names.is_empty()).then(|| format!("Not compared: {}.", names.join(", ")));
+        let page = Page::from(
+            table(&report.differences).if_empty(format!("the cluster agrees with {backup}: {}", saved.counts())),
+        );
+        let count = counted(report.differences.len(), "difference");
+        page.lines((!report.same).then(|| format!("{count} between the cluster and {backup}"))).lines(unread)
+    })?;
+    if report.same { Ok(()) } else { Err(CliError::reported()) }
+}
+
+fn items(contents: &ClusterContents, has_placement: bool) -> BTreeMap<ItemKey, ItemFields> {
+    let mut items = BTreeMap::<ItemKey, ItemFields>::new();
+    let mut set = |key: ItemKey, field: (&str, Option<i32>), text: String, is_secret: bool| {
+        items.entry(key).or_default().insert((field.0.to_owned(), field.1), FieldValue { text, is_secret });
+    };
+    for TopicEntry { name, id, replicas, configs } in &contents.topics {
+        let mut set = |field, text| set((ItemKind::Topic, name.clone()), field, text, false);
+        set(("id", None), id.clone());
+        set(("partitions", None), replicas.len().to_string());
+        configs.iter().for_each(|(name, value)| set((name, None), value.clone()));
+        match has_placement {
+            true => (0..)
+                .zip(replicas)
+                .for_each(|(index, ids)| set(("replicas of partition", Some(index)), output::ids(ids))),
+            false => set(("replication factor", None), replicas.first().map_or(0, Vec::len).to_string()),
+        }
+    }
+    for config in &contents.configs {
+        let text = config.value.clone().unwrap_or_default();
+        set((ItemKind::Config, config.owner_text()), (&config.name, None), text, config.secret);
+    }
+    for user in &contents.users {
+        let key = || (ItemKind::User, format!("{} {}", quote(&user.name), user.mechanism));
+        set(key(), ("iterations", None), user.iterations.to_string(), false);
+        if let Some(keys) = &user.keys {
+            set(key(), ("credential", None), [&*keys.salt, &keys.stored_key, &keys.server_key].join(" "), true);
+        }
+    }
+    for acl in &contents.acls {
+        set((ItemKind::Acl, acl_name(acl)), ("", None), String::new(), false);
+    }
+    for quota in &contents.quotas {
+        let value = quota.quota().map_or_else(|| quota.value.clone(), |(.., value)| value.to_string());
+        set((ItemKind::Quota, entity_name(quota)), (&quota.key, None), value, false);
+    }
+    for entry in &contents.offsets {
+        let name = format!("{} in {}", quote(&entry.group), entry.topic);
+        for one in &entry.partitions {
+            let text = if one.metadata.is_empty() {
+                one.offset.to_string()
+            } else {
+                format!("{} {}", one.offset, quote(&one.metadata))
+            };
+            set((ItemKind::Offsets, name.clone()), ("partition", Some(one.partition)), text, false);
+        }
+    }
+    items
+}
+
+fn acl_name(
+    AclEntry { permission, principal, host, operation, resource_type, pattern, resource_name }: &AclEntry,
+) -> String {
+    let from = if host == "*" { String::new() } else { format!(" from {}", quote(host)) };
+    format!("{permission} {}{from} {operation} on {resource_type} {pattern} {}", quote(principal), quote(resource_name))
+}
+
+fn entity_name(quota: &QuotaEntry) -> String {
+    let part = |(kind, name): (&String, &Option<String>)| {
+        format!("{kind} {}", name.as_deref().map_or("(default)".to_owned(), quote))
+    };
+    quota.entity.iter().rev().map(part).collect::<Vec<_>>().join(", ")
+}
+
+fn differences(saved: BTreeMap<ItemKey, ItemFields>, running: BTreeMap<ItemKey, ItemFields>) -> Vec<ItemDifference> {
+    let change = |in_file: bool, in_cluster: bool| match (in_file, in_cluster) {
+        (true, true) => ItemChange::Changed,
+        (true, false) => ItemChange::OnlyInFile,
+        (false, _) => ItemChange::OnlyInCluster,
+    };
+    let (mut found, none) = (Vec::new(), ItemFields::new());
+    for key @ (kind, name) in saved.keys().chain(running.keys()).collect::<BTreeSet<_>>() {
+        let (kind, old, new) = (*kind, saved.get(key), running.get(key));
+        // Configs and quotas are values of their own, and their owner is no item.
+        if old.is_some() != new.is_some() && !matches!(kind, ItemKind::Config | ItemKind::Quota) {
+            let change = change(old.is_some(), new.is_some());
+            found.push(ItemDifference { kind, name: name.clone(), change, field: None, file: None, cluster: None });
+            continue;
+        }
+        let (old, new) = (old.unwrap_or(&none), new.unwrap_or(&none));
+        for field @ (word, number) in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
+            let (old, new) = (old.get(field), new.get(field));
+            // The number of partitions already reports the replicas of a new one.
+            if old == new || kind == ItemKind::Topic && number.is_some() && old.is_some() != new.is_some() {
+                continue;
+            }
+            let is_secret = old.into_iter().chain(new).any(|value| value.is_secret);
+            let [file, cluster] =
+                [old, new].map(|value| value.map(|value| if is_secret { HIDDEN } else { &value.text }.to_owned()));
+            let field = Some(number.map_or_else(|| word.clone(), |number| format!("{word} {number}")));
+            found.push(ItemDifference {
+                kind,
+                name: name.clone(),
+                change: change(old.is_some(), new.is_some()),
+                field,
+                file,
+                cluster,
+            });
+        }
+    }
+    found
+}
+
+fn table(differences: &[ItemDifference]) -> Table {
+    let rows = differences.iter().map(|one| {
+        let kind = match one.kind {
+            ItemKind::Topic => "topic",
+            ItemKind::Config => "config",
+            ItemKind::User => "user",
+            ItemKind::Acl => "acl",
+            ItemKind::Quota => "quota",
+            ItemKind::Offsets => "offsets",
+        };
+        let side = |value: &Option<String>, own: ItemChange| match value {
+            Some(value) => value.clone(),
+            None if one.change == own => "exists".to_owned(),
+            None => "-".to_owned(),
+        };
+        let (file, cluster) = (side(&one.file, ItemChange::OnlyInFile), side(&one.cluster, ItemChange::OnlyInCluster));
+        [kind.to_owned(), one.name.clone(), output::number(one.field.as_ref()), file, cluster]
+    });
+    Table::new(&["KIND", "NAME", "FIELD", "FILE", "CLUSTER"], rows)
+}

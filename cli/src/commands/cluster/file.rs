@@ -1,0 +1,229 @@
+//! The file of a backup: one JSON object on each line.
+//!
+//! ```text
+//! {"format":"odradek-backup","version":1,...}     the header
+//! {"type":"topic",...}                            an entry; also config, user, acl, quota and offsets
+//! {"type":"end","crc32":"1c291ca3"}               the CRC-32 of the lines above
+//! ```
+//!
+//! The checksum covers each line in UTF-8 with one `\n`, so an editor may change the encoding and the ends of lines. Readers ignore
+//! unknown fields. A new type of entry needs a new version. No error quotes a line, which may hold a secret.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use flate2::Crc;
+use odradek_common::Uuid;
+use odradek_common::security::ScramMechanism;
+use serde::{Deserialize, Serialize};
+
+use super::contents::{
+    AclEntry, BackupHeader, ClusterContents, ConfigEntry, OffsetsEntry, QuotaEntry, TopicEntry, UserEntry,
+};
+use crate::args::cluster::BackupSource;
+use crate::error::CliError;
+use crate::input::read_stream;
+
+const FORMAT: &str = "odradek-backup";
+const VERSION: u32 = 1;
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// The start of the header, which every version keeps.
+#[derive(Serialize, Deserialize)]
+struct FormatMark {
+    format: String,
+    version: u32,
+}
+
+#[derive(Serialize)]
+struct FirstLine<'a> {
+    #[serde(flatten)]
+    mark: FormatMark,
+    #[serde(flatten)]
+    header: &'a BackupHeader,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum BackupLine<'a> {
+    Topic(Cow<'a, TopicEntry>),
+    Config(Cow<'a, ConfigEntry>),
+    User(Cow<'a, UserEntry>),
+    Acl(Cow<'a, AclEntry>),
+    Quota(Cow<'a, QuotaEntry>),
+    Offsets(Cow<'a, OffsetsEntry>),
+    End { crc32: String },
+}
+
+pub fn encode(contents: &ClusterContents) -> serde_json::Result<String> {
+    let mark = FormatMark { format: FORMAT.to_owned(), version: VERSION };
+    let mut text = serde_json::to_string(&FirstLine { mark, header: &contents.header })? + "\n";
+    let lines = (contents.topics.iter().map(Cow::Borrowed).map(BackupLine::Topic))
+        .chain(contents.configs.iter().map(Cow::Borrowed).map(BackupLine::Config))
+        .chain(contents.users.iter().map(Cow::Borrowed).map(BackupLine::User))
+        .chain(contents.acls.iter().map(Cow::Borrowed).map(BackupLine::Acl))
+        .chain(contents.quotas.iter().map(Cow::Borrowed).map(BackupLine::Quota))
+        .chain(contents.offsets.iter().map(Cow::Borrowed).map(BackupLine::Offsets));
+    for line in lines {
+        text.extend([&serde_json::to_string(&line)?, "\n"]);
+    }
+    let end = serde_json::to_string(&BackupLine::End { crc32: checksum(text.lines()) })?;
+    Ok(text + &end + "\n")
+}
+
+/// Reads and checks the whole file, and leaves out the parts that the user has named.
+pub fn read(source: &BackupSource) -> Result<ClusterContents, CliError> {
+    let too_large = std::fs::metadata(&source.file).is_ok_and(|file| file.len() > FILE_BYTES_MAX);
+    let decoded = match too_large {
+        true => Err("is larger than 1 GiB, the limit of a backup".to_owned()),
+        false => decode(&read_stream(&source.file, FILE_BYTES_MAX)?, source.edited),
+    };
+    let mut contents = decoded.map_err(|problem| CliError::failed(format!("{} {problem}", name(&source.file))))?;
+    contents.leave_out(&source.without);
+    Ok(contents)
+}
+
+pub fn name(path: &Path) -> String {
+    if path == Path::new("-") { "the standard input".to_owned() } else { path.display().to_string() }
+}
+
+/// An error continues a sentence about the file.
+pub fn decode_header(line: &str) -> Result<BackupHeader, String> {
+    match serde_json::from_str::<FormatMark>(line).ok().filter(|mark| mark.format == FORMAT) {
+        None => Err("is no backup of a cluster; `odradek cluster backup FILE` writes one".to_owned()),
+        Some(FormatMark { version: VERSION, .. }) => {
+            serde_json::from_str(line).map_err(|_| "has a damaged header".to_owned())
+        }
+        Some(FormatMark { version, .. }) => Err(format!(
+            "has version {version} of the format, and this program reads version {VERSION}; use a newer one"
+        )),
+    }
+}
+
+fn decode(text: &str, is_edited: bool) -> Result<ClusterContents, String> {
+    let lines: Vec<(usize, &str)> = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()).collect();
+    let header = decode_header(lines.first().map_or("", |(_, line)| line))?;
+    let end = lines.split_last().map(|((_, last), above)| (serde_json::from_str(last), above));
+    let Some((Ok(BackupLine::End { crc32 }), above)) = end else {
+        return Err("is incomplete: its last line is missing; use another backup".to_owned());
+    };
+    if !is_edited && crc32 != checksum(above.iter().map(|(_, line)| *line)) {
+        return Err(
+            "is damaged: its checksum is wrong; use another backup, or add --edited if you have changed it".to_owned()
+        );
+    }
+    let mut contents = ClusterContents { header, ..Default::default() };
+    for (number, line) in above.iter().skip(1) {
+        add(&mut contents, line).map_err(|problem| format!("is damaged: line {number} {problem}"))?;
+    }
+    contents.topics.sort_by(|a, b| a.name.cmp(&b.name));
+    contents.users.sort_by(|a, b| a.name.cmp(&b.name));
+    contents.offsets.sort_by(|a, b| (&a.group, &a.topic).cmp(&(&b.group, &b.topic)));
+    check_references(&contents).map_err(|problem| format!("is damaged: {problem}"))?;
+    Ok(contents)
+}
+
+fn checksum<'a>(lines: impl Iterator<Item = &'a str>) -> String {
+    let mut crc = Crc::new();
+    for line in lines {
+        crc.update(line.as_bytes());
+        crc.update(b"\n");
+    }
+    format!("{:08x}", crc.sum())
+}
+
+fn add(contents: &mut ClusterContents, line: &str) -> Result<(), &'static str> {
+    let line = serde_json::from_str(line).map_err(|error| match error.is_data() {
+        true => "lacks a field, or has a type or a value that this version does not know",
+        false => "is no JSON",
+    });
+    match line? {
+        BackupLine::Topic(topic) if topic.id.parse::<Uuid>().is_err() => return Err("has an invalid id"),
+        BackupLine::Topic(topic) if topic.replicas.is_empty() || topic.replicas.iter().any(Vec::is_empty) => {
+            return Err("has a topic without partitions, or a partition without replicas");
+        }
+        BackupLine::User(user) if ScramMechanism::from_name(&user.mechanism).is_none() => {
+            return Err("has an unknown mechanism");
+        }
+        BackupLine::User(user) if user.keys.is_some() && user.credential().is_none() => {
+            return Err("has a key that is no base64");
+        }
+        BackupLine::Acl(acl) if acl.binding().is_none() => {
+            return Err("has an unknown permission, operation, type or pattern");
+        }
+        BackupLine::Quota(quota) if quota.quota().is_none() => {
+            return Err("has an unknown entity or key, or no number");
+        }
+        BackupLine::End { .. } => return Err("ends the backup, and further lines follow"),
+        BackupLine::Topic(topic) => contents.topics.push(topic.into_owned()),
+        BackupLine::Config(config) => contents.configs.push(config.into_owned()),
+        BackupLine::User(user) => contents.users.push(user.into_owned()),
+        BackupLine::Acl(acl) => contents.acls.push(acl.into_owned()),
+        BackupLine::Quota(quota) => contents.quotas.push(quota.into_owned()),
+        BackupLine::Offsets(offsets) => contents.offsets.push(offsets.into_owned()),
+    }
+    Ok(())
+}
+
+fn check_references(contents: &ClusterContents) -> Result<(), String> {
+    let (mut topics, mut ids) = (BTreeMap::new(), BTreeSet::new());
+    for topic in &contents.topics {
+        if topics.insert(&topic.name, topic).is_some() || !ids.insert(&topic.id) {
+            return Err(format!("topic {} shares its name or its id with another one", topic.name));
+        }
+    }
+    for OffsetsEntry { group, topic: name, topic_id, partitions } in &contents.offsets {
+        let topic = topics.get(name).filter(|topic| topic.id == *topic_id);
+        if !topic
+            .is_some_and(|topic| partitions.iter().all(|one| topic.has_partition(one.partition) && one.offset >= 0))
+        {
+            return Err(format!("the offsets of group {group} in topic {name} fit no topic of the file"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GOLDEN: &str = include_str!("testdata/backup-1.jsonl");
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        let contents = decode(GOLDEN, false).expect("valid");
+        assert_eq!(
+            contents.counts().to_string(),
+            "2 topics (4 partitions), 4 configs, 1 user, 2 ACLs, 2 quotas, 3 offsets of 2 groups"
+        );
+        assert_eq!(encode(&contents).expect("encoded"), GOLDEN);
+    }
+
+    #[test]
+    fn every_cut_and_every_flipped_bit_is_noticed() {
+        for end in (0..GOLDEN.len() - 1).filter(|end| GOLDEN.is_char_boundary(*end)) {
+            assert!(decode(&GOLDEN[..end], true).is_err(), "cut at {end}");
+        }
+        for at in 0..GOLDEN.len() {
+            let mut bytes = GOLDEN.as_bytes().to_vec();
+            bytes[at] ^= 1 << (at % 7);
+            assert!(decode(&String::from_utf8_lossy(&bytes), false).is_err(), "byte {at}");
+        }
+    }
+
+    #[test]
+    fn an_edited_file_must_still_hold_together() {
+        for (old, new, words) in [
+            ("\"version\":1", "\"version\":2", "has version 2"),
+            ("\"name\":\"orders\"", "\"name\":\"sales\"", "fit no topic"),
+            ("\"name\":\"orders\"", "\"name\":\"audit\"", "shares its name"),
+            ("\"READ\"", "\"REED\"", "unknown permission, operation"),
+            ("\"type\":\"quota\"", "\"type\":\"token\"", "does not know"),
+        ] {
+            let problem = decode(&GOLDEN.replacen(old, new, 1), true).err().expect(new);
+            assert!(problem.contains(words), "{problem}");
+        }
+        assert!(decode(&GOLDEN.replace("\"orders\"", "\"sales\""), true).is_ok());
+    }
+}

@@ -1,0 +1,241 @@
+//! `odradek cluster restore`: writes the items of a backup that a cluster lacks.
+//!
+//! All changes are first made as dry runs, so that a refusal rarely leaves half of a restore. Quotas and ACLs come last, because
+//! they may slow or lock out the user who restores.
+
+mod plan;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_proto::admin::{
+    self as proto, AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ListBrokersRequest, ListOffsetsRequest,
+    OffsetPosition, RestoreCredentialsRequest, RestoreTopicsRequest, TopicPartitions,
+};
+use odradek_relay::groups::backup::{TopicOffsets, write_offsets};
+use odradek_relay::records::list_offsets;
+use odradek_relay::status::status;
+use serde::Serialize;
+
+use self::plan::RestorePlan;
+use super::contents::{AclEntry, ClusterContents, ContentCounts, QuotaEntry, UserEntry};
+use super::file;
+use crate::admin::{Admin, PAGE, error_of};
+use crate::args::cluster::{BackupPart, RestoreArgs};
+use crate::cluster::{BrokerClient, acls, quotas};
+use crate::commands::Context;
+use crate::commands::cluster::with_remedy;
+use crate::error::CliError;
+use crate::output::{self, Page};
+
+/// The owners of configs in one call, and the entries of offsets within one `--timeout`.
+const ITEMS_AT_ONCE: usize = 500;
+/// Brokers open the logs of the new topics before those of the groups. Each partition extends the wait for a coordinator by this.
+const PATIENCE_PER_PARTITION: Duration = Duration::from_millis(10);
+
+#[derive(Serialize)]
+struct RestoreReport {
+    dry_run: bool,
+    /// The items that were missing.
+    #[serde(flatten)]
+    counts: ContentCounts,
+    notes: Vec<String>,
+}
+
+struct ClusterRestorer {
+    admin: Admin,
+    brokers: BrokerClient,
+    plan: RestorePlan,
+}
+
+pub async fn execute(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
+    let mut saved = file::read(&args.source)?;
+    if args.zero_offsets {
+        saved.offsets.iter_mut().flat_map(|entry| &mut entry.partitions).for_each(|one| one.offset = 0);
+    }
+    let (mut admin, mut brokers) = (context.controllers("cluster restore").await?, context.brokers().await?);
+    let mut unread = saved.header.without.clone();
+    unread.extend((!saved.has_secrets()).then_some(BackupPart::Secrets));
+    let present = ClusterContents::read(context, &mut admin, &unread, false).await?;
+    // From here on, no controller of another cluster accepts a call.
+    admin.cluster_id = Some(present.header.cluster_id.clone());
+    if !args.merge {
+        check_empty(&mut brokers, &saved, &present).await?;
+    }
+    admin.renew();
+    let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
+    let mut restorer =
+        ClusterRestorer { admin, brokers, plan: RestorePlan::new(&args, &saved, &present, &registered)? };
+    restorer.write(true).await?;
+    if !args.dry_run {
+        restorer
+            .write(false)
+            .await
+            .map_err(|error| with_remedy(error, "the restore is incomplete, and the same command continues it"))?;
+    }
+    let RestorePlan { missing, notes, .. } = restorer.plan;
+    let report = RestoreReport { dry_run: args.dry_run, counts: missing.counts(), notes };
+    output::print(context.global.output, &report, |RestoreReport { counts, notes, .. }| {
+        let (file, cluster) = (file::name(&args.source.file), &present.header.cluster_id);
+        let verb = if args.dry_run { "would restore" } else { "restored" };
+        let summary = match *counts == ContentCounts::default() {
+            true => format!("nothing of {file} is left to restore into cluster {cluster}"),
+            false => format!("{verb} {counts} from {file} into cluster {cluster}"),
+        };
+        Page::of(summary).lines(notes.iter().cloned())
+    })
+}
+
+/// A cluster in use may agree with its own backup in all but its records.
+async fn check_empty(
+    brokers: &mut BrokerClient,
+    saved: &ClusterContents,
+    present: &ClusterContents,
+) -> Result<(), CliError> {
+    let reason = match plan::foreign_item(saved, present) {
+        Some(reason) => Some(reason),
+        None => topic_with_records(brokers, present).await?.map(|topic| format!("topic {topic} has received records")),
+    };
+    reason.map_or(Ok(()), |reason| {
+        Err(CliError::failed(format!(
+            "the cluster is not empty: {reason}; `odradek cluster diff` compares it with the file, and --merge adds the items that it lacks"
+        )))
+    })
+}
+
+async fn topic_with_records(brokers: &mut BrokerClient, present: &ClusterContents) -> Result<Option<String>, CliError> {
+    for topics in present.topics.chunks(PAGE) {
+        let topics = topics.iter().map(|topic| TopicPartitions { topic: topic.name.clone(), partitions: Vec::new() });
+        let request = ListOffsetsRequest {
+            topics: topics.collect(),
+            position: OffsetPosition::LogEnd.into(),
+            ..Default::default()
+        };
+        let listed = brokers.relayed(async |relay| list_offsets(relay, request).await).await?;
+        let ends = listed.map_err(|error| error_of("offsets", &status(&error)))?.offsets;
+        if let Some(used) = ends.iter().find(|end| end.offset() > 0) {
+            return Ok(Some(used.topic.clone()));
+        }
+        if let Some(proto::ListedOffset { topic, error, message, .. }) = ends.iter().find(|end| !end.error.is_empty()) {
+            return Err(CliError::failed(format!("topic {topic} may have records: {message} ({error}); try again")));
+        }
+    }
+    Ok(None)
+}
+
+impl ClusterRestorer {
+    async fn write(&mut self, validate_only: bool) -> Result<(), CliError> {
+        let optional = |part: BackupPart| {
+            move |error: CliError| match validate_only && error.denial.is_none() {
+                true => with_remedy(
+                    error,
+                    &format!("nothing is restored, and `--without {}` leaves these out", part.name()),
+                ),
+                false => error,
+            }
+        };
+        self.write_configs(validate_only).await.map_err(optional(BackupPart::Configs))?;
+        self.write_topics(validate_only).await?;
+        if !validate_only {
+            self.write_offsets().await?;
+        }
+        self.write_users(validate_only).await.map_err(optional(BackupPart::Users))?;
+        self.write_quotas(validate_only).await.map_err(optional(BackupPart::Quotas))?;
+        self.write_acls(validate_only).await.map_err(optional(BackupPart::Acls))
+    }
+
+    async fn write_configs(&mut self, validate_only: bool) -> Result<(), CliError> {
+        let mut owners = BTreeMap::<String, AlterConfigsRequest>::new();
+        for config in &self.plan.missing.configs {
+            let request = owners.entry(config.owner_text()).or_default();
+            let (r#type, name) = (config.owner.resource_type().into(), Some(config.owner_name.clone()));
+            request.resource = Some(proto::ConfigResource { r#type, name });
+            request.changes.push(ConfigChange {
+                name: config.name.clone(),
+                value: config.value.clone(),
+                operation: None,
+            });
+        }
+        for owners in Vec::from_iter(owners).chunks(ITEMS_AT_ONCE) {
+            let resources = owners.iter().map(|(_, request)| request.clone()).collect();
+            self.admin.renew();
+            let request = BatchAlterConfigsRequest { resources, validate_only, ..Default::default() };
+            let outcomes = self.admin.call("configs", request).await?.resources;
+            if let Some(((owner, _), refused)) =
+                owners.iter().zip(outcomes).find(|(_, outcome)| !outcome.error.is_empty())
+            {
+                return Err(CliError::failed(format!(
+                    "the configs of {owner}: {} ({})",
+                    refused.message, refused.error
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_topics(&mut self, validate_only: bool) -> Result<(), CliError> {
+        for batch in &self.plan.batches {
+            let pieces = batch.iter().filter(|piece| !(validate_only && piece.continues));
+            let topics: Vec<_> = pieces.map(|piece| piece.topic.clone()).collect();
+            if !topics.is_empty() {
+                self.admin.renew();
+                self.admin.call("topics", RestoreTopicsRequest { topics, validate_only, ..Default::default() }).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn write_offsets(&mut self) -> Result<(), CliError> {
+        let timeout = self.brokers.timeout;
+        self.brokers.timeout += PATIENCE_PER_PARTITION * self.plan.missing.counts().partitions as u32;
+        for entries in self.plan.missing.offsets.chunks(ITEMS_AT_ONCE) {
+            let offsets = entries.iter().map(|entry| TopicOffsets {
+                group: entry.group.clone(),
+                topic: entry.topic.clone(),
+                topic_id: entry.topic_id.parse().unwrap_or_default(),
+                partitions: entry
+                    .partitions
+                    .iter()
+                    .map(|one| (one.partition, (one.offset, one.metadata.clone())))
+                    .collect(),
+            });
+            let offsets: Vec<_> = offsets.collect();
+            let written = self.brokers.relayed(async |relay| write_offsets(relay, &offsets).await).await?;
+            written.map_err(|error| error_of("offsets", &status(&error)))?;
+        }
+        self.brokers.timeout = timeout;
+        Ok(())
+    }
+
+    async fn write_users(&mut self, validate_only: bool) -> Result<(), CliError> {
+        for users in self.plan.missing.users.chunks(PAGE) {
+            let credentials = users.iter().filter_map(UserEntry::credential).collect();
+            self.admin.renew();
+            self.admin
+                .call("users", RestoreCredentialsRequest { credentials, validate_only, ..Default::default() })
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn write_quotas(&mut self, validate_only: bool) -> Result<(), CliError> {
+        let mut entities = BTreeMap::<_, Vec<_>>::new();
+        for (entity, key, value) in self.plan.missing.quotas.iter().filter_map(QuotaEntry::quota) {
+            entities.entry(entity).or_default().push((key, Some(value)));
+        }
+        for (entity, limits) in entities {
+            quotas::alter(&mut self.brokers, &entity, &limits, validate_only).await?;
+        }
+        Ok(())
+    }
+
+    async fn write_acls(&mut self, validate_only: bool) -> Result<(), CliError> {
+        let bindings: Vec<_> = self.plan.missing.acls.iter().filter_map(AclEntry::binding).collect();
+        match validate_only {
+            _ if bindings.is_empty() => Ok(()),
+            // CreateAcls has no dry run. The list fails without an authorizer, too.
+            true => acls::list(&mut self.brokers).await.map(drop),
+            false => acls::create(&mut self.brokers, &bindings).await,
+        }
+    }
+}

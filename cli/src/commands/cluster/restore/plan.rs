@@ -1,0 +1,270 @@
+//! Compares a backup with its target, and finds the items that the target lacks. No I/O.
+//!
+//! The cluster keeps no mark of a restore. It counts as empty if all of its topics and offsets are those of the file, so the rest of
+//! an interrupted restore passes, on whichever machine the command is repeated.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
+
+use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetsEntry, TopicEntry, UserEntry};
+use crate::admin::PAGE;
+use crate::args::cluster::{BackupPart, RestoreArgs};
+use crate::error::{CliError, Exit};
+use crate::output::{self, counted, some_of};
+
+/// The configs in one call. A request holds at most 16 MiB.
+const CONFIG_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Default)]
+pub struct RestorePlan {
+    /// The items to write. A topic of it that exists lacks partitions.
+    pub missing: ClusterContents,
+    /// The calls that create the topics, in their order.
+    pub batches: Vec<Vec<TopicPiece>>,
+    pub notes: Vec<String>,
+}
+
+/// Up to [`PAGE`] partitions of a topic.
+pub struct TopicPiece {
+    pub topic: ExportedTopic,
+    /// The piece before it must exist, so a dry run cannot check this one.
+    pub continues: bool,
+}
+
+/// The first reason why the cluster is neither empty nor a part of the file.
+pub fn foreign_item(saved: &ClusterContents, present: &ClusterContents) -> Option<String> {
+    let topics: BTreeMap<_, _> = saved.topics.iter().map(|topic| (&topic.id, topic)).collect();
+    let is_foreign = |topic: &&TopicEntry| {
+        !topics.get(&topic.id).is_some_and(|saved| {
+            (&saved.name, &saved.configs) == (&topic.name, &topic.configs)
+                && saved.replicas.len() >= topic.replicas.len()
+        })
+    };
+    let foreign: Vec<_> = present.topics.iter().filter(is_foreign).map(|topic| &topic.name).collect();
+    if !foreign.is_empty() {
+        return Some(format!(
+            "the file has {} otherwise or not at all ({})",
+            counted(foreign.len(), "topic"),
+            some_of(foreign)
+        ));
+    }
+    let offsets = offsets_by_partition(saved);
+    let (key, _) = offsets_by_partition(present).into_iter().find(|(key, offset)| offsets.get(key) != Some(offset))?;
+    Some(format!("group {} has offsets that the file lacks", key.0))
+}
+
+fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), i64> {
+    let offsets = contents.offsets.iter().flat_map(|entry| {
+        entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one.offset))
+    });
+    offsets.collect()
+}
+
+impl RestorePlan {
+    pub fn new(
+        args: &RestoreArgs,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+    ) -> Result<Self, CliError> {
+        let mut plan = Self::default();
+        plan.add_topics(args, saved, present, brokers)?;
+        plan.add_configs(args, saved, present, brokers);
+        plan.add_users(saved, present);
+        plan.add_offsets(saved, present);
+        let acls: BTreeSet<_> = present.acls.iter().collect();
+        plan.missing.acls = saved.acls.iter().filter(|acl| !acls.contains(acl)).cloned().collect();
+        let quotas: BTreeMap<_, _> = present.quotas.iter().map(|one| ((&one.entity, &one.key), &one.value)).collect();
+        let quotas = saved.quotas.iter().filter(|one| is_due(args, quotas.get(&(&one.entity, &one.key)), &&one.value));
+        plan.missing.quotas = quotas.cloned().collect();
+        Ok(plan)
+    }
+
+    fn add_topics(
+        &mut self,
+        args: &RestoreArgs,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+    ) -> Result<(), CliError> {
+        let usable: BTreeSet<i32> =
+            brokers.iter().filter(|one| !one.decommissioning).map(|one| one.broker_id).collect();
+        let by_name: BTreeMap<_, _> = present.topics.iter().map(|topic| (&topic.name, topic)).collect();
+        let keeps_placement = !saved.header.without.contains(&BackupPart::Placement);
+        let (mut pieces, mut absent, mut placed, mut reduced) = (Vec::new(), BTreeSet::new(), 0, Vec::new());
+        for topic in &saved.topics {
+            let existing = match by_name.get(&topic.name) {
+                Some(other) if other.id != topic.id => {
+                    let message =
+                        format!("topic {} exists with another id; delete it, or remove it from the file", topic.name);
+                    return Err(CliError::new(Exit::Exists, message));
+                }
+                Some(same) if same.replicas.len() >= topic.replicas.len() => continue,
+                same => same.map_or(0, |same| same.replicas.len()),
+            };
+            let lacking: Vec<i32> =
+                topic.replicas.iter().flatten().copied().filter(|id| !usable.contains(id)).collect();
+            let factor = (!keeps_placement || !lacking.is_empty())
+                .then(|| topic.replicas.iter().map(Vec::len).max().unwrap_or(1));
+            reduced.extend(factor.filter(|factor| *factor > usable.len()).map(|_| &topic.name));
+            placed += usize::from(factor.is_some());
+            absent.extend(lacking);
+            pieces.extend(pieces_of(topic, existing, factor.map(|factor| factor.min(usable.len()))));
+            self.missing.topics.push(TopicEntry { replicas: topic.replicas[existing..].to_vec(), ..topic.clone() });
+        }
+        if usable.is_empty() {
+            return Err(CliError::failed("the cluster has no broker; start the brokers before the restore"));
+        }
+        // A broker that has missed the deletion of a topic would take its old log for that of the restored one.
+        if let Some(BrokerDescription { broker_id: id, .. }) =
+            brokers.iter().find(|one| one.fenced && !pieces.is_empty())
+        {
+            return Err(CliError::failed(format!(
+                "broker {id} does not serve; start it, or `odradek broker unregister {id}`"
+            )));
+        }
+        let (topics, brokers) = (counted(reduced.len(), "topic"), counted(usable.len(), "broker"));
+        if !reduced.is_empty() && !args.reduce_replicas {
+            return Err(CliError::failed(format!(
+                "the cluster has {brokers}, too few for the replicas of {topics} ({}); start more brokers, or add --reduce-replicas",
+                some_of(reduced)
+            )));
+        }
+        if placed > 0 && keeps_placement {
+            let (placed, absent) = (counted(placed, "topic"), output::ids(&Vec::from_iter(absent)));
+            self.notes.push(format!(
+                "The cluster lacks broker {absent}, so the controller places the replicas of {placed} anew."
+            ));
+        }
+        if !reduced.is_empty() {
+            self.notes.push(format!("The replicas of {topics} are reduced to {}.", usable.len()));
+        }
+        self.batches = batches(pieces);
+        Ok(())
+    }
+
+    fn add_configs(
+        &mut self,
+        args: &RestoreArgs,
+        saved: &ClusterContents,
+        present: &ClusterContents,
+        brokers: &[BrokerDescription],
+    ) {
+        let key = |config: &ConfigEntry| (config.owner, config.owner_name.clone(), config.name.clone());
+        let values: BTreeMap<_, _> = present.configs.iter().map(|config| (key(config), &config.value)).collect();
+        let (mut ownerless, mut unknown) = (BTreeSet::new(), Vec::new());
+        for config in saved.configs.iter().filter(|config| is_due(args, values.get(&key(config)), &&config.value)) {
+            let is_of_one_broker = config.owner == ConfigEntryOwner::Broker && !config.owner_name.is_empty();
+            if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name) {
+                ownerless.insert(&config.owner_name);
+            } else if config.value.is_none() {
+                unknown.push(format!("{} of {}", config.name, config.owner_text()));
+            } else {
+                self.missing.configs.push(config.clone());
+            }
+        }
+        if !ownerless.is_empty() {
+            self.notes.push(format!(
+                "The configs of broker {} are left out, because the cluster lacks it.",
+                some_of(ownerless)
+            ));
+        }
+        if !unknown.is_empty() {
+            self.notes.push(format!(
+                "Secret configs without a value are left out: {}. `odradek config set` sets them.",
+                some_of(unknown)
+            ));
+        }
+    }
+
+    /// A credential is never replaced. The operator and the nodes of the new cluster may log in with it.
+    fn add_users(&mut self, saved: &ClusterContents, present: &ClusterContents) {
+        let existing: BTreeMap<_, _> = present.users.iter().map(|user| ((&user.name, &user.mechanism), user)).collect();
+        // A user with a credential that the file lacks has a password of the new cluster. An old one must not open the account too.
+        let in_file: BTreeMap<_, _> =
+            saved.users.iter().map(|user| ((&user.name, &user.mechanism), &user.keys)).collect();
+        let differs = |(key, user): &(&(&String, &String), &&UserEntry)| in_file.get(*key) != Some(&&user.keys);
+        let own: BTreeSet<&String> = existing.iter().filter(differs).map(|(key, _)| key.0).collect();
+        let (mut kept, mut keyless) = (BTreeSet::new(), BTreeSet::new());
+        for user in &saved.users {
+            if own.contains(&user.name) {
+                kept.insert(&user.name);
+            } else if existing.contains_key(&(&user.name, &user.mechanism)) {
+                continue;
+            } else if user.keys.is_none() {
+                keyless.insert(&user.name);
+            } else {
+                self.missing.users.push(user.clone());
+            }
+        }
+        if !kept.is_empty() {
+            self.notes.push(format!("Users that exist keep their present passwords: {}.", some_of(kept)));
+        }
+        if !keyless.is_empty() {
+            self.notes.push(format!(
+                "Users without their secrets are left out: {}. `odradek user create` adds them.",
+                some_of(keyless)
+            ));
+        }
+    }
+
+    fn add_offsets(&mut self, saved: &ClusterContents, present: &ClusterContents) {
+        let existing = offsets_by_partition(present);
+        for entry in &saved.offsets {
+            let is_missing = |partition| !existing.contains_key(&(&entry.group, &entry.topic_id, partition));
+            let partitions: Vec<_> = entry.partitions.iter().filter(|one| is_missing(one.partition)).cloned().collect();
+            if !partitions.is_empty() {
+                self.missing.offsets.push(OffsetsEntry { partitions, ..entry.clone() });
+            }
+        }
+        if self.missing.offsets.iter().flat_map(|entry| &entry.partitions).any(|one| one.offset > 0) {
+            self.notes.push(
+                "A backup has no records, so these offsets lie beyond the ends of the new logs. A consumer that starts now follows its \
+                 auto.offset.reset; one that starts after the log has grown past its offset skips the records before it."
+                    .to_owned(),
+            );
+        }
+    }
+}
+
+/// Whether a config or a quota is written. The file replaces the defaults of a new cluster, and no value of one in use.
+fn is_due<T: PartialEq>(args: &RestoreArgs, present: Option<&T>, saved: &T) -> bool {
+    present.is_none_or(|present| present != saved && !args.merge)
+}
+
+/// The partitions from `existing` on. With a `factor`, the controller chooses their brokers.
+fn pieces_of(topic: &TopicEntry, existing: usize, factor: Option<usize>) -> impl Iterator<Item = TopicPiece> {
+    (existing..topic.replicas.len()).step_by(PAGE).map(move |first| {
+        let end = topic.replicas.len().min(first + PAGE);
+        let assignments = (first..end).filter(|_| factor.is_none());
+        let assignments = assignments
+            .map(|index| ReplicaAssignment { partition: Some(index as i32), brokers: topic.replicas[index].clone() });
+        let topic = ExportedTopic {
+            name: topic.name.clone(),
+            topic_id: topic.id.clone(),
+            partitions: end as i32,
+            replication_factor: factor.unwrap_or(0) as i32,
+            assignments: assignments.collect(),
+            configs: topic.configs.clone(),
+        };
+        TopicPiece { topic, continues: first > existing }
+    })
+}
+
+/// Each batch has about [`PAGE`] records.
+fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
+    let (mut batches, mut records, mut bytes) = (Vec::<Vec<TopicPiece>>::new(), 0, 0);
+    for piece in pieces {
+        let ExportedTopic { partitions, configs, .. } = &piece.topic;
+        let full = records >= PAGE || bytes >= CONFIG_BYTES_MAX;
+        (records, bytes) = if full { (0, 0) } else { (records, bytes) };
+        records += 1 + configs.len() + PAGE.min(*partitions as usize);
+        bytes += configs.values().map(String::len).sum::<usize>();
+        match batches.last_mut().filter(|_| !full) {
+            Some(batch) => batch.push(piece),
+            None => batches.push(vec![piece]),
+        }
+    }
+    batches
+}

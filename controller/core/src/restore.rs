@@ -1,0 +1,186 @@
+//! Restores the parts of a backup that Kafka's protocol cannot carry: topics with their ids, and credentials by their keys.
+//!
+//! Each decision writes all of its records or none, and leaves out those that the metadata has. A restore that was interrupted can
+//! therefore be repeated from its start.
+
+use std::collections::BTreeMap;
+
+use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
+use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicId, Uuid};
+use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL};
+use odradek_metadata::proto::{TopicRecord, record::Kind};
+use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_record, scram_record};
+use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
+
+use crate::configs::{check_topic_configs, config_record};
+use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::error::ApiError;
+use crate::topic_name;
+use crate::topics::{check_assignment, manual_partition, place, too_large};
+
+/// The limit of a user's name and of a salt, as in AlterUserScramCredentials.
+const TEXT_BYTES_MAX: usize = 2_048;
+
+/// A topic of a backup.
+#[derive(Clone, Debug, Default)]
+pub struct RestoredTopic {
+    pub name: String,
+    pub id: TopicId,
+    /// The wanted total number.
+    pub partitions: usize,
+    /// Counts only without `assignments`.
+    pub replication_factor: i16,
+    /// The brokers of the new partitions. Empty: the controller chooses.
+    pub assignments: BTreeMap<PartitionIndex, Vec<BrokerId>>,
+    pub configs: Vec<(String, Option<String>)>,
+}
+
+/// A credential of a backup.
+#[derive(Clone, Debug)]
+pub struct RestoredCredential {
+    pub user: String,
+    pub mechanism: ScramMechanism,
+    pub credential: ScramCredential,
+}
+
+impl Decider {
+    /// Creates the topics and the partitions that are missing.
+    ///
+    /// # Errors
+    /// As [`Decider::create_topics`], with the name of the first topic that fails. TOPIC_ALREADY_EXISTS if a topic has only the name
+    /// or only the id.
+    pub fn restore_topics(
+        &mut self,
+        context: &mut Context<'_>,
+        topics: &[RestoredTopic],
+    ) -> Decision<Result<(), ApiError>> {
+        let mut draft = self.draft(context);
+        let restored = context.access.authorize(&self.overlay, Operation::Create, Resource::Cluster).and_then(|()| {
+            let mut partitions = 0;
+            for topic in topics {
+                let named =
+                    |error: ApiError| ApiError::new(error.code, format!("topic {}: {}", topic.name, error.message));
+                partitions += self.push_missing_records(&mut draft, context, topic).map_err(named)?;
+            }
+            self.mutations.charge(&self.overlay, context, partitions)
+        });
+        if restored.is_ok() { self.decide(draft, restored) } else { self.answer(restored) }
+    }
+
+    /// Returns the number of new partitions.
+    fn push_missing_records(
+        &self,
+        draft: &mut Draft,
+        context: &mut Context<'_>,
+        topic: &RestoredTopic,
+    ) -> Result<usize, ApiError> {
+        check_identity(&draft.image, topic)?;
+        let existing = draft.image.topic(topic.id).map(|existing| existing.partitions().count());
+        let configs = match existing {
+            Some(_) => BTreeMap::new(),
+            None => check_topic_configs(&self.settings, &topic.configs)?,
+        };
+        self.check_config_readers(configs.keys().map(String::as_str))?;
+        let (first, count) = (existing.unwrap_or(0), topic.partitions.saturating_sub(existing.unwrap_or(0)));
+        if draft.records.len() + 1 + configs.len() + count > RECORDS_PER_REQUEST_MAX {
+            return Err(too_large());
+        }
+        let partitions = new_partitions(&draft.image, context, topic, first)?;
+        if existing.is_none() {
+            draft.push(Kind::Topic(TopicRecord { name: topic.name.clone(), topic_id: topic.id.0.to_vec() }));
+        }
+        for (name, value) in &configs {
+            draft.push(config_record(&ConfigResource::topic(&*topic.name), name, Some(value)));
+        }
+        for (index, partition) in (first as i32..).zip(&partitions) {
+            draft.push(Kind::Partition(partition_record(topic.id, PartitionIndex(index), partition)));
+        }
+        Ok(count)
+    }
+
+    /// # Errors
+    /// UNACCEPTABLE_CREDENTIAL. UNSUPPORTED_VERSION below the record level of credentials.
+    pub fn restore_credentials(
+        &mut self,
+        context: &mut Context<'_>,
+        credentials: &[RestoredCredential],
+    ) -> Decision<Result<(), ApiError>> {
+        let checked = context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster).and_then(|()| {
+            if self.overlay.feature_level(METADATA_VERSION) < SCRAM_LEVEL {
+                let message = "The current metadata.version does not support SCRAM";
+                return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
+            }
+            credentials.iter().try_for_each(check_credential)?;
+            self.check_security_readers()
+        });
+        if checked.is_err() {
+            return self.answer(checked);
+        }
+        let mut draft = self.draft(context);
+        for RestoredCredential { user, mechanism, credential } in credentials {
+            if draft.image.scram_credential(user, *mechanism).is_none_or(|present| **present != *credential) {
+                draft.push(scram_record(user, *mechanism, credential));
+            }
+        }
+        self.decide(draft, Ok(()))
+    }
+}
+
+/// Names that collide in metrics pass, because the cluster of the backup has accepted them.
+fn check_identity(image: &Image, topic: &RestoredTopic) -> Result<(), ApiError> {
+    topic_name::check(&topic.name)?;
+    if topic.name == topic_name::CLUSTER_METADATA || [Uuid::ZERO, Uuid::ONE].contains(&topic.id) {
+        return Err(ApiError::new(ErrorCode::InvalidRequest, "The name or the id is reserved."));
+    }
+    if topic.partitions == 0 {
+        return Err(ApiError::new(ErrorCode::InvalidPartitions, "A topic needs a partition."));
+    }
+    let conflict = match (image.topic_id(&topic.name), image.topic(topic.id)) {
+        (Some(id), _) if id != topic.id => format!("The name belongs to a topic with the id {id}."),
+        (None, Some(other)) => format!("The id {} belongs to topic {}.", topic.id, other.name),
+        (None, None) if image.existing_or_kept_topic(topic.id).is_some() => {
+            "The cluster keeps this topic as a deleted one. `odradek topic undelete` restores it with its records."
+                .to_owned()
+        }
+        _ => return Ok(()),
+    };
+    Err(ApiError::new(ErrorCode::TopicAlreadyExists, conflict))
+}
+
+/// The partitions from `first` on. Their numbers of replicas may differ, as after reassignments.
+fn new_partitions(
+    image: &Image,
+    context: &mut Context<'_>,
+    topic: &RestoredTopic,
+    first: usize,
+) -> Result<Vec<PartitionRegistration>, ApiError> {
+    if topic.assignments.is_empty() && first < topic.partitions {
+        return place(image, (topic.partitions - first) as i32, topic.replication_factor, context);
+    }
+    let assigned = (first..topic.partitions).map(|index| {
+        let index = PartitionIndex(index as i32);
+        let missing =
+            || ApiError::new(ErrorCode::InvalidReplicaAssignment, format!("Partition {index} has no brokers."));
+        let brokers = topic.assignments.get(&index).ok_or_else(missing)?;
+        check_assignment(image, brokers, None)?;
+        manual_partition(image, index, brokers)
+    });
+    assigned.collect()
+}
+
+fn check_credential(RestoredCredential { user, mechanism, credential }: &RestoredCredential) -> Result<(), ApiError> {
+    let key_bytes = match mechanism {
+        ScramMechanism::Sha256 => 32,
+        ScramMechanism::Sha512 => 64,
+    };
+    let problem = if user.is_empty() || user.len().max(credential.salt.len()) > TEXT_BYTES_MAX {
+        format!("needs a name, and a name and a salt of at most {TEXT_BYTES_MAX} bytes")
+    } else if !(ITERATIONS_MIN..=ITERATIONS_MAX).contains(&credential.iterations) {
+        format!("needs {ITERATIONS_MIN} to {ITERATIONS_MAX} iterations")
+    } else if credential.stored_key.len() != key_bytes || credential.server_key.len() != key_bytes {
+        format!("needs keys of {key_bytes} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::UnacceptableCredential, format!("The credential of user {user:.100} {problem}.")))
+}

@@ -1,0 +1,194 @@
+//! The calls behind `odradek cluster backup`, `restore` and `diff`.
+//!
+//! Other lists omit the items that the caller may not describe. An export fails instead, because a gap in a backup would be noticed
+//! only after the disaster.
+
+use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
+use odradek_common::{BrokerId, PartitionIndex};
+use odradek_controller_core::restore::{RestoredCredential, RestoredTopic};
+use odradek_metadata::{ConfigResource, Image, ResourceType, Topic, quota_entity};
+use odradek_proto::admin::{self as proto, ExportMetadataResponse};
+use odradek_relay::status::status;
+use tonic::Status;
+use tonic::codegen::BoxStream;
+
+use super::Call;
+use super::lists::{chunks, pieces, streamed};
+use super::visibility::owner_of_configs;
+use crate::history::shown_value;
+
+const PARTITIONS_PER_ENTRY: usize = 10_000;
+/// Raft shares this thread, and gets its turn after this number of checks.
+const CHECKS_AT_ONCE: usize = 1_000;
+
+pub async fn export(
+    call: Call,
+    request: proto::ExportMetadataRequest,
+) -> Result<BoxStream<ExportMetadataResponse>, Status> {
+    let has_secrets = request.include_secrets;
+    authorize_export(&call, has_secrets).await?;
+    if has_secrets {
+        let author = &call.author;
+        tracing::info!(
+            event = "admin.secrets_exported", user = %author.user, client_id = %author.client_id, address = %author.address,
+            tool = %author.tool, "a caller reads the credentials and the secret configs"
+        );
+    }
+    let image = call.image;
+    let others = [ExportMetadataResponse { cluster_id: image.cluster_id().to_owned(), ..Default::default() }]
+        .into_iter()
+        .chain(
+            chunks(configs(&image, has_secrets))
+                .map(|configs| ExportMetadataResponse { configs, ..Default::default() }),
+        )
+        .chain(
+            chunks(credentials(&image, has_secrets))
+                .map(|credentials| ExportMetadataResponse { credentials, ..Default::default() }),
+        )
+        .chain(chunks(acls(&image)).map(|acls| ExportMetadataResponse { acls, ..Default::default() }))
+        .chain(chunks(quotas(&image)).map(|quotas| ExportMetadataResponse { quotas, ..Default::default() }));
+    let topics: Vec<_> = image.topics_by_name().filter(|topic| !topic.is_internal()).cloned().collect();
+    let topics = chunks(topics.into_iter().flat_map(move |topic| entries(&image, &topic)));
+    Ok(streamed(others.chain(topics.map(|topics| ExportMetadataResponse { topics, ..Default::default() }))))
+}
+
+/// The gate has checked DESCRIBE on the cluster, which covers ACLs and the names of users.
+async fn authorize_export(call: &Call, has_secrets: bool) -> Result<(), Status> {
+    call.authorize(Operation::DescribeConfigs, Resource::Cluster)?;
+    if has_secrets {
+        call.authorize(Operation::Alter, Resource::Cluster)?;
+    }
+    let topics: Vec<_> = call.image.topics().filter(|topic| !topic.is_internal()).collect();
+    for topics in topics.chunks(CHECKS_AT_ONCE) {
+        for topic in topics {
+            call.authorize(Operation::Describe, Resource::Topic(&topic.name))?;
+            call.authorize(Operation::DescribeConfigs, Resource::Topic(&topic.name))?;
+        }
+        tokio::task::yield_now().await;
+    }
+    let mut groups = call.image.configs().map(|(owner, _)| owner).filter(|owner| owner.kind == ResourceType::Group);
+    groups.try_for_each(|owner| call.authorize(Operation::DescribeConfigs, owner_of_configs(owner.kind, &owner.name)))
+}
+
+fn entries(image: &Image, topic: &Topic) -> Vec<proto::ExportedTopic> {
+    let assignments = topic.partitions().map(|(index, partition)| {
+        let staying = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
+        proto::ReplicaAssignment { partition: Some(index.0), brokers: staying.map(|id| id.0).collect() }
+    });
+    let assignments: Vec<_> = assignments.collect();
+    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone()));
+    let configs = configs.into_iter().flat_map(|configs| configs.iter());
+    let whole = proto::ExportedTopic {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        partitions: assignments.len() as i32,
+        replication_factor: assignments.first().map_or(0, |first| first.brokers.len() as i32),
+        assignments: Vec::new(),
+        configs: configs.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
+    };
+    pieces(assignments, PARTITIONS_PER_ENTRY)
+        .map(|assignments| proto::ExportedTopic { assignments, ..whole.clone() })
+        .collect()
+}
+
+fn configs(image: &Image, has_secrets: bool) -> Vec<proto::ExportedConfig> {
+    let owners = image.configs().filter(|(owner, _)| owner.kind != ResourceType::Topic);
+    let configs = owners.flat_map(|(owner, configs)| {
+        configs.iter().map(move |(name, value)| {
+            let sensitive = !shown_value(owner.kind, name, "").is_empty();
+            let resource =
+                proto::ConfigResource { r#type: owner.kind.code().into(), name: Some(owner.name.to_string()) };
+            let value = (has_secrets || !sensitive).then(|| value.to_string());
+            proto::ExportedConfig { resource: Some(resource), name: name.to_string(), value, sensitive }
+        })
+    });
+    configs.collect()
+}
+
+fn credentials(image: &Image, has_secrets: bool) -> Vec<proto::ExportedCredential> {
+    let all = image.scram_users().flat_map(|user| ScramMechanism::ALL.map(|mechanism| (user, mechanism)));
+    let credentials = all.filter_map(|(user, mechanism)| {
+        let credential = image.scram_credential(user, mechanism)?;
+        let secret = |bytes: &Vec<u8>| if has_secrets { bytes.clone() } else { Vec::new() };
+        Some(proto::ExportedCredential {
+            user: user.to_string(),
+            mechanism: mechanism.name().to_owned(),
+            iterations: credential.iterations,
+            salt: secret(&credential.salt),
+            stored_key: secret(&credential.stored_key),
+            server_key: secret(&credential.server_key),
+        })
+    });
+    credentials.collect()
+}
+
+fn acls(image: &Image) -> Vec<proto::ExportedAcl> {
+    let acls = image.acls().map(|(_, acl)| proto::ExportedAcl {
+        resource_type: acl.resource_kind.to_string(),
+        resource_name: acl.resource_name.to_string(),
+        pattern: acl.pattern.to_string(),
+        principal: acl.principal.to_string(),
+        host: acl.host.to_string(),
+        operation: acl.operation.to_string(),
+        permission: acl.permission.to_string(),
+    });
+    acls.collect()
+}
+
+fn quotas(image: &Image) -> Vec<proto::ExportedQuota> {
+    let quotas = image.all_quotas().flat_map(|(entity, values)| {
+        values.iter().map(move |(key, value)| {
+            let parts = quota_entity::parts(entity)
+                .map(|(kind, name)| proto::QuotaEntityPart { r#type: kind.to_owned(), name: name.map(str::to_owned) });
+            proto::ExportedQuota { entity: parts.collect(), key: key.name().to_owned(), value }
+        })
+    });
+    quotas.collect()
+}
+
+pub async fn restore_topics(
+    call: Call,
+    request: proto::RestoreTopicsRequest,
+) -> Result<proto::RestoreTopicsResponse, Status> {
+    let decided = call.decide(request, |decider, context, request| {
+        let topics: Vec<_> = request.topics.into_iter().map(restored_topic).collect();
+        decider
+            .restore_topics(context, &topics)
+            .map(|result| result.map(|()| Default::default()).map_err(|error| status(&error)))
+    });
+    decided.await
+}
+
+/// The fields are checked.
+fn restored_topic(topic: proto::ExportedTopic) -> RestoredTopic {
+    let assignments = topic.assignments.into_iter();
+    RestoredTopic {
+        id: topic.topic_id.parse().unwrap_or_default(),
+        name: topic.name,
+        partitions: topic.partitions.unsigned_abs() as usize,
+        replication_factor: topic.replication_factor as i16,
+        assignments: assignments
+            .map(|one| (PartitionIndex(one.partition()), one.brokers.into_iter().map(BrokerId).collect()))
+            .collect(),
+        configs: topic.configs.into_iter().map(|(name, value)| (name, Some(value))).collect(),
+    }
+}
+
+pub async fn restore_credentials(
+    call: Call,
+    request: proto::RestoreCredentialsRequest,
+) -> Result<proto::RestoreCredentialsResponse, Status> {
+    let decided = call.decide(request, |decider, context, request| {
+        let credentials: Vec<_> = request.credentials.into_iter().filter_map(restored_credential).collect();
+        let decision = decider.restore_credentials(context, &credentials);
+        decision.map(|result| result.map(|()| Default::default()).map_err(|error| status(&error)))
+    });
+    decided.await
+}
+
+/// The mechanism is checked.
+fn restored_credential(exported: proto::ExportedCredential) -> Option<RestoredCredential> {
+    let proto::ExportedCredential { user, mechanism, iterations, salt, stored_key, server_key } = exported;
+    let credential = ScramCredential { salt, stored_key, server_key, iterations };
+    Some(RestoredCredential { user, mechanism: ScramMechanism::from_name(&mechanism)?, credential })
+}
