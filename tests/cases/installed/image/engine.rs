@@ -19,7 +19,7 @@ use tempfile::TempDir;
 
 pub const LIMIT: Duration = Duration::from_secs(120);
 /// The names that the resolver of the containers' network knows.
-const HOSTS: [&str; 5] = ["kafka-1", "kafka-2", "kafka-3", "single", "client"];
+const HOSTS: [&str; 6] = ["kafka-1", "kafka-2", "kafka-3", "kafka-4", "single", "client"];
 
 /// The programs that an engine needs.
 pub struct EngineTools {
