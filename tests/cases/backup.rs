@@ -101,7 +101,7 @@ fn a_secured_cluster_is_restored_onto_fewer_brokers() -> anyhow::Result<()> {
         admin.says("cluster restore all", 1, &["not empty", "orders has received records"])?;
 
         let observer = OperatorShell::logged_in(cluster, dir, &Login::certificate("carol"))?;
-        observer.says("cluster backup public", 1, &["lacks the permission ALTER", "odradek acl grant carol"])?;
+        observer.says("cluster backup public", 1, &["lacks the permission ALTER", "--operation alter"])?;
         observer.says("cluster backup public --without secrets", 0, &["3 offsets"])?;
         ensure!(!fs::read_to_string(dir.join("public"))?.contains("stored_key"));
         observer.says("cluster restore public --merge --dry-run", 0, &["nothing of public is left"])?;
