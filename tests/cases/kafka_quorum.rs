@@ -249,7 +249,12 @@ fn changes_and_mistakes(mut quorum: TestedQuorum<'_>) -> anyhow::Result<()> {
         wait_for("the new voter", LIMIT, || Ok(error_of(port, &add)?.is_none().then_some(())))?;
         ensure!(quorum.members()?.0 == [first.id, second.id]);
         quorum.refuses("the new voter", &add, DuplicateVoter);
-        quorum.refuses("a voter", &second.unregister(), InvalidRequest);
+        // Kafka drops the registration of a following voter, which then registers again. Here a voter is its registration.
+        if quorum.kafka.is_none() {
+            quorum.refuses("a voter", &second.unregister(), InvalidRequest);
+        } else if port == quorum.broker_port {
+            quorum.expect_at(port, "a voter", &second.unregister(), None);
+        }
         quorum.expect_at(second.port, "a follower as the receiver", &unknown.add(), Some(NotLeaderOrFollower));
         quorum.expect_at(second.port, "a follower as the receiver", &unknown.remove(), Some(NotLeaderOrFollower));
         quorum.expect_at(second.port, "a follower as the receiver", &unknown.unregister(), Some(NotController));
