@@ -206,7 +206,7 @@ fn a_command_that_restarts_nothing_is_noticed_and_ctrl_c_is_resumed() {
 
         restart(cluster.broker(1))?;
         cluster.wait_served()?;
-        let (ran, ids) = bench.roll("--output json", restart)?;
+        let (ran, ids) = bench.roll("--output json --resume", restart)?;
         check(&ran, 0, &[r#""event":"complete""#])?;
         ensure!(ids.len() == 1 && ids != [1], "the broker was restarted by hand: {ids:?}");
         ran.output

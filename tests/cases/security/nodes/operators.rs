@@ -154,7 +154,7 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         list::<ListChangesRequest>(&[(Describe, ORDERS)], "orders"),
         list::<ListReversibleChangesRequest>(&[(DescribeConfigs, ORDERS)], "3000000"),
         MethodCheck { call: Box::new(watched), ..list::<WatchRequest>(&[(Describe, ORDERS)], "orders") },
-        check(&[(Describe, CLUSTER), (DescribeConfigs, CLUSTER), (DescribeConfigs, ORDERS), (Describe, ORDERS)], OK, ExportMetadataRequest::default()),
+        check(&[(Describe, CLUSTER), (DescribeConfigs, CLUSTER), (DescribeConfigs, Resource::Topic("*")), (Describe, Resource::Topic("*"))], OK, ExportMetadataRequest::default()),
         check(&[(Alter, CLUSTER), (Create, CLUSTER)], OK, message!(RestoreTopicsRequest { topics: vec![restored], validate_only: true })),
         check(&[(Alter, CLUSTER)], OK, message!(RestoreCredentialsRequest { credentials: vec![credential], validate_only: true })),
     ]
