@@ -178,7 +178,11 @@ const LINES: &[&str] = &[
 
 fn edited(cluster: &mut Cluster<'_>, node: String) -> Option<ActiveFault> {
     let count = 1 + cluster.rng.below(3);
-    let lines: Vec<&str> = (0..count).map(|_| LINES[cluster.rng.below(LINES.len() as u64) as usize]).collect();
+    let mut lines: Vec<&str> = (0..count).map(|_| LINES[cluster.rng.below(LINES.len() as u64) as usize]).collect();
+    // The first two lines contradict each other, and a broker refuses such a file.
+    if lines.contains(&LINES[0]) {
+        lines.retain(|line| *line != LINES[1]);
+    }
     stop(cluster, &node);
     cluster.edit(&node, &lines);
     cluster.restart(&node);
