@@ -12,6 +12,7 @@ use odradek_wire::metadata_request::MetadataRequestTopic;
 use odradek_wire::{InitProducerIdRequest, MetadataRequest, Request, Str};
 
 mod admin;
+mod backups;
 mod data;
 mod groups;
 mod operator;

@@ -28,6 +28,7 @@ use crate::workload::plain::Plain;
 use crate::workload::produce::Produce;
 use crate::workload::recreated::Recreated;
 use crate::workload::relocations::Relocations;
+use crate::workload::restores::Restores;
 use crate::workload::settings::Settings;
 use crate::workload::steady::Steady;
 use crate::workload::transactions::Transactions;
@@ -142,6 +143,10 @@ pub fn recovery(cluster: &mut Cluster<'_>) {
     play(cluster, mix_recovery);
 }
 
+pub fn restore(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_restore);
+}
+
 pub fn all(cluster: &mut Cluster<'_>) {
     play(cluster, mix_all);
 }
@@ -246,12 +251,20 @@ fn mix_quorum(mix: &mut Mix<'_, '_>) {
 /// A recovery may lose the last changes of topics, so no administrator works here.
 fn mix_recovery(mix: &mut Mix<'_, '_>) {
     mix.round = Some(quorum_changes::recover);
+    // A round is long. Every third seed recovers a recovered quorum again.
+    mix.rounds = if mix.cluster.seed().is_multiple_of(3) { ROUNDS } else { 1 };
     mix.produce(3, 100);
     if mix.draws(2) {
         mix.with(&[WHOLE], Transactions::new(WHOLE, 1));
     } else {
         mix.with(&[], Consumers::new(SIMULATED, "consumers", 2));
     }
+}
+
+fn mix_restore(mix: &mut Mix<'_, '_>) {
+    mix.usual = &Fault::OF_QUORUM;
+    mix.produce(1, 100);
+    mix.with(&[], Rc::new(Restores::default()));
 }
 
 fn mix_all(mix: &mut Mix<'_, '_>) {
@@ -288,6 +301,7 @@ struct Mix<'m, 'c> {
     only: Option<&'static [Fault]>,
     /// Plays each round, and draws its faults from the given ones.
     round: Option<fn(&mut Cluster<'_>, &[Fault])>,
+    rounds: usize,
 }
 
 impl Mix<'_, '_> {
@@ -337,9 +351,10 @@ fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
         usual: &Fault::BRIEF,
         only: None,
         round: None,
+        rounds: ROUNDS,
     };
     draw(&mut mix);
-    let Mix { topics, parts, usual, only, round: own_round, .. } = mix;
+    let Mix { topics, parts, usual, only, round: own_round, rounds, .. } = mix;
     let made = topics.clone();
     let done = ask(cluster, move |context| {
         vec![Box::pin(async move {
@@ -357,14 +372,14 @@ fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
     });
     let faults = only.map_or_else(|| admissible(&topics), <[Fault]>::to_vec);
     let mut recovered = Duration::MAX;
-    for round in 1..=ROUNDS {
+    for round in 1..=rounds {
         match (own_round, cluster.rng.below(4)) {
             (Some(own_round), _) => own_round(cluster, &faults),
             (None, 0 | 1) => drop(faults::inject(cluster, usual)),
             (None, 2) => drop(faults::inject(cluster, &faults)),
             _ => drop(faults::overlap(cluster, &faults, 2)),
         }
-        if round == ROUNDS {
+        if round == rounds {
             liveness::check(cluster);
             recovered = cluster.elapsed();
         }

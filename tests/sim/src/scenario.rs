@@ -91,6 +91,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::recovery,
     },
     Scenario {
+        name: "restore",
+        about: "a backup is restored piece by piece, and new backups are compared with it",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::restore,
+    },
+    Scenario {
         name: "all",
         about: "some of everything, as the seed draws it",
         brokers: 4,

@@ -13,6 +13,7 @@
 //!   brokers with fetches.
 //! - `keyed`: compaction. `aging`: retention. `moves`: reassignments and elections. `relocations`: moves between log
 //!   directories.
+//! - `restores`: restores a backup, and takes new ones.
 //! - `access`: an allowed user, a denied one, and one with a quota.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -42,6 +43,7 @@ pub mod plain;
 pub mod produce;
 pub mod recreated;
 pub mod relocations;
+pub mod restores;
 pub mod settings;
 pub mod steady;
 pub mod transactions;
