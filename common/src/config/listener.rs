@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 /// A host name or address and a port. IPv6 addresses are written in brackets: `[::1]:9092`. As in Kafka, they are also
 /// read without them, which is what a template such as `$(POD_IP):9092` produces.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct HostPort {
     /// Without brackets. In a listener, empty means all interfaces.
     pub host: String,

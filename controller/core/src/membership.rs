@@ -21,7 +21,7 @@ use crate::formation::{Ids, Members, NodeId};
 pub const MEMBERS_MAX: usize = 16;
 
 /// A controller as its quorum knows it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct QuorumMember {
     pub address: HostPort,
     /// `None` in a quorum that release 0.1.0 has formed, until `kraft.version` is 1.
@@ -37,7 +37,7 @@ pub struct QuorumMember {
 impl QuorumMember {
     /// A member of which only the address is known.
     pub fn at(address: HostPort) -> Self {
-        Self { address, directory: None, announced: None, has_moved: false, is_joining: false }
+        Self { address, ..Self::default() }
     }
 
     /// A member that has stated its directory and its address.

@@ -46,3 +46,5 @@ mod security;
 mod tokens;
 #[path = "main/topics.rs"]
 mod topics;
+#[path = "main/undelete.rs"]
+mod undelete;

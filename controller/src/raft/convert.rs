@@ -144,3 +144,33 @@ pub fn meta_from_proto(meta: &proto::SnapshotMeta) -> Result<SnapshotMeta, Malfo
         last_membership: StoredMembership::new(meta.membership_log_id.as_ref().map(log_id_from_proto), membership),
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn members_keep_their_encoding_with_and_without_a_directory() {
+        let at = |host: &str| HostPort { host: host.to_owned(), port: 9 };
+        let moved = QuorumMember {
+            address: at("b"),
+            has_moved: true,
+            is_joining: true,
+            ..QuorumMember::announced(Uuid([7; 16]), at("c"))
+        };
+        let membership =
+            QuorumMembership { voters: [1].into(), members: [(1, QuorumMember::at(at("a"))), (2, moved)].into() };
+        let golden = [
+            &b"\x0a\x03\x0a\x01\x01\x12\x07\x08\x01\x12\x01a\x18\x09"[..],
+            b"\x12\x24\x08\x02\x12\x01b\x18\x09\x22\x10",
+            &[7; 16],
+            b"\x2a\x05\x0a\x01c\x10\x09\x30\x01\x38\x01",
+        ]
+        .concat();
+        let read = membership_from_proto(proto::Membership::decode(&*golden).ok().as_ref()).expect("readable");
+        assert_eq!(membership_to_core(&read), membership);
+        assert_eq!(membership_to_proto(&read).encode_to_vec(), golden);
+    }
+}

@@ -131,7 +131,15 @@ pub fn raft_snapshot_seeds() -> Vec<Vec<u8>> {
 }
 
 fn a_meta() -> proto::SnapshotMeta {
-    let node = |id| proto::Node { node_id: id, host: "a".to_owned(), port: 9093 };
+    let node = |id| proto::Node {
+        node_id: id,
+        host: "a".to_owned(),
+        port: 9093,
+        directory_id: vec![7; 16].into(),
+        announced: Some(proto::Address { host: "b".to_owned(), port: 9093 }),
+        has_moved: true,
+        is_joining: false,
+    };
     proto::SnapshotMeta {
         last_log_id: Some(proto::LogId { term: 2, index: 5 }),
         membership: Some(proto::Membership {

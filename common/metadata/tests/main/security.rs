@@ -1,6 +1,5 @@
 //! ACLs, credentials, tokens and quotas in an image.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::Uuid;
@@ -97,13 +96,8 @@ fn a_snapshot_with_every_kind_of_record_stays_readable() {
     let position = Position { last_offset: 12, last_term: 3, timestamp_ms: 1_700_000_000_000 };
     let mut written = Vec::new();
     snapshot::write(&image, position, &mut written).expect("memory");
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/snapshot-v1-security.bin");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        std::fs::write(&path, &written).expect("written");
-    }
-    let golden = std::fs::read(&path).expect("the golden file");
-    assert_eq!(snapshot::read(&mut golden.as_slice()).expect("readable"), (position, image));
-    assert_eq!(written, golden, "the format changed: that takes a new version");
+    crate::snapshots::check_golden("snapshot-v1-security.bin", &written);
+    assert_eq!(snapshot::read(&mut written.as_slice()).expect("readable"), (position, image));
 }
 
 #[test]

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use odradek_common::time::Timestamp;
 use odradek_metadata::snapshot::{self, Position, SnapshotError};
-use odradek_metadata::{Image, proto};
+use odradek_metadata::{Image, batch, proto};
 
-use crate::generator::{broker, config, partition, record, topic};
+use crate::generator::{broker, config, id, partition, record, topic};
 
 const POSITION: Position = Position { last_offset: 12, last_term: 3, timestamp_ms: 1_700_000_000_000 };
 
@@ -31,15 +32,69 @@ fn written() -> Vec<u8> {
     bytes
 }
 
+/// Compares bytes with their golden file.
+pub fn check_golden(name: &str, written: &[u8]) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name);
+    if std::env::var_os("UPDATE_EXPECT").is_some() {
+        std::fs::write(&path, written).expect("written");
+    }
+    assert_eq!(written, std::fs::read(&path).expect("the golden file"), "{name} changed: that takes a new version");
+}
+
 #[test]
 fn format_version_1_stays_readable() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/snapshot-v1.bin");
-    if std::env::var_os("UPDATE_EXPECT").is_some() {
-        std::fs::write(&path, written()).expect("written");
-    }
-    let golden = std::fs::read(&path).expect("the golden file");
-    assert_eq!(snapshot::read(&mut golden.as_slice()).expect("readable"), (POSITION, image()));
-    assert_eq!(written(), golden, "the format changed: that takes a new version");
+    check_golden("snapshot-v1.bin", &written());
+    assert_eq!(snapshot::read(&mut written().as_slice()).expect("readable"), (POSITION, image()));
+}
+
+#[test]
+fn records_of_level_2_stay_readable_in_a_batch_and_in_a_snapshot() {
+    use proto::record::Kind;
+    let keep = |number| {
+        let (deleted_timestamp_ms, deleted_offset, period_ms) = (1_700_000_000_000, 13, 86_400_000);
+        Kind::KeepTopic(proto::KeepTopicRecord {
+            topic_id: id(number),
+            deleted_timestamp_ms,
+            deleted_offset,
+            period_ms,
+        })
+    };
+    let controller = |controller_id| {
+        Kind::RegisterController(proto::RegisterControllerRecord {
+            controller_id,
+            host: "a".to_owned(),
+            port: 9093,
+            has_moved: true,
+        })
+    };
+    let kinds = [
+        keep(1),
+        Kind::KeptReplicas(proto::KeptReplicasRecord {
+            topic_id: id(1),
+            broker_id: 2,
+            is_unclean: true,
+            lost_partitions: vec![1],
+        }),
+        keep(2),
+        Kind::RestoreTopic(proto::RestoreTopicRecord { topic_id: id(2), name: "again".to_owned(), leader_epoch: 4 }),
+        keep(3),
+        Kind::PurgeTopic(proto::PurgeTopicRecord { topic_id: id(3) }),
+        controller(101),
+        controller(102),
+        Kind::UnregisterController(proto::UnregisterControllerRecord { controller_id: 101 }),
+    ];
+    let topics = [topic(2), partition(2, 0, &[1]), topic(3), partition(3, 0, &[2])];
+    let decision = batch::new(topics.into_iter().chain(kinds.map(record)).collect(), Timestamp(POSITION.timestamp_ms));
+    check_golden("batch-v1-level-2.bin", &batch::encode(&decision));
+
+    let (mut image, mut written) = (image(), Vec::new());
+    image.apply(&batch::decode(&batch::encode(&decision)).expect("readable"), 13).expect("valid");
+    assert_eq!((image.kept_topics().count(), image.controllers().count()), (1, 1));
+    assert!(image.topic_id("again").is_some());
+    let position = Position { last_offset: 13, ..POSITION };
+    snapshot::write(&image, position, &mut written).expect("memory");
+    check_golden("snapshot-v1-level-2.bin", &written);
+    assert_eq!(snapshot::read(&mut written.as_slice()).expect("readable"), (position, image));
 }
 
 #[test]

@@ -1,8 +1,5 @@
 //! Creating, growing and deleting topics.
 
-#[path = "undelete.rs"]
-mod undelete;
-
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicPartition, Uuid};
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::elect_leaders::ElectionType;
