@@ -1,22 +1,28 @@
 //! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics and traffic.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::rng::Rng;
 use odradek_metadata::{Image, snapshot};
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
+use odradek_proto::broker::RequestContext as ForwardedContext;
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
-use odradek_wire::{ApiKey, RawTaggedField, own};
+use odradek_wire::{ApiKey, DescribeQuorumRequest, RawTaggedField, own};
 
 use super::dispatch::ClientRequest;
+use super::response::encode_body;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// The values of `endpoint_type`.
 const BROKERS: i8 = NodeRole::Broker.endpoint_type();
 const CONTROLLERS: i8 = NodeRole::Controller.endpoint_type();
+
+/// An active controller answers within this time.
+const QUORUM_PATIENCE: Duration = Duration::from_millis(500);
 
 impl Api {
     pub(super) fn describe_cluster(
@@ -45,7 +51,7 @@ impl Api {
             Some(Ok(NodeQuery::Metadata)) => {
                 // The permission with which a node reads the same from the controllers.
                 match self.authorize(&context, ApiKey::DescribeCluster, Operation::ClusterAction, Resource::Cluster) {
-                    true => self.send_metadata(response),
+                    true => self.send_metadata(self.forwarded_context(&context), response),
                     false => HandlerOutcome::Done(error(
                         ErrorCode::ClusterAuthorizationFailed,
                         "the metadata needs the permission ClusterAction on the cluster".to_owned(),
@@ -79,9 +85,26 @@ impl Api {
         HandlerOutcome::Ordered(Box::pin(async move { HandlerOutcome::Done(answered.await) }))
     }
 
-    fn send_metadata(&self, response: DescribeClusterResponse) -> HandlerOutcome<DescribeClusterResponse> {
-        let (world, image) = (self.world.clone(), self.cache.image());
+    /// The metadata contains credentials and secret configs, and this is a listener for clients. It is therefore sent only in the
+    /// emergency that needs it.
+    fn send_metadata(
+        self: &Arc<Self>,
+        sender: ForwardedContext,
+        response: DescribeClusterResponse,
+    ) -> HandlerOutcome<DescribeClusterResponse> {
+        let api = self.clone();
         HandlerOutcome::Ordered(Box::pin(async move {
+            let (user, address) = (sender.principal.clone(), sender.client_address.clone());
+            let question = encode_body(&DescribeQuorumRequest::default(), 0).unwrap_or_default();
+            if api.ask_controller_as(sender, ApiKey::DescribeQuorum, 0, question, QUORUM_PATIENCE).await.is_ok() {
+                let refusal = std::io::Error::other("the broker reaches an active controller, so the quorum works");
+                return HandlerOutcome::Done(diagnostics::with_answer(response, Err(refusal)));
+            }
+            tracing::info!(
+                event = "admin.secrets_exported", %user, %address,
+                "a caller reads the metadata with its credentials, to recover the quorum"
+            );
+            let (world, image) = (api.world.clone(), api.cache.image());
             let position =
                 snapshot::Position { last_offset: image.offset(), last_term: 0, timestamp_ms: world.timestamp().0 };
             let encoding = world.on_disk(move || {
