@@ -9,7 +9,7 @@ use std::path::Path;
 use std::str::FromStr;
 use std::{fmt, io};
 
-use crate::config::{Properties, Voter};
+use crate::config::{HostPort, Properties, Voter};
 use crate::fs::{Fs, read_file, write_file_atomically};
 use crate::types::Uuid;
 
@@ -73,9 +73,23 @@ pub struct QuorumProperties {
     pub generation: Option<u64>,
     /// The directory has held a log. An empty log then means that its files were removed.
     pub has_log: bool,
+    /// The controller's configured address, and its listener at the time when that address was configured.
+    pub configured: Option<(HostPort, HostPort)>,
 }
 
 impl QuorumProperties {
+    /// The address to announce. If only the listener has changed since the address was configured, the address follows it. The two
+    /// may differ from the start, as behind a proxy.
+    pub fn follow_listener(&mut self, address: &HostPort, listener: &HostPort) -> HostPort {
+        self.configured.take_if(|(known, _)| known != address);
+        let (_, former) = self.configured.get_or_insert_with(|| (address.clone(), listener.clone()));
+        let has_new_host = listener.host != former.host && !listener.host.is_empty() && !listener.is_unspecified();
+        HostPort {
+            host: if has_new_host { &listener.host } else { &address.host }.clone(),
+            port: if listener.port != former.port { listener.port } else { address.port },
+        }
+    }
+
     fn parse(text: &str) -> Result<Self, String> {
         let properties = Properties::parse(text, FILE_NAME).map_err(|error| error.to_string())?;
         let value = |name| properties.get(name).map(|entry| entry.value.trim());
@@ -85,7 +99,9 @@ impl QuorumProperties {
             None => return Err("version is missing".to_owned()),
         }
         let generation = value("generation").map(str::parse).transpose();
+        let address = |name| value(name).map(str::parse::<HostPort>).transpose();
         Ok(Self {
+            configured: address("address")?.zip(address("listener")?),
             initial_controllers: value("initial.controllers").map(InitialController::list).transpose()?,
             generation: generation.map_err(|_| "generation is no number")?,
             has_log: value("has.log").unwrap_or("false").parse().map_err(|_| "has.log is neither true nor false")?,
@@ -100,6 +116,9 @@ impl QuorumProperties {
         }
         if let Some(generation) = self.generation {
             text.push_str(&format!("generation={generation}\n"));
+        }
+        if let Some((address, listener)) = &self.configured {
+            text.push_str(&format!("address={address}\nlistener={listener}\n"));
         }
         text + &format!("has.log={}\n", self.has_log)
     }
@@ -134,9 +153,25 @@ mod tests {
         let [first, second] = DIRECTORIES;
         for text in [
             format!("version=1\ninitial.controllers=1@a:9093:{first},2@[::1]:9093:{second}\nhas.log=false\n"),
-            "version=1\ninitial.controllers=\ngeneration=1798275600000\nhas.log=true\n".to_owned(),
+            "version=1\ninitial.controllers=\ngeneration=1798275600000\naddress=a:1\nlistener=:2\nhas.log=true\n"
+                .to_owned(),
         ] {
             assert_eq!(QuorumProperties::parse(&text).map(|parsed| parsed.format()), Ok(text));
+        }
+    }
+
+    #[test]
+    fn the_address_follows_a_listener_that_has_changed_alone() {
+        let mut properties = QuorumProperties::default();
+        for (address, listener, expected) in [
+            ("proxy:1", ":2", "proxy:1"),
+            ("proxy:1", ":3", "proxy:3"),
+            ("proxy:1", "b:3", "b:3"),
+            ("proxy:1", "0.0.0.0:2", "proxy:1"),
+            ("c:4", "0.0.0.0:5", "c:4"),
+        ] {
+            let [address, listener] = [address, listener].map(|text| text.parse().expect("an address"));
+            assert_eq!(properties.follow_listener(&address, &listener).to_string(), expected);
         }
     }
 

@@ -95,6 +95,7 @@ impl Quorum {
             .expect("formatted");
         let options = RaftOptions {
             address: self.voters[&id].clone(),
+            listener: self.voters[&id].clone(),
             bootstrap_servers: Vec::new(),
             node_id: id,
             cluster_id: "test-cluster".into(),

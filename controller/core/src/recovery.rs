@@ -1,8 +1,8 @@
 //! The metadata of a new quorum, after the majority of the old one was lost for good.
 //!
 //! The newest metadata that is left may lack the old quorum's last decisions. Brokers may have acted on those, so every counter
-//! continues far above its last known value. A partition keeps its leader and its ISR only if a running broker that holds it has
-//! shown its metadata. Any other partition is led by the replica with the longest log, once all have reported ([`crate::losses`]).
+//! continues far above its last known value. A partition keeps its leader and its ISR only if most of its replicas, or all that are in
+//! sync, run and have shown their metadata. Any other partition is led by the replica with the longest log, once all have reported ([`crate::losses`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +106,10 @@ pub fn recover(
                 partition.partition_epoch = partition.partition_epoch.saturating_add(EPOCH_GAP);
                 // The replicas of a deleted topic report nothing.
                 let is_live = partition.topic_id[..].try_into().is_ok_and(|id| newest.topic(Uuid(id)).is_some());
-                if is_live && !partition.replicas.iter().any(|id| running.contains(&BrokerId(*id))) {
+                let count = |ids: &[i32]| ids.iter().filter(|id| running.contains(&BrokerId(**id))).count();
+                let has_whole_isr = !partition.isr.is_empty() && count(&partition.isr) == partition.isr.len();
+                // A minority may have been cut off while the others went on without it.
+                if is_live && !has_whole_isr && count(&partition.replicas) * 2 <= partition.replicas.len() {
                     partition.leader = BrokerId::NONE.0;
                     (partition.isr, partition.elr, partition.last_known_elr) = Default::default();
                     waiting_partitions += 1;

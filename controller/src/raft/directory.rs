@@ -93,6 +93,7 @@ fn raft_options(
         node_id: node_id(config.node_id.0)?,
         cluster_id,
         address: config.advertised.clone(),
+        listener: config.listener.address.clone(),
         voters,
         bootstrap_servers: config.bootstrap_servers.clone(),
         has_bootstrap: bootstrap.is_some_and(bootstrap::is_adopted),

@@ -61,8 +61,9 @@ pub enum LogStoreKind {
 pub struct RaftOptions {
     pub node_id: NodeId,
     pub cluster_id: Arc<str>,
-    /// The address that this controller announces.
+    /// The configured address, which this controller announces unless only its listener has moved.
     pub address: HostPort,
+    pub listener: HostPort,
     /// The voters that the file lists. They form the quorum if none exists, unless the directory's format names others.
     pub voters: BTreeMap<NodeId, HostPort>,
     /// Further addresses at which this controller looks for its quorum.

@@ -117,8 +117,12 @@ impl SurvivingLog {
         let meta = SnapshotMeta { last_log_id: Some(last), last_membership };
         // The time keeps two separate recoveries of one quorum apart.
         let generation = now.unsigned_abs().max(self.seat.generation().unwrap_or(0) + 1);
-        let properties =
-            QuorumProperties { initial_controllers: Some(Vec::new()), generation: Some(generation), has_log: true };
+        let properties = QuorumProperties {
+            initial_controllers: Some(Vec::new()),
+            generation: Some(generation),
+            has_log: true,
+            ..self.seat.properties()
+        };
         let Self { world, options, store, history, _lock, .. } = self;
         let fs = world.fs.clone();
         let written = world.on_disk(move || {

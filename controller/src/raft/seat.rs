@@ -38,6 +38,8 @@ pub struct QuorumSeat {
     pub directory: Uuid,
     /// The address that this controller announces.
     pub address: HostPort,
+    /// The address and the listener of the config.
+    configured: (HostPort, HostPort),
     world: World,
     dir: PathBuf,
     /// As on disk.
@@ -52,10 +54,12 @@ impl QuorumSeat {
     pub(super) async fn open(world: &World, options: &RaftOptions, is_empty: bool) -> anyhow::Result<Self> {
         let (inner, dir) = (world.clone(), options.dir.clone());
         let (directory, properties) = world.on_disk(move || read_identity(&inner, &dir, is_empty)).await?;
+        let address = properties.clone().follow_listener(&options.address, &options.listener);
         Ok(Self {
             id: options.node_id,
             directory,
-            address: options.address.clone(),
+            address,
+            configured: (options.address.clone(), options.listener.clone()),
             world: world.clone(),
             dir: options.dir.clone(),
             properties: Mutex::new(properties),
@@ -120,10 +124,11 @@ impl QuorumSeat {
 
     /// Stores that a committed membership names this directory.
     pub async fn confirm(&self) -> io::Result<()> {
-        self.update(|properties| {
-            (properties.has_log, properties.generation) = (true, properties.generation.or(Some(0)))
-        })
-        .await
+        let confirmed = self.update(|properties| {
+            (properties.has_log, properties.generation) = (true, properties.generation.or(Some(0)));
+            properties.follow_listener(&self.configured.0, &self.configured.1);
+        });
+        confirmed.await
     }
 
     async fn update(&self, change: impl FnOnce(&mut QuorumProperties)) -> io::Result<()> {

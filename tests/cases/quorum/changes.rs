@@ -16,10 +16,12 @@ fn directory_of(cluster: &Cluster, id: i32) -> anyhow::Result<String> {
     Ok(status.controllers.into_iter().find(|one| one.controller_id == id).context("a member")?.directory_id)
 }
 
-/// Gives a stopped controller another port, in its own file only.
+/// Gives a controller another port, in its own file only. The second controller's list of voters stays as it is.
 fn move_away(node: &Node) -> anyhow::Result<String> {
     let address = format!("127.0.0.1:{}", free_port());
-    fs::write(node.config(), fs::read_to_string(node.config())?.replace(&node.address, &address))?;
+    let before = if node.id == 102 { "://" } else { "" };
+    let (old, new) = (format!("{before}{}", node.address), format!("{before}{address}"));
+    fs::write(node.config(), fs::read_to_string(node.config())?.replace(&old, &new))?;
     Ok(address)
 }
 
@@ -141,6 +143,9 @@ fn controllers_are_found_at_their_new_addresses() {
         fill(cluster, "before")?;
         let mut addresses = Vec::new();
         for node in cluster.controllers() {
+            let noted =
+                || Ok(fs::read_to_string(node.data().join("quorum.properties"))?.contains("listener=").then_some(()));
+            wait_for("the controller has noted its listener", LIMIT, noted)?;
             ensure!(node.stop()?.success());
             let address = move_away(node)?;
             node.start()?;

@@ -51,7 +51,7 @@ struct RecoveryReport {
     topics_from_disks: Vec<String>,
     running_brokers: Vec<i32>,
     silent_brokers: Vec<i32>,
-    /// The partitions without a running replica.
+    /// The partitions with too few running replicas.
     waiting_partitions: usize,
     recovered: bool,
 }
@@ -258,7 +258,7 @@ impl RecoveryReport {
         }
         if self.waiting_partitions > 0 {
             lines.push(format!(
-                "{} partitions have no running replica. The longest log leads when all their brokers are back; for a lost \
+                "{} partitions have too few running replicas. The longest log leads when all their brokers are back; for a lost \
                  broker, run `odradek elect unclean`.",
                 self.waiting_partitions
             ));

@@ -7,19 +7,19 @@ use odradek_metadata::ControllerRegistration;
 use crate::cluster::Cluster;
 
 #[test]
-fn only_partitions_with_a_running_replica_keep_their_leader_and_all_counters_jump() {
+fn only_partitions_with_enough_running_replicas_keep_their_leader_and_all_counters_jump() {
     let (mut cluster, brokers) = Cluster::with_brokers(3);
-    cluster.create_on("seen", &[2, 1]);
+    cluster.create_on("seen", &[2, 1, 3]);
     cluster.create_on("unseen", &[2, 3]);
     let before = cluster.image.clone();
     let survivor = ControllerRegistration { id: ControllerId(103), host: "h".to_owned(), port: 1, has_moved: false };
-    let recovered = recover(&before, &survivor, &[BrokerId(1)].into()).expect("consistent");
+    let recovered = recover(&before, &survivor, &[BrokerId(1), BrokerId(3)].into()).expect("consistent");
     let epochs =
         |cluster: &Cluster| (cluster.partition("seen").leader_epoch.0, cluster.partition("seen").partition_epoch.0);
     let former = epochs(&cluster);
     cluster.image = recovered.image;
 
-    assert_eq!(cluster.state("seen"), "leader 2 isr [2,1]");
+    assert_eq!(cluster.state("seen"), "leader 2 isr [2,1,3]");
     assert_eq!((cluster.state("unseen").as_str(), recovered.waiting_partitions), ("leader -1 isr []", 1));
     assert_eq!(epochs(&cluster), (former.0 + 100_000, former.1 + 100_000));
     assert_eq!(cluster.image.offset(), before.offset() + 1_000_000_000);
