@@ -233,7 +233,7 @@ fn topics_are_deleted_by_name_and_id() {
     let twice = Some(ErrorCode::InvalidRequest);
     // Names first; what is named both ways is answered once.
     assert_eq!(codes, [None, twice, Some(ErrorCode::UnknownTopicOrPartition), Some(ErrorCode::UnknownTopicId), None]);
-    assert_eq!(cluster.record_kinds(), ["remove topic", "remove topic"]);
+    assert_eq!(cluster.record_kinds(), ["keep topic", "keep topic"]);
     assert_eq!(cluster.image.topics_by_name().map(|topic| &*topic.name).collect::<Vec<_>>(), ["c"]);
     assert_eq!(outcomes[4].name.as_deref(), Some("b"));
 

@@ -75,12 +75,13 @@ pub(super) fn roles(cluster: &mut Cluster<'_>) -> [String; 3] {
 pub(super) fn check_topics(cluster: &mut Cluster<'_>, topics: &[&'static str]) {
     create_assigned(cluster, "afterwards", &[1], &[]);
     let (host, port) = cluster.bootstrap().remove(0);
-    let image = insist(cluster, "a broker shows its metadata", "afterwards", async move |client| {
+    let metadata = insist(cluster, "a broker lists its topics", "afterwards", async move |client| {
         client.config("afterwards", "retention.ms").await?;
-        client.image_of(&host, port).await
+        client.metadata_of(&host, port).await
     });
     for topic in topics {
-        assert!(image.topic_by_name(topic).is_some(), "rule 11: the creation of {topic} was acknowledged, and is lost");
+        let is_listed = metadata.topics.iter().any(|listed| listed.name.as_deref() == Some(topic));
+        assert!(is_listed, "rule 11: the creation of {topic} was acknowledged, and is lost");
     }
 }
 
