@@ -72,6 +72,12 @@ impl<K: Ord + Clone, V> TimelineMap<K, V> {
         }
     }
 
+    /// Treats all changes so far as committed.
+    pub fn commit_all(&mut self) {
+        self.before.clear();
+        self.changes.clear();
+    }
+
     /// The newest value.
     pub fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where

@@ -127,6 +127,12 @@ impl Offsets {
         }
     }
 
+    /// Shows every offset of the loaded log. The previous coordinator may have acknowledged commits above this leader's high
+    /// watermark, which lags until all replicas in sync have fetched.
+    pub fn on_loaded(&mut self) {
+        self.committed.commit_all();
+    }
+
     /// Records below `offset` are committed.
     pub fn on_committed(&mut self, offset: Offset) {
         self.committed.commit(offset);

@@ -73,6 +73,11 @@ impl Bench {
 
     /// A new leader of this log.
     fn over(config: GroupConfig, batches: Vec<Bytes>, now: Now) -> Self {
+        Self::over_lagging(config, batches, now, 0)
+    }
+
+    /// A new leader whose high watermark stays this many records behind the end of its log.
+    fn over_lagging(config: GroupConfig, batches: Vec<Bytes>, now: Now, lag: i64) -> Self {
         let config = Arc::new(config);
         let runtime_config = RuntimeConfig {
             write_timeout: Duration::from_secs(5),
@@ -91,10 +96,10 @@ impl Bench {
             now,
             next: 0,
             answers: BTreeMap::new(),
-            holds: false,
+            holds: lag > 0,
             config,
         };
-        let done = bench.runtime.loaded(end, end, bench.now, &mut bench.rng, &mut bench.log);
+        let done = bench.runtime.loaded(end, end.plus(-lag), bench.now, &mut bench.rng, &mut bench.log);
         bench.take(done);
         bench
     }

@@ -306,6 +306,7 @@ impl Shard for GroupShard {
     fn on_loaded(&mut self, turn: &mut GroupTurn<'_>) {
         self.is_loaded = true;
         self.journals.on_loaded(turn.now);
+        self.offsets.on_loaded();
         turn.schedule(GroupTimer::Expiry, self.config.retention_check_interval);
         for group in self.groups.values_mut() {
             group.start_sessions(turn);

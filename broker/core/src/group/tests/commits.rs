@@ -58,6 +58,18 @@ fn fetches_return_committed_offsets_and_stable_fetches_wait() {
 }
 
 #[test]
+fn a_new_coordinator_returns_acknowledged_commits_above_its_high_watermark() {
+    let mut former = Bench::new(config());
+    for offset in [5, 6] {
+        former.commit("", -1, offset).expect("committed");
+    }
+    let mut bench = Bench::over_lagging(config(), former.log.batches.clone(), former.now, 1);
+    assert_eq!(bench.committed(), 6);
+    bench.send(commit_request("g", "", -1, &[("t", 0, 7)]));
+    assert_eq!(bench.committed(), 6, "its own commits wait for the high watermark");
+}
+
+#[test]
 fn a_fetch_of_all_offsets_is_limited_to_the_group() {
     let mut bench = Bench::new(config());
     for group in ["g", "g\0", "g2", "f"] {
