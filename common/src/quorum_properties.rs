@@ -69,6 +69,8 @@ impl InitialController {
 pub struct QuorumProperties {
     /// The controllers that form the quorum. Empty: this one only joins a quorum. `None`: `controller.quorum.voters` names them.
     pub initial_controllers: Option<Vec<InitialController>>,
+    /// This directory has seen all initial controllers empty. It is therefore no later disk that was formatted with the same id.
+    pub is_founder: bool,
     /// Present once a quorum knows this directory by its id. 0 until the quorum is recovered; each recovery raises it.
     pub generation: Option<u64>,
     /// The directory has held a log. An empty log then means that its files were removed.
@@ -100,11 +102,14 @@ impl QuorumProperties {
         }
         let generation = value("generation").map(str::parse).transpose();
         let address = |name| value(name).map(str::parse::<HostPort>).transpose();
+        let flag =
+            |name| value(name).unwrap_or("false").parse().map_err(|_| format!("{name} is neither true nor false"));
         Ok(Self {
             configured: address("address")?.zip(address("listener")?),
             initial_controllers: value("initial.controllers").map(InitialController::list).transpose()?,
             generation: generation.map_err(|_| "generation is no number")?,
-            has_log: value("has.log").unwrap_or("false").parse().map_err(|_| "has.log is neither true nor false")?,
+            is_founder: flag("founder")?,
+            has_log: flag("has.log")?,
         })
     }
 
@@ -113,6 +118,9 @@ impl QuorumProperties {
         if let Some(controllers) = &self.initial_controllers {
             let list: Vec<String> = controllers.iter().map(ToString::to_string).collect();
             text.push_str(&format!("initial.controllers={}\n", list.join(",")));
+        }
+        if self.is_founder {
+            text.push_str("founder=true\n");
         }
         if let Some(generation) = self.generation {
             text.push_str(&format!("generation={generation}\n"));
@@ -152,7 +160,9 @@ mod tests {
     fn version_1_is_read_and_written_unchanged() {
         let [first, second] = DIRECTORIES;
         for text in [
-            format!("version=1\ninitial.controllers=1@a:9093:{first},2@[::1]:9093:{second}\nhas.log=false\n"),
+            format!(
+                "version=1\ninitial.controllers=1@a:9093:{first},2@[::1]:9093:{second}\nfounder=true\nhas.log=false\n"
+            ),
             "version=1\ninitial.controllers=\ngeneration=1798275600000\naddress=a:1\nlistener=:2\nhas.log=true\n"
                 .to_owned(),
         ] {

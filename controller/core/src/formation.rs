@@ -6,6 +6,9 @@
 //! round, that they are empty too and list the same controllers. The one with the lowest id forms it. A controller that finds an
 //! existing quorum joins it ([`crate::membership`]). At `kraft.version` 0 it must be one of that quorum's members.
 //!
+//! `--initial-controllers` gives a replaced disk the id of the lost one. Each initial controller therefore first stores that it has
+//! seen all of them empty, and the quorum forms only afterwards. A directory that finds a quorum without that note is a later one.
+//!
 //! **Invariant:** the configured list of voters never changes the members of an existing quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +31,8 @@ pub struct EmptyController {
     pub has_bootstrap: bool,
     /// That file has the first users of a new cluster instead.
     pub has_first_users: bool,
+    /// Its directory id is from the list of initial controllers, and it has not yet seen all of them empty.
+    pub is_unconfirmed: bool,
 }
 
 /// The response of a listed controller.
@@ -70,6 +75,8 @@ impl fmt::Display for Ids<'_> {
 /// The next step of an empty controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FormationStep {
+    /// Store that this directory belongs to the first quorum.
+    Confirm,
     /// Write the first entry of the log.
     Form,
     /// Announce this controller to the quorum that exists.
@@ -103,6 +110,8 @@ pub enum WaitReason {
     OtherUsers(NodeId),
     #[error("controller {id} of `controller.quorum.voters` is another one: {problem}")]
     Stranger { id: NodeId, problem: String },
+    #[error("controller {0} has not reached all initial controllers yet")]
+    OtherUnconfirmed(NodeId),
     #[error("controller {0} forms the quorum")]
     OtherForms(NodeId),
     #[error(
@@ -114,7 +123,7 @@ pub enum WaitReason {
 impl WaitReason {
     /// Whether an operator must act.
     pub fn is_error(&self) -> bool {
-        !matches!(self, Self::QuorumExists | Self::Silent(_) | Self::OtherForms(_))
+        !matches!(self, Self::QuorumExists | Self::Silent(_) | Self::OtherUnconfirmed(_) | Self::OtherForms(_))
     }
 }
 
@@ -146,7 +155,7 @@ pub fn step(id: NodeId, own: &EmptyController, answers: &BTreeMap<NodeId, VoterR
     if is_formed {
         return FormationStep::Wait(WaitReason::QuorumExists);
     }
-    let mut silent = Members::new();
+    let (mut silent, mut unconfirmed) = (Members::new(), None);
     let mut able: BTreeSet<NodeId> = (!own.has_voted).then_some(id).into_iter().collect();
     for other in own.listed.iter().filter(|other| **other != id) {
         let applicant = match answers.get(other) {
@@ -170,10 +179,14 @@ pub fn step(id: NodeId, own: &EmptyController, answers: &BTreeMap<NodeId, VoterR
             return FormationStep::Wait(WaitReason::OtherUsers(*other));
         }
         able.extend((!applicant.has_voted).then_some(*other));
+        unconfirmed = unconfirmed.or(applicant.is_unconfirmed.then_some(*other));
     }
     match able.first() {
         _ if !silent.is_empty() && !active(Bug::QuorumOfTheEmpty) => FormationStep::Wait(WaitReason::Silent(silent)),
-        Some(first) if *first == id => FormationStep::Form,
+        _ if own.is_unconfirmed => FormationStep::Confirm,
+        Some(first) if *first == id => {
+            unconfirmed.map_or(FormationStep::Form, |other| FormationStep::Wait(WaitReason::OtherUnconfirmed(other)))
+        }
         Some(first) => FormationStep::Wait(WaitReason::OtherForms(*first)),
         None => FormationStep::Wait(WaitReason::AllHaveVoted),
     }
@@ -215,6 +228,22 @@ mod tests {
             decide(1, &voted, &[(2, VoterResponse::Empty(voted.clone()))]),
             FormationStep::Wait(WaitReason::AllHaveVoted)
         );
+    }
+
+    #[test]
+    fn initial_controllers_confirm_their_directories_before_the_quorum_forms() {
+        let confirmed = empty(&[1, 2, 3]);
+        let unconfirmed = EmptyController { is_unconfirmed: true, ..confirmed.clone() };
+        let [ready, new] = [&confirmed, &unconfirmed].map(|one| VoterResponse::Empty(one.clone()));
+        for (own, third, expected) in [
+            (&unconfirmed, &new, FormationStep::Confirm),
+            (&unconfirmed, &VoterResponse::Silent, FormationStep::Wait(WaitReason::Silent(ids(&[3])))),
+            (&unconfirmed, &VoterResponse::Changeable, FormationStep::Join),
+            (&confirmed, &new, FormationStep::Wait(WaitReason::OtherUnconfirmed(3))),
+            (&confirmed, &ready, FormationStep::Form),
+        ] {
+            assert_eq!(decide(1, own, &[(2, ready.clone()), (3, third.clone())]), expected);
+        }
     }
 
     #[test]

@@ -44,7 +44,7 @@ impl QuorumAnnouncer {
         let seeds = options.voters.values().chain(&options.bootstrap_servers).chain(founders).cloned().collect();
         let announcement = Announcement {
             id: seat.id,
-            directory: seat.directory,
+            directory: seat.directory(),
             address: seat.address.clone(),
             wants_vote: auto_join,
         };
@@ -62,11 +62,13 @@ impl QuorumAnnouncer {
     pub async fn run(mut self) -> std::io::Error {
         let (world, node) = (self.steward.world.clone(), self.steward.node.clone());
         node.formation.ended().await;
+        // The formation may have renewed it.
+        self.announcement.directory = node.seat.directory();
         let mut pause = PAUSE_MIN;
         loop {
             let committed = node.raft.server_metrics().borrow_watched().committed_membership_config.clone();
             let committed = convert::membership_to_core(committed.membership());
-            let own = committed.members.get(&node.seat.id).filter(|own| own.directory == Some(node.seat.directory));
+            let own = committed.members.get(&node.seat.id).filter(|own| own.directory == Some(node.seat.directory()));
             if own.is_some() {
                 if let Err(error) = node.seat.confirm().await {
                     return error;
@@ -111,7 +113,7 @@ impl QuorumAnnouncer {
         let request = AnnounceRequest {
             cluster_id: self.cluster_id.to_string(),
             node_id: node.seat.id,
-            directory_id: convert::directory_to_proto(node.seat.directory),
+            directory_id: convert::directory_to_proto(node.seat.directory()),
             address: Some(convert::address_to_proto(&node.seat.address)),
             generation: node.seat.generation().or(has_log.then_some(0)),
             wants_vote: self.announcement.wants_vote,

@@ -170,7 +170,7 @@ impl Formation {
         }
         Ok(proto::DescribeFormationResponse {
             node_id: self.seat.id,
-            directory_id: convert::directory_to_proto(self.seat.directory),
+            directory_id: convert::directory_to_proto(self.seat.directory()),
             address: Some(convert::address_to_proto(&self.seat.address)),
             is_changeable: self.is_changeable(&local_state.membership),
             members: local_state.membership.voters.into_iter().collect(),
@@ -178,6 +178,7 @@ impl Formation {
             has_voted: local_state.has_voted,
             has_bootstrap: self.has_bootstrap,
             has_first_users: self.has_first_users,
+            is_unconfirmed: self.seat.is_unconfirmed(),
         })
     }
 
@@ -201,27 +202,27 @@ impl Formation {
                 has_voted: local_state.has_voted,
                 has_bootstrap: self.has_bootstrap,
                 has_first_users: self.has_first_users,
+                is_unconfirmed: self.seat.is_unconfirmed(),
             };
             let ((answers, members), exists) =
                 futures::join!(self.ask(&world, &clients), self.finds_quorum(&world, &further));
             let silent = answers.iter().filter(|(_, answer)| **answer == VoterResponse::Silent).map(|(id, _)| *id);
             *self.silent() = silent.collect();
-            match if exists { FormationStep::Join } else { formation::step(self.seat.id, &own, &answers) } {
-                FormationStep::Join => return self.has_quorum.send_modify(|has_quorum| *has_quorum = true),
+            let done = match if exists { FormationStep::Join } else { formation::step(self.seat.id, &own, &answers) } {
+                FormationStep::Join => match self.seat.renew_if_unconfirmed().await {
+                    Ok(()) => return self.has_quorum.send_modify(|has_quorum| *has_quorum = true),
+                    Err(error) => Err(error),
+                },
                 FormationStep::Refuse(wrong) => return self.conclude(Err(wrong)),
+                FormationStep::Confirm => self.seat.confirm_founder().await.map_err(anyhow::Error::from),
                 FormationStep::Form => match raft.initialize(members).await {
                     Ok(()) => {
-                        tracing::info!(event = "quorum.formed", voters = ?own.listed, "formed the controller quorum")
+                        tracing::info!(event = "quorum.formed", voters = ?own.listed, "formed the controller quorum");
+                        Ok(())
                     }
                     // It has voted or received a log since its state was read.
-                    Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
-                    Err(error) => {
-                        tracing::error!(
-                            event = "quorum.not_formed", recurring = "failure", %error,
-                            "the controller quorum cannot be formed"
-                        );
-                        world.sleep(PAUSE_MAX).await;
-                    }
+                    Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
+                    Err(error) => Err(error.into()),
                 },
                 FormationStep::Wait(reason) => {
                     log_reason(&reason);
@@ -230,7 +231,15 @@ impl Formation {
                         () = self.returned.notified() => {}
                         () = world.sleep(pause) => pause = (pause * 2).min(PAUSE_MAX),
                     }
+                    Ok(())
                 }
+            };
+            if let Err(error) = done {
+                tracing::error!(
+                    event = "quorum.not_formed", recurring = "failure", %error,
+                    "the controller quorum cannot be formed"
+                );
+                world.sleep(PAUSE_MAX).await;
             }
         }
     }
@@ -274,7 +283,7 @@ impl Formation {
         let responses = join_all(clients.values().map(|client| self.call(world, client))).await;
         let mut members: BTreeMap<_, _> =
             self.founders.iter().map(|(id, address)| (*id, QuorumMember::at(address.clone()))).collect();
-        members.insert(self.seat.id, QuorumMember::announced(self.seat.directory, self.seat.address.clone()));
+        members.insert(self.seat.id, QuorumMember::announced(self.seat.directory(), self.seat.address.clone()));
         let mut answers = BTreeMap::new();
         for (id, response) in clients.keys().copied().zip(responses) {
             members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, member)));
@@ -318,6 +327,7 @@ fn answer(id: NodeId, response: proto::DescribeFormationResponse) -> VoterRespon
         has_voted: response.has_voted,
         has_bootstrap: response.has_bootstrap,
         has_first_users: response.has_first_users,
+        is_unconfirmed: response.is_unconfirmed,
     })
 }
 

@@ -102,7 +102,7 @@ impl SurvivingLog {
     fn member(&self) -> QuorumMember {
         let former = self.membership.members.get(&self.seat.id);
         let has_moved = former.is_some_and(|former| former.has_moved || former.address != self.seat.address);
-        QuorumMember { has_moved, ..QuorumMember::announced(self.seat.directory, self.seat.address.clone()) }
+        QuorumMember { has_moved, ..QuorumMember::announced(self.seat.directory(), self.seat.address.clone()) }
     }
 
     /// Replaces the log by this image, with this controller as the only voter.

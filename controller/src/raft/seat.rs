@@ -35,7 +35,8 @@ pub struct QuorumReplaced {
 /// See the module.
 pub struct QuorumSeat {
     pub id: NodeId,
-    pub directory: Uuid,
+    /// Changes at most once, before the first message of a quorum is admitted.
+    directory: Mutex<Uuid>,
     /// The address that this controller announces.
     pub address: HostPort,
     /// The address and the listener of the config.
@@ -57,7 +58,7 @@ impl QuorumSeat {
         let address = properties.clone().follow_listener(&options.address, &options.listener);
         Ok(Self {
             id: options.node_id,
-            directory,
+            directory: Mutex::new(directory),
             address,
             configured: (options.address.clone(), options.listener.clone()),
             world: world.clone(),
@@ -66,6 +67,10 @@ impl QuorumSeat {
             writing: tokio::sync::Mutex::default(),
             is_replaced: watch::Sender::new(false),
         })
+    }
+
+    pub fn directory(&self) -> Uuid {
+        *self.directory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn properties(&self) -> QuorumProperties {
@@ -79,7 +84,7 @@ impl QuorumSeat {
 
     /// Whether this controller may stand for election with this membership.
     pub fn may_campaign(&self, membership: &QuorumMembership) -> bool {
-        membership.admits_candidate(self.id, self.directory, self.generation().is_some())
+        membership.admits_candidate(self.id, self.directory(), self.generation().is_some())
     }
 
     /// The header of a message for a member.
@@ -104,12 +109,16 @@ impl QuorumSeat {
     pub async fn admit(&self, receiver: Option<&Receiver>, has_log: bool) -> Result<(), Status> {
         self.check_generation(receiver.map_or(0, |receiver| receiver.generation))?;
         let Some(receiver) = receiver else { return Ok(()) };
+        if !has_log && self.is_unconfirmed() {
+            return Err(Status::not_found("this controller's directory was formatted after its quorum had formed"));
+        }
+        let directory = self.directory();
         let is_for_another = match receiver.node_id == self.id {
-            true => *receiver.directory_id != self.directory.0 && !active(Bug::NewDiskVotes),
+            true => *receiver.directory_id != directory.0 && !active(Bug::NewDiskVotes),
             false => !active(Bug::RemovedMemberVotes),
         };
         if is_for_another {
-            let message = format!("controller {} with directory {} answers at this address", self.id, self.directory);
+            let message = format!("controller {} with directory {directory} answers at this address", self.id);
             return Err(Status::not_found(message));
         }
         if self.generation().is_some() || has_log && receiver.generation == 0 {
@@ -120,6 +129,33 @@ impl QuorumSeat {
         }
         let stored = self.update(|properties| properties.generation = Some(receiver.generation)).await;
         stored.map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Whether the directory id is from a list of initial controllers, and may be that of a lost disk.
+    pub fn is_unconfirmed(&self) -> bool {
+        let properties = self.properties.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_initial = properties.initial_controllers.as_ref().is_some_and(|initial| !initial.is_empty());
+        is_initial && !properties.is_founder && properties.generation.is_none()
+    }
+
+    /// Stores that all initial controllers were empty at the same time as this directory.
+    pub(super) async fn confirm_founder(&self) -> io::Result<()> {
+        self.update(|properties| properties.is_founder = true).await
+    }
+
+    /// Gives an unconfirmed directory an id that its quorum cannot know.
+    pub(super) async fn renew_if_unconfirmed(&self) -> anyhow::Result<()> {
+        if !self.is_unconfirmed() {
+            return Ok(());
+        }
+        let (world, dir) = (self.world.clone(), self.dir.clone());
+        let directory = self.world.on_disk(move || write_new_id(&world, &dir)).await?;
+        *self.directory.lock().unwrap_or_else(PoisonError::into_inner) = directory;
+        tracing::warn!(
+            event = "quorum.formatted_late", dir = %self.dir.display(), %directory,
+            "this directory was formatted for a new quorum, but one exists; the controller joins it with a new directory id"
+        );
+        Ok(self.update(|properties| properties.initial_controllers = Some(Vec::new())).await?)
     }
 
     /// Stores that a committed membership names this directory.
@@ -163,14 +199,11 @@ impl QuorumSeat {
 fn read_identity(world: &World, dir: &Path, is_empty: bool) -> anyhow::Result<(Uuid, QuorumProperties)> {
     let fs = &*world.fs;
     let mut properties = QuorumProperties::read(fs, dir)?;
-    let mut meta =
-        MetaProperties::read(fs, dir)?.ok_or_else(|| anyhow::anyhow!("{} is not formatted", dir.display()))?;
     let has_lost_log = is_empty && properties.has_log;
-    if let Some(directory) = meta.directory_id.filter(|_| !has_lost_log) {
+    if let Some(directory) = read_meta(world, dir)?.directory_id.filter(|_| !has_lost_log) {
         return Ok((directory, properties));
     }
-    let directory = *meta.directory_id.insert(world.random_uuid());
-    meta.write(fs, dir)?;
+    let directory = write_new_id(world, dir)?;
     if has_lost_log {
         tracing::warn!(
             event = "quorum.log_missing", dir = %dir.display(), %directory,
@@ -180,4 +213,15 @@ fn read_identity(world: &World, dir: &Path, is_empty: bool) -> anyhow::Result<(U
         properties.write(fs, dir)?;
     }
     Ok((directory, properties))
+}
+
+fn read_meta(world: &World, dir: &Path) -> anyhow::Result<MetaProperties> {
+    MetaProperties::read(&*world.fs, dir)?.ok_or_else(|| anyhow::anyhow!("{} is not formatted", dir.display()))
+}
+
+fn write_new_id(world: &World, dir: &Path) -> anyhow::Result<Uuid> {
+    let mut meta = read_meta(world, dir)?;
+    let directory = *meta.directory_id.insert(world.random_uuid());
+    meta.write(&*world.fs, dir)?;
+    Ok(directory)
 }

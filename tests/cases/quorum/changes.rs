@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::{Node, format_storage, free_port, random_uuid};
+use odradek_tests::process::run_ok;
 use odradek_tests::real::quorum_status;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::{Cluster, Spec, wait_for};
 
-use super::{AddedController, LIMIT, expect, fill, wait_members};
+use super::{AddedController, LIMIT, expect, fill, program, wait_members};
 
 fn directory_of(cluster: &Cluster, id: i32) -> anyhow::Result<String> {
     let status = quorum_status(&cluster.active_controller()?.address)?;
@@ -92,7 +93,7 @@ fn a_quorum_forms_from_the_flags_of_its_format() {
         }
         wait_members(&two.address, &[1, 2], &[])?;
         let registered = quorum_status(&two.address)?.controllers.into_iter().map(|one| one.directory_id);
-        ensure!(registered.eq(directories));
+        ensure!(registered.eq(directories.clone()));
 
         // The same flag for a later controller forms no second quorum.
         let (three, alone) = (AddedController::new(cluster, 3)?, AddedController::new(cluster, 4)?);
@@ -102,7 +103,20 @@ fn a_quorum_forms_from_the_flags_of_its_format() {
         let own = format!("controller.quorum.bootstrap.servers={}", alone.address);
         ensure!(alone.format(cluster, &own, &["--standalone"])?.status.success());
         processes.push(alone.start()?);
-        wait_members(&alone.address, &[4], &[])
+        wait_members(&alone.address, &[4], &[])?;
+
+        // A replaced disk that is formatted as at first does not pass for the lost one.
+        let mut command = program("odradek");
+        command.args(["--admin", &one.address, "quorum", "add", "3"]);
+        run_ok(command, LIMIT)?;
+        processes[1].kill();
+        fs::remove_dir_all(two.dir.join("data"))?;
+        ensure!(two.format(cluster, &servers, &["--initial-controllers", &list])?.status.success());
+        processes[1] = two.start()?;
+        wait_for("a new directory id", LIMIT, || {
+            let second = quorum_status(&one.address)?.controllers.into_iter().find(|one| one.controller_id == 2);
+            Ok(second.filter(|second| second.voter && second.directory_id != directories[1]).map(drop))
+        })
     });
 }
 
