@@ -136,6 +136,10 @@ fn record(out: &Path, kind: ArchiveKind, clock: &Path, released: &Path) {
             Ok((before == last && !last.contains("deleted")).then_some(before))
         })?;
         fs::write(kind.file(out, "txt"), settled)?;
+        wait_for("a snapshot of the controller", LIMIT, || {
+            let snapshots = files(&cluster.node("controller-1").data().join("snapshots"))?;
+            Ok(snapshots.iter().any(|path| path.extension().is_some_and(|end| end == "snapshot")).then_some(()))
+        })?;
         end(cluster, kind.is_killed)?;
         let mut tar = Command::new("tar");
         tar.args([
