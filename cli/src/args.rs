@@ -120,6 +120,13 @@ pub struct GlobalArgs {
     pub timeout: Duration,
 }
 
+impl GlobalArgs {
+    /// Whether a flag chooses the cluster.
+    pub fn names_cluster(&self) -> bool {
+        self.admin.is_some() || self.bootstrap.is_some() || self.profile.is_some()
+    }
+}
+
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Run a whole cluster in this process, for development and tests.

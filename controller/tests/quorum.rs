@@ -429,13 +429,13 @@ async fn an_empty_disk_neither_votes_nor_acknowledges_for_the_lost_one() {
         quorum.stop(id).await;
         std::fs::remove_dir_all(quorum.path(id).join(removed)).expect("removed");
         quorum.start(id).await;
-        assert_ne!(quorum.nodes[&id].node.seat.directory, seat.directory);
+        assert_ne!(quorum.nodes[&id].node.seat.directory(), seat.directory());
 
         let channel = odradek_node::grpc::channel(&quorum.world, "127.0.0.1", quorum.voters[&id].port);
         let request = odradek_proto::raft::VoteRequest {
             cluster_id: "test-cluster".to_owned(),
             vote: Some(odradek_proto::raft::Vote { term: 99, node_id: Some(leader), committed: false }),
-            receiver: seat.receiver(id, Some(seat.directory)),
+            receiver: seat.receiver(id, Some(seat.directory())),
             ..Default::default()
         };
         let refused = odradek_proto::raft::raft_service_client::RaftServiceClient::new(channel).vote(request).await;

@@ -46,14 +46,14 @@ mod user;
 
 use self::access::ClusterAccess;
 pub use self::context::Context;
-use crate::args::{Args, Command};
+use crate::args::{Args, Command, QuorumCommand};
 use crate::error::CliError;
 
 pub async fn execute(Args { global, command }: Args) -> Result<(), CliError> {
     let (access, grant) = (ClusterAccess::of(&command), denials::needed_grant(&command));
     let context = match (&access, &command) {
         (None, Command::Report(command)) => report::context(global, command).await?,
-        (None, Command::Quorum(_)) => Context::new(global).with_credentials().await?,
+        (None, Command::Quorum(QuorumCommand::Recover(command))) => quorum::recover::context(global, command).await?,
         (None, _) => return Box::pin(dispatch(&Context::new(global), command)).await,
         (Some(_), _) => Context::new(global).with_credentials().await?,
     };

@@ -2,7 +2,7 @@
 
 mod features;
 mod members;
-mod recover;
+pub(super) mod recover;
 
 use std::time::Duration;
 

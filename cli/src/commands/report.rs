@@ -90,7 +90,7 @@ pub struct LogLevelArgs {
 /// The context with the credentials. `--dir` names a cluster, so only its own settings apply to it.
 pub async fn context(mut global: GlobalArgs, command: &ReportCommand) -> Result<Context, CliError> {
     if let ReportCommand::Report(ReportArgs { dir: Some(dir), .. }) = command
-        && !names_cluster(&global)
+        && !global.names_cluster()
     {
         let own = Some(dir.join("client.properties")).filter(|path| path.exists());
         global.command_config = global.command_config.or(own);
@@ -99,10 +99,6 @@ pub async fn context(mut global: GlobalArgs, command: &ReportCommand) -> Result<
         }
     }
     Context::new(global).with_credentials().await
-}
-
-fn names_cluster(global: &GlobalArgs) -> bool {
-    global.admin.is_some() || global.bootstrap.is_some() || global.profile.is_some()
 }
 
 pub async fn execute(context: &Context, command: ReportCommand) -> Result<(), CliError> {

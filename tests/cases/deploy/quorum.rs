@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::Path;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, NewTopic};
@@ -123,6 +125,45 @@ fn a_stopped_secure_cluster_grows() -> anyhow::Result<()> {
         cluster.ok("up --no-console")?;
         ensure!(secret("controller-1")? == secret("broker-1")?);
         cluster.check_three_voters()
+    })
+}
+
+#[test]
+fn a_recovery_takes_no_secured_node_for_a_stopped_one() -> anyhow::Result<()> {
+    Deployment::run("--brokers 1 --no-console --secure", |cluster| {
+        let (config, login) =
+            (cluster.dir.join("controller-1/server.properties"), cluster.dir.join("client.properties"));
+        // No address, and a working directory without a cluster.
+        let elsewhere = tempfile::tempdir()?;
+        let recover = |login: Option<&Path>, succeeds: bool, words: &str| {
+            let mut command = program("odradek");
+            command.current_dir(&elsewhere).args(["quorum", "recover", "--execute", "--config"]).arg(&config);
+            command.args(login.into_iter().flat_map(|path| [Path::new("--command-config"), path]));
+            let done = run(command, LIMIT)?;
+            ensure!(done.status.success() == succeeds && done.output.contains(words), "{}", done.output);
+            Ok(())
+        };
+        cluster.ok("stop controller-1")?;
+        cluster.odradek("topic create missed")?;
+        cluster.ok("stop broker-1")?;
+        recover(None, false, "--command-config")?;
+        recover(Some(&login), false, "the quorum works")?;
+
+        cluster.ok("up --no-console")?;
+        cluster.ok("stop controller-1")?;
+        ["controller-2", "controller-3"].into_iter().try_for_each(|node| cluster.lose_disk(node))?;
+        recover(None, false, "--command-config")?;
+        // Only root can give a file away.
+        let meta = cluster.dir.join("controller-1/data/meta.properties");
+        if fs::metadata(&meta)?.uid() == 0 && chown(&meta, Some(65_534), None).is_ok() {
+            recover(Some(&login), false, "sudo -u '#65534'")?;
+            chown(&meta, Some(0), None)?;
+        }
+        recover(Some(&login), true, "running: 1;")?;
+        cluster.ok("up --no-console")?;
+        cluster.check_three_voters()?;
+        ensure!(cluster.odradek("topic list")?.contains("missed"));
+        Ok(())
     })
 }
 

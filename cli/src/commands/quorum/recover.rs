@@ -1,6 +1,7 @@
 //! `odradek quorum recover`: a new quorum from one stopped controller and the metadata of the running brokers.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
@@ -10,18 +11,21 @@ use odradek_broker_storage::{checkpoints, parse_partition, verify};
 use odradek_common::BrokerId;
 use odradek_common::config::{BrokerConfig, ControllerConfig, HostPort};
 use odradek_common::fs::Fs;
-use odradek_common::meta_properties::MetaProperties;
+use odradek_common::meta_properties::{self, MetaProperties};
 use odradek_controller::ControllerOptions;
 use odradek_controller::raft::recovery::SurvivingLog;
 use odradek_controller_core::recovery::{FoundLog, add_found_logs};
 use odradek_metadata::{Image, snapshot};
 use odradek_node::diagnostics::{NodeQuery, NodeRole};
-use odradek_node::grpc;
-use odradek_proto::admin::QuorumStatusRequest;
+use odradek_node::{World, grpc};
+use odradek_proto::admin::{QuorumStatusRequest, QuorumStatusResponse};
 use odradek_proto::call::{AdminVersion, send};
 use serde::Serialize;
+use tonic::Code;
 
 use super::Context;
+use crate::admin::{error_of, refused_connection};
+use crate::args::GlobalArgs;
 use crate::args::quorum::QuorumRecoverArgs;
 use crate::commands::report::nodes::{self, NodeAddress, NodeClient};
 use crate::commands::storage::{is_controller, read_properties};
@@ -64,13 +68,44 @@ struct NewestMetadata {
     running: BTreeSet<BrokerId>,
 }
 
-pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<(), CliError> {
-    let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{error:#}"));
-    let properties = read_properties(&*context.world.fs, &command.config, &command.set)?.without_need_of_secrets();
+/// The controller's file names the cluster, so the command needs no address.
+pub async fn context(mut global: GlobalArgs, command: &QuorumRecoverArgs) -> Result<Context, CliError> {
+    if !global.names_cluster() {
+        let world = World::real();
+        let mut address = read_config(&*world.fs, command)?.advertised;
+        if address.host.is_empty() {
+            address.host = world.host_name();
+        }
+        global.admin = Some(address.to_string());
+    }
+    Context::new(global).with_credentials().await
+}
+
+fn read_config(fs: &dyn Fs, command: &QuorumRecoverArgs) -> Result<ControllerConfig, CliError> {
+    let properties = read_properties(fs, &command.config, &command.set)?.without_need_of_secrets();
     if !is_controller(&properties) {
         return Err(CliError::usage(format!("{} is not the file of a controller", command.config.display())));
     }
-    let (config, _) = ControllerConfig::from_properties(&properties).map_err(|errors| failed(&errors))?;
+    let read = ControllerConfig::from_properties(&properties);
+    read.map(|(config, _)| config).map_err(|errors| CliError::failed(errors.to_string()))
+}
+
+/// Even a preview writes into the directory, and the controller could not open root's files.
+fn check_user(dir: &Path) -> Result<(), CliError> {
+    let owner = std::fs::metadata(dir.join(meta_properties::FILE_NAME)).map_or(0, |file| file.uid());
+    if owner != 0 && rustix::process::geteuid().is_root() {
+        let dir = dir.display();
+        return Err(CliError::usage(format!(
+            "{dir} belongs to user {owner}, which could not open the files of root; run the command with sudo -u '#{owner}'"
+        )));
+    }
+    Ok(())
+}
+
+pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<(), CliError> {
+    let failed = |error: &dyn std::fmt::Display| CliError::failed(format!("{error:#}"));
+    let config = read_config(&*context.world.fs, &command)?;
+    check_user(&config.metadata_log_dir)?;
     let log = SurvivingLog::open(&context.world, &config, &ControllerOptions::default()).await;
     let log = log.map_err(|error| failed(&error))?;
     check_others(context, &config, &log).await?;
@@ -114,13 +149,14 @@ async fn check_others(context: &Context, config: &ControllerConfig, log: &Surviv
         Some((number, log.membership.voters.contains(id), configured.map_or(&member.address, |voter| &voter.address)))
     });
     let asking = others.map(|(id, is_voter, address)| async move {
-        let channel = grpc::channel(&context.world, &address.host, address.port);
-        let asked = send(channel, AdminVersion::V1, tonic::Request::new(QuorumStatusRequest { local: true }));
-        let status = context.world.timeout(ANSWER_MAX, asked).await.ok()?.ok()?;
-        let own = status.controllers.iter().find(|one| one.controller_id == id)?;
-        (status.cluster_id == log.image.cluster_id()).then_some((id, is_voter, own.log_end_offset, status.leader_id))
+        let status = status_at(&context.world, address).await?;
+        Ok(status.filter(|status| status.cluster_id == log.image.cluster_id()).and_then(|status| {
+            let own = status.controllers.iter().find(|one| one.controller_id == id)?;
+            Some((id, is_voter, own.log_end_offset, status.leader_id))
+        }))
     });
-    let running: Vec<_> = join_all(asking).await.into_iter().flatten().collect();
+    let answers: Vec<Result<_, CliError>> = join_all(asking).await;
+    let running: Vec<_> = answers.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?;
     let voters: Vec<i32> = running.iter().filter(|(_, is_voter, ..)| *is_voter).map(|(id, ..)| *id).collect();
     let is_voter = log.membership.voters.contains(&config.node_id.0.unsigned_abs().into());
     if let Some((.., leader)) = running.iter().find(|(.., leader)| *leader >= 0) {
@@ -142,6 +178,26 @@ async fn check_others(context: &Context, config: &ControllerConfig, log: &Surviv
     }
 }
 
+/// `None` if no controller responds. One that refuses the caller runs, and may belong to a quorum that works.
+async fn status_at(world: &World, address: &HostPort) -> Result<Option<QuorumStatusResponse>, CliError> {
+    let channel = grpc::channel(world, &address.host, address.port);
+    let ask = async |local| {
+        let asked = send(channel.clone(), AdminVersion::V1, tonic::Request::new(QuorumStatusRequest { local }));
+        match world.timeout(ANSWER_MAX, asked).await {
+            Ok(Ok(status)) => Ok(Some(status)),
+            Ok(Err(status)) if status.code() == Code::PermissionDenied => Err(error_of("quorum", &status)),
+            Ok(Err(status)) => refused_connection(address, &status).map_or(Ok(None), Err),
+            Err(_) => Ok(None),
+        }
+    };
+    let status = ask(true).await?;
+    // The local view hides the members from a caller without the permission. The other view refuses that caller.
+    if status.as_ref().is_some_and(|status| status.controllers.is_empty()) {
+        ask(false).await?;
+    }
+    Ok(status)
+}
+
 /// Asks the registered brokers, and all that they name.
 async fn ask_brokers(context: &Context, image: Image) -> Result<NewestMetadata, CliError> {
     let seeds = image.brokers().flat_map(|broker| {
@@ -154,8 +210,12 @@ async fn ask_brokers(context: &Context, image: Image) -> Result<NewestMetadata, 
     let found = nodes::discover(&context.world, seeds.collect(), ANSWER_MAX).await;
     let is_running = |node: &&nodes::FoundNode| node.at.role == NodeRole::Broker && node.version.is_ok();
     let running: Vec<&NodeAddress> = found.nodes.iter().filter(is_running).map(|node| &node.at).collect();
-    if running.is_empty() && found.is_refused() {
-        return Err(found.unreachable(&context.world, "").await);
+    if running.is_empty() {
+        // Brokers that refuse the connection or the login are not stopped.
+        let silence = found.unreachable(&context.world, "").await;
+        if silence.denial.is_some() {
+            return Err(silence);
+        }
     }
     let asking = running.into_iter().map(|node| async move {
         let answer = NodeClient::new(&context.world, context.global.timeout).query(node, NodeQuery::Metadata).await;

@@ -76,7 +76,7 @@ async fn find_nodes(
     let given = arguments.dir.as_deref().map(LocalNode::all_in).transpose()?;
     let mut seeds: Vec<NodeAddress> = given.iter().flatten().filter_map(LocalNode::address).collect();
     // `--dir` names a cluster, as the other flags do, and so overrides the environment.
-    if given.is_none() || super::names_cluster(&context.global) {
+    if given.is_none() || context.global.names_cluster() {
         seeds.extend(nodes::seeds(context)?);
     }
     let mut cluster = nodes::discover(&context.world, seeds, limit).await;

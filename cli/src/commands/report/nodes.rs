@@ -211,11 +211,6 @@ pub fn check(error_code: i16, message: Option<&str>) -> io::Result<()> {
 }
 
 impl FoundCluster {
-    /// Whether a node has refused the connection or the login.
-    pub fn is_refused(&self) -> bool {
-        self.refusal.is_some()
-    }
-
     /// The error for a cluster of which no node responds.
     pub async fn unreachable(&self, world: &World, remedy: &str) -> CliError {
         if let Some((denial, message)) = &self.refusal {
