@@ -133,8 +133,9 @@ impl Decider {
         self.liveness.tick_due
     }
 
-    /// Fences dead brokers, runs due elections and removes expired tokens and deleted topics. Called at [`Decider::tick_due`], before any other input that
-    /// has waited as long, so that a stall of this process is detected first and not counted as the brokers' silence.
+    /// Fences dead brokers, runs due elections and removes expired tokens and deleted topics. Called at [`Decider::tick_due`],
+    /// before any other input that has waited as long, so that a stall of this process is detected first and not counted as the
+    /// brokers' silence.
     ///
     /// One broker is always fenced in one entry. Further dead brokers wait for the next tick once the entry is large, because the
     /// death of many brokers would exceed the largest entry that Raft can send. That tick is due at once.

@@ -1,8 +1,9 @@
 //! The metadata of a new quorum, after the majority of the old one was lost for good.
 //!
 //! The newest metadata that is left may lack the old quorum's last decisions. Brokers may have acted on those, so every counter
-//! continues far above its last known value. A partition keeps its leader and its ISR only if most of its replicas, or all that are in
-//! sync, run and have shown their metadata. Any other partition is led by the replica with the longest log, once all have reported ([`crate::losses`]).
+//! continues far above its last known value. A partition keeps its leader and its ISR only if most of its replicas, or all that
+//! are in sync, run and have shown their metadata. Any other partition is led by the replica with the longest log, once all have
+//! reported ([`crate::losses`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 

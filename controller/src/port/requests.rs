@@ -1,6 +1,7 @@
 //! The Kafka requests that a controller serves: its versions, the list of controllers, diagnostics, log levels, and the quorum.
 //!
-//! All but those about the quorum concern this process only, and need no majority. Their permissions are those of Kafka's `ControllerApis`.
+//! All but those about the quorum concern this process only, and need no majority. Their permissions are those of
+//! Kafka's `ControllerApis`.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use odradek_common::fs::{OpenMode, read_file, write_temporary};
 use odradek_common::{Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition, Uuid};
 
-use super::{KEPT_SUFFIX, LoadRequest, LogDirs};
+use super::{KEPT_SUFFIX, LoadRequest, LogDirs, PartitionCheckpoint};
 use crate::checkpoints::{self, parse_lines};
 use crate::error::{SYNCING, StorageError};
 use crate::log::moving::hex;
@@ -71,7 +71,7 @@ impl LogDirs {
         let write = |(_, request): &(TopicId, &LoadRequest)| {
             dir.check()?;
             let path = request.location.dir().join(OFFSETS);
-            let written = write_temporary(&*self.fs, &path, encode_offsets(request).as_bytes(), false);
+            let written = write_temporary(&*self.fs, &path, encode_offsets(&request.checkpoint()).as_bytes(), false);
             dir.guard("writing", || path, written)
         };
         let written: Vec<_> = logs.iter().map(write).collect();
@@ -135,15 +135,7 @@ impl LogDirs {
             Err(error) if error.kind() == ErrorKind::InvalidData => Vec::new(),
             result => log.dir.guard("reading", || path, result)?,
         };
-        let lines = parse_lines(&bytes).unwrap_or_default();
-        let offset =
-            |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).map(Offset);
-        let recovery = Recovery {
-            clean: false,
-            recovery_point: offset("recovery-point").unwrap_or_default(),
-            log_start: offset("log-start").unwrap_or_default(),
-            cleaned_to: offset("cleaned-to"),
-        };
+        let (recovery, high_watermark) = decode_offsets(&bytes);
         // The log writes a missing id again.
         let topic_id =
             log.dir.guard("reading", || log.path.clone(), checkpoints::read_topic_id(&*self.fs, &log.path))?;
@@ -151,7 +143,7 @@ impl LogDirs {
             location: LogLocation { fs: self.fs.clone(), log_dir: log.dir.clone(), partition },
             topic_id,
             recovery,
-            high_watermark: offset("high-watermark").unwrap_or_default(),
+            high_watermark,
             log_end: Offset::ZERO,
             fault: None,
         })
@@ -197,8 +189,20 @@ fn unless_missing<T: Default>(result: io::Result<T>) -> io::Result<T> {
     }
 }
 
-fn encode_offsets(request: &LoadRequest) -> String {
-    let offsets = request.checkpoint();
+/// Also returns the high watermark. A missing or damaged offset counts as 0.
+fn decode_offsets(bytes: &[u8]) -> (Recovery, Offset) {
+    let lines = parse_lines(bytes).unwrap_or_default();
+    let offset = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)?.trim().parse().ok()).map(Offset);
+    let recovery = Recovery {
+        clean: false,
+        recovery_point: offset("recovery-point").unwrap_or_default(),
+        log_start: offset("log-start").unwrap_or_default(),
+        cleaned_to: offset("cleaned-to"),
+    };
+    (recovery, offset("high-watermark").unwrap_or_default())
+}
+
+fn encode_offsets(offsets: &PartitionCheckpoint) -> String {
     let named = [
         ("recovery-point", Some(offsets.recovery_point)),
         ("high-watermark", Some(offsets.high_watermark)),
@@ -207,4 +211,21 @@ fn encode_offsets(request: &LoadRequest) -> String {
     ];
     let lines: Vec<_> = named.iter().filter_map(|(name, offset)| Some(format!("{name} {}\n", (*offset)?))).collect();
     format!("0\n{}\n{}", lines.len(), lines.concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_0_of_the_offsets_is_read_and_written_unchanged() {
+        const GOLDEN: &str = "0\n4\nrecovery-point 30\nhigh-watermark 40\nlog-start 10\ncleaned-to 20\n";
+        let (recovery, high_watermark) = decode_offsets(GOLDEN.as_bytes());
+        let Recovery { recovery_point, log_start, cleaned_to, .. } = recovery;
+        let partition = crate::parse_partition("t-0").expect("a partition");
+        let read =
+            PartitionCheckpoint { partition, recovery_point, high_watermark, log_start: Some(log_start), cleaned_to };
+        assert_eq!(encode_offsets(&read), GOLDEN);
+        assert_eq!(decode_offsets(&GOLDEN.as_bytes()[..20]), (Recovery::default(), Offset::ZERO));
+    }
 }

@@ -159,3 +159,21 @@ fn read(path: &Path) -> Result<RollProgress, CliError> {
 fn unusable(path: &Path, error: &io::Error) -> CliError {
     CliError::failed(format!("{}: {error}; name another directory for the progress with --state-dir", path.display()))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn version_1_is_read_and_written_unchanged() {
+        const GOLDEN: &str = concat!(
+            r#"{"version":1,"command":"restart","run_at_ms":5,"steps":{"#,
+            r#""1":{"role":"broker","stage":"done","incarnation":"x","duration_ms":7},"#,
+            r#""2":{"role":"combined","stage":"begun","incarnation":null,"duration_ms":null},"#,
+            r#""101":{"role":"controller","stage":"stopped","incarnation":null,"duration_ms":null}}}"#
+        );
+        let progress: RollProgress = serde_json::from_str(GOLDEN).expect("readable");
+        assert_eq!(progress.version, FORMAT_VERSION);
+        assert_eq!(serde_json::to_string(&progress).expect("writable"), GOLDEN);
+    }
+}
