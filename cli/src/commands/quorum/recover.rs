@@ -27,6 +27,7 @@ use super::Context;
 use crate::admin::{error_of, refused_connection};
 use crate::args::GlobalArgs;
 use crate::args::quorum::QuorumRecoverArgs;
+use crate::cluster::identity::wrong_protocol;
 use crate::commands::report::nodes::{self, NodeAddress, NodeClient};
 use crate::commands::storage::{is_controller, read_properties};
 use crate::error::CliError;
@@ -186,7 +187,11 @@ async fn status_at(world: &World, address: &HostPort) -> Result<Option<QuorumSta
         match world.timeout(ANSWER_MAX, asked).await {
             Ok(Ok(status)) => Ok(Some(status)),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Err(error_of("quorum", &status)),
-            Ok(Err(status)) => refused_connection(address, &status).map_or(Ok(None), Err),
+            Ok(Err(status)) => match refused_connection(address, &status) {
+                Some(refusal) => Err(refusal),
+                // A listener with another security protocol only closes the connection.
+                None => wrong_protocol(world, std::slice::from_ref(address)).await.map_or(Ok(None), Err),
+            },
             Err(_) => Ok(None),
         }
     };
