@@ -152,6 +152,7 @@ pub fn controllers(v: &Visit, snapshot: &ClusterSnapshot, quorum: &QuorumSummary
         _ if !is_fresh => html! { span.soft { (v.t("unknown", "未知")) } },
         id if quorum.health.silent.contains(&id) => ui::tag(Tone::Bad, v.t("silent", "无响应")),
         id if quorum.health.active == Some(id) => html! { (v.t("active", "活跃")) },
+        _ if !one.voter => html! { span.soft { (v.t("observer", "观察者")) } },
         _ => html! { span.soft { (v.t("standby", "备用")) } },
     };
     let name = |one: &ControllerStatus| {
