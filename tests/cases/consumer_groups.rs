@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::real::GroupMember;
 use odradek_tests::{Cluster, Spec, real, wait_for};
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
 use crate::values;
@@ -18,7 +19,7 @@ const PARTITIONS: i32 = 4;
 const EACH: i64 = 10;
 
 struct Member {
-    consumer: BaseConsumer,
+    consumer: GroupMember,
     read: BTreeSet<(String, i32, i64)>,
 }
 
@@ -28,8 +29,7 @@ impl Member {
         config.set("group.id", group).set("group.protocol", "consumer").set("enable.auto.commit", "false");
         config.set("auto.offset.reset", "earliest").set("fetch.wait.max.ms", "50");
         settings.iter().for_each(|(name, value)| _ = config.set(*name, *value));
-        let consumer: BaseConsumer = config.create()?;
-        consumer.subscribe(&[topic])?;
+        let consumer = GroupMember::subscribe(config.create()?, &[topic])?;
         Ok(Self { consumer, read: BTreeSet::new() })
     }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::real::GroupMember;
 use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaError};
@@ -126,7 +127,7 @@ struct CopyWorker<'a> {
     way: GroupSetup,
     id: String,
     producer: BaseProducer,
-    consumer: BaseConsumer,
+    consumer: GroupMember,
 }
 
 impl<'a> CopyWorker<'a> {
@@ -136,14 +137,12 @@ impl<'a> CopyWorker<'a> {
         Ok(Self { cluster, way, id, producer, consumer })
     }
 
-    fn join(cluster: &Cluster, way: GroupSetup) -> anyhow::Result<BaseConsumer> {
+    fn join(cluster: &Cluster, way: GroupSetup) -> anyhow::Result<GroupMember> {
         let mut config = real::config(cluster.bootstrap());
         config.set("group.id", way.name).set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
         config.set("isolation.level", "read_committed").set("fetch.wait.max.ms", "50");
         way.settings.iter().for_each(|(name, value)| _ = config.set(*name, *value));
-        let consumer: BaseConsumer = config.create()?;
-        consumer.subscribe(&[&topics(way)[0]])?;
-        Ok(consumer)
+        GroupMember::subscribe(config.create()?, &[&topics(way)[0]])
     }
 
     fn run(mut self, copied: &AtomicUsize, stop: &AtomicBool) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::program;
 use odradek_tests::kafka::KafkaTools;
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::{Batch, now_ms};
 use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -161,9 +162,8 @@ fn groups_are_shown_reset_and_deleted_by_the_command_line() {
 }
 
 /// While a member reads: what is shown, and what is refused.
-fn active(cluster: &Cluster) -> anyhow::Result<BaseConsumer> {
-    let member = consumer(cluster, "readers")?;
-    member.subscribe(&["orders"])?;
+fn active(cluster: &Cluster) -> anyhow::Result<GroupMember> {
+    let member = GroupMember::subscribe(consumer(cluster, "readers")?, &["orders"])?;
     wait_for("the member has both partitions", LIMIT, || {
         drop(member.poll(Duration::from_millis(20)));
         Ok((member.assignment()?.count() == 2).then_some(()))

@@ -7,9 +7,9 @@ use anyhow::{Context, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::NewTopic;
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, Spec, real, wait_for};
-use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 
 use crate::group_cli::{json, text};
@@ -116,23 +116,21 @@ fn lag_is_told_in_records_and_in_seconds() {
     });
 }
 
-fn join(cluster: &Cluster, group: &str, protocol: &str) -> anyhow::Result<BaseConsumer> {
+fn join(cluster: &Cluster, group: &str, protocol: &str) -> anyhow::Result<GroupMember> {
     let mut config = real::config(cluster.bootstrap());
     config.set("group.id", group).set("group.protocol", protocol).set("client.id", "test-reader");
     config.set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
     if protocol == "classic" {
         config.set("session.timeout.ms", "45000").set("heartbeat.interval.ms", "200");
     }
-    let consumer: BaseConsumer = config.create()?;
-    consumer.subscribe(&["shared"])?;
-    Ok(consumer)
+    GroupMember::subscribe(config.create()?, &["shared"])
 }
 
 /// The newest rebalance is over and is so, while members go on.
 fn wait_history(
     cluster: &Cluster,
     group: &str,
-    members: &[&BaseConsumer],
+    members: &[&GroupMember],
     holds: impl Fn(&[Value], &Value) -> bool,
 ) -> anyhow::Result<Value> {
     wait_for(&format!("the history of {group}"), LIMIT, || {

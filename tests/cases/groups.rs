@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::real::GroupMember;
 use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, ConsumerContext, Rebalance};
 use rdkafka::{ClientContext, Message, Offset, TopicPartitionList};
@@ -41,7 +42,7 @@ impl ConsumerContext for RebalanceCounter {
 }
 
 struct CountingMember {
-    consumer: BaseConsumer<RebalanceCounter>,
+    consumer: GroupMember<RebalanceCounter>,
     rebalances: RebalanceCounter,
     /// Partition and offset of what it has read.
     read: BTreeSet<(i32, i64)>,
@@ -56,8 +57,7 @@ impl CountingMember {
         config.set("session.timeout.ms", "20000").set("heartbeat.interval.ms", "200").set("fetch.wait.max.ms", "50");
         settings.iter().for_each(|(name, value)| _ = config.set(*name, *value));
         let rebalances = RebalanceCounter::default();
-        let consumer: BaseConsumer<RebalanceCounter> = config.create_with_context(rebalances.clone())?;
-        consumer.subscribe(&[TOPIC])?;
+        let consumer = GroupMember::subscribe(config.create_with_context(rebalances.clone())?, &[TOPIC])?;
         Ok(Self { consumer, rebalances, read: BTreeSet::new() })
     }
 

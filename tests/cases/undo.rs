@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{bin_dir, program};
+use odradek_tests::real::GroupMember;
 use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ConfigSource, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
@@ -35,9 +36,8 @@ pub(crate) fn consumer(bootstrap: &str, group: &str, client_id: &str) -> anyhow:
 }
 
 /// A consumer that has joined its group.
-pub(crate) fn member(bootstrap: &str, group: &str, client_id: &str, topic: &str) -> anyhow::Result<BaseConsumer> {
-    let member = consumer(bootstrap, group, client_id)?;
-    member.subscribe(&[topic])?;
+pub(crate) fn member(bootstrap: &str, group: &str, client_id: &str, topic: &str) -> anyhow::Result<GroupMember> {
+    let member = GroupMember::subscribe(consumer(bootstrap, group, client_id)?, &[topic])?;
     wait_for("the member has partitions", LIMIT, || {
         drop(member.poll(Duration::from_millis(20)));
         Ok((member.assignment()?.count() > 0).then_some(()))

@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use odradek_tests::client::FetchOptions;
 use odradek_tests::history::parse_value;
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::error;
 use odradek_tests::{Client, Cluster, real, wait_for};
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
 use crate::history::History;
@@ -55,13 +56,11 @@ const COMMIT_LIMIT: Duration = Duration::from_secs(45);
 
 /// A member of a group: reads, and commits what it has read.
 pub fn member(cluster: &Cluster, history: &History, group: &str, delivered: &DeliveredOffsets) -> anyhow::Result<()> {
-    let join = || -> anyhow::Result<Arc<BaseConsumer>> {
+    let join = || -> anyhow::Result<Arc<GroupMember>> {
         let mut config = real::config(cluster.bootstrap());
         config.set("group.id", group).set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
         config.set("session.timeout.ms", "6000").set("heartbeat.interval.ms", "1000").set("fetch.wait.max.ms", "100");
-        let consumer: BaseConsumer = config.create()?;
-        consumer.subscribe(&[ALL])?;
-        Ok(Arc::new(consumer))
+        Ok(Arc::new(GroupMember::subscribe(config.create()?, &[ALL])?))
     };
     let mut consumer = join()?;
     let mut drains = None;
@@ -94,7 +93,7 @@ pub fn member(cluster: &Cluster, history: &History, group: &str, delivered: &Del
 
 /// Commits this member's positions, and returns whether the call ended in time: it has no time limit of its own.
 fn commit(
-    consumer: &Arc<BaseConsumer>,
+    consumer: &Arc<GroupMember>,
     history: &History,
     group: &str,
     positions: &BTreeMap<i32, i64>,

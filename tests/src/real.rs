@@ -1,5 +1,7 @@
 //! Clients from outside of the project: librdkafka, and plain gRPC.
 
+use std::ops::Deref;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -10,9 +12,12 @@ use odradek_wire::DescribeClusterRequest;
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext, DefaultConsumerContext};
 
 /// A call that is not answered in this time counts as failed.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
+/// The longest wait for a member to close.
+const CLOSE_LIMIT: Duration = Duration::from_secs(20);
 
 /// Runs one asynchronous call to its end.
 pub fn block_on<T>(call: impl Future<Output = T>) -> T {
@@ -54,6 +59,37 @@ pub fn config(bootstrap: &str) -> ClientConfig {
     config.set("reconnect.backoff.ms", "10");
     config.set("reconnect.backoff.max.ms", "200");
     config
+}
+
+/// A consumer that has subscribed. It leaves its group when it is dropped, and delays the test by [`CLOSE_LIMIT`] at most.
+///
+/// librdkafka (2.12 to 2.16) can block for ever in a close that finds an unread assignment: the group's handler terminates, and
+/// discards the `rd_kafka_assign` call without a reply. The member has left by then, so the closing thread is abandoned.
+pub struct GroupMember<C: ConsumerContext + 'static = DefaultConsumerContext>(Option<BaseConsumer<C>>);
+
+impl<C: ConsumerContext> GroupMember<C> {
+    pub fn subscribe(consumer: BaseConsumer<C>, topics: &[&str]) -> anyhow::Result<Self> {
+        consumer.subscribe(topics)?;
+        Ok(Self(Some(consumer)))
+    }
+}
+
+impl<C: ConsumerContext> Deref for GroupMember<C> {
+    type Target = BaseConsumer<C>;
+
+    fn deref(&self) -> &Self::Target {
+        self.0.as_ref().expect("only `drop` takes the consumer")
+    }
+}
+
+impl<C: ConsumerContext> Drop for GroupMember<C> {
+    fn drop(&mut self) {
+        let (consumer, (closed, on_close)) = (self.0.take(), mpsc::channel::<()>());
+        std::thread::spawn(move || drop((consumer, closed)));
+        if on_close.recv_timeout(CLOSE_LIMIT) == Err(mpsc::RecvTimeoutError::Timeout) {
+            eprintln!("a consumer has not closed within {CLOSE_LIMIT:?}, and is abandoned");
+        }
+    }
 }
 
 /// Creates a topic through librdkafka's admin client.

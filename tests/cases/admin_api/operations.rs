@@ -2,6 +2,7 @@
 
 use odradek_tests::client::NewTopic;
 use odradek_tests::real;
+use odradek_tests::real::GroupMember;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
@@ -180,7 +181,7 @@ fn members_offsets_and_groups_are_removed() {
             let mut config = real::config(cluster.bootstrap());
             let consumer: BaseConsumer =
                 config.set("group.id", group).set("group.protocol", group).set("group.instance.id", "one").create()?;
-            consumer.subscribe(&["orders"])?;
+            let consumer = GroupMember::subscribe(consumer, &["orders"])?;
             wait_for("the assignment", LIMIT, || {
                 consumer.poll(Duration::from_millis(10));
                 Ok((consumer.assignment()?.count() == 1).then_some(()))

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::now_ms;
 use odradek_tests::{real, wait_for};
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 
 use super::{LIMIT, Operator};
@@ -37,8 +38,7 @@ fn slow_and_new_members(operator: &Operator, bootstrap: &str) -> anyhow::Result<
         let mut config = real::config(bootstrap);
         config.set("group.id", group).set("client.id", name).set("enable.auto.commit", "false");
         let member: BaseConsumer = config.set("heartbeat.interval.ms", "200").create()?;
-        member.subscribe(&["work"])?;
-        members.push(member);
+        members.push(GroupMember::subscribe(member, &["work"])?);
     }
     wait_for("both groups are stable", LIMIT, || {
         members.iter().for_each(|member| drop(member.poll(Duration::from_millis(20))));

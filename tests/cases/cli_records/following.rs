@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
+use odradek_tests::real::GroupMember;
 use odradek_tests::{real, wait_for};
 use rdkafka::TopicPartitionList;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions};
@@ -68,7 +69,7 @@ pub fn a_member_shares_partitions_with_other_clients(operator: &Operator) -> any
     member.shows("first")?;
     let mut config = real::config(&operator.bootstrap);
     let other: BaseConsumer = config.set("group.id", "mixed").set("heartbeat.interval.ms", "200").create()?;
-    other.subscribe(&["shared", "other"])?;
+    let other = GroupMember::subscribe(other, &["shared", "other"])?;
     let theirs = assigned(&other, 3)?;
     operator.ok("for p in 0 1 2 3; do echo in-$p | odradek produce shared -p $p; done")?;
     for partition in (0..4).filter(|partition| theirs.find_partition("shared", *partition).is_none()) {
@@ -83,8 +84,7 @@ pub fn a_member_joins_a_group_of_the_newer_protocol(operator: &Operator) -> anyh
     operator.ok("for p in 0 1; do echo $p | odradek produce modern -p $p; done")?;
     let mut config = real::config(&operator.bootstrap);
     config.set("group.id", "modern").set("group.protocol", "consumer").set("enable.auto.commit", "false");
-    let other: BaseConsumer = config.create()?;
-    other.subscribe(&["modern"])?;
+    let other: GroupMember = GroupMember::subscribe(config.create()?, &["modern"])?;
     assigned(&other, 2)?;
     let mut member = operator.start("odradek consume modern --group modern -e")?;
     let kept = assigned(&other, 1)?.elements()[0].partition();

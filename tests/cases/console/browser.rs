@@ -12,9 +12,10 @@ use odradek_tests::cluster::repository;
 use odradek_tests::console::{Console, url};
 use odradek_tests::install::install;
 use odradek_tests::process::run_ok;
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::{Batch, Reader, error, now_ms};
 use odradek_tests::{Cluster, Spec, real, skip, wait_for};
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::json;
 
@@ -176,11 +177,11 @@ fn open_transaction(cluster: &Cluster) -> Result<BaseProducer> {
 }
 
 /// A member of the group `shipping` that reads one record, and then no more.
-fn join_group(cluster: &Cluster) -> Result<BaseConsumer> {
+fn join_group(cluster: &Cluster) -> Result<GroupMember> {
     let mut config = real::config(cluster.bootstrap());
     config.set("group.id", "shipping").set("client.id", HOSTILE).set("auto.offset.reset", "earliest");
     let consumer: BaseConsumer = config.set("max.poll.interval.ms", "900000").create()?;
-    consumer.subscribe(&["orders"])?;
+    let consumer = GroupMember::subscribe(consumer, &["orders"])?;
     wait_for("a record", LIMIT, || Ok(consumer.poll(Duration::from_millis(100)).transpose()?.map(drop)))?;
     Ok(consumer)
 }

@@ -6,6 +6,7 @@ use anyhow::ensure;
 use odradek_tests::client::{Client, NewTopic};
 use odradek_tests::console::{Console, WebPage, url};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::{Batch, now_ms};
 use odradek_tests::{Cluster, Spec, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, Consumer};
@@ -120,8 +121,8 @@ fn deletions(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
 fn slow_member(console: &Console, bootstrap: &str) -> anyhow::Result<()> {
     let reader = consumer(bootstrap, "billing", "test")?;
     commit(&reader, "returns", &[0, 20])?;
-    let both = [consumer(bootstrap, "billing", "billing-1")?, consumer(bootstrap, "billing", "billing-2")?];
-    both.iter().try_for_each(|one| one.subscribe(&["returns"]))?;
+    let join = |client_id| GroupMember::subscribe(consumer(bootstrap, "billing", client_id)?, &["returns"]);
+    let both = [join("billing-1")?, join("billing-2")?];
     let poll = || both.iter().for_each(|one| drop(one.poll(Duration::from_millis(20))));
     wait_for("each member has a partition", LIMIT, || {
         poll();

@@ -8,6 +8,7 @@ use odradek_common::{ProducerEpoch, ProducerId};
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::console::{Console, url};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::now_ms;
 use odradek_tests::{Spec, client, real, wait_for};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -53,7 +54,7 @@ fn check(bootstrap: &str) -> Result<()> {
     let mut start = TopicPartitionList::new();
     start.add_partition_offset("orders", 0, Offset::Offset(0))?;
     wait_for("the commit", LIMIT, || Ok(Some(consumer.commit(&start, CommitMode::Sync)?)))?;
-    consumer.subscribe(&["orders"])?;
+    let consumer = GroupMember::subscribe(consumer, &["orders"])?;
     an_open_transaction_is_fenced(bootstrap, &console, &consumer)?;
     a_hanging_transaction_is_aborted(bootstrap, &console, &consumer)?;
     let audit = console.audit()?.join("\n");

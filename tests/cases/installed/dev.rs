@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, Connection, NewTopic};
 use odradek_tests::cluster::{Permit, program};
 use odradek_tests::process::{run, run_ok, spawn};
+use odradek_tests::real::GroupMember;
 use odradek_tests::{real, wait_for};
 use rdkafka::Message;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -124,7 +125,7 @@ fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> an
             let mut config = real::config(bootstrap(&ready));
             config.set("group.id", protocol).set("group.protocol", protocol).set("auto.offset.reset", "earliest");
             let consumer: BaseConsumer = config.set("fetch.wait.max.ms", "20").create()?;
-            consumer.subscribe(&["orders"])?;
+            let consumer = GroupMember::subscribe(consumer, &["orders"])?;
             // A poll also returns after a rebalance.
             let message = wait_for("a record", LIMIT, || Ok(consumer.poll(LIMIT).transpose()?))?;
             assert_eq!(message.payload(), Some(&b"committed"[..]), "{protocol}");

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Connection, FetchOptions, NewTopic};
+use odradek_tests::real::GroupMember;
 use odradek_tests::wire::Batch;
 use odradek_tests::{Cluster, real, wait_for};
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::producer::Producer;
 use rdkafka::{Offset, TopicPartitionList};
 
@@ -146,11 +147,10 @@ fn coordinator(cluster: &Cluster, topic: &str) -> anyhow::Result<i32> {
     Ok(cluster.client().leader(topic, 0)?.0)
 }
 
-fn join_and_commit(cluster: &Cluster, protocol: &str) -> anyhow::Result<BaseConsumer> {
+fn join_and_commit(cluster: &Cluster, protocol: &str) -> anyhow::Result<GroupMember> {
     let mut config = real::config(cluster.bootstrap());
     config.set("group.id", protocol).set("group.protocol", protocol).set("enable.auto.commit", "false");
-    let consumer: BaseConsumer = config.create()?;
-    consumer.subscribe(&["orders"])?;
+    let consumer = GroupMember::subscribe(config.create()?, &["orders"])?;
     wait_for("an assignment", LIMIT, || {
         consumer.poll(Duration::from_millis(50));
         Ok((consumer.assignment()?.count() == 1).then_some(()))

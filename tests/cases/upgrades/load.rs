@@ -9,10 +9,11 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::history::{Ledger, compare_replicas, parse_value};
+use odradek_tests::real::GroupMember;
 use odradek_tests::writer::Writer;
 use odradek_tests::{Cluster, real, wait_for};
 use rdkafka::Message;
-use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::consumer::{CommitMode, Consumer};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::Producer;
 
@@ -119,8 +120,7 @@ impl UpgradeLoad {
         let mut config = real::config(cluster.bootstrap());
         config.set("group.id", PROTOCOLS[group]).set("group.protocol", PROTOCOLS[group]);
         config.set("auto.offset.reset", "earliest").set("auto.commit.interval.ms", "200");
-        let consumer: BaseConsumer = config.create()?;
-        consumer.subscribe(&[PLAIN])?;
+        let consumer: GroupMember = GroupMember::subscribe(config.create()?, &[PLAIN])?;
         let mut next = BTreeMap::<i32, u64>::new();
         while !self.stops_consumers.load(Relaxed) {
             match consumer.poll(PAUSE) {
