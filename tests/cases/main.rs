@@ -61,6 +61,7 @@ mod transactions;
 mod undelete;
 mod undo;
 mod upgrades;
+mod watch;
 
 /// `count` values of `bytes` bytes, each different, starting with `prefix`.
 fn values(prefix: &str, count: usize, bytes: usize) -> Vec<Vec<u8>> {
