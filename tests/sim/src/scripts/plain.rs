@@ -14,12 +14,23 @@ use crate::workload::RETRY_PAUSE;
 /// Sends this number of records to partition 0, each until it is acknowledged. Returns their offsets. A retry may store a
 /// record twice.
 pub(super) fn send(cluster: &mut Cluster<'_>, topic: &'static str, acks: i16, count: usize) -> Vec<i64> {
+    send_padded(cluster, topic, acks, count, 20)
+}
+
+/// As [`send`], with the number in each value padded to `width` bytes.
+pub(super) fn send_padded(
+    cluster: &mut Cluster<'_>,
+    topic: &'static str,
+    acks: i16,
+    count: usize,
+    width: usize,
+) -> Vec<i64> {
     let hosts = cluster.bootstrap();
     ask(cluster, "records are acknowledged", move |world| async move {
         let mut client = Client::new(world.clone(), hosts);
         let mut offsets = Vec::new();
         while offsets.len() < count {
-            let record = RecordToSend::of_value(format!("record {:>20}", world.rng().next_u64()));
+            let record = RecordToSend::of_value(format!("record {:>width$}", world.rng().next_u64()));
             let sending = BatchOptions { acks, records: vec![record], ..Default::default() };
             match client.send(topic, 0, &sending).await {
                 Ok(offset) => offsets.push(offset),

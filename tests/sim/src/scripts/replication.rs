@@ -5,7 +5,7 @@ use std::time::Duration;
 use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
-use super::plain::{create_assigned, elect, send};
+use super::plain::{create_assigned, elect, send, send_padded};
 use super::{PartitionLoad, PartitionWatcher, Script, broker, others, replicas_agree};
 use crate::cluster::Cluster;
 use crate::workload::Topic;
@@ -126,6 +126,8 @@ fn unheard_leader(cluster: &mut Cluster<'_>) {
 /// leader's, and the earlier divergence would never be found. (Rules 2 and 4.)
 fn replaced_log(cluster: &mut Cluster<'_>) {
     const TOPIC: &str = "story";
+    // A broker copies smaller ranges of a file before it sends them.
+    const LARGE_BYTES: usize = 40_000;
     let (one, two, three) = (broker(1), broker(2), broker(3));
     create_assigned(cluster, TOPIC, &[1, 2, 3], &[]);
     let watcher = PartitionWatcher::start(cluster, TOPIC);
@@ -144,7 +146,7 @@ fn replaced_log(cluster: &mut Cluster<'_>) {
     };
     cluster.run_until_so("3 has the tail", |cluster| has_all(cluster, &three, &two));
     cluster.block_sending(&two, &three);
-    send(cluster, TOPIC, 1, 4);
+    send_padded(cluster, TOPIC, 1, 4, LARGE_BYTES);
     cluster.run_until_so("2 answers 3", |cluster| cluster.is_held(&two, &three));
     for controller in cluster.node_names("controller-") {
         cluster.part(&three, &controller);
@@ -152,7 +154,8 @@ fn replaced_log(cluster: &mut Cluster<'_>) {
     elect(cluster, TOPIC, false);
     watcher.until_led_by(cluster, 1);
     cluster.heal(&one, &two);
-    send(cluster, TOPIC, 1, 12);
+    send(cluster, TOPIC, 1, 6);
+    send_padded(cluster, TOPIC, 1, 6, LARGE_BYTES);
     cluster.run_until_so("2 has the log of 1", |cluster| has_all(cluster, &two, &one));
     cluster.unblock_sending(&two, &three);
     let pause = Duration::from_millis(100 + cluster.rng.below(500));
