@@ -63,7 +63,7 @@ pub fn config(bootstrap: &str) -> ClientConfig {
 
 /// A consumer that has subscribed. It leaves its group when it is dropped, and delays the test by [`CLOSE_LIMIT`] at most.
 ///
-/// librdkafka (2.12 to 2.16) can block for ever in a close that finds an unread assignment: the group's handler terminates, and
+/// librdkafka 2.12 can block for ever in a close that finds an unread assignment: the group's handler terminates, and
 /// discards the `rd_kafka_assign` call without a reply. The member has left by then, so the closing thread is abandoned.
 pub struct GroupMember<C: ConsumerContext + 'static = DefaultConsumerContext>(Option<BaseConsumer<C>>);
 

@@ -14,7 +14,7 @@ use odradek_node::World;
 use odradek_test_disks::{Crash, Operation};
 
 use super::members::{Member, reader};
-use super::plain::{check_kept, create_assigned, elect, insist, send};
+use super::plain::{check_kept, create_assigned, elect, insist, send, send_padded};
 use super::{LONG, PartitionWatcher, Script, ask, broker, others};
 use crate::client::{BatchOptions, Client, RecordToSend, RequestFailure, Transactional};
 use crate::cluster::Cluster;
@@ -387,17 +387,6 @@ fn throttle(cluster: &mut Cluster<'_>, rate: &'static str) {
     }
 }
 
-/// Sends this number of records of 40 KB each: more than a follower fetches at once.
-fn send_large(cluster: &mut Cluster<'_>, count: usize) {
-    insist(cluster, "large records are acknowledged", TOPIC, async move |client| {
-        for _ in 0..count {
-            let records = vec![RecordToSend::of_value("x".repeat(40_000))];
-            client.send(TOPIC, 0, &BatchOptions { acks: -1, records, ..Default::default() }).await?;
-        }
-        Ok(())
-    });
-}
-
 /// A throttle of 100 bytes a second delays a follower that lags. The follower catches up as soon as the throttle is raised.
 fn raised_throttle(cluster: &mut Cluster<'_>) {
     create_assigned(cluster, TOPIC, &[1, 2, 3], &[("min.insync.replicas", "2")]);
@@ -406,7 +395,8 @@ fn raised_throttle(cluster: &mut Cluster<'_>) {
     elect(cluster, TOPIC, false);
     watcher.until_led_by(cluster, 1);
     cluster.kill(&broker(3), Crash::Process);
-    send_large(cluster, 100);
+    // More than a follower fetches at once.
+    send_padded(cluster, TOPIC, -1, 100, 40_000);
     for name in ["leader.replication.throttled.replicas", "follower.replication.throttled.replicas"] {
         insist(cluster, "replicas are throttled", TOPIC, async move |client| client.set_config(TOPIC, name, "*").await);
     }
