@@ -5,7 +5,7 @@
 //! reach no node. `Network::heal` lets the bytes flow again, or resets the connections that hung, as after a long partition.
 //!
 //! The first bytes identify the sender: a broker names itself in its Kafka requests, and the process behind a gRPC or TLS
-//! connection is found by the connection's port in `/proc`, which is slow. So the nodes need no configuration, and the tests
+//! connection is found by the connection's ports in `/proc`, which is slow. So the nodes need no configuration, and the tests
 //! no permission. Any other sender is a client.
 
 use std::collections::{HashMap, HashSet};
@@ -154,7 +154,8 @@ async fn accept(shared: Arc<NetworkState>, listener: TcpListener, to: LinkEnd, t
 struct ProxiedConnection {
     shared: Arc<NetworkState>,
     first: Arc<[u8]>,
-    peer: SocketAddr,
+    /// The sender's port, and the proxy's.
+    ports: (u16, u16),
     from: Arc<OnceCell<LinkEnd>>,
     to: LinkEnd,
     /// The resets of its link before it was opened.
@@ -164,8 +165,8 @@ struct ProxiedConnection {
 impl ProxiedConnection {
     async fn from(&self) -> LinkEnd {
         let find = async || {
-            let (shared, first, peer) = (self.shared.clone(), self.first.clone(), self.peer);
-            tokio::task::spawn_blocking(move || shared.who(&first, peer)).await.unwrap_or(LinkEnd::Clients)
+            let (shared, first, ports) = (self.shared.clone(), self.first.clone(), self.ports);
+            tokio::task::spawn_blocking(move || shared.who(&first, ports)).await.unwrap_or(LinkEnd::Clients)
         };
         *self.from.get_or_init(find).await
     }
@@ -217,7 +218,8 @@ async fn connect(
     let count = client.read(&mut first).await?;
     first.truncate(count);
     let mut rules = shared.rules.subscribe();
-    let mut ends = ProxiedConnection { shared, first: first.into(), peer, from: Arc::default(), to, former_resets: 0 };
+    let ports = (peer.port(), client.local_addr()?.port());
+    let mut ends = ProxiedConnection { shared, first: first.into(), ports, from: Arc::default(), to, former_resets: 0 };
     let before = rules.borrow_and_update().clone();
     ends.former_resets = ends.resets(&before).await;
     tokio::select! {
@@ -269,7 +271,7 @@ async fn pump(
 }
 
 impl NetworkState {
-    fn who(&self, first: &[u8], peer: SocketAddr) -> LinkEnd {
+    fn who(&self, first: &[u8], ports: (u16, u16)) -> LinkEnd {
         if !first.starts_with(b"PRI * HTTP/2") && !first.starts_with(&[HANDSHAKE_BYTE]) {
             let client_id = client_id(first).unwrap_or_default();
             let found = self
@@ -279,7 +281,7 @@ impl NetworkState {
             return found.map_or(LinkEnd::Clients, LinkEnd::Node);
         }
         let pids = self.pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(inode) = inode(peer.port()) else { return LinkEnd::Clients };
+        let Some(inode) = inode(ports) else { return LinkEnd::Clients };
         let link = format!("socket:[{inode}]");
         let found = pids.iter().position(|pid| pid.is_some_and(|pid| has_open(pid, &link)));
         found.map_or(LinkEnd::Clients, LinkEnd::Node)
@@ -292,11 +294,11 @@ fn client_id(first: &[u8]) -> Option<&str> {
     std::str::from_utf8(first.get(14..14 + usize::try_from(length).ok()?)?).ok()
 }
 
-/// The inode of the socket whose own port this is.
-fn inode(port: u16) -> Option<String> {
+/// The inode of the socket with these ports. Its own port alone is ambiguous: connections to other destinations may share it.
+fn inode((own, remote): (u16, u16)) -> Option<String> {
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
     // The number of the line ends with a colon, so that this is the own address and not the peer's.
-    let place = table.find(&format!(": 0100007F:{port:04X} "))?;
+    let place = table.find(&format!(": 0100007F:{own:04X} 0100007F:{remote:04X} "))?;
     Some(table.get(place + 2..)?.split_whitespace().nth(8)?.to_owned())
 }
 
@@ -358,13 +360,14 @@ mod tests {
             out.i16(18).i16(0).i32(1).string(name);
             out.frame()
         };
-        let nobody = SocketAddr::from(([127, 0, 0, 1], 1));
+        let nobody = (1, 1);
         assert_eq!(shared.who(&request("broker-12-fetcher-0"), nobody), LinkEnd::Node(1));
         assert_eq!(shared.who(&request("rdkafka"), nobody), LinkEnd::Clients);
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let client = TcpStream::connect(listener.local_addr().expect("bound")).expect("connected");
-        let own = client.local_addr().expect("connected");
+        let own = (client.local_addr().expect("connected").port(), client.peer_addr().expect("connected").port());
         assert_eq!(shared.who(b"PRI * HTTP/2.0\r\n", own), LinkEnd::Node(2));
+        assert_eq!(shared.who(b"PRI * HTTP/2.0\r\n", (own.0, 1)), LinkEnd::Clients, "another destination");
         assert_eq!(shared.who(b"PRI * HTTP/2.0\r\n", nobody), LinkEnd::Clients);
     }
 }
