@@ -39,7 +39,10 @@ use crate::coordinators::{
     GroupCoordinators, LagBoard, LagWatch, MarkerSender, MarkerWriter, Peers, ProducerIds, TransactionCoordinators,
 };
 use crate::life::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
-use crate::metadata::{ActiveController, ActiveControllerState, ControllerClient, Follower, LiveConfig, MetadataCache};
+use crate::metadata::{
+    ActiveController, ActiveControllerState, ControllerClient, Follower, ImageFiles, LiveConfig, MetadataCache,
+    stored_position,
+};
 use crate::network::BoundListener;
 use crate::replica::ReplicaManager;
 
@@ -194,20 +197,20 @@ async fn join(
         groups: groups.clone(),
         transactions: transactions.clone(),
     };
+    let (files, image_writers) = ImageFiles::start(world, &dirs);
     let follower = Follower::new(
         world.clone(),
         controller.clone(),
         Arc::new(publisher),
-        config.node_id,
-        epoch,
+        files,
+        (config.node_id, epoch),
         cluster_id.clone(),
         controller_state.clone(),
     );
     let follower = world.spawn("metadata follower", follower.run());
     let incarnation = Incarnation { broker_id: config.node_id, broker_epoch: epoch, incarnation };
-    let active = controller.active().clone();
     let pace = HeartbeatPace::new(config.life.heartbeat_interval, is_for_development);
-    let liveness = Liveness::start(world, active, incarnation, pace, &cache, controller_state);
+    let liveness = Liveness::start(world, &controller, incarnation, pace, &cache, controller_state);
     let lag_interval = config.groups.lag_interval;
     let lag = lag.filter(|_| !lag_interval.is_zero()).map(|board| {
         let watch = LagWatch {
@@ -245,6 +248,7 @@ async fn join(
         epoch,
         cache,
         follower,
+        image_writers,
         liveness,
         api,
         groups,
@@ -292,7 +296,9 @@ async fn open_logs(
     let requests = ReplicaRequests::new(controller.clone(), config.node_id, broker_epoch.clone());
     let dirs = Arc::new(dirs);
     metrics::register_recovery(exporter.metrics(), config.node_id, &dirs);
-    let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests)).await;
+    let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests));
+    let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
+    controller.history.start_at(position);
     let epoch = dirs.epoch_of_last_stop().map(BrokerEpoch);
     let previous = LastStop { epoch, has_lost: dirs.has_lost() };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })

@@ -186,6 +186,7 @@ impl BrokerService for Service {
                 error_code: error.code.code().into(),
                 error_message: error.message.to_string(),
                 broker_epoch: -1,
+                position: None,
             },
         }))
     }
@@ -254,6 +255,7 @@ impl BrokerService for Service {
                 let update = MetadataUpdate {
                     kind: Some(metadata_update::Kind::Delta(delta)),
                     committed_offset: service.offset(),
+                    ..Default::default()
                 };
                 Some((Ok(update), (service, committed, next + 1)))
             });

@@ -193,6 +193,47 @@ pub trait File: Send + Sync + Debug {
     }
 }
 
+/// Reads or writes a file from its start on, through the traits of `std::io`.
+pub struct FileCursor {
+    file: Arc<dyn File>,
+    position: u64,
+}
+
+impl FileCursor {
+    pub fn new(file: Arc<dyn File>) -> Self {
+        Self { file, position: 0 }
+    }
+
+    pub fn file(&self) -> &dyn File {
+        &*self.file
+    }
+
+    /// The number of bytes that were read or written.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+}
+
+impl io::Read for FileCursor {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let read = self.file.read_at(bytes, self.position)?;
+        self.position += read as u64;
+        Ok(read)
+    }
+}
+
+impl io::Write for FileCursor {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.file.write_all_at(&[IoSlice::new(bytes)], self.position)?;
+        self.position += bytes.len() as u64;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Reads a whole file. Refuses one larger than `bytes_max`.
 pub fn read_file(fs: &dyn Fs, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = fs.open(path, OpenMode::Read)?;
@@ -214,25 +255,37 @@ pub fn write_file_atomically(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Resu
 
 /// As [`write_file_atomically`], for secrets: only the owner may read the file, from its creation on.
 pub fn write_private_file_atomically(fs: &dyn Fs, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_private_file(fs, path, |out| io::Write::write_all(out, bytes)).map(drop)
+}
+
+/// As [`write_private_file_atomically`], for content that is written in pieces. Returns the cursor at the end of the new file.
+pub fn replace_private_file(
+    fs: &dyn Fs,
+    path: &Path,
+    write: impl FnOnce(&mut FileCursor) -> io::Result<()>,
+) -> io::Result<FileCursor> {
     replace_file(fs, path, |temporary| {
         if fs.exists(temporary)? {
             fs.remove_file(temporary)?;
         }
-        drop(fs.create_private(temporary)?);
-        write_temporary(fs, temporary, bytes, true)
+        let mut out = FileCursor::new(fs.create_private(temporary)?);
+        if let Err(error) = write(&mut out).and_then(|()| out.file.sync_data()) {
+            // The disk may be full.
+            let _ = fs.remove_file(temporary);
+            return Err(error);
+        }
+        Ok(out)
     })
 }
 
-fn replace_file(fs: &dyn Fs, path: &Path, write: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+fn replace_file<T>(fs: &dyn Fs, path: &Path, write: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".tmp");
     let temporary = Path::new(&temporary);
-    write(temporary)?;
+    let written = write(temporary)?;
     fs.rename(temporary, path)?;
-    match path.parent() {
-        Some(parent) => fs.sync_dir(parent),
-        None => Ok(()),
-    }
+    path.parent().map_or(Ok(()), |parent| fs.sync_dir(parent))?;
+    Ok(written)
 }
 
 /// Writes a file that will be renamed. On a full disk the incomplete file is removed, to free its space.

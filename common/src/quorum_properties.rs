@@ -73,6 +73,8 @@ pub struct QuorumProperties {
     pub is_founder: bool,
     /// Present once a quorum knows this directory by its id. 0 until the quorum is recovered; each recovery raises it.
     pub generation: Option<u64>,
+    /// The voters of the quorum that a recovery replaces, until this controller has started without finding their majority.
+    pub replaced_voters: Vec<Voter>,
     /// The directory has held a log. An empty log then means that its files were removed.
     pub has_log: bool,
     /// The controller's configured address, and its listener at the time when that address was configured.
@@ -101,6 +103,7 @@ impl QuorumProperties {
             None => return Err("version is missing".to_owned()),
         }
         let generation = value("generation").map(str::parse).transpose();
+        let replaced = value("replaced.voters").into_iter().flat_map(|list| list.split(',')).map(str::parse::<Voter>);
         let address = |name| value(name).map(str::parse::<HostPort>).transpose();
         let flag =
             |name| value(name).unwrap_or("false").parse().map_err(|_| format!("{name} is neither true nor false"));
@@ -108,6 +111,9 @@ impl QuorumProperties {
             configured: address("address")?.zip(address("listener")?),
             initial_controllers: value("initial.controllers").map(InitialController::list).transpose()?,
             generation: generation.map_err(|_| "generation is no number")?,
+            replaced_voters: replaced
+                .collect::<Result<_, _>>()
+                .map_err(|_| "replaced.voters is no list of ID@HOST:PORT")?,
             is_founder: flag("founder")?,
             has_log: flag("has.log")?,
         })
@@ -124,6 +130,10 @@ impl QuorumProperties {
         }
         if let Some(generation) = self.generation {
             text.push_str(&format!("generation={generation}\n"));
+        }
+        if !self.replaced_voters.is_empty() {
+            let list: Vec<String> = self.replaced_voters.iter().map(|it| format!("{}@{}", it.id, it.address)).collect();
+            text.push_str(&format!("replaced.voters={}\n", list.join(",")));
         }
         if let Some((address, listener)) = &self.configured {
             text.push_str(&format!("address={address}\nlistener={listener}\n"));
@@ -165,6 +175,7 @@ mod tests {
             ),
             "version=1\ninitial.controllers=\ngeneration=1798275600000\naddress=a:1\nlistener=:2\nhas.log=true\n"
                 .to_owned(),
+            "version=1\ngeneration=1798275600000\nreplaced.voters=1@a:9093,2@[::1]:9093\nhas.log=true\n".to_owned(),
         ] {
             assert_eq!(QuorumProperties::parse(&text).map(|parsed| parsed.format()), Ok(text));
         }

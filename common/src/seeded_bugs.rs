@@ -100,6 +100,8 @@ bugs! {
     DowngradedGroupUnled = "downgraded-group-unled", noticed by "downgraded-group";
     /// Brokers apply metadata of a controller that has lost its quorum.
     LonelyControllerFollowed = "lonely-controller-followed", noticed by "lonely-controller";
+    /// A broker follows a controller whose directory was put back from a copy.
+    OtherHistoryFollowed = "other-history-followed", noticed by "controller-put-back";
     /// A decommission waits forever for a broker that failed before it had copied the replicas.
     DeadTargetAwaited = "dead-target-awaited", noticed by "dead-target";
     /// A follower continues to wait as its former replication quota required.

@@ -58,6 +58,7 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
         committed: node.view.progress().offset,
         controllers: controllers.collect(),
         observers: observers.collect(),
+        diverged_brokers: node.view.activity().diverged_brokers(at).keys().copied().collect(),
     }
 }
 

@@ -10,6 +10,10 @@ use tonic_prost::ProstCodec;
 pub const LEADER_TRAILER: &str = "odradek-leader";
 /// Present beside [`LEADER_TRAILER`] if that controller has left an earlier address, which config files may still name.
 pub const LEADER_MOVED_TRAILER: &str = "odradek-leader-moved";
+/// Has the end of a broker's metadata, as an encoded `LogPosition`.
+pub const POSITION_HEADER: &str = "odradek-position-bin";
+/// Present in the refusal of a broker whose metadata belongs to another history than the controller's log.
+pub const OTHER_HISTORY_TRAILER: &str = "odradek-other-history";
 /// Names Kafka's error in the trailers of a failure.
 pub const ERROR_TRAILER: &str = "kafka-error";
 /// Names the caller in the history of changes.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::rng::Rng;
-use odradek_metadata::{Image, snapshot};
+use odradek_metadata::{Image, broker_copy};
 use odradek_node::diagnostics::{self, NodePeer, NodeQuery, NodeRole};
 use odradek_proto::broker::RequestContext as ForwardedContext;
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
@@ -104,12 +104,11 @@ impl Api {
                 event = "admin.secrets_exported", %user, %address,
                 "a caller reads the metadata with its credentials, to recover the quorum"
             );
-            let (world, image) = (api.world.clone(), api.cache.image());
-            let position =
-                snapshot::Position { last_offset: image.offset(), last_term: 0, timestamp_ms: world.timestamp().0 };
-            let encoding = world.on_disk(move || {
+            let copy = api.controller.history.published();
+            let timestamp_ms = api.world.timestamp().0;
+            let encoding = api.world.on_disk(move || {
                 let mut bytes = Vec::new();
-                snapshot::write(&image, position, &mut bytes).map(|()| bytes)
+                broker_copy::write(&copy, timestamp_ms, &mut bytes).map(|()| bytes)
             });
             HandlerOutcome::Done(diagnostics::with_answer(response, encoding.await))
         }))

@@ -24,7 +24,8 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use crate::metadata::{
-    ActiveController, ActiveControllerState, MetadataCache, log_if_refused, log_reached, log_unreachable,
+    ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, MetadataCache, log_if_other_history,
+    log_if_refused, log_reached, log_same_history, log_unreachable,
 };
 
 /// The pause between two heartbeats, if `broker.heartbeat.interval.ms` is not shorter.
@@ -106,7 +107,7 @@ impl HeartbeatPace {
 impl Liveness {
     pub fn start(
         world: &World,
-        active: ActiveController,
+        controller: &ControllerClient,
         incarnation: Incarnation,
         pace: HeartbeatPace,
         cache: &MetadataCache,
@@ -116,7 +117,8 @@ impl Liveness {
         let report = Arc::new(watch::Sender::new(HeartbeatReport::default()));
         let stream = LivenessStream {
             world: world.clone(),
-            active,
+            active: controller.active().clone(),
+            history: controller.history.clone(),
             incarnation,
             pace,
             published: cache.subscribe_published(),
@@ -167,6 +169,7 @@ impl Liveness {
 struct LivenessStream {
     world: World,
     active: ActiveController,
+    history: BrokerHistory,
     incarnation: Incarnation,
     pace: HeartbeatPace,
     published: watch::Receiver<i64>,
@@ -229,14 +232,15 @@ impl LivenessStream {
                     false
                 }
             };
+            log_unreachable(format_args!("{controller}: {end}"));
             if let LivenessStreamEnd::Status(status) = &end {
                 log_if_refused(&controller, status);
+                log_if_other_history(&controller, status);
             }
             if matches!(end, LivenessStreamEnd::Silent) {
                 self.controller_state.fell_silent();
             }
             tracing::debug!(%controller, %end, "the liveness stream ended");
-            log_unreachable(format_args!("{controller}: {end}"));
             if self.world.instant().saturating_since(opened_at) > SILENCE_MAX {
                 tracing::info!(event = "controller.lost", %controller, %end, "lost the active controller");
                 pause = PAUSE_MIN;
@@ -347,6 +351,7 @@ impl LivenessStream {
             want_shutdown: report.wants_shutdown,
             offline_log_dirs: ids(&report.offline_log_dirs),
             full_log_dirs: ids(&report.full_log_dirs),
+            position: self.history.position().map(Into::into),
         }
     }
 
@@ -370,6 +375,7 @@ impl LivenessStream {
         }
         self.active.set(controller.clone());
         log_reached(controller);
+        log_same_history();
         self.log_fencing(&response);
         self.controller_state.has_applied(response.metadata_offset);
         self.status.send_if_modified(|status| {

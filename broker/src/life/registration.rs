@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
+use odradek_metadata::LogPosition;
+use odradek_metadata::broker_copy::FILE_NAME;
 use odradek_node::World;
 use odradek_proto::broker::RegisterBrokerRequest;
 use odradek_proto::metadata::Endpoint;
@@ -27,6 +29,11 @@ pub enum RegistrationError {
     Duplicate { id: BrokerId, message: String },
     #[error("the controllers are of another cluster than this broker's log directories ({message})")]
     OtherCluster { message: String },
+    #[error(
+        "broker {id} cannot join: {cause} with --broker-config or --broker-metadata. To give up this broker's metadata \
+         instead, remove {FILE_NAME} from its log directories; the logs of unknown topics are then set aside"
+    )]
+    OtherHistory { id: BrokerId, cause: ControllerError },
     #[error("the controller refuses broker {id}: {code}: {message}")]
     Refused { id: BrokerId, code: ErrorCode, message: String },
     #[error(
@@ -46,13 +53,23 @@ pub async fn register(
     let id = config.node_id;
     let patience = config.life.session_timeout + DUPLICATE_GRACE;
     let duplicate_until = world.instant() + patience;
+    let deadline = world.instant() + config.life.registration_timeout;
     loop {
-        let registered = controller.register(request.clone(), config.life.registration_timeout).await;
-        let response = registered.map_err(|cause| RegistrationError::Controller { id, cause })?;
+        let response = match controller.register(request.clone(), config.life.registration_timeout).await {
+            Ok(response) => response,
+            // An operator may be recovering the quorum.
+            Err(ControllerError::OtherHistory(_)) if world.instant() < deadline => continue,
+            Err(cause @ ControllerError::OtherHistory(_)) => return Err(RegistrationError::OtherHistory { id, cause }),
+            Err(cause) => return Err(RegistrationError::Controller { id, cause }),
+        };
         let code = i16::try_from(response.error_code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code);
         let message = response.error_message;
         match code {
-            ErrorCode::None => return Ok(BrokerEpoch(response.broker_epoch)),
+            ErrorCode::None => {
+                let position = response.position.map_or(LogPosition::unknown(response.broker_epoch), Into::into);
+                controller.history.start_at(Some(position));
+                return Ok(BrokerEpoch(response.broker_epoch));
+            }
             ErrorCode::DuplicateBrokerRegistration if world.instant() < duplicate_until => {
                 tracing::info!(
                     event = "broker.id_taken", recurring = "", broker = %id, cause = message,

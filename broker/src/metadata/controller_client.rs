@@ -20,7 +20,9 @@ use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_proto::call::{LEADER_MOVED_TRAILER, LEADER_TRAILER};
 use tonic::transport::Channel;
-use tonic::{Code, Response, Status};
+use tonic::{Code, Request, Response, Status};
+
+use super::{BrokerHistory, log_if_other_history};
 
 /// Time for one attempt at one controller, which may be frozen.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,6 +30,9 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two attempts while no active controller is known. It doubles up to the second value, with jitter.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// A call ends when the active controller has refused this broker's history for so long. A replaced leader refuses it for a moment.
+const OTHER_HISTORY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A forwarded message is a client's whole request or response, as large as a frame may be.
 const MESSAGE_BYTES_MAX: usize = 100 * 1024 * 1024;
@@ -42,6 +47,8 @@ pub enum ControllerError {
     TimedOut { within: Duration, last: String },
     #[error("the controller refused the call: {0}")]
     Refused(Status),
+    #[error("{}", .0.message())]
+    OtherHistory(Status),
     #[error("the active controller at {0} is too old for this request: upgrade all controllers")]
     TooOld(HostPort),
     #[error(
@@ -55,7 +62,7 @@ impl ControllerError {
     /// The error code for a client whose request could not be forwarded.
     pub fn code(&self) -> ErrorCode {
         match self {
-            Self::TimedOut { .. } | Self::OutcomeUnknown => ErrorCode::RequestTimedOut,
+            Self::TimedOut { .. } | Self::OtherHistory(_) | Self::OutcomeUnknown => ErrorCode::RequestTimedOut,
             Self::Refused(_) => ErrorCode::UnknownServerError,
             Self::TooOld(_) => ErrorCode::UnsupportedVersion,
         }
@@ -172,6 +179,7 @@ pub struct ControllerClient {
     active: ActiveController,
     channels: Arc<Mutex<BTreeMap<HostPort, Channel>>>,
     pub stream_counters: Arc<StreamCounters>,
+    pub history: BrokerHistory,
 }
 
 /// Events of the metadata streams, for metrics.
@@ -183,7 +191,13 @@ pub struct StreamCounters {
 
 impl ControllerClient {
     pub fn new(world: World, active: ActiveController) -> Self {
-        Self { world, active, channels: Arc::default(), stream_counters: Arc::default() }
+        Self {
+            world,
+            active,
+            channels: Arc::default(),
+            stream_counters: Arc::default(),
+            history: BrokerHistory::default(),
+        }
     }
 
     pub async fn register(
@@ -191,11 +205,8 @@ impl ControllerClient {
         request: proto::RegisterBrokerRequest,
         limit: Duration,
     ) -> Result<proto::RegisterBrokerResponse, ControllerError> {
-        self.call(limit, |mut client| {
-            let request = request.clone();
-            async move { client.register_broker(request).await }
-        })
-        .await
+        self.call(limit, || request.clone(), |mut client, request| async move { client.register_broker(request).await })
+            .await
     }
 
     pub async fn alter_partition(
@@ -203,11 +214,8 @@ impl ControllerClient {
         request: proto::AlterPartitionRequest,
         limit: Duration,
     ) -> Result<proto::AlterPartitionResponse, ControllerError> {
-        self.call(limit, |mut client| {
-            let request = request.clone();
-            async move { client.alter_partition(request).await }
-        })
-        .await
+        self.call(limit, || request.clone(), |mut client, request| async move { client.alter_partition(request).await })
+            .await
     }
 
     pub async fn assign_directories(
@@ -215,10 +223,11 @@ impl ControllerClient {
         request: proto::AssignDirectoriesRequest,
         limit: Duration,
     ) -> Result<proto::AssignDirectoriesResponse, ControllerError> {
-        self.call(limit, |mut client| {
-            let request = request.clone();
-            async move { client.assign_directories(request).await }
-        })
+        self.call(
+            limit,
+            || request.clone(),
+            |mut client, request| async move { client.assign_directories(request).await },
+        )
         .await
     }
 
@@ -227,11 +236,8 @@ impl ControllerClient {
         request: proto::ReportLogsRequest,
         limit: Duration,
     ) -> Result<proto::ReportLogsResponse, ControllerError> {
-        self.call(limit, |mut client| {
-            let request = request.clone();
-            async move { client.report_logs(request).await }
-        })
-        .await
+        self.call(limit, || request.clone(), |mut client, request| async move { client.report_logs(request).await })
+            .await
     }
 
     pub async fn allocate_producer_ids(
@@ -239,7 +245,8 @@ impl ControllerClient {
         request: proto::AllocateProducerIdsRequest,
         limit: Duration,
     ) -> Result<proto::AllocateProducerIdsResponse, ControllerError> {
-        self.call(limit, |mut client| async move { client.allocate_producer_ids(request).await }).await
+        self.call(limit, || request, |mut client, request| async move { client.allocate_producer_ids(request).await })
+            .await
     }
 
     /// Passes on a client's request. Each attempt names it by the same id, so that it is decided once. `applied` is the metadata
@@ -252,12 +259,12 @@ impl ControllerClient {
     ) -> Result<proto::ForwardResponse, ControllerError> {
         let request_id = bytes::Bytes::copy_from_slice(&self.world.rng().bytes16());
         let was_sent = AtomicBool::new(false);
-        let response = self.call(limit, |mut client| {
+        let attempt = || {
             let first_sent_after = was_sent.swap(true, Ordering::Relaxed).then_some(applied);
-            let request = proto::ForwardRequest { request_id: request_id.clone(), first_sent_after, ..request.clone() };
-            async move { client.forward(request).await }
-        });
-        let response = response.await?;
+            proto::ForwardRequest { request_id: request_id.clone(), first_sent_after, ..request.clone() }
+        };
+        let response =
+            self.call(limit, attempt, |mut client, request| async move { client.forward(request).await }).await?;
         if response.outcome_unknown { Err(ControllerError::OutcomeUnknown) } else { Ok(response) }
     }
 
@@ -276,10 +283,12 @@ impl ControllerClient {
         &self.active
     }
 
-    async fn call<T, F>(
+    /// `message` makes the message of each attempt.
+    async fn call<M, T, F>(
         &self,
         limit: Duration,
-        call: impl Fn(BrokerServiceClient<Channel>) -> F,
+        message: impl Fn() -> M,
+        call: impl Fn(BrokerServiceClient<Channel>, Request<M>) -> F,
     ) -> Result<T, ControllerError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -287,15 +296,25 @@ impl ControllerClient {
         let deadline = self.world.instant() + limit;
         let mut pause = PAUSE_MIN;
         let mut previous = None;
+        let mut refused_since = None;
         loop {
             let left = deadline.saturating_since(self.world.instant());
             let controller = self.active.candidate();
-            let attempt = self.world.timeout(left.min(ATTEMPT_TIMEOUT), call(self.client(&controller)));
+            let attempt = call(self.client(&controller), self.history.request(message()));
+            let attempt = self.world.timeout(left.min(ATTEMPT_TIMEOUT), attempt);
             let (last, at_once) = match attempt.await {
                 Ok(Ok(response)) => {
                     log_reached(&controller);
                     self.active.set(controller);
                     return Ok(response.into_inner());
+                }
+                Ok(Err(status)) if log_if_other_history(&controller, &status) => {
+                    self.active.clear(&controller);
+                    let now = self.world.instant();
+                    if now.saturating_since(*refused_since.get_or_insert(now)) >= OTHER_HISTORY_TIMEOUT {
+                        return Err(ControllerError::OtherHistory(status));
+                    }
+                    (format!("{controller}: {}", status.message()), false)
                 }
                 // Another controller may accept this broker, such as during a rolling change.
                 Ok(Err(status)) if log_if_refused(&controller, &status) => {

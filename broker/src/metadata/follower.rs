@@ -3,7 +3,7 @@
 //!
 //! The follower publishes nothing before the metadata holds this broker's own registration. Controllers that have just
 //! started know at most an early part of their log as committed, and serve that part: a broker that acted on it would take
-//! its own logs for those of deleted topics.
+//! its own logs for those of unknown topics. A controller of another history sends nothing (`history`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use futures::{FutureExt, Stream, StreamExt};
 use odradek_common::config::HostPort;
 use odradek_common::rng::Rng;
 use odradek_common::{BrokerEpoch, BrokerId};
-use odradek_metadata::{Delta, DeltaTracker, Image, ReplayError};
+use odradek_metadata::{Delta, DeltaTracker, Image, Lineage, MetadataCopy, ReplayError, broker_copy};
 use odradek_node::World;
 use odradek_node::world::BoxFuture;
 use odradek_proto::broker::metadata_update::Kind;
@@ -20,8 +20,9 @@ use odradek_proto::broker::{MetadataRequest, MetadataUpdate};
 use odradek_proto::metadata::Record;
 use tonic::{Code, Status};
 
+use super::history::is_other_history;
 use super::stream_lag::{ActiveControllerState, StreamLag};
-use super::{ControllerClient, log_if_refused};
+use super::{ControllerClient, ImageFiles, log_if_refused};
 
 /// Time for a controller to open the stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -48,23 +49,18 @@ pub struct Follower {
     publisher: Arc<dyn Publish>,
     broker_id: BrokerId,
     cluster_id: String,
+    files: ImageFiles,
     tracker: DeltaTracker,
+    /// That of the tracker's image.
+    lineage: Lineage,
+    /// The entries since the last publication. `None` if the tracker has started over since.
+    entries: Option<Vec<Arc<MetadataUpdate>>>,
+    /// The epoch of this broker's registration: the metadata offset of the record.
     registered: BrokerEpoch,
-    /// The offset of this broker's registration, until metadata up to it is published.
-    held_until: Option<i64>,
     /// The snapshot that is arriving.
     snapshot: Option<Image>,
-    /// The replayed metadata is unusable, so the next stream begins with a snapshot.
-    start_over: bool,
     active: ActiveControllerState,
     lag: StreamLag,
-}
-
-/// The effect of one message.
-enum UpdateOutcome {
-    Nothing,
-    Replayed,
-    StartedOver(Box<Delta>),
 }
 
 /// Why a metadata stream ended.
@@ -87,13 +83,12 @@ enum MetadataStreamEnd {
 }
 
 impl Follower {
-    /// `registered` is the epoch of this broker's registration: the metadata offset of the record.
     pub fn new(
         world: World,
         client: ControllerClient,
         publisher: Arc<dyn Publish>,
-        broker_id: BrokerId,
-        registered: BrokerEpoch,
+        files: ImageFiles,
+        (broker_id, registered): (BrokerId, BrokerEpoch),
         cluster_id: String,
         active: ActiveControllerState,
     ) -> Self {
@@ -103,11 +98,12 @@ impl Follower {
             publisher,
             broker_id,
             cluster_id,
+            files,
             tracker: DeltaTracker::default(),
+            lineage: Lineage::default(),
+            entries: None,
             registered,
-            held_until: Some(registered.0),
             snapshot: None,
-            start_over: false,
             active,
             lag: StreamLag::default(),
         }
@@ -129,10 +125,13 @@ impl Follower {
             if let MetadataStreamEnd::Replay(_) = end {
                 tracing::error!(
                     event = "metadata.stream_unusable", recurring = "", %controller, %end,
-                    "the metadata stream is unusable; starting over from a snapshot"
+                    "the metadata stream is unusable; starting over from nothing"
                 );
-                self.start_over = true;
+                self.start_over(MetadataCopy::default());
                 self.client.stream_counters.replay_errors.increment();
+            } else if matches!(&end, MetadataStreamEnd::Status(status) if is_other_history(status)) {
+                // The liveness stream reports it if this holds for the active controller.
+                tracing::debug!(%controller, %end, "a controller has another history");
             } else if let MetadataStreamEnd::Status(status) = &end
                 && status.code() == Code::FailedPrecondition
             {
@@ -155,10 +154,10 @@ impl Follower {
     }
 
     async fn follow(&mut self, controller: &HostPort) -> Result<std::convert::Infallible, MetadataStreamEnd> {
-        let next_offset = if self.start_over { 0 } else { self.tracker.image().offset() + 1 };
+        let next_offset = self.tracker.image().offset() + 1;
         let request = MetadataRequest { broker_id: self.broker_id.0, cluster_id: self.cluster_id.clone(), next_offset };
         let mut client = self.client.client(controller);
-        let opened = self.world.timeout(OPEN_TIMEOUT, client.metadata(request)).await;
+        let opened = self.world.timeout(OPEN_TIMEOUT, client.metadata(self.client.history.request(request))).await;
         let mut stream = opened.map_err(|_| MetadataStreamEnd::TimedOut)??.into_inner();
         tracing::debug!(%controller, next_offset, "following the metadata");
         let (active, mut applied) = (self.active.clone(), self.active.offset());
@@ -177,26 +176,21 @@ impl Follower {
                 _ = applied.changed(), if patience.is_none() => continue,
             };
             self.lag.waited(self.world.instant().saturating_since(waits_since));
-            let mut replayed = false;
-            for update in arrived(update, &mut stream) {
-                match self.replay(update)? {
-                    UpdateOutcome::Nothing => {}
-                    UpdateOutcome::Replayed => replayed = true,
-                    // The first publication covers the whole image anyway.
-                    UpdateOutcome::StartedOver(_) if self.held_until.is_some() => replayed = true,
-                    UpdateOutcome::StartedOver(delta) => {
-                        self.publish(*delta).await;
-                        replayed = false;
-                    }
-                }
-            }
-            if replayed && let Some(delta) = self.due() {
+            let replayed = arrived(update, &mut stream).try_for_each(|update| self.replay(update));
+            // The entries before a gap are sound, and the next stream continues behind them.
+            if self.tracker.image().offset() > brought
+                && let Some(delta) = self.due()
+            {
                 self.publish(delta).await;
             }
+            replayed?;
         }
     }
 
-    async fn publish(&self, delta: Delta) {
+    async fn publish(&mut self, delta: Delta) {
+        let copy = MetadataCopy { image: delta.after.clone(), lineage: self.lineage.clone() };
+        self.files.store(&copy, self.entries.replace(Vec::new()).as_deref());
+        self.client.history.on_published(copy);
         if delta.controllers {
             self.client.active().set_members(delta.after.controllers());
         }
@@ -204,33 +198,44 @@ impl Follower {
         self.publisher.publish(delta);
     }
 
-    /// The delta to publish; `None` while the metadata lacks this broker's registration.
+    /// The delta to publish. `None` while the metadata lacks this broker's registration, or is older than the published one.
     fn due(&mut self) -> Option<Delta> {
-        let Some(registered) = self.held_until else { return Some(self.tracker.publish()) };
+        if self.entries.is_some() {
+            return Some(self.tracker.publish());
+        }
+        let published = self.client.history.published().image;
         let image = self.tracker.image();
-        if image.offset() < registered {
+        if image.offset() < self.registered.0.max(published.offset()) {
             return None;
         }
-        self.held_until = None;
-        let delta = Delta::between(&Image::default(), image);
+        let delta = Delta::between(&published, image);
         self.tracker = DeltaTracker::new(delta.after.clone());
         Some(delta)
     }
 
+    /// Continues with metadata that no entries lead to from the published one.
+    fn start_over(&mut self, copy: MetadataCopy) {
+        self.tracker = DeltaTracker::new(copy.image);
+        self.lineage = copy.lineage;
+        self.entries = None;
+    }
+
     /// Replays one message.
-    fn replay(&mut self, update: MetadataUpdate) -> Result<UpdateOutcome, MetadataStreamEnd> {
-        match update.kind {
-            None => Ok(UpdateOutcome::Nothing),
+    fn replay(&mut self, update: MetadataUpdate) -> Result<(), MetadataStreamEnd> {
+        match &update.kind {
+            None => {}
             Some(Kind::Delta(delta)) => {
                 let expected = self.tracker.image().offset() + 1;
-                if self.start_over || delta.offset > expected {
+                if delta.offset > expected {
                     return Err(MetadataStreamEnd::Gap { expected, got: delta.offset });
                 }
-                if delta.offset < expected {
-                    return Ok(UpdateOutcome::Nothing);
+                if delta.offset == expected {
+                    self.tracker.apply_records(&delta.records, delta.offset)?;
+                    self.lineage.follow(broker_copy::position_after(&update, delta.offset));
+                    if let Some(entries) = &mut self.entries {
+                        entries.push(Arc::new(update));
+                    }
                 }
-                self.tracker.apply_records(&delta.records, delta.offset)?;
-                Ok(UpdateOutcome::Replayed)
             }
             Some(Kind::Snapshot(chunk)) => {
                 let mut image = self.snapshot.take().unwrap_or_default();
@@ -238,23 +243,19 @@ impl Follower {
                 if !chunk.is_last {
                     self.snapshot = Some(image);
                     self.lag.on_snapshot_part();
-                    return Ok(UpdateOutcome::Nothing);
+                    return Ok(());
                 }
                 image.set_offset(chunk.last_offset);
-                if !self.start_over && image.offset() < self.tracker.image().offset() {
-                    // The controller knows less than this broker, whose state must not go back.
-                    return Ok(UpdateOutcome::Nothing);
+                // The broker's state must not go back. A process that is replaced is about to end.
+                let is_replaced = image.broker(self.broker_id).is_some_and(|own| own.epoch > self.registered);
+                if image.offset() > self.tracker.image().offset() && !is_replaced {
+                    self.client.stream_counters.snapshots.increment();
+                    let lineage = Lineage::of_image(update.lineage, image.offset(), 0);
+                    self.start_over(MetadataCopy { image, lineage });
                 }
-                if image.broker(self.broker_id).is_some_and(|own| own.epoch > self.registered) {
-                    // This process is replaced and about to end. After a recovery of the quorum, the snapshot may lack topics
-                    // whose logs this broker would delete.
-                    return Ok(UpdateOutcome::Nothing);
-                }
-                self.start_over = false;
-                self.client.stream_counters.snapshots.increment();
-                Ok(UpdateOutcome::StartedOver(Box::new(self.tracker.reset(image))))
             }
         }
+        Ok(())
     }
 }
 

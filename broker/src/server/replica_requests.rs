@@ -42,7 +42,9 @@ impl replica::ControllerChannel for ReplicaRequests {
                     "an ISR change did not reach the controller"
                 );
                 match error {
-                    ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
+                    ControllerError::TimedOut { .. }
+                    | ControllerError::OtherHistory(_)
+                    | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
                     ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
                 }
             })?;
@@ -72,7 +74,9 @@ impl replica::ControllerChannel for ReplicaRequests {
         let client = self.client.clone();
         Box::pin(async move {
             let response = client.assign_directories(request, PATIENCE).await.map_err(|error| match error {
-                ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
+                ControllerError::TimedOut { .. }
+                | ControllerError::OtherHistory(_)
+                | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
                 ControllerError::Refused(_) | ControllerError::TooOld(_) => ErrorCode::UnknownServerError,
             })?;
             match error_code(response.error_code) {
@@ -94,7 +98,9 @@ impl replica::ControllerChannel for ReplicaRequests {
         let client = self.client.clone();
         Box::pin(async move {
             let response = client.report_logs(request, PATIENCE).await.map_err(|error| match error {
-                ControllerError::TimedOut { .. } | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
+                ControllerError::TimedOut { .. }
+                | ControllerError::OtherHistory(_)
+                | ControllerError::OutcomeUnknown => ErrorCode::NetworkException,
                 ControllerError::Refused(status) if status.code() == tonic::Code::Unimplemented => {
                     ErrorCode::UnsupportedVersion
                 }

@@ -13,7 +13,7 @@ use super::security::BrokerSecurity;
 use crate::api::Api;
 use crate::coordinators::{GroupCoordinators, TransactionCoordinators};
 use crate::life::Liveness;
-use crate::metadata::MetadataCache;
+use crate::metadata::{ImageWriters, MetadataCache};
 use crate::network::{BoundListener, Network};
 use crate::replica::ReplicaManager;
 
@@ -24,6 +24,7 @@ pub struct RunningBroker {
     pub epoch: BrokerEpoch,
     pub cache: MetadataCache,
     pub follower: TaskHandle,
+    pub image_writers: ImageWriters,
     pub liveness: Liveness,
     pub api: Arc<Api>,
     pub groups: Arc<GroupCoordinators>,
@@ -70,6 +71,7 @@ impl RunningBroker {
         self.transactions.stop();
         self.groups.stop();
         self.liveness.stop();
+        self.image_writers.close().await;
         match failure {
             None => Ok(()),
             Some(cause) => anyhow::bail!("broker {} cannot go on: {cause}", self.config.node_id),

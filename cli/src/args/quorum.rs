@@ -57,11 +57,12 @@ pub struct QuorumMoveArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
-  odradek quorum recover --config controller.properties              shows what may be missing
-  odradek quorum recover --config controller.properties --execute    replaces the quorum
+  odradek quorum recover --config controller.properties                    shows what may be missing
+  odradek quorum recover --config controller.properties --execute          replaces the quorum
+  odradek quorum recover --config controller.properties -b broker-1:9092   after the loss of all controllers' disks
 
-Run it on the surviving controller with the newest log, while that controller is stopped. Leave the brokers running: their
-metadata fills in the decisions that this controller has missed.")]
+Run it on the controller with the newest log, while that controller is stopped. Its directory may also be empty, or put back
+from a copy. Leave the brokers running: their metadata fills in the decisions that this controller lacks.")]
 pub struct QuorumRecoverArgs {
     /// The .properties file of the surviving controller.
     #[arg(long, short, value_name = "FILE")]
@@ -69,10 +70,13 @@ pub struct QuorumRecoverArgs {
     /// A config that overrides the file.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// The .properties file of a stopped broker whose log directories are on this machine. Topics that only these directories
-    /// know return. Can be repeated; give all brokers.
+    /// The .properties file of a stopped broker whose log directories are on this machine. Their metadata counts, and topics
+    /// that only these directories know return. Can be repeated; give all brokers.
     #[arg(long, value_name = "FILE")]
     pub broker_config: Vec<PathBuf>,
+    /// A copy of metadata.image from the log directory of a stopped broker on another machine. Can be repeated.
+    #[arg(long, value_name = "FILE")]
+    pub broker_metadata: Vec<PathBuf>,
     /// Replace the quorum. This cannot be taken back.
     #[arg(long)]
     pub execute: bool,

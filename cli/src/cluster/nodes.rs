@@ -6,7 +6,7 @@ use odradek_proto::admin as proto;
 use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
 use odradek_wire::describe_quorum_response::{self, Node, ReplicaState};
 use odradek_wire::update_features_request::FeatureUpdateKey;
-use odradek_wire::{ApiKey, DescribeQuorumRequest, UnregisterBrokerRequest, UpdateFeaturesRequest};
+use odradek_wire::{ApiKey, DescribeQuorumRequest, UnregisterBrokerRequest, UpdateFeaturesRequest, own};
 
 use super::client::{check, introduction, only};
 use super::{BrokerClient, ClusterCall};
@@ -89,11 +89,15 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
         partitions: vec![PartitionData::default()],
         ..Default::default()
     };
-    let response = brokers.call((0, 2), &DescribeQuorumRequest { topics: vec![log], ..Default::default() }).await?;
+    let unknown_tagged_fields = [own::numbers_field(own::DIVERGED_BROKERS, [])].into();
+    let response = brokers.call((0, 2), &DescribeQuorumRequest { topics: vec![log], unknown_tagged_fields }).await?;
     check("quorum", response.error_code, response.error_message)?;
     let log = only(only(response.topics)?.partitions)?;
     check("quorum", log.error_code, log.error_message.clone())?;
-    Ok(quorum_status(&log, &response.nodes))
+    let diverged =
+        own::field(&response.unknown_tagged_fields, own::DIVERGED_BROKERS).into_iter().flat_map(own::numbers);
+    let diverged_brokers = diverged.filter_map(|id| id.try_into().ok()).collect();
+    Ok(proto::QuorumStatusResponse { diverged_brokers, ..quorum_status(&log, &response.nodes) })
 }
 
 /// Kafka reports end offsets, and the admin API the last offsets.

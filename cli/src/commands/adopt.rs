@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use odradek_common::config::{BrokerConfig, ConfigErrors, ConfigWarning, ControllerConfig};
 use odradek_common::fs::Fs;
 use odradek_common::meta_properties;
-use odradek_metadata::{Image, ResourceType, bootstrap};
+use odradek_metadata::{Image, ResourceType, bootstrap, broker_copy};
 use serde::Serialize;
 
 use self::inspect::{AdoptedBroker, Inspection};
@@ -101,10 +101,23 @@ pub fn execute(context: &Context, command: &AdoptArgs) -> Result<(), CliError> {
     let bytes =
         bootstrap::encode(&image, context.world.timestamp().0).map_err(|error| CliError::failed(error.to_string()))?;
     if !command.dry_run {
+        remove_former_images(fs, &brokers)?;
         write_controller_dirs(context, &controllers, &inspection.cluster_id, &bytes)?;
     }
     let report = report(command, &controllers, copy, inspection, &image);
     output::print(context.global.output, &report, text)
+}
+
+/// After an earlier adoption and a return to Kafka, the brokers would refuse the new controllers' history.
+fn remove_former_images(fs: &dyn Fs, brokers: &[(i32, Vec<PathBuf>)]) -> Result<(), CliError> {
+    for path in brokers.iter().flat_map(|(_, dirs)| dirs).map(|dir| dir.join(broker_copy::FILE_NAME)) {
+        if let Err(error) = fs.remove_file(&path)
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            return Err(CliError::failed(format!("{}: {error}", path.display())));
+        }
+    }
+    Ok(())
 }
 
 fn controller_dirs(controllers: &[ControllerLocation]) -> Vec<PathBuf> {

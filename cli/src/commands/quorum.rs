@@ -13,7 +13,7 @@ use serde::Serialize;
 use super::Context;
 use crate::args::QuorumCommand;
 use crate::error::CliError;
-use crate::insight::quorum::QuorumHealth;
+use crate::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 use crate::insight::span;
 use crate::output::{self, OutputFormat, Page, Table, dash, number};
 
@@ -30,6 +30,9 @@ struct QuorumReport {
     high_watermark: i64,
     controllers: Vec<ControllerEntry>,
     observers: Vec<ObserverEntry>,
+    /// The brokers whose metadata belongs to another history.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    diverged_brokers: Vec<i32>,
 }
 
 #[derive(Serialize)]
@@ -86,9 +89,12 @@ pub async fn read(context: &Context) -> Result<QuorumStatusResponse, CliError> {
 
 async fn status(context: &Context) -> Result<(), CliError> {
     let status = read(context).await?;
-    let outage = QuorumHealth::of(&status).outage();
+    let health = QuorumHealth::of(&status);
     output::print_verdict(context.global.output, &QuorumReport::from(status), |status| page(context, status))?;
-    outage.map_or(Ok(()), |outage| {
+    if let Some(divergence) = health.divergence() {
+        return Err(CliError::failed(format!("{divergence}, and run `{RECOVER_COMMAND}`")));
+    }
+    health.outage().map_or(Ok(()), |outage| {
         Err(CliError::failed(format!("{outage}; topics and leaders cannot change until enough controllers run")))
     })
 }
@@ -177,6 +183,7 @@ impl From<QuorumStatusResponse> for QuorumReport {
             high_watermark: answer.high_watermark,
             controllers,
             observers: observers.collect(),
+            diverged_brokers: answer.diverged_brokers,
         }
     }
 }

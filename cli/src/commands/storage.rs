@@ -1,6 +1,6 @@
 //! `odradek storage`: prepares directories of this machine, without a cluster.
 
-mod first_quorum;
+pub(super) mod first_quorum;
 mod first_users;
 
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::disks::{DirectoryFacts, DiskForecast};
 use super::lag::{GroupLag, LagReason, command};
-use super::quorum::QuorumHealth;
+use super::quorum::{QuorumHealth, RECOVER_COMMAND};
 use super::{ReaderClock, span};
 use crate::output::{bytes, counted, some_of};
 
@@ -62,7 +62,7 @@ impl DataSafety {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
-    /// `quorum`, `broker`, `offline`, `writes`, `copies`, `disk`, `late` or `unknown`.
+    /// `history`, `quorum`, `broker`, `offline`, `writes`, `copies`, `disk`, `late` or `unknown`.
     pub kind: &'static str,
     pub problem: String,
     pub next_command: String,
@@ -74,6 +74,8 @@ pub struct HealthFinding {
 #[derive(Clone, Debug, PartialEq)]
 pub enum FindingSubject {
     Quorum(QuorumHealth),
+    /// The brokers whose metadata belongs to another history than the controllers' log.
+    DivergedBrokers(Vec<i32>),
     NoBroker,
     AbsentBrokers(Vec<i32>),
     /// The finding's kind names their trouble. Internal topics are last.
@@ -113,11 +115,12 @@ fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: i
 impl ClusterFacts {
     pub fn safety(&self) -> DataSafety {
         let Some(topics) = &self.topics else { return DataSafety::Unknown };
+        let is_followed = |quorum: &QuorumHealth| quorum.active.is_some() && quorum.diverged.is_empty();
         if topics.iter().any(|topic| topic.offline > 0) {
             DataSafety::Unavailable
         } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) {
             DataSafety::AtRisk
-        } else if self.gaps.is_empty() && self.quorum.as_ref().is_some_and(|quorum| quorum.active.is_some()) {
+        } else if self.gaps.is_empty() && self.quorum.as_ref().is_some_and(is_followed) {
             DataSafety::Safe
         } else {
             // A silent broker stays in the ISR until a controller removes it.
@@ -128,6 +131,7 @@ impl ClusterFacts {
     /// Empty for a healthy cluster. A group is late from `late_ms` on.
     pub fn findings(&self, late_ms: i64, clock: ReaderClock) -> Vec<HealthFinding> {
         let of_nodes_and_topics = [
+            self.of_history(),
             self.of_quorum(),
             self.of_brokers(),
             self.of_partitions("offline", "no leader for", |topic| topic.offline),
@@ -139,6 +143,12 @@ impl ClusterFacts {
         findings.extend(self.of_groups(late_ms, clock));
         findings.extend(self.gaps.iter().map(|gap| HealthFinding::of_gap(gap)));
         findings
+    }
+
+    fn of_history(&self) -> Option<HealthFinding> {
+        let quorum = self.quorum.as_ref()?;
+        let subject = FindingSubject::DivergedBrokers(quorum.diverged.clone());
+        Some(finding("history", subject, quorum.divergence()?, RECOVER_COMMAND))
     }
 
     fn of_quorum(&self) -> Option<HealthFinding> {
@@ -232,7 +242,7 @@ mod tests {
     use crate::insight::disks::ReplicaFacts;
 
     fn healthy() -> ClusterFacts {
-        let quorum = Some(QuorumHealth { voters: 3, silent: Vec::new(), active: Some(100) });
+        let quorum = Some(QuorumHealth { voters: 3, active: Some(100), ..Default::default() });
         ClusterFacts { quorum, serving_brokers: 3, topics: Some(Vec::new()), ..Default::default() }
     }
 
@@ -265,6 +275,19 @@ mod tests {
                 "replicas are out of sync in 2 partitions of orders | odradek topic describe orders",
                 "broker 1 has 1.0 GiB left in /d | odradek topic list --sort size",
                 "broker 2 is full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
+            ]
+        );
+    }
+
+    #[test]
+    fn data_is_not_safe_while_a_broker_has_another_history() {
+        let quorum = healthy().quorum.map(|quorum| QuorumHealth { diverged: vec![2], ..quorum });
+        let facts = ClusterFacts { quorum, ..healthy() };
+        assert_eq!(facts.safety(), DataSafety::Unknown);
+        assert_eq!(
+            lines(&facts),
+            [
+                "broker 2 has metadata that the controllers lack; stop all controllers first | odradek quorum recover --config FILE"
             ]
         );
     }

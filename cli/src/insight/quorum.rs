@@ -2,16 +2,23 @@
 
 use odradek_proto::admin::{ControllerStatus, QuorumStatusResponse};
 
+use crate::output::some_of;
+
+/// The command that makes the brokers' metadata that of the controllers.
+pub const RECOVER_COMMAND: &str = "odradek quorum recover --config FILE";
+
 /// A follower is heard at least twice a second.
 const SILENCE_MS: i64 = 5_000;
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuorumHealth {
     pub voters: usize,
     /// The ids of the voters that do not respond.
     pub silent: Vec<i32>,
     /// `None` without a majority, whichever controller the survivors remember as active.
     pub active: Option<i32>,
+    /// The brokers whose metadata belongs to another history than the controllers' log.
+    pub diverged: Vec<i32>,
 }
 
 impl QuorumHealth {
@@ -30,7 +37,8 @@ impl QuorumHealth {
         };
         let voters = || status.controllers.iter().filter(|one| one.voter);
         let silent: Vec<i32> = voters().filter(is_silent).map(|one| one.controller_id).collect();
-        let mut health = Self { voters: voters().count(), silent, active: None };
+        let mut health =
+            Self { voters: voters().count(), silent, active: None, diverged: status.diverged_brokers.clone() };
         health.active =
             Some(status.leader_id).filter(|id| *id >= 0 && health.has_majority() && !health.silent.contains(id));
         health
@@ -38,6 +46,16 @@ impl QuorumHealth {
 
     pub fn has_majority(&self) -> bool {
         self.silent.len() * 2 < self.voters
+    }
+
+    /// The problem of the brokers that do not follow the controllers.
+    pub fn divergence(&self) -> Option<String> {
+        let brokers = match &self.diverged[..] {
+            [] => return None,
+            [id] => format!("broker {id} has"),
+            ids => format!("brokers {} have", some_of(ids)),
+        };
+        Some(format!("{brokers} metadata that the controllers lack; stop all controllers first"))
     }
 
     /// The reason why the metadata cannot change. `None` with an active controller.
@@ -76,7 +94,7 @@ mod tests {
                     ..Default::default()
                 });
             let status = QuorumStatusResponse { controllers: controllers.collect(), ..Default::default() };
-            assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active });
+            assert_eq!(QuorumHealth::of(&status), QuorumHealth { voters: 3, silent, active, ..Default::default() });
         }
     }
 

@@ -5,6 +5,7 @@
 //! records what a replay changed, for publishers of the differences. [`snapshot`] writes an image as the shortest list of records that
 //! rebuilds it, and [`batch`] encodes one entry of the Raft log.
 //!
+//! A [`Lineage`] names the history that an image belongs to, and [`broker_copy`] is the file in which a broker keeps both.
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
 //! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
 //!
@@ -14,10 +15,12 @@
 pub mod acls;
 pub mod batch;
 pub mod bootstrap;
+pub mod broker_copy;
 mod deleted;
 pub mod delta;
 pub mod features;
 mod image;
+mod lineage;
 mod records;
 mod replay;
 mod security;
@@ -27,6 +30,7 @@ mod types;
 pub use deleted::KeptTopic;
 pub use delta::{Delta, DeltaTracker, TopicDelta};
 pub use image::{Configs, Image};
+pub use lineage::{Kinship, Lineage, LogPosition, MetadataCopy};
 pub use odradek_common::config::SecurityProtocol;
 pub use odradek_proto::metadata as proto;
 pub use records::{partition_record, register_broker_record};

@@ -135,6 +135,14 @@ impl Image {
         Ok(())
     }
 
+    /// Removes a topic without deleting it, from the first image of a recovered quorum. Its brokers set its logs aside.
+    ///
+    /// # Errors
+    /// The topic does not exist.
+    pub fn leave_out(&mut self, id: TopicId) -> Result<(), ReplayError> {
+        self.take_topic(&id.0).map(drop)
+    }
+
     /// Removes a topic, and returns it with its configs.
     pub(crate) fn take_topic(&mut self, topic_id: &[u8]) -> Result<(Arc<Topic>, Arc<Configs>), ReplayError> {
         let id = uuid("topic_id", topic_id)?;

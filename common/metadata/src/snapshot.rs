@@ -29,7 +29,9 @@ pub const FORMAT_VERSION: u32 = 1;
 const MAGIC: &[u8; 16] = b"ODRADEK-METADATA";
 const HEADER: u8 = 1;
 const BATCH: u8 = 2;
-const END: u8 = 3;
+pub(crate) const END: u8 = 3;
+/// Only behind the end, in a broker's copy.
+pub(crate) const ENTRY: u8 = 4;
 /// A frame is closed when it reaches this size, so that reader and writer need little memory.
 const FRAME_BYTES_TARGET: usize = 64 * 1024;
 /// No written frame reaches this size. A larger length is damage.
@@ -114,7 +116,7 @@ fn write_batch(out: &mut impl Write, records: Vec<Record>, position: Position) -
     write_frame(out, BATCH, &batch.encode_to_vec())
 }
 
-fn write_frame(out: &mut impl Write, kind: u8, payload: &[u8]) -> io::Result<()> {
+pub(crate) fn write_frame(out: &mut impl Write, kind: u8, payload: &[u8]) -> io::Result<()> {
     let length = u32::try_from(payload.len())
         .ok()
         .filter(|length| *length <= FRAME_BYTES_MAX)
@@ -143,55 +145,74 @@ pub fn read(input: &mut impl Read) -> Result<(Position, Image), SnapshotError> {
 /// # Errors
 /// As there.
 pub fn read_with_history(input: &mut impl Read) -> Result<(Position, Image, Option<History>), SnapshotError> {
-    let mut reader = Reader { input, position: 0 };
-    reader.magic()?;
-    let (kind, payload) = reader.frame()?;
-    if kind != HEADER {
-        return Err(reader.damaged("it does not open with a header"));
-    }
-    let header = SnapshotHeader::decode(&*payload).map_err(|_| reader.damaged("the header cannot be decoded"))?;
-    if header.format_version != FORMAT_VERSION {
-        return Err(SnapshotError::UnknownFormat { found: header.format_version });
-    }
-    let mut image = Image::new();
-    let mut count = 0u64;
-    loop {
-        let (kind, payload) = reader.frame()?;
-        match kind {
-            BATCH => {
-                let batch = batch::decode(&payload)
-                    .map_err(|source| SnapshotError::Batch { position: reader.position, source })?;
-                for record in &batch.records {
-                    image
-                        .replay(record, header.last_offset)
-                        .map_err(|source| SnapshotError::Replay { position: reader.position, source })?;
-                }
-                count += batch.records.len() as u64;
-            }
-            END => {
-                let mut expected = count.to_be_bytes().to_vec();
-                expected.extend_from_slice(&header.last_offset.to_be_bytes());
-                if payload != expected {
-                    return Err(reader.damaged("the end does not agree with what came before it"));
-                }
-                break;
-            }
-            _ => return Err(reader.damaged("a frame of unknown kind")),
-        }
-    }
+    let mut reader = FrameReader::new(input);
+    let snapshot = reader.snapshot()?;
     reader.nothing_more()?;
-    image.set_offset(header.last_offset);
-    let position =
-        Position { last_offset: header.last_offset, last_term: header.last_term, timestamp_ms: header.timestamp_ms };
-    Ok((position, image, header.history))
+    Ok(snapshot)
 }
 
-struct Reader<'a, R> {
+pub(crate) struct FrameReader<'a, R> {
     input: &'a mut R,
     position: u64,
 }
 
-impl<R: Read> Reader<'_, R> {
+impl<'a, R: Read> FrameReader<'a, R> {
+    pub fn new(input: &'a mut R) -> Self {
+        Self { input, position: 0 }
+    }
+
+    /// Reads from the start up to the end frame.
+    pub fn snapshot(&mut self) -> Result<(Position, Image, Option<History>), SnapshotError> {
+        let header = self.header()?;
+        let mut image = Image::new();
+        let mut count = 0u64;
+        loop {
+            let (kind, payload) = self.frame()?;
+            match kind {
+                BATCH => {
+                    let batch = batch::decode(&payload)
+                        .map_err(|source| SnapshotError::Batch { position: self.position, source })?;
+                    for record in &batch.records {
+                        image
+                            .replay(record, header.last_offset)
+                            .map_err(|source| SnapshotError::Replay { position: self.position, source })?;
+                    }
+                    count += batch.records.len() as u64;
+                }
+                END => {
+                    let mut expected = count.to_be_bytes().to_vec();
+                    expected.extend_from_slice(&header.last_offset.to_be_bytes());
+                    if payload != expected {
+                        return Err(self.damaged("the end does not agree with what came before it"));
+                    }
+                    break;
+                }
+                _ => return Err(self.damaged("a frame of unknown kind")),
+            }
+        }
+        image.set_offset(header.last_offset);
+        let position = Position {
+            last_offset: header.last_offset,
+            last_term: header.last_term,
+            timestamp_ms: header.timestamp_ms,
+        };
+        Ok((position, image, header.history))
+    }
+
+    /// Reads from the start up to the first batch.
+    pub fn header(&mut self) -> Result<SnapshotHeader, SnapshotError> {
+        self.magic()?;
+        let (kind, payload) = self.frame()?;
+        if kind != HEADER {
+            return Err(self.damaged("it does not open with a header"));
+        }
+        let header = SnapshotHeader::decode(&*payload).map_err(|_| self.damaged("the header cannot be decoded"))?;
+        if header.format_version != FORMAT_VERSION {
+            return Err(SnapshotError::UnknownFormat { found: header.format_version });
+        }
+        Ok(header)
+    }
+
     fn magic(&mut self) -> Result<(), SnapshotError> {
         let magic: [u8; 16] = self.array().map_err(not_a_snapshot)?;
         if magic != *MAGIC {
@@ -204,7 +225,7 @@ impl<R: Read> Reader<'_, R> {
         Ok(())
     }
 
-    fn frame(&mut self) -> Result<(u8, Vec<u8>), SnapshotError> {
+    pub fn frame(&mut self) -> Result<(u8, Vec<u8>), SnapshotError> {
         let [kind] = self.array()?;
         let length = u32::from_be_bytes(self.array()?);
         let crc = u32::from_be_bytes(self.array()?);

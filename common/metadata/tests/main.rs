@@ -1,5 +1,7 @@
 //! What images, deltas and snapshots promise.
 
+#[path = "main/broker_copy.rs"]
+mod broker_copy;
 #[path = "main/generator.rs"]
 mod generator;
 #[path = "main/properties.rs"]

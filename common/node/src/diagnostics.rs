@@ -53,7 +53,7 @@ pub enum NodeQuery {
     },
     /// The last lines of the log, from memory.
     RecentLog,
-    /// Returns a broker's metadata as a snapshot, for the recovery of a quorum. It contains the users' credentials.
+    /// Returns a broker's metadata as a snapshot with its lineage, for the recovery of a quorum. It contains the users' credentials.
     Metadata,
     /// Samples stacks, and responds afterwards.
     Stacks {

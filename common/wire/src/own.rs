@@ -36,6 +36,8 @@ pub const ON_BEHALF_OF: u32 = 10_007;
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
 pub const TRANSACTION_LAST_EPOCH: u32 = 10_010;
+/// In DescribeQuorum. The response has the ids of the brokers whose metadata belongs to another history than the controllers'.
+pub const DIVERGED_BROKERS: u32 = 10_030;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

@@ -9,6 +9,7 @@ use odradek_wire::describe_quorum_request::DescribeQuorumRequest;
 use odradek_wire::describe_quorum_response::{
     DescribeQuorumResponse, Listener, Node, PartitionData, ReplicaState, TopicData,
 };
+use odradek_wire::own;
 
 use crate::topic_name::CLUSTER_METADATA;
 
@@ -59,6 +60,8 @@ pub struct Quorum {
     pub committed: i64,
     pub controllers: Vec<Controller>,
     pub observers: Vec<Observer>,
+    /// The brokers whose metadata belongs to another history.
+    pub diverged_brokers: Vec<BrokerId>,
 }
 
 /// The response at `version`. `listener` is the name of the controllers' listener.
@@ -69,6 +72,10 @@ pub fn answer(
     request: &DescribeQuorumRequest,
 ) -> DescribeQuorumResponse {
     let mut response = response(quorum, listener, request);
+    if own::field(&request.unknown_tagged_fields, own::DIVERGED_BROKERS).is_some() {
+        let ids = quorum.diverged_brokers.iter().map(|id| id.0.into());
+        response.unknown_tagged_fields.push(own::numbers_field(own::DIVERGED_BROKERS, ids));
+    }
     if version < WITH_DIRECTORIES {
         response.nodes.clear();
         let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -180,6 +187,7 @@ mod tests {
                 directory: odradek_common::Uuid([7; 16]),
                 progress: FollowerProgress { offset: 40, last_fetch: 6, last_caught_up: 5 },
             }],
+            diverged_brokers: Vec::new(),
         };
         let mut body = Encoder::new();
         answer(&quorum, "CONTROLLER", version, &request).encode(&mut body, version).expect("encodable");

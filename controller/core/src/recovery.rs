@@ -1,130 +1,231 @@
-//! The metadata of a new quorum, after the majority of the old one was lost for good.
+//! The metadata of a new quorum, after the majority of the old one was lost for good, or was put back from copies.
+//!
+//! [`SurvivingMetadata`] collects what is left: a controller's log, the brokers' copies, and the logs of stopped brokers. If these
+//! belong to several histories, the one with the most brokers continues.
 //!
 //! The newest metadata that is left may lack the old quorum's last decisions. Brokers may have acted on those, so every counter
 //! continues far above its last known value. A partition keeps its leader and its ISR only if most of its replicas, or all that
 //! are in sync, run and have shown their metadata. Any other partition is led by the replica with the longest log, once all have
 //! reported ([`crate::losses`]).
 
+mod found_logs;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::{BrokerId, TopicId, TopicPartition, Uuid};
+use odradek_common::{BrokerId, PartitionIndex, TopicId, Uuid};
 use odradek_metadata::proto::{self, Record, record::Kind};
-use odradek_metadata::{ConfigResource, ControllerRegistration, Image, ReplayError};
+use odradek_metadata::{ControllerRegistration, Image, Kinship, LogPosition, MetadataCopy, ReplayError, features};
 
-use crate::configs::config_record;
+use self::found_logs::{DiskEvidence, add_found_logs};
+pub use self::found_logs::{DiskFindings, FoundLog};
 
 /// More than the entries, elections of one partition, and producer ids that a surviving controller can have missed.
 const OFFSET_GAP: i64 = 1_000_000_000;
 const EPOCH_GAP: i32 = 100_000;
 const PRODUCER_ID_GAP: i64 = 1_000_000_000;
-const FOUND_PARTITIONS_MAX: i32 = 100_000;
+
+/// The owner of a copy of the metadata.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MetadataSource {
+    /// The log of the controller that is recovered.
+    Log,
+    RunningBroker(BrokerId),
+    StoppedBroker(BrokerId),
+    /// A broker's file from another machine, by its place among such files.
+    File(usize),
+}
+
+/// See the module. Holds one image for each history, however many brokers show theirs.
+#[derive(Default)]
+pub struct SurvivingMetadata {
+    /// Invariant: none contains another.
+    histories: Vec<(MetadataSource, MetadataCopy)>,
+    positions: Vec<(MetadataSource, LogPosition)>,
+    /// The logs of stopped brokers, each with whether its broker's copy names it.
+    disks: BTreeMap<BrokerId, Vec<(FoundLog, bool)>>,
+}
 
 /// The start of a new quorum.
 #[derive(Clone, Debug)]
-pub struct RecoveredMetadata {
-    pub image: Image,
+pub struct RecoveryPlan {
+    /// The image has the first offset of the new quorum. The lineage is that of the source.
+    pub recovered: MetadataCopy,
+    /// `None`: only the brokers' logs are left.
+    pub source: Option<MetadataSource>,
+    /// The controllers that the source has registered.
+    pub former_controllers: Vec<ControllerRegistration>,
+    /// Whether the controller's log belongs to another history than the source.
+    pub is_log_foreign: bool,
+    pub has_metadata_of_brokers: bool,
+    /// The brokers that run on in the source's history.
+    pub running: BTreeSet<BrokerId>,
+    /// The brokers whose directories were read.
+    pub stopped: BTreeSet<BrokerId>,
+    /// The topics that only another history has.
+    pub left_out: BTreeSet<String>,
+    pub from_disks: DiskFindings,
     /// The partitions that wait for the reports of all their replicas.
     pub waiting_partitions: usize,
+    /// The highest term of any copy.
+    pub term: u64,
 }
 
-/// A partition's directory on a stopped broker.
-#[derive(Clone, Debug)]
-pub struct FoundLog {
-    pub broker: BrokerId,
-    pub topic_id: TopicId,
-    pub partition: TopicPartition,
-}
-
-/// Adds the topics and partitions that only the brokers' disks know, and returns the names of the changed topics. The configs of a
-/// missing topic are unknown, so it gets one that deletes nothing. Of two topics with one name, the one in the metadata stays.
-///
-/// # Errors
-/// When a record does not fit the image.
-pub fn add_found_logs(image: &mut Image, logs: &[FoundLog]) -> Result<Vec<String>, ReplayError> {
-    let mut topics: BTreeMap<(&str, TopicId), BTreeMap<i32, BTreeSet<i32>>> = BTreeMap::new();
-    for FoundLog { broker, topic_id, partition } in logs {
-        topics
-            .entry((&partition.topic, *topic_id))
-            .or_default()
-            .entry(partition.partition.0)
-            .or_default()
-            .insert(broker.0);
+impl SurvivingMetadata {
+    /// Adds a copy, unless it is empty.
+    pub fn add_copy(&mut self, source: MetadataSource, copy: MetadataCopy) {
+        if copy.image.cluster_id().is_empty() {
+            return;
+        }
+        self.positions.push((source, copy.lineage.position()));
+        if self.histories.iter().any(|(_, known)| contains(known, copy.lineage.position())) {
+            return;
+        }
+        self.histories.retain(|(_, known)| !contains(&copy, known.lineage.position()));
+        self.histories.push((source, copy));
     }
-    let (offset, mut changed) = (image.offset(), Vec::new());
-    for ((name, id), holders) in topics {
-        let (mut kinds, topic_id) = (Vec::new(), id.0.to_vec());
-        let known = match image.topic(id) {
-            Some(topic) => topic.partitions().count() as i32,
-            None if image.kept_topic(id).is_some() || image.topic_id(name).is_some() => continue,
-            None => {
-                let (config, value) =
-                    if name.starts_with("__") { ("cleanup.policy", "compact") } else { ("retention.ms", "-1") };
-                kinds.push(Kind::Topic(proto::TopicRecord { name: name.to_owned(), topic_id: topic_id.clone() }));
-                kinds.push(config_record(&ConfigResource::topic(name), config, Some(value)));
-                0
-            }
+
+    /// Adds the content of a stopped broker's log directories.
+    pub fn add_disks(&mut self, broker: BrokerId, copy: Option<MetadataCopy>, logs: Vec<FoundLog>) {
+        let is_named = |log: &FoundLog| copy.as_ref().is_some_and(|copy| log.is_named_in(&copy.image, broker));
+        let named: Vec<bool> = logs.iter().map(is_named).collect();
+        self.disks.insert(broker, logs.into_iter().zip(named).collect());
+        if let Some(copy) = copy {
+            self.add_copy(MetadataSource::StoppedBroker(broker), copy);
+        }
+    }
+
+    pub fn has(&self, source: MetadataSource) -> bool {
+        self.positions.iter().any(|(known, _)| *known == source)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.histories.is_empty() && self.disks.values().all(Vec::is_empty)
+    }
+
+    /// The history that admits the most brokers. Then the later recovery counts, and then the larger cluster.
+    fn newest(&self) -> Option<&(MetadataSource, MetadataCopy)> {
+        self.histories.iter().max_by_key(|(_, copy)| {
+            let brokers = self.positions.iter().filter(|(source, position)| match source {
+                MetadataSource::Log => false,
+                MetadataSource::RunningBroker(id) | MetadataSource::StoppedBroker(id) => copy.admits(*id, *position),
+                MetadataSource::File(_) => contains(copy, *position),
+            });
+            (brokers.count(), copy.lineage.recovered_offset(), copy.image.partition_count(), copy.image.offset())
+        })
+    }
+
+    /// # Errors
+    /// When the records of a copy do not rebuild an image.
+    pub fn plan(&self, cluster_id: &str, survivor: &ControllerRegistration) -> Result<RecoveryPlan, ReplayError> {
+        let newest = self.newest();
+        let mut base = newest.map_or_else(|| new_cluster(cluster_id), |(_, copy)| Ok(copy.clone()))?;
+        let is_in_base = |source: MetadataSource| {
+            self.positions.iter().any(|(known, position)| *known == source && contains(&base, *position))
         };
-        let Some((last, of_last)) = holders.last_key_value() else { continue };
-        // The limit keeps a directory with an absurd number from creating that many partitions.
-        for partition in known..=(*last).min(known.saturating_add(FOUND_PARTITIONS_MAX)) {
-            let replicas = holders.get(&partition).unwrap_or(of_last).iter().copied().collect();
-            let (topic_id, leader) = (topic_id.clone(), BrokerId::NONE.0);
-            kinds.push(Kind::Partition(proto::PartitionRecord {
-                topic_id,
-                partition,
-                replicas,
-                leader,
-                ..Default::default()
-            }));
+        let running = self.positions.iter().filter_map(|(source, _)| match source {
+            MetadataSource::RunningBroker(id) if is_in_base(*source) => Some(*id),
+            _ => None,
+        });
+        let running: BTreeSet<BrokerId> = running.collect();
+        let is_log_foreign = self.has(MetadataSource::Log) && !is_in_base(MetadataSource::Log);
+        let mut evidence = DiskEvidence { running: &running, inspected: BTreeSet::new(), logs: Vec::new() };
+        for (broker, logs) in &self.disks {
+            evidence.inspected.insert(*broker);
+            // The metadata has seen all that such a broker has, and whatever became of its logs afterwards.
+            let is_known = is_in_base(MetadataSource::StoppedBroker(*broker));
+            evidence.logs.extend(logs.iter().map(|(log, is_named)| (*broker, log, !(is_known && *is_named))));
         }
-        changed.extend((!kinds.is_empty()).then(|| name.to_owned()));
-        kinds.into_iter().try_for_each(|kind| image.replay(&Record { kind: Some(kind) }, offset))?;
+        let from_disks = add_found_logs(&mut base.image, &evidence)?;
+        let topics = self.histories.iter().flat_map(|(_, copy)| copy.image.topics());
+        let left_out = topics.filter(|topic| base.image.existing_or_kept_topic(topic.id).is_none());
+        let left_out = left_out.map(|topic| topic.name.to_string());
+        let (image, waiting_partitions) = self.continue_far_above(&base.image, survivor, &running)?;
+        Ok(RecoveryPlan {
+            source: newest.map(|(source, _)| *source),
+            former_controllers: base.image.controllers().cloned().collect(),
+            is_log_foreign,
+            stopped: self.disks.keys().copied().collect(),
+            has_metadata_of_brokers: self.positions.iter().any(|(of, _)| *of != MetadataSource::Log),
+            left_out: left_out.filter(|name| !from_disks.created_again.contains(name)).collect(),
+            from_disks,
+            waiting_partitions,
+            term: self.positions.iter().map(|(_, position)| position.term).max().unwrap_or(0),
+            recovered: MetadataCopy { image, lineage: base.lineage },
+            running,
+        })
     }
-    Ok(changed)
+
+    /// The image of the new quorum, and the number of its partitions without a leader.
+    fn continue_far_above(
+        &self,
+        base: &Image,
+        survivor: &ControllerRegistration,
+        running: &BTreeSet<BrokerId>,
+    ) -> Result<(Image, usize), ReplayError> {
+        let images = || self.histories.iter().map(|(_, copy)| &copy.image).chain([base]);
+        let offset = images().map(Image::offset).max().unwrap_or(0).saturating_add(OFFSET_GAP);
+        let mut written_epochs = BTreeMap::<(TopicId, PartitionIndex), i32>::new();
+        for (log, _) in self.disks.values().flatten() {
+            let epoch = written_epochs.entry((log.topic_id, log.partition.partition)).or_default();
+            *epoch = log.last_epoch.0.max(*epoch);
+        }
+        let mut image = Image::new();
+        let mut waiting_partitions = 0;
+        for mut kind in base.to_records().filter_map(|record| record.kind) {
+            match &mut kind {
+                Kind::RegisterController(_) | Kind::ProducerIds(_) => continue,
+                // A process that has not shown this history may serve by decisions that are missing here. The new epoch ends that
+                // process. Its next start sets the logs of unknown topics aside.
+                Kind::RegisterBroker(broker) if !running.contains(&BrokerId(broker.broker_id)) => {
+                    broker.broker_epoch = offset
+                }
+                Kind::Partition(partition) => {
+                    let id = Uuid(partition.topic_id[..].try_into().unwrap_or_default());
+                    let index = PartitionIndex(partition.partition);
+                    let written = written_epochs.get(&(id, index)).copied().unwrap_or(0);
+                    let known = || images().filter_map(|image| image.existing_or_kept_topic(id)?.partition(index));
+                    let leader_epoch = known().map(|known| known.leader_epoch.0).fold(written, i32::max);
+                    let partition_epoch = known().map(|known| known.partition_epoch.0).fold(written, i32::max);
+                    partition.leader_epoch = leader_epoch.saturating_add(EPOCH_GAP);
+                    partition.partition_epoch = partition_epoch.saturating_add(EPOCH_GAP);
+                    // The replicas of a deleted topic report nothing.
+                    if base.topic(id).is_some() && !is_vouched_for(partition, running) {
+                        partition.leader = BrokerId::NONE.0;
+                        (partition.isr, partition.elr, partition.last_known_elr) = Default::default();
+                        waiting_partitions += 1;
+                    }
+                }
+                _ => {}
+            }
+            image.replay(&Record { kind: Some(kind) }, offset)?;
+        }
+        let next_producer_id = images().map(Image::next_producer_id).max().unwrap_or(0).saturating_add(PRODUCER_ID_GAP);
+        let producer_ids = proto::ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
+        for kind in [Kind::ProducerIds(producer_ids), survivor.record()] {
+            image.replay(&Record { kind: Some(kind) }, offset)?;
+        }
+        Ok((image, waiting_partitions))
+    }
 }
 
-/// `newest` is the metadata with the highest offset among the survivor and the brokers in `running`.
-///
-/// # Errors
-/// When the records of `newest` do not rebuild an image.
-pub fn recover(
-    newest: &Image,
-    survivor: &ControllerRegistration,
-    running: &BTreeSet<BrokerId>,
-) -> Result<RecoveredMetadata, ReplayError> {
-    let offset = newest.offset() + OFFSET_GAP;
-    let (mut image, mut waiting_partitions) = (Image::new(), 0);
-    for mut kind in newest.to_records().filter_map(|record| record.kind) {
-        match &mut kind {
-            Kind::RegisterController(_) | Kind::ProducerIds(_) => continue,
-            // A process that has not shown its metadata may know topics that are missing here, and would delete their logs. The new
-            // epoch ends that process. Its next start sets such logs aside.
-            Kind::RegisterBroker(broker) if !running.contains(&BrokerId(broker.broker_id)) => {
-                broker.broker_epoch = offset
-            }
-            Kind::Partition(partition) => {
-                partition.leader_epoch = partition.leader_epoch.saturating_add(EPOCH_GAP);
-                partition.partition_epoch = partition.partition_epoch.saturating_add(EPOCH_GAP);
-                // The replicas of a deleted topic report nothing.
-                let is_live = partition.topic_id[..].try_into().is_ok_and(|id| newest.topic(Uuid(id)).is_some());
-                let count = |ids: &[i32]| ids.iter().filter(|id| running.contains(&BrokerId(**id))).count();
-                let has_whole_isr = !partition.isr.is_empty() && count(&partition.isr) == partition.isr.len();
-                // A minority may have been cut off while the others went on without it.
-                if is_live && !has_whole_isr && count(&partition.replicas) * 2 <= partition.replicas.len() {
-                    partition.leader = BrokerId::NONE.0;
-                    (partition.isr, partition.elr, partition.last_known_elr) = Default::default();
-                    waiting_partitions += 1;
-                }
-            }
-            _ => {}
-        }
-        image.replay(&Record { kind: Some(kind) }, offset)?;
-    }
-    let next_producer_id = newest.next_producer_id().saturating_add(PRODUCER_ID_GAP);
-    let producer_ids = proto::ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id };
-    for kind in [Kind::ProducerIds(producer_ids), survivor.record()] {
-        image.replay(&Record { kind: Some(kind) }, offset)?;
-    }
-    image.set_offset(offset);
-    Ok(RecoveredMetadata { image, waiting_partitions })
+fn contains(copy: &MetadataCopy, position: LogPosition) -> bool {
+    copy.lineage.kinship(position) == Kinship::Contained
+}
+
+/// Whether enough replicas run to trust the partition's ISR. A minority may have been cut off while the others went on without it.
+fn is_vouched_for(partition: &proto::PartitionRecord, running: &BTreeSet<BrokerId>) -> bool {
+    let count = |ids: &[i32]| ids.iter().filter(|id| running.contains(&BrokerId(**id))).count();
+    let has_whole_isr = !partition.isr.is_empty() && count(&partition.isr) == partition.isr.len();
+    has_whole_isr || count(&partition.replicas) * 2 > partition.replicas.len()
+}
+
+/// The metadata of a cluster of which only logs are left, as those of version 0.2.0.
+fn new_cluster(cluster_id: &str) -> Result<MetadataCopy, ReplayError> {
+    let cluster = Kind::Cluster(proto::ClusterRecord { cluster_id: cluster_id.to_owned() });
+    let levels = features::SUPPORTED.iter().map(|feature| {
+        Kind::FeatureLevel(proto::FeatureLevelRecord { name: feature.name.to_owned(), level: feature.max_level.into() })
+    });
+    let mut copy = MetadataCopy::default();
+    std::iter::once(cluster).chain(levels).try_for_each(|kind| copy.image.replay(&Record { kind: Some(kind) }, -1))?;
+    Ok(copy)
 }

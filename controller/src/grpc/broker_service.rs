@@ -1,7 +1,8 @@
 //! The gRPC service for brokers: their registration, liveness and metadata, ISR changes, producer ids, and the requests that
 //! their clients send to the controller. It only translates; the decider decides.
 //!
-//! A broker with a certificate speaks only for its own id. It vouches for the clients of forwarded requests, as in Kafka.
+//! A broker whose metadata belongs to another history gets no decision (`history_guard`). A broker with a certificate speaks only
+//! for its own id. It vouches for the clients of forwarded requests, as in Kafka.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -25,6 +26,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::admin::lists::until;
 use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, uuid};
 use super::gate::CallGrant;
+use super::history_guard::{HistoryGuard, named_position};
 use super::liveness_stream::LivenessStream;
 use super::metadata_frames::{EncodedMessages, WithEncodedMessages};
 use super::metadata_stream::MetadataStreams;
@@ -49,6 +51,7 @@ pub struct BrokerApi {
     /// Later liveness streams have greater ids.
     next_stream_id: AtomicU64,
     metadata_streams: Arc<MetadataStreams>,
+    history: HistoryGuard,
 }
 
 impl BrokerApi {
@@ -62,8 +65,18 @@ impl BrokerApi {
     ) -> WithEncodedMessages<BrokerServiceServer<Self>> {
         let (listener, next_stream_id) = (listener.into(), AtomicU64::new(1));
         let metadata_streams = Arc::new(MetadataStreams::new(world.clone(), node.clone()));
-        let service = Self { node, decider, steward, cluster_id, world, listener, next_stream_id, metadata_streams };
+        let history = HistoryGuard::new(world.clone(), node.view.clone(), decider.clone());
+        let service =
+            Self { history, node, decider, steward, cluster_id, world, listener, next_stream_id, metadata_streams };
         WithEncodedMessages(BrokerServiceServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX))
+    }
+
+    /// As [`from_broker`], for a broker that follows this controller's history.
+    async fn of_follower<T>(&self, request: Request<T>, broker_id: fn(&T) -> i32) -> Result<T, Status> {
+        let position = named_position(request.metadata())?;
+        let (request, _) = from_broker(request, broker_id)?;
+        self.history.check_follower(BrokerId(broker_id(&request)), position).await?;
+        Ok(request)
     }
 }
 
@@ -80,16 +93,21 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::RegisterBrokerRequest>,
     ) -> Result<Response<proto::RegisterBrokerResponse>, Status> {
+        let position = named_position(request.metadata())?;
         let request = registration(from_broker(request, |request| request.broker_id)?.0)?;
+        self.history.check_candidate(request.broker_id, position).await?;
         let epoch = self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?;
         Ok(Response::new(match epoch {
-            Ok(epoch) => {
-                proto::RegisterBrokerResponse { error_code: 0, error_message: String::new(), broker_epoch: epoch.0 }
-            }
+            Ok(epoch) => proto::RegisterBrokerResponse {
+                broker_epoch: epoch.0,
+                position: Some(self.node.view.copy().lineage.position().into()),
+                ..Default::default()
+            },
             Err(error) => proto::RegisterBrokerResponse {
                 error_code: i32::from(error.code.code()),
                 error_message: error.message,
                 broker_epoch: -1,
+                position: None,
             },
         }))
     }
@@ -101,7 +119,14 @@ impl BrokerService for BrokerApi {
         let id = self.next_stream_id.fetch_add(1, Ordering::Relaxed);
         let probe = PortProbe::new(self.world.clone(), self.node.view.clone());
         let grant = CallGrant::of(request.extensions())?;
-        let stream = LivenessStream::new(self.decider.clone(), request.into_inner(), id, probe, grant.clone());
+        let stream = LivenessStream::new(
+            self.decider.clone(),
+            self.history.clone(),
+            request.into_inner(),
+            id,
+            probe,
+            grant.clone(),
+        );
         Ok(Response::new(until(Box::pin(stream.responses()), grant.revoked())))
     }
 
@@ -109,6 +134,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::MetadataRequest>,
     ) -> Result<Response<BoxStream<proto::MetadataUpdate>>, Status> {
+        let position = named_position(request.metadata())?;
         let (request, grant) = from_broker(request, |request| request.broker_id)?;
         if *request.cluster_id != *self.cluster_id {
             let message = format!(
@@ -119,7 +145,7 @@ impl BrokerService for BrokerApi {
             return Err(Status::invalid_argument(message));
         }
         let (streams, next_offset) = (self.metadata_streams.clone(), request.next_offset);
-        let open = move || until(streams.clone().follow(next_offset), grant.clone().revoked());
+        let open = move || until(streams.clone().follow(next_offset, position), grant.clone().revoked());
         // The encoded messages replace this empty stream.
         let mut response = Response::new(Box::pin(futures::stream::empty()) as BoxStream<_>);
         response.extensions_mut().insert(EncodedMessages(Arc::new(open)));
@@ -130,7 +156,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::AlterPartitionRequest>,
     ) -> Result<Response<proto::AlterPartitionResponse>, Status> {
-        let (request, _) = from_broker(request, |request| request.broker_id)?;
+        let request = self.of_follower(request, |request| request.broker_id).await?;
         let changes = request.partitions.into_iter().map(isr_change).collect::<Result<_, _>>()?;
         let wanted = AlterPartition {
             broker_id: BrokerId(request.broker_id),
@@ -153,7 +179,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::AssignDirectoriesRequest>,
     ) -> Result<Response<proto::AssignDirectoriesResponse>, Status> {
-        let (request, _) = from_broker(request, |request| request.broker_id)?;
+        let request = self.of_follower(request, |request| request.broker_id).await?;
         let replica = |replica: &proto::ReplicaDirectory| {
             let topic_id = uuid(&replica.topic_id, "topic_id")?;
             let partition = PartitionIndex(replica.partition);
@@ -180,7 +206,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::ReportLogsRequest>,
     ) -> Result<Response<proto::ReportLogsResponse>, Status> {
-        let (request, _) = from_broker(request, |request| request.broker_id)?;
+        let request = self.of_follower(request, |request| request.broker_id).await?;
         let wanted = ReportLogs {
             broker_id: BrokerId(request.broker_id),
             broker_epoch: BrokerEpoch(request.broker_epoch),
@@ -203,7 +229,7 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::AllocateProducerIdsRequest>,
     ) -> Result<Response<proto::AllocateProducerIdsResponse>, Status> {
-        let (request, _) = from_broker(request, |request| request.broker_id)?;
+        let request = self.of_follower(request, |request| request.broker_id).await?;
         let (broker, epoch) = (BrokerId(request.broker_id), BrokerEpoch(request.broker_epoch));
         let block =
             self.decider.decide(move |decider, context| decider.allocate_producer_ids(context, broker, epoch)).await?;
@@ -225,7 +251,14 @@ impl BrokerService for BrokerApi {
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardResponse>, Status> {
+        let position = named_position(request.metadata())?;
         let (request, grant) = from_broker(request, |request| request.broker_id)?;
+        let is_diverged = match self.history.check_follower(BrokerId(request.broker_id), position).await {
+            Ok(()) => false,
+            // `odradek status` learns of the divergence by this request.
+            Err(_) if request.api_key == i32::from(ApiKey::DescribeQuorum.code()) => true,
+            Err(refusal) => return Err(refusal),
+        };
         let authorizer = &grant.rights.authorizer;
         // A standby's question for the offset has no client.
         let has_client = request.context.is_some();
@@ -259,7 +292,8 @@ impl BrokerService for BrokerApi {
                 Ok(()) => call.answer(&self.steward, body).await?,
                 Err(denial) => call.response(Some(denial)),
             };
-            (body, self.node.view.progress().offset)
+            // The broker waits for this offset before it responds.
+            (body, if is_diverged { -1 } else { self.node.view.progress().offset })
         } else {
             let author = request.context.map(|sender| {
                 history::author(&sender.principal, &sender.client_id, &sender.client_address, &sender.software)

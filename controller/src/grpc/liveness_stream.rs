@@ -13,12 +13,14 @@ use tonic::{Status, Streaming};
 
 use super::broker_messages::{heartbeat, liveness_response};
 use super::gate::CallGrant;
+use super::history_guard::HistoryGuard;
 use super::port_probe::PortProbe;
 use crate::decider::DeciderHandle;
 
 /// See the module.
 pub(super) struct LivenessStream {
     decider: DeciderHandle,
+    history: HistoryGuard,
     requests: Streaming<proto::LivenessRequest>,
     id: StreamId,
     /// Known from the first message on.
@@ -30,12 +32,13 @@ pub(super) struct LivenessStream {
 impl LivenessStream {
     pub fn new(
         decider: DeciderHandle,
+        history: HistoryGuard,
         requests: Streaming<proto::LivenessRequest>,
         id: StreamId,
         probe: PortProbe,
         grant: CallGrant,
     ) -> Self {
-        Self { decider, requests, id, broker: None, probe, grant }
+        Self { decider, history, requests, id, broker: None, probe, grant }
     }
 
     /// A response to each message, until one is refused or the broker ends the stream.
@@ -59,6 +62,7 @@ impl LivenessStream {
         if self.broker.is_some_and(|broker| broker != message.broker_id) {
             return Err(Status::invalid_argument("a liveness stream belongs to one broker"));
         }
+        self.history.check_candidate(message.broker_id, request.position.map(Into::into)).await?;
         // During an election every broker opens streams that are refused at once.
         if self.decider.is_leader() {
             self.probe.check_reachable(message.broker_id);

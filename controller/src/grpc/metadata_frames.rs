@@ -4,7 +4,7 @@
 //! a message, and the records follow as shared bytes. Protobuf allows the fields of a message in any order.
 //!
 //! ```text
-//! message := 0u8, length u32 BE, committed_offset, key of the kind, length varint, fields of the kind, records
+//! message := 0u8, length u32 BE, the other fields, key of the kind, length varint, fields of the kind, records
 //! ```
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
@@ -19,6 +19,7 @@ use futures::future::MapOk;
 use futures::{StreamExt, TryFutureExt};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
+use odradek_metadata::{Lineage, LogPosition};
 use odradek_proto::broker::{Delta, MetadataUpdate, SnapshotChunk};
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
@@ -42,13 +43,15 @@ pub(super) struct UpdateFrames {
 }
 
 impl UpdateFrames {
-    pub fn push_delta(&mut self, offset: i64, records: Bytes, committed_offset: i64) {
-        self.push(DELTA_FIELD, &Delta { offset, records: Vec::new() }, records, committed_offset);
+    pub fn push_delta(&mut self, position: LogPosition, records: Bytes, committed_offset: i64) {
+        let update = MetadataUpdate { committed_offset, position: Some(position.into()), ..Default::default() };
+        self.push(&update, DELTA_FIELD, &Delta { offset: position.offset, records: Vec::new() }, records);
     }
 
-    pub fn push_chunk(&mut self, last_offset: i64, records: Bytes, is_last: bool, committed_offset: i64) {
-        let chunk = SnapshotChunk { last_offset, records: Vec::new(), is_last };
-        self.push(SNAPSHOT_FIELD, &chunk, records, committed_offset);
+    pub fn push_chunk(&mut self, lineage: &Lineage, records: Bytes, is_last: bool, committed_offset: i64) {
+        let chunk = SnapshotChunk { last_offset: lineage.position().offset, records: Vec::new(), is_last };
+        let lineage = is_last.then(|| lineage.into());
+        self.push(&MetadataUpdate { committed_offset, lineage, ..Default::default() }, SNAPSHOT_FIELD, &chunk, records);
     }
 
     /// The next bytes, at most `bytes_max` of them. They may end within a message.
@@ -60,9 +63,9 @@ impl UpdateFrames {
         }
     }
 
-    fn push(&mut self, field: u32, kind: &impl Message, records: Bytes, committed_offset: i64) {
-        let (update, kind_bytes) =
-            (MetadataUpdate { kind: None, committed_offset }, kind.encoded_len() + records.len());
+    /// `update` has all fields but the kind.
+    fn push(&mut self, update: &MetadataUpdate, field: u32, kind: &impl Message, records: Bytes) {
+        let kind_bytes = kind.encoded_len() + records.len();
         let length = update.encoded_len() + key_len(field) + encoded_len_varint(kind_bytes as u64) + kind_bytes;
         self.tail.put_u8(0);
         // The Raft log holds no entry near 4 GiB.
@@ -140,11 +143,16 @@ mod tests {
             let record = Record { kind: Some(record::Kind::Cluster(ClusterRecord { cluster_id: "id".to_owned() })) };
             let records = vec![record; count];
             let encoded = Bytes::from(Delta { offset: 0, records: records.clone() }.encode_to_vec());
-            frames.push_delta(offset, encoded.clone(), offset);
-            frames.push_chunk(offset, encoded, count == 2, offset);
-            let chunk = SnapshotChunk { last_offset: offset, records: records.clone(), is_last: count == 2 };
-            let kinds = [Kind::Delta(Delta { offset, records }), Kind::Snapshot(chunk)];
-            expected.extend(kinds.map(|kind| MetadataUpdate { kind: Some(kind), committed_offset: offset }));
+            let lineage = Lineage::unknown(offset, 1);
+            let is_last = count == 2;
+            frames.push_delta(lineage.position(), encoded.clone(), offset);
+            frames.push_chunk(&lineage, encoded, is_last, offset);
+            let chunk = SnapshotChunk { last_offset: offset, records: records.clone(), is_last };
+            let update = |kind| MetadataUpdate { kind: Some(kind), committed_offset: offset, ..Default::default() };
+            let position = Some(lineage.position().into());
+            expected.push(MetadataUpdate { position, ..update(Kind::Delta(Delta { offset, records })) });
+            let lineage = is_last.then(|| (&lineage).into());
+            expected.push(MetadataUpdate { lineage, ..update(Kind::Snapshot(chunk)) });
         }
         let pieces: Vec<Bytes> = std::iter::from_fn(|| frames.take(5_000)).collect();
         assert_eq!(pieces.iter().map(Bytes::len).max(), Some(5_000));
@@ -159,8 +167,8 @@ mod tests {
     #[test]
     fn small_messages_share_a_piece_and_large_records_are_not_copied() {
         let (mut frames, large) = (UpdateFrames::default(), Bytes::from(vec![0; 100_000]));
-        (0..50).for_each(|offset| frames.push_delta(offset, large.slice(..2_000), 50));
-        frames.push_delta(50, large.clone(), 50);
+        (0..50).for_each(|offset| frames.push_delta(LogPosition::unknown(offset), large.slice(..2_000), 50));
+        frames.push_delta(LogPosition::unknown(50), large.clone(), 50);
         let pieces: Vec<Bytes> = std::iter::from_fn(|| frames.take(usize::MAX)).collect();
         assert_eq!(pieces.iter().map(|piece| piece.as_ptr() == large.as_ptr()).collect::<Vec<_>>(), [false, true]);
     }

@@ -6,6 +6,8 @@
 //! The streams run on Raft's thread. A thousand of them may be ready at once with megabytes each, so they take turns: the thread
 //! passes a bounded number of bytes to its connections before its other tasks run again.
 //!
+//! A stream sends nothing until this controller has applied the broker's position, and ends if that belongs to another history.
+//!
 //! A controller that is cut off from its quorum ends its streams after a while, because the brokers may reach other controllers. It
 //! treats a new stream the same way, so that brokers without any quorum switch between controllers slowly.
 
@@ -14,11 +16,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use odradek_metadata::{Kinship, LogPosition};
 use odradek_node::World;
 use tokio::sync::{Semaphore, watch};
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
+use super::history_guard::other_history;
 use super::metadata_frames::UpdateFrames;
 use super::shared_snapshot::{SharedSnapshot, SnapshotCache};
 use crate::raft::RaftNode;
@@ -45,11 +49,17 @@ impl MetadataStreams {
         Self { world, node, snapshots: SnapshotCache::default(), round: Semaphore::new(ROUND_BYTES_MAX) }
     }
 
-    /// The metadata from `next_offset` on, as the bytes of gRPC's messages.
-    pub fn follow(self: Arc<Self>, next_offset: i64) -> BoxStream<Bytes> {
+    /// The metadata from `next_offset` on, as the bytes of gRPC's messages. `unchecked` is the position that the broker has named.
+    pub fn follow(self: Arc<Self>, next_offset: i64, unchecked: Option<LogPosition>) -> BoxStream<Bytes> {
         let (progress, next_offset) = (self.node.view.subscribe(), next_offset.max(0));
-        let stream =
-            MetadataStream { shared: self, progress, next_offset, snapshot: None, frames: UpdateFrames::default() };
+        let stream = MetadataStream {
+            shared: self,
+            progress,
+            next_offset,
+            unchecked,
+            snapshot: None,
+            frames: UpdateFrames::default(),
+        };
         Box::pin(futures::stream::try_unfold(stream, |mut stream| async move {
             stream.next().await.map(|bytes| Some((bytes, stream)))
         }))
@@ -69,6 +79,8 @@ struct MetadataStream {
     progress: watch::Receiver<AppliedPosition>,
     /// The first offset that is neither in `snapshot` nor in `frames`.
     next_offset: i64,
+    /// The broker's position, until it is found in this controller's log.
+    unchecked: Option<LogPosition>,
     /// A snapshot that is being sent, and the number of its next chunk.
     snapshot: Option<(Arc<SharedSnapshot>, usize)>,
     frames: UpdateFrames,
@@ -93,7 +105,7 @@ impl MetadataStream {
 
     async fn push_chunk(&mut self, snapshot: Arc<SharedSnapshot>, number: usize) -> Result<(), Status> {
         let (records, is_last) = snapshot.chunk(number).await.ok_or_else(stopping)?;
-        self.frames.push_chunk(snapshot.offset, records, is_last, self.shared.node.view.progress().offset);
+        self.frames.push_chunk(&snapshot.lineage, records, is_last, self.shared.node.view.progress().offset);
         self.snapshot = (!is_last).then_some((snapshot, number + 1));
         Ok(())
     }
@@ -101,15 +113,21 @@ impl MetadataStream {
     /// Waits for the next entries. Begins a snapshot if they are no longer kept. Returns whether the stream has its turn.
     async fn push_entries(&mut self) -> Result<bool, Status> {
         let (MetadataStreams { world, node, snapshots, .. }, next_offset) = (&*self.shared, self.next_offset);
+        let awaited = self.unchecked.map_or(next_offset, |position| position.offset.max(next_offset));
         tokio::select! {
             biased;
             // The view outlives every stream.
-            reached = self.progress.wait_for(|progress| progress.offset >= next_offset) => {
+            reached = self.progress.wait_for(|progress| progress.offset >= awaited) => {
                 reached.map_err(|_| stopping())?;
             }
             () = node.is_cut_off(world) => {
                 return Err(Status::unavailable("this controller does not hear a majority of the controllers"));
             }
+        }
+        if let Some(position) = self.unchecked.take()
+            && node.view.kinship(position) != Kinship::Contained
+        {
+            return Err(other_history(position, node.view.progress().offset));
         }
         // Many small entries take as long to collect as to send.
         let has_several = node.view.progress().offset > next_offset;
@@ -120,15 +138,15 @@ impl MetadataStream {
             LogTail::Entries(entries) => {
                 let committed = node.view.progress().offset;
                 for entry in entries {
-                    self.next_offset = entry.offset + 1;
+                    self.next_offset = entry.position.offset + 1;
                     // The view may be ahead of the position that it has announced.
-                    self.frames.push_delta(entry.offset, entry.records, committed.max(entry.offset));
+                    self.frames.push_delta(entry.position, entry.records, committed.max(entry.position.offset));
                 }
                 Ok(has_several)
             }
-            LogTail::Snapshot(image) => {
+            LogTail::Snapshot(copy) => {
                 let snapshot =
-                    snapshots.get(world, image, |offset| offset >= next_offset && node.view.continues(offset));
+                    snapshots.get(world, *copy, |offset| offset >= next_offset && node.view.continues(offset));
                 self.next_offset = snapshot.offset + 1;
                 self.snapshot = Some((snapshot, 0));
                 Ok(false)

@@ -12,6 +12,7 @@ pub mod admin;
 mod broker_messages;
 pub mod broker_service;
 pub mod gate;
+mod history_guard;
 mod liveness_stream;
 pub mod membership_service;
 mod metadata_frames;

@@ -8,8 +8,8 @@
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use bytes::Bytes;
-use odradek_metadata::Image;
 use odradek_metadata::batch::RECORDS_FIELD;
+use odradek_metadata::{Image, Lineage, MetadataCopy};
 use odradek_node::World;
 use tokio::sync::watch;
 
@@ -22,6 +22,7 @@ type EncodedChunks = Vec<(Bytes, bool)>;
 /// See the module.
 pub(super) struct SharedSnapshot {
     pub offset: i64,
+    pub lineage: Lineage,
     chunks: watch::Receiver<EncodedChunks>,
 }
 
@@ -39,13 +40,14 @@ impl SharedSnapshot {
 pub(super) struct SnapshotCache(Mutex<Weak<SharedSnapshot>>);
 
 impl SnapshotCache {
-    /// The snapshot in use if `is_usable` accepts its offset. Otherwise a new one of `image`.
-    pub fn get(&self, world: &World, image: Image, is_usable: impl Fn(i64) -> bool) -> Arc<SharedSnapshot> {
+    /// The snapshot in use if `is_usable` accepts its offset. Otherwise a new one of `copy`.
+    pub fn get(&self, world: &World, copy: MetadataCopy, is_usable: impl Fn(i64) -> bool) -> Arc<SharedSnapshot> {
         let newest = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let in_use = newest().upgrade();
         in_use.filter(|snapshot| is_usable(snapshot.offset)).unwrap_or_else(|| {
             let (sender, chunks) = watch::channel(Vec::new());
-            let snapshot = Arc::new(SharedSnapshot { offset: image.offset(), chunks });
+            let MetadataCopy { image, lineage } = copy;
+            let snapshot = Arc::new(SharedSnapshot { offset: image.offset(), lineage, chunks });
             *newest() = Arc::downgrade(&snapshot);
             world.spawn("snapshot for brokers", encode(image, sender));
             snapshot
@@ -88,10 +90,15 @@ mod tests {
             let topic = TopicRecord { name: format!("{number:0240}"), topic_id: number.to_le_bytes().repeat(4) };
             image.replay(&Record { kind: Some(Kind::Topic(topic)) }, 9).expect("a new topic");
         }
-        let snapshot = cache.get(&world, image.clone(), |_| true);
-        assert!(Arc::ptr_eq(&snapshot, &cache.get(&world, Image::new(), |offset| offset == 9)));
-        assert_eq!(cache.get(&world, Image::new(), |_| false).offset, -1, "an unusable snapshot is replaced");
-        assert_eq!(cache.get(&world, image.clone(), |_| true).offset, 9, "an unused one is gone");
+        let copy = MetadataCopy { image: image.clone(), lineage: Lineage::default() };
+        let snapshot = cache.get(&world, copy.clone(), |_| true);
+        assert!(Arc::ptr_eq(&snapshot, &cache.get(&world, MetadataCopy::default(), |offset| offset == 9)));
+        assert_eq!(
+            cache.get(&world, MetadataCopy::default(), |_| false).offset,
+            -1,
+            "an unusable snapshot is replaced"
+        );
+        assert_eq!(cache.get(&world, copy.clone(), |_| true).offset, 9, "an unused one is gone");
         let mut rebuilt = Image::new();
         for number in 0..3 {
             let (records, is_last) = snapshot.chunk(number).await.expect("a chunk");

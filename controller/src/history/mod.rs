@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use odradek_metadata::Image;
+use odradek_metadata::{Image, Lineage};
 use odradek_proto::admin::{Change, ChangeKind, ReversibleChange};
 use odradek_proto::metadata::{self as proto, Batch, CallOutcome};
 use prost::Message;
@@ -140,6 +140,7 @@ impl ChangePage {
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct MetadataHistory {
+    pub lineage: Lineage,
     requested: ChangeList,
     automatic: ChangeList,
     reversible: ChangeList,
@@ -161,8 +162,15 @@ impl MetadataHistory {
         let list =
             |stored: Option<_>| stored.map_or(ChangeList::starting_after((offset, timestamp_ms)), ChangeList::restore);
         let [requested, automatic, reversible] = [stored.requested, stored.automatic, stored.reversible].map(list);
-        let mut history =
-            Self { requested, automatic, reversible, calls: BTreeMap::new(), call_ids: VecDeque::new(), call_bytes: 0 };
+        let mut history = Self {
+            lineage: Lineage::default(),
+            requested,
+            automatic,
+            reversible,
+            calls: BTreeMap::new(),
+            call_ids: VecDeque::new(),
+            call_bytes: 0,
+        };
         stored.calls.into_iter().for_each(|call| history.remember(call));
         history
     }
@@ -173,7 +181,7 @@ impl MetadataHistory {
             self.call_ids.iter().filter_map(|id| self.calls.get(id)).map(|call| CallOutcome::clone(call)).collect();
         let [requested, automatic, reversible] =
             [&self.requested, &self.automatic, &self.reversible].map(|list| Some(list.stored()));
-        proto::History { requested, automatic, reversible, calls }
+        proto::History { requested, automatic, reversible, calls, lineage: Some((&self.lineage).into()) }
     }
 
     pub fn push(&mut self, change: &Change) {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, PartitionIndex, Uuid};
@@ -10,6 +11,9 @@ use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{PartitionChangeRecord, Record};
 use odradek_metadata::{Image, LeaderRecoveryState};
 use odradek_node::metrics::{Counter, Histogram};
+
+/// A broker with another history counts as such for this long after its last call. It calls several times a second.
+const DIVERGED_FOR: Duration = Duration::from_secs(5);
 
 /// See the module.
 #[derive(Debug, Default)]
@@ -40,11 +44,20 @@ pub struct ControllerActivity {
     pub snapshot_written_at: AtomicU64,
     /// The last accepted heartbeat of each broker.
     heartbeats: Mutex<BTreeMap<BrokerId, Instant>>,
+    /// The last refusal of each broker whose metadata belongs to another history.
+    diverged: Mutex<BTreeMap<BrokerId, Instant>>,
 }
 
 impl ControllerActivity {
     pub fn heartbeats(&self) -> MutexGuard<'_, BTreeMap<BrokerId, Instant>> {
         self.heartbeats.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The brokers that were refused lately because of their history, with the time of the last refusal.
+    pub fn diverged_brokers(&self, now: Instant) -> MutexGuard<'_, BTreeMap<BrokerId, Instant>> {
+        let mut diverged = self.diverged.lock().unwrap_or_else(PoisonError::into_inner);
+        diverged.retain(|_, refused_at| now.saturating_since(*refused_at) < DIVERGED_FOR);
+        diverged
     }
 
     pub(super) fn on_snapshot_loaded(&self, bytes: u64, timestamp_ms: i64) {

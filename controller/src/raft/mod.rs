@@ -201,6 +201,7 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         .with_context(|| format!("the Raft log cannot be opened in {}", options.dir.display()))?;
     let is_empty = recovered.vote.is_none() && recovered.last.is_none();
     let seat = Arc::new(QuorumSeat::open(&world, &options, is_empty).await?);
+    recovery::take_effect(&world, &options, &seat).await?;
     let roster = Arc::new(QuorumRoster::new(options.node_id, options.voters.clone()));
     let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });
     let log = RaftLog::new(world.clone(), store, recovered);

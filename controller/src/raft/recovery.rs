@@ -2,18 +2,23 @@
 //!
 //! The result is a snapshot far behind the end of the old log, with a membership of this controller alone. The files are written in
 //! an order in which an interrupted recovery can be repeated: generation, vote, snapshot, and the removal of the old entries.
+//!
+//! The recovery takes effect at the controller's next start, which therefore looks for the old majority once more.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
-use anyhow::{Context, ensure};
-use odradek_common::config::ControllerConfig;
+use anyhow::{Context, bail};
+use futures::future::join_all;
+use odradek_common::ControllerId;
+use odradek_common::config::{ControllerConfig, HostPort, Voter};
 use odradek_common::quorum_properties::QuorumProperties;
-use odradek_common::{BrokerId, ControllerId};
 use odradek_controller_core::membership::{QuorumMember, QuorumMembership};
-use odradek_controller_core::recovery::{self, RecoveredMetadata};
-use odradek_metadata::{ControllerRegistration, Image};
-use odradek_node::World;
+use odradek_controller_core::recovery::RecoveryPlan;
+use odradek_metadata::{ControllerRegistration, MetadataCopy};
+use odradek_node::{World, grpc};
+use odradek_proto::raft::DescribeFormationRequest;
+use odradek_proto::raft::raft_service_client::RaftServiceClient;
 use openraft::storage::RaftStateMachine;
 
 use super::directory::{ControllerOptions, open_directory};
@@ -28,11 +33,15 @@ use crate::history::MetadataHistory;
 const TERM_GAP: u64 = 10_000;
 /// Entries in one read of the log.
 const READ_ENTRIES: u64 = 64;
+/// A former voter that does not answer within this time counts as lost.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The locked directory of a stopped controller.
 pub struct SurvivingLog {
-    /// The metadata after the last entry, whether or not that was committed.
-    pub image: Image,
+    /// The metadata after the last entry, whether or not that was committed. Empty on a new disk.
+    pub copy: MetadataCopy,
+    /// The cluster that the directory is formatted for.
+    pub cluster_id: Arc<str>,
     /// The term of the last entry. Of two logs, the one with the higher term is newer, and then the one with the higher offset.
     pub last_term: u64,
     /// The time of the last decision in the log.
@@ -50,7 +59,7 @@ pub struct SurvivingLog {
 
 impl SurvivingLog {
     /// # Errors
-    /// When the directory is in use, is damaged, or has no metadata.
+    /// When the directory is in use, damaged or not formatted.
     pub async fn open(world: &World, config: &ControllerConfig, options: &ControllerOptions) -> anyhow::Result<Self> {
         let (options, _, lock) = open_directory(world, config, options).await?;
         let (inner, at) = (world.clone(), options.clone());
@@ -68,13 +77,9 @@ impl SurvivingLog {
             }
         }
         let (view, (_, membership)) = (machine.view(), machine.applied_state().await?);
-        ensure!(
-            !view.image().cluster_id().is_empty(),
-            "{} holds no metadata; recover on a controller that has its disk",
-            options.dir.display()
-        );
         Ok(Self {
-            image: view.image(),
+            copy: view.copy(),
+            cluster_id: options.cluster_id.clone(),
             last_term: view.progress().term,
             last_timestamp_ms: machine.timestamp_ms(),
             membership: convert::membership_to_core(membership.membership()),
@@ -88,15 +93,56 @@ impl SurvivingLog {
         })
     }
 
-    /// The metadata of the new quorum. See [`recovery::recover`].
-    ///
-    /// # Errors
-    /// When `newest` is not consistent.
-    pub fn plan(&self, newest: &Image, running: &BTreeSet<BrokerId>) -> anyhow::Result<RecoveredMetadata> {
+    /// This controller as the new quorum registers it.
+    pub fn registration(&self) -> ControllerRegistration {
         let QuorumMember { address, has_moved, .. } = self.member();
-        let id = ControllerId(self.seat.id.try_into()?);
-        let survivor = ControllerRegistration { id, host: address.host, port: address.port, has_moved };
-        Ok(recovery::recover(newest, &survivor, running)?)
+        let id = ControllerId(self.seat.id.try_into().unwrap_or(i32::MAX));
+        ControllerRegistration { id, host: address.host, port: address.port, has_moved }
+    }
+
+    /// The members of this log's quorum, each with whether it votes.
+    pub fn members(&self) -> impl Iterator<Item = (Voter, bool)> {
+        self.membership.members.iter().filter_map(|(id, member)| {
+            let voter = self.reached_at(i32::try_from(*id).ok()?, &member.address, member.has_moved);
+            Some((voter, self.membership.voters.contains(id)))
+        })
+    }
+
+    /// A configured address outweighs a registered one until the controller has moved.
+    fn reached_at(&self, id: i32, registered: &HostPort, has_moved: bool) -> Voter {
+        let configured = self.options.voters.get(&id.unsigned_abs().into()).filter(|_| !has_moved);
+        Voter { id, address: configured.unwrap_or(registered).clone() }
+    }
+
+    /// The voters whose return makes the recovery needless. None if they have another history than the brokers.
+    fn replaced_voters(&self, plan: &RecoveryPlan) -> Vec<Voter> {
+        if plan.is_log_foreign {
+            return Vec::new();
+        }
+        if self.membership.voters.is_empty() {
+            let address = |it: &ControllerRegistration| HostPort { host: it.host.clone(), port: it.port };
+            return plan
+                .former_controllers
+                .iter()
+                .map(|it| self.reached_at(it.id.0, &address(it), it.has_moved))
+                .collect();
+        }
+        // A repeated recovery still replaces the voters of the first.
+        let pending = self.seat.properties().replaced_voters;
+        let voters = self.members().filter_map(|(member, is_voter)| is_voter.then_some(member));
+        if pending.is_empty() { voters.collect() } else { pending }
+    }
+
+    /// Whether brokers may join the new quorum although they have seen more than the plan has.
+    ///
+    /// A log that has lost no majority, or knows no broker, was put back or formatted if a broker knows more. Only the brokers'
+    /// metadata mends that.
+    pub fn gives_up_silent_brokers(&self, plan: &RecoveryPlan) -> bool {
+        let has_lost_majority = self.membership.voters.iter().any(|id| *id != self.seat.id)
+            || !self.seat.properties().replaced_voters.is_empty() && self.copy.lineage.recovered_offset() > 0;
+        plan.has_metadata_of_brokers
+            || !plan.stopped.is_empty()
+            || has_lost_majority && self.copy.image.brokers().next().is_some()
     }
 
     fn member(&self) -> QuorumMember {
@@ -105,12 +151,15 @@ impl SurvivingLog {
         QuorumMember { has_moved, ..QuorumMember::announced(self.seat.directory(), self.seat.address.clone()) }
     }
 
-    /// Replaces the log by this image, with this controller as the only voter.
+    /// Replaces the log by the plan's metadata, with this controller as the only voter.
     ///
     /// # Errors
     /// What the disk returns.
-    pub async fn replace_quorum(self, image: Image) -> anyhow::Result<()> {
-        let (id, now, term) = (self.seat.id, self.world.timestamp().0, self.term + TERM_GAP);
+    pub async fn replace_quorum(mut self, plan: &RecoveryPlan) -> anyhow::Result<()> {
+        let id = self.seat.id;
+        let now = self.world.timestamp().0;
+        let term = self.term.max(plan.term) + TERM_GAP;
+        let MetadataCopy { image, mut lineage } = plan.recovered.clone();
         let last = log_id(term, image.offset().try_into()?);
         let membership = QuorumMembership { voters: [id].into(), members: [(id, self.member())].into() };
         let last_membership = StoredMembership::new(Some(last), convert::membership_from_core(membership)?);
@@ -121,8 +170,15 @@ impl SurvivingLog {
             initial_controllers: Some(Vec::new()),
             generation: Some(generation),
             has_log: true,
+            replaced_voters: self.replaced_voters(plan),
             ..self.seat.properties()
         };
+        lineage.recover(image.offset(), term, generation, self.gives_up_silent_brokers(plan));
+        if plan.is_log_foreign {
+            // `odradek undo` would offer changes that never happened in this history.
+            self.history = MetadataHistory::restore(Default::default(), image.offset(), now);
+        }
+        self.history.lineage = lineage;
         let Self { world, options, store, history, _lock, .. } = self;
         let fs = world.fs.clone();
         let written = world.on_disk(move || {
@@ -133,4 +189,31 @@ impl SurvivingLog {
         });
         Ok(written.await?)
     }
+}
+
+/// Lets a recovery take effect, unless the majority that it replaces has returned. That majority has all that was committed, and
+/// may have gone on. Runs before this controller answers any other, because its answers stop them.
+pub(super) async fn take_effect(world: &World, options: &RaftOptions, seat: &QuorumSeat) -> anyhow::Result<()> {
+    let voters = seat.properties().replaced_voters;
+    if voters.is_empty() {
+        return Ok(());
+    }
+    let others = voters.iter().filter(|voter| u64::try_from(voter.id) != Ok(seat.id));
+    let asking = others.map(|Voter { id, address }| async move {
+        let mut client = RaftServiceClient::new(grpc::channel(world, &address.host, address.port));
+        let request = DescribeFormationRequest { cluster_id: options.cluster_id.to_string(), node_id: seat.id };
+        let response = world.timeout(ANSWER_TIMEOUT, client.describe_formation(request)).await.ok()?.ok()?.into_inner();
+        (u64::try_from(*id) == Ok(response.node_id) && !response.members.is_empty()).then(|| id.to_string())
+    });
+    let returned: Vec<String> = join_all(asking).await.into_iter().flatten().collect();
+    if returned.len() * 2 > voters.len() {
+        bail!(
+            "the majority that `odradek quorum recover` was to replace has returned (controllers {}). To join it, move {} away, \
+             format it with --no-initial-controllers, and start this controller again. If the brokers refuse that majority, stop \
+             its controllers instead, and start this one",
+            returned.join(","),
+            options.dir.display()
+        );
+    }
+    Ok(seat.update(|properties| properties.replaced_voters.clear()).await?)
 }

@@ -167,7 +167,7 @@ impl QuorumSeat {
         confirmed.await
     }
 
-    async fn update(&self, change: impl FnOnce(&mut QuorumProperties)) -> io::Result<()> {
+    pub(super) async fn update(&self, change: impl FnOnce(&mut QuorumProperties)) -> io::Result<()> {
         let _writing = self.writing.lock().await;
         let (before, mut after) = (self.properties(), self.properties());
         change(&mut after);

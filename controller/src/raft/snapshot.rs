@@ -11,12 +11,12 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::io::{self, BufReader, BufWriter, IoSlice, Read, Write};
+use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use odradek_common::fs::{File, Fs, OpenMode};
-use odradek_metadata::{Image, snapshot};
+use odradek_common::fs::{File, FileCursor, Fs, OpenMode};
+use odradek_metadata::{Image, Lineage, snapshot};
 use odradek_proto::raft as proto;
 use prost::Message;
 
@@ -60,36 +60,6 @@ fn damaged(path: &Path, what: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot {} cannot be used: {what}", path.display()))
 }
 
-struct FileWriter {
-    file: Arc<dyn File>,
-    position: u64,
-}
-
-impl Write for FileWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.file.write_all_at(&[IoSlice::new(bytes)], self.position)?;
-        self.position += bytes.len() as u64;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-struct FileReader {
-    file: Arc<dyn File>,
-    position: u64,
-}
-
-impl Read for FileReader {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let read = self.file.read_at(bytes, self.position)?;
-        self.position += read as u64;
-        Ok(read)
-    }
-}
-
 fn file_name(meta: &SnapshotMeta) -> String {
     let (index, term) = meta.last_log_id.map_or((0, 0), |id| (id.index, id.leader_id.term));
     format!("{index:020}-{term}{SUFFIX}")
@@ -105,7 +75,7 @@ pub fn write(
     timestamp_ms: i64,
 ) -> io::Result<StoredSnapshot> {
     let (file, unfinished) = begin(fs, dir, &file_name(meta))?;
-    let mut out = BufWriter::with_capacity(BUFFER_BYTES, FileWriter { file: file.clone(), position: 0 });
+    let mut out = BufWriter::with_capacity(BUFFER_BYTES, FileCursor::new(file.clone()));
     let encoded = convert::meta_to_proto(meta).encode_to_vec();
     out.write_all(MAGIC)?;
     out.write_all(&FORMAT_VERSION.to_be_bytes())?;
@@ -150,8 +120,8 @@ fn finish(
 /// Copies a received snapshot into `dir`.
 pub fn copy(fs: &dyn Fs, dir: &Path, meta: &SnapshotMeta, from: &SnapshotFile) -> io::Result<StoredSnapshot> {
     let (file, path) = begin(fs, dir, &file_name(meta))?;
-    let mut reader = FileReader { file: from.file.clone(), position: 0 };
-    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, FileWriter { file: file.clone(), position: 0 });
+    let mut reader = FileCursor::new(from.file.clone());
+    let mut writer = BufWriter::with_capacity(BUFFER_BYTES, FileCursor::new(file.clone()));
     io::copy(&mut reader, &mut writer)?;
     writer.flush()?;
     drop(writer);
@@ -172,7 +142,7 @@ pub fn begin(fs: &dyn Fs, dir: &Path, name: &str) -> io::Result<(Arc<dyn File>, 
 /// `InvalidData` with the file's name when it is damaged, cut short or of an unknown format.
 pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotContent)> {
     let path = &file.path;
-    let mut input = BufReader::with_capacity(BUFFER_BYTES, FileReader { file: file.file.clone(), position: 0 });
+    let mut input = BufReader::with_capacity(BUFFER_BYTES, FileCursor::new(file.file.clone()));
     let mut magic = [0; 8];
     input.read_exact(&mut magic).map_err(|error| damaged(path, error))?;
     if magic != *MAGIC {
@@ -201,7 +171,10 @@ pub fn read(file: &SnapshotFile) -> io::Result<(SnapshotMeta, SnapshotContent)> 
     if position.last_offset != meta.last_log_id.map_or(-1, |id| id.index as i64) {
         return Err(damaged(path, "its two halves are of different offsets"));
     }
-    let history = MetadataHistory::restore(history.unwrap_or_default(), position.last_offset, position.timestamp_ms);
+    let mut stored = history.unwrap_or_default();
+    let lineage = Lineage::of_image(stored.lineage.take(), position.last_offset, position.last_term.cast_unsigned());
+    let mut history = MetadataHistory::restore(stored, position.last_offset, position.timestamp_ms);
+    history.lineage = lineage;
     Ok((meta, SnapshotContent { position, image, history }))
 }
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use odradek_controller_core::request_outcomes::RequestOutcomes;
-use odradek_metadata::Image;
 use odradek_metadata::proto::{CallOutcome, ForwardedOutcome};
+use odradek_metadata::{Image, Kinship, LogPosition, MetadataCopy};
 use odradek_proto::admin::{Change, ReversibleChange};
 use tokio::sync::watch;
 
@@ -24,7 +24,7 @@ const RECENT_BYTES_MIN: usize = 1024 * 1024;
 const RECENT_BYTES_PER_PARTITION: usize = 96;
 const RECENT_ENTRIES_MAX: usize = 8192;
 /// The cost of an entry without records.
-const ENTRY_BYTES: usize = 48;
+const ENTRY_BYTES: usize = size_of::<RecentEntry>();
 
 /// How far this controller has applied the log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -38,7 +38,8 @@ pub struct AppliedPosition {
 /// One entry of the log as brokers receive it.
 #[derive(Clone, Debug)]
 pub struct RecentEntry {
-    pub offset: i64,
+    /// The position after this entry.
+    pub position: LogPosition,
     /// The time of the decision. `None` for Raft's own entries, and for void ones.
     pub timestamp_ms: Option<i64>,
     /// See [`odradek_metadata::batch::encoded_records`]. All streams share these bytes.
@@ -69,7 +70,7 @@ pub enum LogTail {
     /// Consecutive entries; empty when the log ends before the offset.
     Entries(Vec<RecentEntry>),
     /// The entries at the offset are no longer kept.
-    Snapshot(Image),
+    Snapshot(Box<MetadataCopy>),
 }
 
 struct ViewState {
@@ -87,9 +88,15 @@ impl ViewState {
         Self { image, request_outcomes, history, recent: VecDeque::new(), bytes: 0, bytes_applied }
     }
 
-    fn push(&mut self, applied: Option<AppliedBatch>) {
+    fn copy(&self) -> MetadataCopy {
+        MetadataCopy { image: self.image.clone(), lineage: self.history.lineage.clone() }
+    }
+
+    fn push(&mut self, applied: Option<AppliedBatch>, term: u64) {
         let offset = self.image.offset();
-        let mut entry = RecentEntry { offset, timestamp_ms: None, records: Bytes::new() };
+        let lineage = &mut self.history.lineage;
+        lineage.advance(offset, term, applied.as_ref().map(|batch| (batch.timestamp_ms, &*batch.records)));
+        let mut entry = RecentEntry { position: lineage.position(), timestamp_ms: None, records: Bytes::new() };
         if let Some(applied) = applied {
             self.request_outcomes.replay(applied.forwarded, offset);
             applied.changes.iter().for_each(|change| self.history.push(change));
@@ -143,6 +150,16 @@ impl MetadataView {
         self.state().image.clone()
     }
 
+    /// The image with its lineage.
+    pub fn copy(&self) -> MetadataCopy {
+        self.state().copy()
+    }
+
+    /// Looks a broker's position up in the applied log.
+    pub fn kinship(&self, position: LogPosition) -> Kinship {
+        self.state().history.lineage.kinship(position)
+    }
+
     /// What a new leader starts from.
     pub fn image_and_request_outcomes(&self) -> (Image, RequestOutcomes) {
         let state = self.state();
@@ -190,8 +207,9 @@ impl MetadataView {
         if next_offset > last {
             return LogTail::Entries(Vec::new());
         }
-        let Some(first) = state.recent.front().map(|entry| entry.offset).filter(|first| *first <= next_offset) else {
-            return LogTail::Snapshot(state.image.clone());
+        let Some(first) = state.recent.front().map(|entry| entry.position.offset).filter(|first| *first <= next_offset)
+        else {
+            return LogTail::Snapshot(Box::new(state.copy()));
         };
         let mut bytes = 0;
         let from = usize::try_from(next_offset - first).unwrap_or(usize::MAX);
@@ -212,7 +230,7 @@ impl MetadataView {
         let offset = image.offset();
         let mut state = self.state();
         let replaced = std::mem::replace(&mut state.image, image);
-        state.push(applied);
+        state.push(applied, term);
         drop(state);
         self.progress.send_replace(AppliedPosition { offset, term });
         // Frees everything that the entry has changed, which neither the lock nor the brokers should wait for.

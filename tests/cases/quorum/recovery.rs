@@ -10,11 +10,15 @@ use odradek_tests::{Cluster, Spec};
 use super::{LIMIT, expect, fill, wait_members};
 use crate::values;
 
-fn recover(cluster: &Cluster, node: &Node, flags: &str, succeeds: bool, words: &str) -> anyhow::Result<()> {
+pub fn recover(cluster: &Cluster, node: &Node, flags: &str, succeeds: bool, words: &str) -> anyhow::Result<()> {
     expect(cluster, &format!("quorum recover --config {}{flags}", node.config().display()), succeeds, words)
 }
 
-fn count(cluster: &Cluster, topic: &str) -> anyhow::Result<usize> {
+pub fn broker_configs(cluster: &Cluster) -> String {
+    cluster.brokers().map(|broker| format!(" --broker-config {}", broker.config().display())).collect()
+}
+
+pub fn count(cluster: &Cluster, topic: &str) -> anyhow::Result<usize> {
     Ok(cluster.client().read_all(topic, 0, 0)?.len())
 }
 
@@ -77,20 +81,61 @@ fn after_a_loss_of_power_the_longest_log_leads_and_missing_topics_return_from_th
         cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(Node::kill)?;
 
         recover(cluster, survivor, "", true, "May be missing: all changes of topics")?;
-        let flags = cluster.brokers().map(|broker| format!(" --broker-config {}", broker.config().display()));
-        recover(
-            cluster,
-            survivor,
-            &(flags.collect::<String>() + " --execute"),
-            true,
-            "on the brokers' disks: missed.",
-        )?;
+        remove_images(cluster)?;
+        recover(cluster, survivor, &(broker_configs(cluster) + " --execute"), true, "on the brokers' disks: missed.")?;
         survivor.start()?;
         cluster.brokers().try_for_each(Node::start)?;
         cluster.wait_served()?;
         cluster.client().wait_isr("known", 0, &[1, 2])?;
         ensure!(count(cluster, "known")? == 15);
         ensure!(count(cluster, "missed")? == 5);
+        Ok(())
+    });
+}
+
+/// Leaves the log directories as version 0.2.0 has them.
+fn remove_images(cluster: &Cluster) -> anyhow::Result<()> {
+    for path in cluster.brokers().map(|broker| broker.data().join("metadata.image")).filter(|path| path.exists()) {
+        fs::remove_file(path)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_disks_correct_a_missed_reassignment_a_topic_made_again_and_a_restoration() {
+    Spec::new(3, 2).run(|cluster| {
+        let survivor = cluster.node("controller-1");
+        for topic in ["moved", "again", "restored"] {
+            cluster.client().create_topic(&NewTopic::assigned(topic, &[&[1]]))?;
+            cluster.client().produce(topic, 0, &values(topic, 3, 20))?;
+        }
+        expect(cluster, "topic delete restored", true, "")?;
+        expect(cluster, &format!("topic list --deleted --admin {}", survivor.address), true, "restored")?;
+        ensure!(survivor.stop()?.success());
+        let plan = cluster.scratch("plan")?.join("plan.json");
+        fs::write(&plan, r#"{"version":1,"partitions":[{"topic":"moved","partition":0,"replicas":[2]}]}"#)?;
+        expect(cluster, &format!("reassign run --plan {}", plan.display()), true, "")?;
+        expect(cluster, "topic delete again", true, "")?;
+        cluster.client().create_topic(&NewTopic::assigned("again", &[&[1]]))?;
+        cluster.client().produce("again", 0, &values("second", 5, 20))?;
+        expect(cluster, "topic undelete restored", true, "")?;
+        cluster.client().produce("restored", 0, &values("later", 4, 20))?;
+        cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(Node::kill)?;
+
+        remove_images(cluster)?;
+        let flags = broker_configs(cluster);
+        recover(cluster, survivor, &flags, true, "Moved to other brokers, by their disks: moved.")?;
+        recover(cluster, survivor, &flags, true, "Created again, by the disks: again.")?;
+        recover(
+            cluster,
+            survivor,
+            &(flags + " --execute"),
+            true,
+            "Restored after a deletion, by the disks: restored.",
+        )?;
+        survivor.start()?;
+        cluster.brokers().try_for_each(Node::start)?;
+        assert_eq!([count(cluster, "moved")?, count(cluster, "again")?, count(cluster, "restored")?], [3, 5, 7]);
         Ok(())
     });
 }

@@ -156,6 +156,13 @@ impl MemFs {
         *state = DiskState { life, mutations, ..DiskState::default() };
     }
 
+    /// Replaces the content by that of a copy. No node may run on the disk.
+    pub fn put_back(&self, copy: &Self) {
+        let copy = std::mem::take(&mut *copy.copy().state());
+        let state = &mut *self.state();
+        *state = DiskState { life: state.life + 1, mutations: state.mutations + 1, ..copy };
+    }
+
     /// Changes the bytes of a file durably, as a decaying disk does.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
         let state = &mut *self.state();

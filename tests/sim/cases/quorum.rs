@@ -51,3 +51,8 @@ fn a_recovery_takes_missing_metadata_from_running_brokers() {
 fn a_recovery_without_running_brokers_keeps_their_records() {
     play("lost-majority-cold");
 }
+
+#[test]
+fn no_broker_follows_a_controller_that_was_put_back() {
+    play("controller-put-back");
+}

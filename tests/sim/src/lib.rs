@@ -8,7 +8,8 @@
 //!   `cluster/security` secures them. `addresses` tracks the controllers' ports, `linux_fs` returns the errors of Linux,
 //!   `slow_disk` delays file system calls, and `stall` fills sockets.
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
-//!   faults of all kinds. `quorum_changes` is the operator of a changing quorum. `report` is the result of a run.
+//!   faults of all kinds. `quorum_changes` is the operator of a changing quorum, and `lost_history` makes
+//!   mistakes with all controllers. `report` is the result of a run.
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
 //! - `workload` contains the clients, one module per workload. `oracle` checks the rules that hold in every run.
@@ -40,6 +41,7 @@ pub mod entropy;
 pub mod faults;
 pub mod large;
 mod linux_fs;
+mod lost_history;
 pub mod mixes;
 pub mod oracle;
 mod quorum_changes;

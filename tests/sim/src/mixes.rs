@@ -143,6 +143,10 @@ pub fn recovery(cluster: &mut Cluster<'_>) {
     play(cluster, mix_recovery);
 }
 
+pub fn history(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_history);
+}
+
 pub fn restore(cluster: &mut Cluster<'_>) {
     play(cluster, mix_restore);
 }
@@ -258,6 +262,17 @@ fn mix_recovery(mix: &mut Mix<'_, '_>) {
         mix.with(&[WHOLE], Transactions::new(WHOLE, 1));
     } else {
         mix.with(&[], Consumers::new(SIMULATED, "consumers", 2));
+    }
+}
+
+/// The brokers have every acknowledged change of a topic, so administrators lose none.
+fn mix_history(mix: &mut Mix<'_, '_>) {
+    mix.round = Some(crate::lost_history::round);
+    mix.rounds = if mix.cluster.seed().is_multiple_of(3) { ROUNDS } else { 1 };
+    mix.produce(2, 100);
+    mix.with(&[], Admin::new(CHANGING, 2, Duration::from_millis(400)));
+    if mix.draws(2) {
+        mix.with(&[WHOLE], Transactions::new(WHOLE, 1));
     }
 }
 

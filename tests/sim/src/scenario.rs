@@ -91,6 +91,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::recovery,
     },
     Scenario {
+        name: "history",
+        about: "all controllers are put back or lose their disks, or an old majority returns during a recovery",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: mixes::history,
+    },
+    Scenario {
         name: "restore",
         about: "a backup is restored piece by piece, and new backups are compared with it",
         brokers: 3,

@@ -162,7 +162,7 @@ mod tests {
         let clicks = TopicSummary { name: "clicks".into(), offline: 1, ..Default::default() };
         let mut billing = GroupSummary::named("billing");
         (billing.lag.lag_ms, billing.lag.reason) = (Some(9000), LagReason::NoMembers { since_ms: None });
-        let health = QuorumHealth { voters: 3, silent: vec![102], active: Some(101) };
+        let health = QuorumHealth { voters: 3, silent: vec![102], active: Some(101), diverged: Vec::new() };
         ClusterSnapshot {
             taken_ms: 1000,
             kind: Some(ClusterKind::Odradek),

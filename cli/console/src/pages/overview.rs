@@ -143,7 +143,7 @@ mod tests {
     fn the_headline_names_the_safety_and_each_kind_of_problem() {
         let clicks = ReplicaFacts { topic: "clicks".into(), last_day_bytes: 41 << 30, ..Default::default() };
         let facts = ClusterFacts {
-            quorum: Some(QuorumHealth { voters: 1, silent: Vec::new(), active: Some(1) }),
+            quorum: Some(QuorumHealth { voters: 1, active: Some(1), ..Default::default() }),
             serving_brokers: 2,
             topics: Some(Vec::new()),
             directories: vec![DirectoryFacts {

@@ -19,12 +19,17 @@ pub struct FirstQuorum {
 }
 
 impl FirstQuorum {
+    /// A controller that forms no quorum by itself.
+    pub fn joining(world: &World) -> Self {
+        Self { controllers: Vec::new(), directory_id: world.random_uuid() }
+    }
+
     /// `None`: `controller.quorum.voters` names the quorum.
     pub fn of(world: &World, flags: &InitialQuorumFlags, config: &ControllerConfig) -> Result<Option<Self>, CliError> {
         let (id, directory_id) = (config.node_id.0, world.random_uuid());
         let is_listed = config.voters.iter().any(|voter| voter.id == id);
         if flags.no_initial_controllers {
-            return Ok(Some(Self { controllers: Vec::new(), directory_id }));
+            return Ok(Some(Self::joining(world)));
         }
         if !flags.standalone && flags.initial_controllers.is_none() {
             let problem = format!(

@@ -83,6 +83,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         high_watermark: known.committed,
         controllers: controllers.collect(),
         observers: observers.collect(),
+        diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
         metadata_offset: known.committed,
     }
 }

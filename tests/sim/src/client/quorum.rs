@@ -2,7 +2,7 @@
 
 use std::io;
 
-use odradek_metadata::{Image, snapshot};
+use odradek_metadata::{MetadataCopy, broker_copy};
 use odradek_node::Connection;
 use odradek_node::diagnostics::NodeQuery;
 use odradek_proto::admin::{AddControllerRequest, RemoveControllerRequest};
@@ -31,7 +31,7 @@ impl Client {
     }
 
     /// The metadata that one broker has applied.
-    pub async fn image_of(&mut self, host: &str, port: u16) -> Result<Image, RequestFailure> {
+    pub async fn copy_of(&mut self, host: &str, port: u16) -> Result<MetadataCopy, RequestFailure> {
         let mut connection = Connection::open(&self.world, host, port, "sim", PATIENCE).await?;
         let request = DescribeClusterRequest {
             unknown_tagged_fields: [NodeQuery::Metadata.field()].into(),
@@ -40,6 +40,6 @@ impl Client {
         let response = self.world.timeout(PATIENCE, connection.call(2, &request)).await.map_err(io::Error::from)??;
         RequestFailure::check(response.error_code)?;
         let bytes = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS).cloned().unwrap_or_default();
-        Ok(snapshot::read(&mut &bytes[..]).map_err(io::Error::other)?.1)
+        Ok(broker_copy::read(&mut &bytes[..]).map_err(io::Error::other)?)
     }
 }

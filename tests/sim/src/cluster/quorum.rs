@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odradek_common::BrokerId;
@@ -11,13 +12,15 @@ use odradek_common::quorum_properties::QuorumProperties;
 use odradek_controller::ControllerOptions;
 use odradek_controller::raft::recovery::SurvivingLog;
 use odradek_controller::raft::types::{Membership, NodeId};
+use odradek_controller_core::recovery::{MetadataSource, SurvivingMetadata};
+use odradek_metadata::broker_copy;
 use odradek_test_disks::{Crash, MemFs};
 
-use super::{CONTROLLER_PORT, Cluster, voters};
+use super::{CLUSTER_ID, CONTROLLER_PORT, Cluster, voters};
 use crate::addresses;
 use crate::client::Client;
 use crate::faults::HEALING_MAX;
-use crate::oracle::quorum::ControllerDisk;
+use crate::oracle::quorum::{ControllerDisk, QuorumOracle};
 use crate::scripts::ask;
 
 /// The interval at which the controllers' disks are read.
@@ -157,8 +160,30 @@ impl Cluster<'_> {
             .count_work_by("committed metadata entry compared", (self.quorum.committed_count() - before) as u64);
     }
 
+    /// Tells the oracles that the disks of all controllers are about to be replaced.
+    pub fn begin_other_history(&mut self) {
+        self.quorum = QuorumOracle::default();
+        self.history.has_other_history.store(true, Ordering::Relaxed);
+    }
+
     /// Does the work of `odradek quorum recover --execute` on a stopped controller. Returns the brokers that did not answer.
     pub fn recover_quorum(&mut self, survivor: &str) -> Vec<String> {
+        self.recover(survivor, Vec::new())
+    }
+
+    /// As [`Cluster::recover_quorum`], with the copy of the metadata on the disks of each broker that does not answer.
+    pub fn recover_quorum_with_disks(&mut self, survivor: &str) {
+        let files = self.node_names("broker-").into_iter().flat_map(|name| {
+            let disk = self.disk(&name);
+            let id = BrokerId(self.id_of(&name));
+            self.dirs_of(&name)
+                .into_iter()
+                .filter_map(move |dir| Some((id, disk.content(&dir.join(broker_copy::FILE_NAME)).ok()?)))
+        });
+        self.recover(survivor, files.collect());
+    }
+
+    fn recover(&mut self, survivor: &str, files: Vec<(BrokerId, Vec<u8>)>) -> Vec<String> {
         self.note(format_args!("the quorum is recovered on {survivor}"));
         let node = self.nodes.get(survivor).expect("a node of the cluster");
         let mut settings = [&self.settings[..], &node.edits.lock().expect("no holder panics")].concat();
@@ -169,21 +194,29 @@ impl Cluster<'_> {
         ask(self, "the quorum is recovered", move |world| async move {
             let log = SurvivingLog::open(&machine.boot(), &config, &ControllerOptions::default()).await;
             let log = log.expect("the survivor's log is sound");
-            let (mut newest, mut running, mut silent) = (log.image.clone(), BTreeSet::new(), Vec::new());
+            let mut metadata = SurvivingMetadata::default();
+            metadata.add_copy(MetadataSource::Log, log.copy.clone());
             let mut client = Client::new(world, Vec::new());
-            for (id, (host, port)) in (1..).zip(hosts) {
-                match client.image_of(&host, port).await {
-                    Ok(image) => {
-                        running.insert(BrokerId(id));
-                        newest = std::cmp::max_by_key(newest, image, |image| image.offset());
-                    }
-                    Err(_) => silent.push(host),
+            let mut silent = Vec::new();
+            for (id, (host, port)) in (1..).map(BrokerId).zip(hosts) {
+                if let Ok(copy) = client.copy_of(&host, port).await {
+                    metadata.add_copy(MetadataSource::RunningBroker(id), copy);
+                    continue;
+                }
+                silent.push(host);
+                for (_, file) in files.iter().filter(|(broker, _)| *broker == id) {
+                    let copy = broker_copy::read(&mut &file[..]).expect("the broker's copy is sound");
+                    metadata.add_copy(MetadataSource::StoppedBroker(id), copy);
                 }
             }
-            let (own, found) = (log.image.offset(), newest.offset());
-            history.note(format_args!("the log ends at {own}, the newest metadata at {found}; silent: {silent:?}"));
-            let plan = log.plan(&newest, &running).expect("the newest metadata is consistent");
-            log.replace_quorum(plan.image).await.expect("the disk works");
+            let plan = metadata.plan(CLUSTER_ID, &log.registration()).expect("the newest metadata is consistent");
+            history.note(format_args!(
+                "the log ends at {}, the metadata of {:?} at {}; silent: {silent:?}",
+                log.copy.image.offset(),
+                plan.source,
+                plan.recovered.lineage.position().offset
+            ));
+            log.replace_quorum(&plan).await.expect("the disk works");
             silent
         })
     }

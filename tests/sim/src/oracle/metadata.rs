@@ -80,12 +80,13 @@ impl Metadata {
     /// Opens the metadata stream of a random controller, from `next_offset` on.
     async fn open(&self, context: &JobContext, next_offset: i64) -> Option<(String, Streaming<MetadataUpdate>)> {
         let cluster_id = held(&self.known).cluster_id.clone();
+        let is_true_history = || !context.history.has_other_history.load(std::sync::atomic::Ordering::Relaxed);
         let mut controllers = crate::addresses::controllers();
         let (host, port) = controllers.swap_remove(context.below(controllers.len() as u64) as usize);
         let mut client = BrokerServiceClient::new(grpc::channel(&context.world, &host, port));
         let request = MetadataRequest { broker_id: 1, cluster_id, next_offset };
         let opened = context.world.timeout(OPEN_PATIENCE, client.metadata(request)).await;
-        Some((host, opened.ok()?.ok()?.into_inner()))
+        Some((host, opened.ok()?.ok()?.into_inner())).filter(|_| is_true_history())
     }
 
     /// Follows the entries, first from one controller and then from another.

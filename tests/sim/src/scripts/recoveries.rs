@@ -1,4 +1,4 @@
-//! Stories of a quorum that has lost its majority for good.
+//! Stories of a quorum that has lost its majority for good, or its history.
 
 use std::time::Duration;
 
@@ -6,8 +6,10 @@ use odradek_test_disks::Crash;
 
 use super::membership::{LOADED, check_topics, roles};
 use super::plain::{check_kept, create_assigned, send};
-use super::{PartitionLoad, PartitionWatcher, Script, broker};
+use super::{PartitionLoad, PartitionWatcher, Script, ask, broker};
+use crate::client::Client;
 use crate::cluster::Cluster;
+use crate::lost_history::{copy_controllers, put_back, recover_on};
 use crate::quorum_changes::{VoterChange, carry_out, restart_from, return_in_vain};
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -26,6 +28,14 @@ pub(super) const SCRIPTS: &[Script] = &[
         brokers: 3,
         settings: &[],
         play: lost_majority_cold,
+    },
+    Script {
+        name: "controller-put-back",
+        about: "the only controller starts from a copy of its directory that lacks a topic",
+        controllers: 1,
+        brokers: 3,
+        settings: &[],
+        play: controller_put_back,
     },
 ];
 
@@ -83,5 +93,30 @@ fn lost_majority_cold(cluster: &mut Cluster<'_>) {
     let disk = cluster.disk(&holder);
     let mut strays = disk.files().into_iter().filter(|path| path.to_string_lossy().contains("-stray/"));
     assert!(strays.any(|path| disk.content(&path).is_ok_and(|bytes| bytes == log)), "the log of a lost topic is gone");
+    cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Running brokers serve on, and one that starts waits. The recovery takes the metadata from both kinds.
+fn controller_put_back(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, "known", &[1, 2, 3], &[]);
+    let copies = copy_controllers(cluster);
+    create_assigned(cluster, "newer", &[1, 2, 3], &[]);
+    let acknowledged = send(cluster, "newer", -1, 10);
+    cluster.run_for(Duration::from_secs(1));
+    put_back(cluster, &copies);
+    cluster.kill("broker-3", Crash::Process);
+    cluster.restart("broker-3");
+    cluster.run_for(Duration::from_secs(10));
+    for (host, port) in cluster.bootstrap() {
+        let name = host.clone();
+        let listed = ask(cluster, "a broker lists its topics", move |world| async move {
+            Client::new(world, Vec::new()).metadata_of(&host, port).await.ok()
+        });
+        let has_topic = listed.map(|it| it.topics.iter().any(|topic| topic.name.as_deref() == Some("newer")));
+        assert_eq!(has_topic, (name != "broker-3").then_some(true), "rule 5: {name} follows another history");
+    }
+    recover_on(cluster, "controller-1");
+    check_topics(cluster, &["known", "newer"]);
+    check_kept(cluster, "newer", &acknowledged);
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }

@@ -139,6 +139,8 @@ pub struct AcknowledgedRecord {
 /// The state that all clients of a run share.
 #[derive(Default)]
 pub struct History {
+    /// The controllers have another history than the brokers, so their metadata proves nothing.
+    pub has_other_history: AtomicBool,
     pub acknowledged: Mutex<Vec<AcknowledgedRecord>>,
     /// The broken rules, in the order of their detection.
     pub broken: Mutex<Vec<String>>,

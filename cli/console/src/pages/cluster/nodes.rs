@@ -200,7 +200,7 @@ mod tests {
             ([true, true], vec![2, 3], None, "2 of 2 brokers are down, and the controllers have no majority"),
         ] {
             let brokers = fenced.map(|fenced| BrokerDescription { fenced, ..Default::default() });
-            let quorum = QuorumHealth { voters: 3, silent, active };
+            let quorum = QuorumHealth { voters: 3, silent, active, diverged: Vec::new() };
             assert_eq!(headline(&Reader::fixed(Language::English, 0), Some(&brokers), Some(quorum)), expected);
         }
     }

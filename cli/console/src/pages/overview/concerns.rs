@@ -1,7 +1,7 @@
 //! Words the findings of `insight::health` in the reader's language, each with its reason and the next step.
 
 use odradek_cli::insight::health::{DirectoryTrouble, FindingSubject, HealthFinding};
-use odradek_cli::insight::quorum::QuorumHealth;
+use odradek_cli::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 
 use crate::pages::groups;
 use crate::prelude::*;
@@ -34,6 +34,10 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                     "个控制器无响应",
                 ));
             }
+            FindingSubject::DivergedBrokers(_) => {
+                clauses
+                    .push(v.t("the controllers lack the brokers' metadata", "控制器缺少 Broker 的元数据").to_owned());
+            }
             FindingSubject::NoBroker => clauses.push(v.t("no broker serves", "没有 Broker 提供服务").to_owned()),
             FindingSubject::AbsentBrokers(ids) => {
                 clauses.extend(counted(ids.len(), "broker is down", "brokers are down", "个 Broker 已离线"));
@@ -65,6 +69,7 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
     let late = v.t("late", "落后");
     Some(match &finding.subject {
         FindingSubject::Quorum(health) => of_quorum(v, health),
+        FindingSubject::DivergedBrokers(ids) => of_history(v, ids),
         FindingSubject::NoBroker => of_brokers(v, snapshot, &Vec::from_iter(snapshot.brokers.iter().map(|one| one.id))),
         FindingSubject::AbsentBrokers(ids) => of_brokers(v, snapshot, ids),
         FindingSubject::Partitions { count, topics } => of_partitions(v, finding.kind, *count, topics),
@@ -95,6 +100,19 @@ fn some_of<T>(v: &Reader, items: &[T], link: impl Fn(&T) -> Markup) -> Markup {
         @for (at, item) in items.iter().take(NAMES_MAX).enumerate() { @if at > 0 { (v.t(", ", "、")) } (link(item)) }
         @if items.len() > NAMES_MAX { (tr!(v, " and {more} more", " 及另外 {more} 个")) }
     }
+}
+
+fn of_history(v: &Reader, ids: &[i32]) -> Markup {
+    let brokers = some_of(v, ids, |id| html! { (id) });
+    let noun = if ids.len() == 1 { "broker" } else { "brokers" };
+    let headline = say!(v, { "The controllers lack metadata of " (noun) " " (brokers) }, { "控制器缺少 Broker " (brokers) " 的元数据" });
+    let detail = say!(
+        v,
+        { "Leave the brokers running, stop all controllers, and run " code { (RECOVER_COMMAND) } "." },
+        { "请保持 Broker 运行，停止所有控制器，然后运行 " code { (RECOVER_COMMAND) } "。" }
+    );
+    let next = ui::button(&links::cluster(), v.t("Controllers", "控制器"));
+    ui::concern(Tone::Bad, v.t("history", "历史"), headline, detail, next)
 }
 
 fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {

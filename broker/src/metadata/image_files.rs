@@ -1,0 +1,234 @@
+//! Keeps the broker's metadata in each log directory (`odradek_metadata::broker_copy`), for the check of the controllers' history at
+//! the next start, and for `odradek quorum recover`. The broker never serves from these files.
+//!
+//! Each directory has a task of its own, and nothing waits for it. New entries are appended at once and synced a little later. The
+//! whole image is written after a start, a snapshot or a failure, and when the entries have outgrown it.
+
+use std::io::{self, BufWriter, Write};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures::future::join_all;
+use odradek_broker_storage::{LogDir, LogDirs};
+use odradek_common::fs::{FileCursor, replace_private_file};
+use odradek_metadata::broker_copy::{self, FILE_NAME};
+use odradek_metadata::{LogPosition, MetadataCopy};
+use odradek_node::world::{DiskWork, TaskHandle};
+use odradek_node::{Shutdown, World, telemetry};
+use odradek_proto::broker::MetadataUpdate;
+use odradek_proto::broker::metadata_update::Kind;
+use tokio::sync::{Notify, mpsc};
+
+/// The entries of a burst share a sync, which then also comes after the controllers' own.
+const SYNC_DELAY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// The longest wait of a stopping broker for the last write.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// More waiting records are dropped, and the whole image is written instead.
+const BACKLOG_RECORDS_MAX: usize = 20_000;
+/// Entries may take this many bytes, or as many as the image.
+const ENTRY_BYTES_MIN: u64 = 256 * 1024;
+
+/// The newest position in the log directories. A file that cannot be read is left out, and replaced after the registration.
+pub async fn stored_position(world: &World, dirs: &Arc<LogDirs>) -> Option<LogPosition> {
+    let reads = dirs.online().map(|dir| {
+        let dirs = dirs.clone();
+        let path = dir.path.join(FILE_NAME);
+        world.on_lane(DiskWork::Request.on(dir.id), move || {
+            let read = || match broker_copy::open(&**dirs.fs(), &path)? {
+                Some(mut file) => broker_copy::read_position(&mut file, dirs.cluster_id()),
+                None => Ok(None),
+            };
+            read().unwrap_or_else(|error| {
+                tracing::warn!(
+                    event = "metadata.image_unreadable", path = %path.display(), %error,
+                    "this copy of the metadata cannot be read, and will be replaced"
+                );
+                None
+            })
+        })
+    });
+    join_all(reads).await.into_iter().flatten().max_by_key(|position| position.offset)
+}
+
+/// Takes the changes for all directories. Cheap to clone.
+#[derive(Clone)]
+pub struct ImageFiles(Arc<[Arc<ImageBacklog>]>);
+
+/// The tasks that write.
+pub struct ImageWriters {
+    world: World,
+    tasks: Vec<TaskHandle>,
+    stop: Shutdown,
+    /// Closed when all tasks have ended.
+    running: mpsc::Receiver<()>,
+}
+
+/// The changes that one directory lacks.
+#[derive(Default)]
+struct ImageBacklog {
+    change: Mutex<Option<ImageChange>>,
+    arrived: Notify,
+}
+
+struct ImageChange {
+    copy: MetadataCopy,
+    /// The entries that lead from the last change to `copy`. `None`: the whole image has to be written.
+    entries: Option<Vec<Arc<MetadataUpdate>>>,
+    records: usize,
+}
+
+/// A file that ends with the last change.
+struct ImageFile {
+    cursor: FileCursor,
+    image_bytes: u64,
+}
+
+impl ImageFiles {
+    pub fn start(world: &World, dirs: &Arc<LogDirs>) -> (Self, ImageWriters) {
+        let stop = Shutdown::new();
+        let (alive, running) = mpsc::channel(1);
+        let mut backlogs = Vec::new();
+        let mut tasks = Vec::new();
+        for dir in dirs.online() {
+            let backlog = Arc::<ImageBacklog>::default();
+            backlogs.push(backlog.clone());
+            let writer = ImageWriter { world: world.clone(), dirs: dirs.clone(), dir: dir.clone(), backlog };
+            tasks.push(world.spawn("metadata image", writer.run(stop.clone(), alive.clone())));
+        }
+        (Self(backlogs.into()), ImageWriters { world: world.clone(), tasks, stop, running })
+    }
+
+    /// `entries` lead from the previous call to `copy`. `None` after a snapshot.
+    pub fn store(&self, copy: &MetadataCopy, entries: Option<&[Arc<MetadataUpdate>]>) {
+        let records_of = |entry: &Arc<MetadataUpdate>| match &entry.kind {
+            Some(Kind::Delta(delta)) => delta.records.len().max(1),
+            _ => 1,
+        };
+        let added: usize = entries.into_iter().flatten().map(records_of).sum();
+        for backlog in self.0.iter() {
+            let mut change = backlog.change();
+            let (earlier, records) = change.take().map_or((Some(Vec::new()), 0), |it| (it.entries, it.records));
+            let records = records + added;
+            let entries = earlier.zip(entries).filter(|_| records <= BACKLOG_RECORDS_MAX).map(|(mut all, later)| {
+                all.extend_from_slice(later);
+                all
+            });
+            *change = Some(ImageChange { copy: copy.clone(), entries, records });
+            backlog.arrived.notify_one();
+        }
+    }
+}
+
+impl ImageWriters {
+    /// Writes and syncs what is left.
+    pub async fn close(mut self) {
+        self.stop.trigger();
+        let _ = self.world.timeout(CLOSE_TIMEOUT, self.running.recv()).await;
+        self.tasks.iter().for_each(TaskHandle::abort);
+    }
+}
+
+impl ImageBacklog {
+    fn change(&self) -> MutexGuard<'_, Option<ImageChange>> {
+        self.change.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+struct ImageWriter {
+    world: World,
+    /// Keeps the directory locked.
+    dirs: Arc<LogDirs>,
+    dir: Arc<LogDir>,
+    backlog: Arc<ImageBacklog>,
+}
+
+impl ImageWriter {
+    async fn run(self, stop: Shutdown, _alive: mpsc::Sender<()>) {
+        let mut file = None;
+        let mut newest = None;
+        // The time of the next sync, or of the next attempt after a failure.
+        let mut due = None;
+        let mut is_last = false;
+        while !is_last {
+            tokio::select! {
+                biased;
+                () = stop.wait() => {}
+                () = self.world.clock.sleep_until(due.unwrap_or_default()), if due.is_some() => {}
+                () = self.backlog.arrived.notified(), if file.is_some() || due.is_none() => {}
+            }
+            let now = self.world.instant();
+            is_last = stop.is_triggered();
+            let is_due = is_last || due.is_some_and(|due| due <= now);
+            let entries = match self.backlog.change().take() {
+                Some(change) => {
+                    newest = Some(change.copy);
+                    change.entries
+                }
+                None if due.is_some() => Some(Vec::new()),
+                None => continue,
+            };
+            let Some(copy) = newest.clone().filter(|_| self.dir.failure().is_none()) else { return };
+            file = self.write(file.take(), copy, entries, is_due).await;
+            due = match (&file, is_due) {
+                (None, _) => Some(now + RETRY_INTERVAL),
+                (Some(_), true) => None,
+                (Some(_), false) => due.or(Some(now + SYNC_DELAY)),
+            };
+            if due.is_none() {
+                newest = None;
+            }
+        }
+    }
+
+    /// Returns the file unless the write has failed.
+    async fn write(
+        &self,
+        file: Option<ImageFile>,
+        copy: MetadataCopy,
+        entries: Option<Vec<Arc<MetadataUpdate>>>,
+        sync: bool,
+    ) -> Option<ImageFile> {
+        let dirs = self.dirs.clone();
+        let path = self.dir.path.join(FILE_NAME);
+        let timestamp_ms = self.world.timestamp().0;
+        let write = move || {
+            let appended = file.zip(entries).and_then(|(file, entries)| file.append(&entries, sync).ok());
+            if let Some(file) = appended.filter(|file| !file.is_outgrown()) {
+                return Ok(file);
+            }
+            let cursor = replace_private_file(&**dirs.fs(), &path, |out| {
+                let mut out = BufWriter::new(out);
+                broker_copy::write(&copy, timestamp_ms, &mut out).and_then(|()| out.flush())
+            });
+            cursor.map(|cursor| ImageFile { image_bytes: cursor.position(), cursor })
+        };
+        let written = self.world.on_lane(DiskWork::Upkeep.on(self.dir.id), write).await;
+        let dir = self.dir.path.display();
+        match &written {
+            Ok(_) => telemetry::ended("metadata.image_unwritten", dir, "the copy of the metadata is written again"),
+            Err(error) => tracing::warn!(
+                event = "metadata.image_unwritten", ongoing = %dir, grace_ms = 10_000, %error,
+                remedy = "free space in this log directory, or repair it",
+                "the copy of the metadata in {dir} is out of date: a recovery from this disk would lack the last changes"
+            ),
+        }
+        written.ok()
+    }
+}
+
+impl ImageFile {
+    fn append(mut self, entries: &[Arc<MetadataUpdate>], sync: bool) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        entries.iter().try_for_each(|entry| broker_copy::append(entry, &mut bytes))?;
+        self.cursor.write_all(&bytes)?;
+        if sync {
+            self.cursor.file().sync_data()?;
+        }
+        Ok(self)
+    }
+
+    fn is_outgrown(&self) -> bool {
+        self.cursor.position() - self.image_bytes > self.image_bytes.max(ENTRY_BYTES_MIN)
+    }
+}

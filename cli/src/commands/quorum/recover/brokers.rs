@@ -1,0 +1,155 @@
+//! Collects what is left of the metadata: from running brokers, from the directories of stopped ones, and from copied files.
+
+use std::path::Path;
+
+use futures::StreamExt;
+use odradek_broker_storage::{checkpoints, files, parse_partition};
+use odradek_common::config::{BrokerConfig, HostPort};
+use odradek_common::fs::Fs;
+use odradek_common::meta_properties::MetaProperties;
+use odradek_common::{BrokerId, LeaderEpoch};
+use odradek_controller::raft::recovery::SurvivingLog;
+use odradek_controller_core::recovery::{FoundLog, MetadataSource, SurvivingMetadata};
+use odradek_metadata::{MetadataCopy, broker_copy};
+use odradek_node::diagnostics::{NodeQuery, NodeRole};
+
+use super::{ANSWER_MAX, Context, failed};
+use crate::args::quorum::QuorumRecoverArgs;
+use crate::commands::report::nodes::{self, NodeAddress, NodeClient};
+use crate::commands::storage::read_properties;
+use crate::error::CliError;
+
+/// Each answer is a whole copy of the metadata.
+const BROKERS_AT_ONCE: usize = 4;
+
+pub struct RecoveryEvidence {
+    pub metadata: SurvivingMetadata,
+    /// That of the controller's directory, or else of the first broker.
+    pub cluster_id: Option<String>,
+}
+
+/// `log` is the one in the controller's directory `dir`, unless that is a new disk.
+pub async fn gather(
+    context: &Context,
+    command: &QuorumRecoverArgs,
+    dir: &Path,
+    log: Option<&SurvivingLog>,
+) -> Result<RecoveryEvidence, CliError> {
+    let fs = &*context.world.fs;
+    let cluster_id = log.map(|log| log.cluster_id.to_string());
+    let mut evidence = RecoveryEvidence { metadata: SurvivingMetadata::default(), cluster_id };
+    let own = log.map(|log| log.copy.clone()).unwrap_or_default();
+    let named = context.target()?.addresses.brokers;
+    let registered = own.image.brokers().flat_map(|broker| {
+        let endpoints = broker.endpoints.iter();
+        endpoints.map(|endpoint| (Some(broker.id.0), HostPort { host: endpoint.host.clone(), port: endpoint.port }))
+    });
+    let seeds = registered.chain(named.iter().map(|address| (None, address.clone())));
+    let seeds = seeds.map(|(id, address)| NodeAddress { role: NodeRole::Broker, id, address }).collect();
+    evidence.metadata.add_copy(MetadataSource::Log, own);
+    evidence.ask_brokers(context, seeds, (!named.is_empty()).then_some(dir)).await?;
+    for file in &command.broker_config {
+        evidence.read_disks(fs, file)?;
+    }
+    for (number, file) in command.broker_metadata.iter().enumerate() {
+        let copy = read_copy(fs, file)?.ok_or_else(|| CliError::usage(format!("{} does not exist", file.display())))?;
+        if !evidence.is_of_cluster(copy.image.cluster_id()) {
+            return Err(CliError::failed(format!(
+                "{} is of another cluster, {}",
+                file.display(),
+                copy.image.cluster_id()
+            )));
+        }
+        evidence.metadata.add_copy(MetadataSource::File(number), copy);
+    }
+    Ok(evidence)
+}
+
+impl RecoveryEvidence {
+    fn is_of_cluster(&mut self, cluster_id: &str) -> bool {
+        self.cluster_id.get_or_insert_with(|| cluster_id.to_owned()) == cluster_id
+    }
+
+    /// Asks the seeds, and all brokers that they name. `named_for` is the controller's directory if the user has named a broker.
+    async fn ask_brokers(
+        &mut self,
+        context: &Context,
+        seeds: Vec<NodeAddress>,
+        named_for: Option<&Path>,
+    ) -> Result<(), CliError> {
+        let found = nodes::discover(&context.world, seeds, ANSWER_MAX).await;
+        let is_running = |node: &&nodes::FoundNode| node.at.role == NodeRole::Broker && node.version.is_ok();
+        let running: Vec<&NodeAddress> = found.nodes.iter().filter(is_running).map(|node| &node.at).collect();
+        if running.is_empty() {
+            // Brokers that refuse the connection or the login are not stopped.
+            let silence = found.unreachable(&context.world, "").await;
+            return if silence.denial.is_some() { Err(silence) } else { Ok(()) };
+        }
+        if let Some(other) = found.id.as_deref().filter(|id| !self.is_of_cluster(id)) {
+            let Some(dir) = named_for else { return Ok(()) };
+            return Err(CliError::failed(format!(
+                "{} is formatted for another cluster than the brokers', {other}. If that was a mistake, empty the directory, and \
+                 run the command again",
+                dir.display()
+            )));
+        }
+        let asking = running.into_iter().map(|node| async move {
+            let answer = NodeClient::new(&context.world, context.global.timeout).query(node, NodeQuery::Metadata).await;
+            (node, answer.and_then(|bytes| broker_copy::read(&mut &bytes[..]).map_err(std::io::Error::other)))
+        });
+        let mut answers = futures::stream::iter(asking).buffered(BROKERS_AT_ONCE);
+        while let Some((node, answer)) = answers.next().await {
+            let copy = answer.map_err(|error| {
+                CliError::failed(format!(
+                    "{} runs and does not show its metadata ({error}); the command needs ALTER and CLUSTER_ACTION on the \
+                     cluster, and a broker of version 0.1.0 must be stopped",
+                    node.name()
+                ))
+            })?;
+            if let Some(id) = node.id.filter(|_| self.is_of_cluster(copy.image.cluster_id())) {
+                self.metadata.add_copy(MetadataSource::RunningBroker(BrokerId(id)), copy);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the log directories of a broker that has not answered. Its process may wait for its registration meanwhile.
+    fn read_disks(&mut self, fs: &dyn Fs, file: &Path) -> Result<(), CliError> {
+        let properties = read_properties(fs, file, &[])?.without_need_of_secrets();
+        let (config, _) = BrokerConfig::from_properties(&properties).map_err(failed)?;
+        if self.metadata.has(MetadataSource::RunningBroker(config.node_id)) {
+            return Ok(());
+        }
+        let mut logs = Vec::new();
+        let mut newest: Option<MetadataCopy> = None;
+        for dir in &config.log_dirs {
+            let in_dir = |error| CliError::failed(format!("{}: {error}", dir.display()));
+            let meta = MetaProperties::read(fs, dir).map_err(failed)?;
+            let meta =
+                meta.ok_or_else(|| CliError::failed(format!("{}: the directory is not formatted", dir.display())))?;
+            let cluster_id = self.cluster_id.get_or_insert_with(|| meta.cluster_id.clone());
+            meta.check(dir, config.node_id.0, Some(cluster_id)).map_err(failed)?;
+            let copy =
+                read_copy(fs, &dir.join(broker_copy::FILE_NAME))?.filter(|it| it.image.cluster_id() == cluster_id);
+            newest = newest.into_iter().chain(copy).max_by_key(|copy| copy.image.offset());
+            for entry in fs.read_dir(dir).map_err(in_dir)? {
+                let Some(partition) = parse_partition(&entry.name).filter(|_| entry.is_dir) else { continue };
+                let path = dir.join(&entry.name);
+                let Some(topic_id) = checkpoints::read_topic_id(fs, &path).map_err(in_dir)? else { continue };
+                let epochs = files::read_leader_epochs(fs, &path.join("leader-epoch-checkpoint")).unwrap_or_default();
+                let last_epoch = epochs.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch);
+                logs.push(FoundLog { topic_id, partition, last_epoch });
+            }
+        }
+        self.metadata.add_disks(config.node_id, newest, logs);
+        Ok(())
+    }
+}
+
+/// `None` if the file does not exist.
+fn read_copy(fs: &dyn Fs, path: &Path) -> Result<Option<MetadataCopy>, CliError> {
+    let file = broker_copy::open(fs, path).map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
+    file.map(|mut file| broker_copy::read(&mut file)).transpose().map_err(|error| {
+        CliError::failed(format!("{}: {error}; to recover without this file, move it away", path.display()))
+    })
+}

@@ -1,0 +1,106 @@
+//! A broker's copy of the metadata, as a file in each log directory, and as its answer to `odradek quorum recover`.
+//!
+//! ```text
+//! file  := snapshot entry*                     the snapshot's header has the lineage
+//! entry := a frame of a snapshot, of kind 4, with an odradek.broker.v1.MetadataUpdate that has a delta
+//! ```
+//!
+//! Entries are appended, so that a change costs its own size. The copy ends before the first entry that is torn or damaged.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io::{self, BufReader, Read, Write};
+use std::path::Path;
+
+use odradek_common::fs::{FileCursor, Fs, OpenMode};
+use odradek_proto::broker::MetadataUpdate;
+use odradek_proto::broker::metadata_update::Kind;
+use odradek_proto::metadata::{History, record};
+use prost::Message;
+
+use crate::snapshot::{self, FrameReader, Position, SnapshotError};
+use crate::{Lineage, LogPosition, MetadataCopy, batch};
+
+/// The file's name in a log directory.
+pub const FILE_NAME: &str = "metadata.image";
+
+/// Writes the start of a file.
+///
+/// # Errors
+/// The errors of `out`.
+pub fn write(copy: &MetadataCopy, timestamp_ms: i64, out: &mut impl Write) -> io::Result<()> {
+    let last_term = copy.lineage.position().term.cast_signed();
+    let position = Position { last_offset: copy.image.offset(), last_term, timestamp_ms };
+    let history = History { lineage: Some((&copy.lineage).into()), ..History::default() };
+    snapshot::write_with_history(&copy.image, position, Some(history), out)
+}
+
+/// Writes the next entry.
+///
+/// # Errors
+/// The errors of `out`, or the entry is too large for a frame.
+pub fn append(entry: &MetadataUpdate, out: &mut impl Write) -> io::Result<()> {
+    snapshot::write_frame(out, snapshot::ENTRY, &entry.encode_to_vec())
+}
+
+/// The position after an entry of the metadata stream.
+pub fn position_after(entry: &MetadataUpdate, offset: i64) -> LogPosition {
+    entry.position.map_or(LogPosition::unknown(offset), Into::into)
+}
+
+/// Opens a file for [`read`] or [`read_position`]. `None` if it does not exist.
+///
+/// # Errors
+/// What the disk returns.
+pub fn open(fs: &dyn Fs, path: &Path) -> io::Result<Option<impl Read + use<>>> {
+    match fs.open(path, OpenMode::Read) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        file => Ok(Some(BufReader::new(FileCursor::new(file?)))),
+    }
+}
+
+/// Reads a whole copy.
+///
+/// # Errors
+/// The snapshot is damaged.
+pub fn read(input: &mut impl Read) -> Result<MetadataCopy, SnapshotError> {
+    let mut reader = FrameReader::new(input);
+    let (position, mut image, history) = reader.snapshot()?;
+    let stored = history.and_then(|history| history.lineage);
+    let mut lineage = Lineage::of_image(stored, position.last_offset, position.last_term.cast_unsigned());
+    while let Some(entry) = next_entry(&mut reader)
+        && let Some(Kind::Delta(delta)) = &entry.kind
+        && image.offset().checked_add(1) == Some(delta.offset)
+        && image.apply_records(&delta.records, delta.offset).is_ok()
+    {
+        lineage.follow(position_after(&entry, delta.offset));
+    }
+    Ok(MetadataCopy { image, lineage })
+}
+
+/// Reads the end of a copy, without building its image. `None` for the copy of another cluster.
+///
+/// # Errors
+/// The snapshot is damaged.
+pub fn read_position(input: &mut impl Read, cluster_id: &str) -> Result<Option<LogPosition>, SnapshotError> {
+    let mut reader = FrameReader::new(input);
+    let header = reader.header()?;
+    let first = batch::decode(&reader.frame()?.1).ok().and_then(|batch| batch.records.into_iter().next()?.kind);
+    if !matches!(first, Some(record::Kind::Cluster(cluster)) if cluster.cluster_id == cluster_id) {
+        return Ok(None);
+    }
+    while reader.frame()?.0 != snapshot::END {}
+    let stored = header.history.and_then(|history| history.lineage);
+    let mut lineage = Lineage::of_image(stored, header.last_offset, header.last_term.cast_unsigned());
+    while let Some(entry) = next_entry(&mut reader)
+        && let Some(Kind::Delta(delta)) = &entry.kind
+    {
+        lineage.follow(position_after(&entry, delta.offset));
+    }
+    Ok(Some(lineage.position()))
+}
+
+fn next_entry(reader: &mut FrameReader<'_, impl Read>) -> Option<MetadataUpdate> {
+    let (_, payload) = reader.frame().ok().filter(|(kind, _)| *kind == snapshot::ENTRY)?;
+    MetadataUpdate::decode(&*payload).ok()
+}

@@ -1,0 +1,83 @@
+//! Refuses brokers whose metadata belongs to another history than this controller's log (`docs/decisions/0027-one-history.md`).
+//!
+//! A decision for such a broker would rest on epochs that mean something else here. The log only grows, so any controller can accept
+//! a position. Only the active one refuses it, after it has applied all that is committed.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::sync::Arc;
+
+use odradek_common::BrokerId;
+use odradek_metadata::{Kinship, LogPosition, proto};
+use odradek_node::World;
+use odradek_proto::call::{OTHER_HISTORY_TRAILER, POSITION_HEADER};
+use prost::Message;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use crate::decider::DeciderHandle;
+use crate::raft::view::MetadataView;
+
+/// See the module. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct HistoryGuard {
+    world: World,
+    view: Arc<MetadataView>,
+    decider: DeciderHandle,
+}
+
+impl HistoryGuard {
+    pub fn new(world: World, view: Arc<MetadataView>, decider: DeciderHandle) -> Self {
+        Self { world, view, decider }
+    }
+
+    /// Accepts a broker whose position is in this log.
+    pub async fn check_follower(&self, broker: BrokerId, position: Option<LogPosition>) -> Result<(), Status> {
+        self.check(broker, position, |position| self.view.kinship(position) == Kinship::Contained).await
+    }
+
+    /// Also accepts a broker whose metadata a recovery has given up. Its heartbeat then ends it, and its next start registers.
+    pub async fn check_candidate(&self, broker: BrokerId, position: Option<LogPosition>) -> Result<(), Status> {
+        self.check(broker, position, |position| self.view.copy().admits(broker, position)).await
+    }
+
+    async fn check(
+        &self,
+        broker: BrokerId,
+        position: Option<LogPosition>,
+        accepts: impl Fn(LogPosition) -> bool,
+    ) -> Result<(), Status> {
+        let Some(position) = position.filter(|position| !accepts(*position)) else { return Ok(()) };
+        let ((), applied) = self.decider.decide_at(|decider, _| decider.answer(())).await?;
+        if accepts(position) {
+            return Ok(());
+        }
+        let now = self.world.instant();
+        self.view.activity().diverged_brokers(now).insert(broker, now);
+        tracing::error!(
+            event = "broker.other_history", recurring = %broker, grace_ms = 2_000, offset = position.offset, applied,
+            remedy = "leave the brokers running, stop all controllers, and run `odradek quorum recover` on one of them",
+            "broker {broker} has metadata that this log lacks: the controllers' directories were put back or formatted"
+        );
+        Err(other_history(position, applied))
+    }
+}
+
+/// The position in the headers of a call. `None` for a broker without metadata, and for one of a released version.
+pub(super) fn named_position(headers: &MetadataMap) -> Result<Option<LogPosition>, Status> {
+    let Some(value) = headers.get_bin(POSITION_HEADER) else { return Ok(None) };
+    let position = value.to_bytes().ok().and_then(|bytes| proto::LogPosition::decode(bytes).ok());
+    let position = position.ok_or_else(|| Status::invalid_argument(format!("{POSITION_HEADER} is no LogPosition")))?;
+    Ok(Some(position.into()))
+}
+
+/// The refusal of a broker at this position, by a controller that has applied its log up to `applied`.
+pub(super) fn other_history(position: LogPosition, applied: i64) -> Status {
+    let mut status = Status::failed_precondition(format!(
+        "the controller's log (up to offset {applied}) is another history than the broker's metadata (up to offset {}); \
+         stop all controllers, and run `odradek quorum recover`",
+        position.offset
+    ));
+    status.metadata_mut().insert(OTHER_HISTORY_TRAILER, MetadataValue::from_static("true"));
+    status
+}

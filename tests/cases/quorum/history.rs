@@ -1,0 +1,221 @@
+//! Controllers with another history than the brokers: put back from a copy, formatted, lost, or overtaken by the old majority.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::ensure;
+use odradek_tests::cluster::{Node, format_storage, program};
+use odradek_tests::process::{run, run_ok};
+use odradek_tests::{Cluster, Spec, wait_for};
+
+use super::recovery::{broker_configs, count, recover};
+use super::{LIMIT, expect, fill, odradek, wait_members};
+use crate::values;
+
+const REMEDY: &str = "odradek quorum recover";
+
+fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    let mut command = Command::new("cp");
+    command.arg("-a").args([from, to]);
+    run_ok(command, LIMIT).map(drop)
+}
+
+/// Copies the only controller's directory, writes the topic `newer`, and starts the controller from the copy.
+fn put_back(cluster: &Cluster) -> anyhow::Result<&Node> {
+    let controller = cluster.node("controller-1");
+    let old = controller.dir.join("copy");
+    fill(cluster, "known")?;
+    controller.kill()?;
+    copy(&controller.data(), &old)?;
+    controller.start()?;
+    fill_configured(cluster, "newer")?;
+    controller.kill()?;
+    fs::remove_dir_all(controller.data())?;
+    copy(&old, &controller.data())?;
+    controller.start()?;
+    Ok(controller)
+}
+
+/// A topic with a config, which no partition's directory shows. Returns when every broker has the config on its disk.
+fn fill_configured(cluster: &Cluster, topic: &str) -> anyhow::Result<()> {
+    fill(cluster, topic)?;
+    expect(cluster, &format!("config set topic/{topic} retention.bytes=123456789"), true, "")?;
+    wait_for("every broker stores the config", LIMIT, || {
+        let has_config = |broker: &Node| {
+            let bytes = fs::read(broker.data().join("metadata.image")).unwrap_or_default();
+            bytes.windows(9).any(|window| window == b"123456789")
+        };
+        Ok(cluster.brokers().all(has_config).then_some(()))
+    })
+}
+
+fn check_whole(cluster: &Cluster, topic: &str, records: usize) -> anyhow::Result<()> {
+    cluster.wait_served()?;
+    fill(cluster, "afterwards")?;
+    assert_eq!(count(cluster, topic)?, records);
+    expect(cluster, &format!("config get topic/{topic}"), true, "123456789")?;
+    wait_for("the cluster is healthy", LIMIT, || expect(cluster, "status", true, "all data is safe").map(Some))
+}
+
+fn wait_logged(node: &Node, words: &[&str]) -> anyhow::Result<()> {
+    wait_for(&format!("{} logs {words:?}", node.name), LIMIT, || {
+        Ok(node.log_text().lines().any(|line| words.iter().all(|word| line.contains(word))).then_some(()))
+    })
+}
+
+#[test]
+fn brokers_serve_on_beside_a_controller_that_was_put_back_until_it_is_recovered() {
+    Spec::new(1, 2).run(|cluster| {
+        let controller = put_back(cluster)?;
+        wait_for("the status names the remedy", LIMIT, || expect(cluster, "status", false, REMEDY).map(Some))?;
+        expect(cluster, "status", false, "the state of the data is unknown")?;
+        cluster.brokers().try_for_each(|broker| wait_logged(broker, &["metadata.other_history", REMEDY]))?;
+        wait_logged(controller, &["broker.other_history", REMEDY])?;
+        expect(cluster, "topic create refused --timeout 2s", false, "odradek quorum status")?;
+        expect(cluster, "quorum status", false, REMEDY)?;
+
+        // The controller's log overtakes the brokers' offset.
+        for number in 0..30 {
+            let mut command = program("odradek");
+            command.args(["--admin", &controller.address, "config", "set", "topic/known"]);
+            command.arg(format!("retention.bytes={}", 1_000_000 + number));
+            run_ok(command, LIMIT)?;
+        }
+        cluster.client().produce("newer", 0, &values("meanwhile", 1, 20))?;
+
+        recover(cluster, controller, " --execute", false, "is in use by another process")?;
+        controller.kill()?;
+        recover(cluster, controller, " --execute", true, "it is another history than the brokers'")?;
+        controller.start()?;
+        check_whole(cluster, "newer", 11)?;
+        ensure!(cluster.brokers().all(Node::is_running), "no broker has to restart");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_broker_that_starts_does_not_join_a_controller_that_was_put_back() {
+    Spec::new(1, 2).run(|cluster| {
+        let controller = put_back(cluster)?;
+        cluster.brokers().try_for_each(Node::kill)?;
+        cluster.broker(1).start()?;
+        wait_logged(cluster.broker(1), &["metadata.other_history", REMEDY])?;
+        let mut status = program("odradek");
+        status.args(["--admin", &controller.address, "status"]);
+        let status = run(status, LIMIT)?.output;
+        ensure!(status.contains("metadata that the controllers lack") && status.contains(REMEDY), "{status}");
+
+        // A recovery without the brokers' metadata must not make them give it up.
+        cluster.broker(1).kill()?;
+        controller.kill()?;
+        recover(cluster, controller, " --execute", true, "one that has seen more will not join")?;
+        controller.start()?;
+        cluster.broker(2).start()?;
+        wait_logged(cluster.broker(2), &["metadata.other_history", REMEDY])?;
+
+        controller.kill()?;
+        recover(cluster, controller, &(broker_configs(cluster) + " --execute"), true, "stopped: 1,2")?;
+        controller.start()?;
+        cluster.broker(1).start()?;
+        check_whole(cluster, "newer", 10)
+    });
+}
+
+#[test]
+fn running_brokers_replace_the_lost_disk_of_the_only_controller() {
+    let spec = Spec::new(1, 2).set("offsets.topic.replication.factor", 2).set("offsets.topic.num.partitions", 2);
+    spec.run(|cluster| {
+        let controller = cluster.node("controller-1");
+        fill_configured(cluster, "orders")?;
+        expect(cluster, "group reset-offsets billing --topic orders --to-offset 7 --execute", true, "")?;
+        controller.kill()?;
+        fs::remove_dir_all(controller.data())?;
+        format_storage(&cluster.cluster_id, &controller.config())?;
+        controller.start()?;
+        wait_for("the status names the remedy", LIMIT, || expect(cluster, "status", false, REMEDY).map(Some))?;
+
+        controller.kill()?;
+        fs::remove_dir_all(controller.data())?;
+        let mut without_brokers = program("odradek");
+        without_brokers.args(["quorum", "recover", "--execute", "--config"]).arg(controller.config());
+        let refusal = run(without_brokers, LIMIT)?.output;
+        ensure!(refusal.contains("Name a running broker with -b"), "{refusal}");
+        recover(cluster, controller, "", true, "is empty")?;
+        ensure!(!controller.data().exists(), "a preview formats nothing");
+        recover(cluster, controller, " --execute", true, "only changes that no broker has seen")?;
+        controller.start()?;
+        check_whole(cluster, "orders", 10)?;
+        ensure!(cluster.brokers().all(Node::is_running), "no broker has to restart");
+        let unread = odradek(cluster, "consume orders --group billing --exit-at-end")?.output;
+        assert_eq!(unread.lines().count(), 3, "{unread}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_file_of_one_stopped_broker_replaces_the_lost_disk_of_the_only_controller() {
+    Spec::new(1, 2).run(|cluster| {
+        let controller = cluster.node("controller-1");
+        fill(cluster, "deleted")?;
+        expect(cluster, "topic delete deleted", true, "")?;
+        fill_configured(cluster, "orders")?;
+        cluster.kill_all()?;
+        fs::remove_dir_all(controller.data())?;
+        let file = |name| format!(" --broker-metadata {} --execute", cluster.broker(2).data().join(name).display());
+        recover(cluster, controller, &file("missing"), false, "does not exist")?;
+        recover(cluster, controller, &file("meta.properties"), false, "no metadata snapshot")?;
+        recover(cluster, controller, &file("metadata.image"), true, "metadata.image")?;
+        cluster.start_all()?;
+        check_whole(cluster, "orders", 10)?;
+        expect(cluster, "topic undelete deleted", true, "is restored")?;
+        assert_eq!(count(cluster, "deleted")?, 10);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_recovery_leaves_a_majority_alone_that_has_returned_before_the_survivor_starts() {
+    Spec::new(3, 2).run(|cluster| {
+        let [survivor, second, third] = ["controller-1", "controller-2", "controller-3"].map(|name| cluster.node(name));
+        fill(cluster, "known")?;
+        cluster.controllers().try_for_each(Node::kill)?;
+        recover(cluster, survivor, " --execute", true, "the only voter now")?;
+        second.start()?;
+        third.start()?;
+        fill_configured(cluster, "newer")?;
+        survivor.start()?;
+        ensure!(!survivor.wait_exit(LIMIT)?.success());
+        wait_logged(survivor, &["has returned (controllers 102,103)"])?;
+        ensure!(second.is_running() && third.is_running(), "the old majority goes on");
+
+        fs::remove_dir_all(survivor.data())?;
+        format_storage(&cluster.cluster_id, &survivor.config())?;
+        survivor.start()?;
+        wait_members(&survivor.address, &[101, 102, 103], &[])?;
+        check_whole(cluster, "newer", 10)
+    });
+}
+
+#[test]
+fn brokers_that_went_on_with_the_old_majority_refuse_the_recovered_quorum() {
+    Spec::new(3, 2).run(|cluster| {
+        let [survivor, second, third] = ["controller-1", "controller-2", "controller-3"].map(|name| cluster.node(name));
+        fill(cluster, "known")?;
+        cluster.controllers().try_for_each(Node::kill)?;
+        recover(cluster, survivor, " --execute", true, "the only voter now")?;
+        second.start()?;
+        third.start()?;
+        fill_configured(cluster, "newer")?;
+        second.kill()?;
+        third.kill()?;
+        survivor.start()?;
+        wait_for("the status names the remedy", LIMIT, || expect(cluster, "status", false, REMEDY).map(Some))?;
+        assert_eq!(count(cluster, "newer")?, 10);
+
+        survivor.kill()?;
+        recover(cluster, survivor, " --execute", true, "it is another history than the brokers'")?;
+        survivor.start()?;
+        check_whole(cluster, "newer", 10)
+    });
+}
