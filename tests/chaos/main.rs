@@ -26,6 +26,7 @@ mod nemesis;
 mod people;
 mod producers;
 mod quorum;
+mod recovery;
 mod remade;
 mod requests;
 mod security;

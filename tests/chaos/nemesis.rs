@@ -17,7 +17,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use crate::admin::wait_well;
 use crate::consumers::check_committed;
 use crate::history::History;
-use crate::quorum;
+use crate::{quorum, recovery};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -44,6 +44,12 @@ pub enum Fault {
     /// Every node in turn is shut down cleanly and started again.
     Roll,
     KillAll,
+    /// All controllers are put back from copies, and the quorum is recovered from the brokers.
+    PutBack,
+    /// All controllers lose their disks, and the quorum is recovered from the brokers.
+    AllControllerDisks,
+    /// The old majority returns between a recovery and the survivor's start.
+    EarlyMajority,
     /// Two of three controllers are killed.
     Majority,
     /// A node is stopped, and starts with a random version of the program.
@@ -56,7 +62,7 @@ pub enum Fault {
     ControllerDisk,
 }
 
-const ALL_KINDS: [Fault; 18] = [
+const ALL_KINDS: [Fault; 21] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Part,
@@ -69,6 +75,9 @@ const ALL_KINDS: [Fault; 18] = [
     Fault::Lonely,
     Fault::Roll,
     Fault::KillAll,
+    Fault::PutBack,
+    Fault::AllControllerDisks,
+    Fault::EarlyMajority,
     Fault::Majority,
     Fault::Exchange,
     Fault::Files,
@@ -134,6 +143,7 @@ impl<'a> Nemesis<'a> {
             return Ok(());
         }
         match fault {
+            Fault::PutBack | Fault::AllControllerDisks | Fault::EarlyMajority => return self.recover_quorum(fault),
             Fault::Files => return self.change_files(),
             Fault::Voter | Fault::ControllerDisk => return self.change_quorum(fault),
             _ => self.apply(fault)?,
@@ -212,6 +222,44 @@ impl<'a> Nemesis<'a> {
         self.heal()?;
         if fault == Fault::Voter {
             quorum::add_voter(cluster, history, controller)?;
+        }
+        quorum::wait_whole(cluster, history)?;
+        history.count(&format!("fault: {fault:?}"), 1);
+        Ok(())
+    }
+
+    /// Makes a mistake with all controllers, and mends it. All controllers vote before and after that.
+    fn recover_quorum(&mut self, fault: Fault) -> anyhow::Result<()> {
+        let Self { cluster, history, .. } = *self;
+        // A broker of an older version follows any history.
+        if self.bins[0] != self.bins[1] {
+            return Ok(());
+        }
+        quorum::wait_whole(cluster, history)?;
+        let survivor = cluster.controllers().choose(&mut self.random).context("a controller")?;
+        history.note(format_args!("{fault:?}, recovered on {}", survivor.name));
+        if fault == Fault::PutBack {
+            recovery::copy_controllers(cluster)?;
+        }
+        let more = *SMALL_KINDS.choose(&mut self.random).context("some kinds")?;
+        self.apply(more)?;
+        sleep(self.random.random_range(500..4_000));
+        self.heal()?;
+        wait_well(cluster, &mut cluster.client())?;
+        sleep(3_000);
+        match fault {
+            Fault::PutBack => recovery::put_back(cluster)?,
+            Fault::AllControllerDisks => recovery::lose_disks(cluster)?,
+            _ => recovery::kill_controllers(cluster)?,
+        }
+        sleep(self.random.random_range(500..8_000));
+        recovery::recover(cluster, history, survivor)?;
+        if fault == Fault::EarlyMajority {
+            cluster.controllers().filter(|node| node.id != survivor.id).try_for_each(Node::start)?;
+            sleep(self.random.random_range(2_000..8_000));
+            recovery::yield_to_majority(cluster, survivor)?;
+        } else {
+            recovery::regrow(cluster, history, survivor)?;
         }
         quorum::wait_whole(cluster, history)?;
         history.count(&format!("fault: {fault:?}"), 1);
@@ -310,6 +358,9 @@ impl<'a> Nemesis<'a> {
             }
             Fault::Files | Fault::Voter | Fault::ControllerDisk => {
                 anyhow::bail!("{fault:?} begins while all else is well")
+            }
+            Fault::PutBack | Fault::AllControllerDisks | Fault::EarlyMajority => {
+                anyhow::bail!("{fault:?} ends with a recovery")
             }
             Fault::Exchange => {
                 let node = cluster.nodes().choose(&mut self.random).context("a node")?;

@@ -1,0 +1,76 @@
+//! An operator's mistakes with all controllers, and `odradek quorum recover` as their remedy. The brokers run throughout.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::ensure;
+use odradek_tests::Cluster;
+use odradek_tests::cluster::Node;
+use odradek_tests::process::run_ok;
+
+use crate::LIVE_LIMIT;
+use crate::history::History;
+use crate::quorum::{add_voter, replace_disk};
+
+fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+    if to.exists() {
+        fs::remove_dir_all(to)?;
+    }
+    let mut command = Command::new("cp");
+    command.arg("-a").args([from, to]);
+    run_ok(command, Duration::from_secs(60)).map(drop)
+}
+
+pub fn kill_controllers(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.controllers().filter(|node| node.is_running()).try_for_each(Node::kill)
+}
+
+/// Copies the directory of each controller, while that one is stopped.
+pub fn copy_controllers(cluster: &Cluster) -> anyhow::Result<()> {
+    cluster.controllers().try_for_each(|node| {
+        node.kill()?;
+        copy(&node.data(), &node.dir.join("data-copy"))?;
+        node.start()
+    })
+}
+
+/// Starts all controllers from their copies.
+pub fn put_back(cluster: &Cluster) -> anyhow::Result<()> {
+    kill_controllers(cluster)?;
+    cluster.controllers().try_for_each(|node| copy(&node.dir.join("data-copy"), &node.data()))?;
+    cluster.controllers().try_for_each(Node::start)
+}
+
+pub fn lose_disks(cluster: &Cluster) -> anyhow::Result<()> {
+    kill_controllers(cluster)?;
+    cluster.controllers().try_for_each(|node| Ok(fs::remove_dir_all(node.data())?))
+}
+
+/// Stops all controllers, and replaces the quorum in the survivor's directory.
+pub fn recover(cluster: &Cluster, history: &History, survivor: &Node) -> anyhow::Result<()> {
+    kill_controllers(cluster)?;
+    let mut command = crate::admin::odradek(cluster, history)?;
+    command.args(["quorum", "recover", "--execute", "--config"]).arg(survivor.config());
+    let report = run_ok(command, LIVE_LIMIT)?;
+    ensure!(report.contains("only changes that no broker has seen"), "{report}");
+    Ok(())
+}
+
+/// Starts the survivor, and adds the others with new disks.
+pub fn regrow(cluster: &Cluster, history: &History, survivor: &Node) -> anyhow::Result<()> {
+    survivor.start()?;
+    cluster.controllers().filter(|node| node.id != survivor.id).try_for_each(|node| {
+        fs::create_dir_all(node.data())?;
+        replace_disk(cluster, node)?;
+        add_voter(cluster, history, node)
+    })
+}
+
+/// Starts the survivor after the old majority has returned. It must leave that one alone, and then joins it with a new disk.
+pub fn yield_to_majority(cluster: &Cluster, survivor: &Node) -> anyhow::Result<()> {
+    survivor.start()?;
+    ensure!(!survivor.wait_exit(LIVE_LIMIT)?.success(), "{} has replaced a working quorum", survivor.name);
+    replace_disk(cluster, survivor)
+}
