@@ -1,6 +1,6 @@
 //! Whole-cluster tests. Each module is one area; only `tidy` and `map` start no process.
 //!
-//! Clusters run one at a time (see `Permit`), whatever the number of test threads.
+//! `ODRADEK_TEST_CLUSTERS` clusters run at a time (see `Permit`), whatever the number of test threads.
 
 mod admin_api;
 mod adopt;
