@@ -3,18 +3,21 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
+use odradek_common::Uuid;
 use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
 use odradek_tests::{Cluster, Spec, real, wait_for};
+use odradek_wire::metadata_request::MetadataRequestTopic;
 use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use odradek_wire::{FindCoordinatorRequest, OffsetCommitRequest, OffsetFetchRequest, Request};
+use odradek_wire::{FindCoordinatorRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, Request};
 
 const TOPIC: &str = "orders";
 const LIMIT: Duration = Duration::from_secs(30);
 /// The last versions that name topics.
 const COMMIT: i16 = 9;
 const FETCH: i16 = 9;
+const METADATA: i16 = 12;
 /// Longer than the coordinator needs to hear of a deletion.
 const SETTLED: Duration = Duration::from_millis(300);
 
@@ -58,15 +61,29 @@ fn committed(coordinator: &str) -> anyhow::Result<i64> {
     Ok(fetched.groups[0].topics[0].partitions[0].committed_offset)
 }
 
+/// The id that the topic's name has at one broker.
+fn topic_id(broker: &str) -> anyhow::Result<Option<Uuid>> {
+    let topic = MetadataRequestTopic { name: Some(TOPIC.into()), ..Default::default() };
+    let request = MetadataRequest { topics: Some(vec![topic]), allow_auto_topic_creation: false, ..Default::default() };
+    Ok(Some(ask(broker, METADATA, &request)?.topics[0].topic_id).filter(|id| !id.is_zero()))
+}
+
 fn round(cluster: &Cluster, offset: i64) -> anyhow::Result<()> {
     let (id, coordinator) = cluster.client().leader("__consumer_offsets", 0)?;
     let other = cluster.brokers().find(|broker| broker.id != id).context("another broker")?;
     let mut other = odradek_tests::client::Connection::open(other.advertised())?;
+    let former = wait_for("the topic at the coordinator", LIMIT, || topic_id(&coordinator))?;
     cluster.broker(id).pause()?;
     other.delete_topic(TOPIC)?;
     let made = other.create_topic(&NewTopic::new(TOPIC, 1, 1));
     cluster.broker(id).resume()?;
     ensure!(made?.0 == 0, "the topic is not made again");
+    // An earlier commit by name is one to the former topic, and ends with it. There is no pause between two questions, so
+    // that the commit comes while the coordinator still removes the former topic's offsets.
+    let deadline = Instant::now() + LIMIT;
+    while topic_id(&coordinator)?.is_none_or(|known| known == former) {
+        ensure!(Instant::now() < deadline, "the coordinator does not know the successor of {former}");
+    }
     commit(&coordinator, offset)?;
     let until = Instant::now() + SETTLED;
     while Instant::now() < until {

@@ -96,6 +96,7 @@ final class Copies {
             for (int n = 0; n < RECORDS; n++) {
                 producer.send(new ProducerRecord<>(from(), n % PARTITIONS, null, "v" + n));
             }
+            producer.flush();
             producer.commitTransaction();
         }
         start();

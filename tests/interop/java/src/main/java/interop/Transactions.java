@@ -107,11 +107,12 @@ final class Transactions {
                 for (int index = 0; index < 2; index++) {
                     producer.send(new ProducerRecord<>("ledger", index, null, n + (commits ? " kept" : " dropped")));
                 }
+                // The client can send EndTxn before a record that it has not begun to send.
+                producer.flush();
                 if (commits) {
                     producer.commitTransaction();
                     committed.add(n + " kept");
                 } else {
-                    producer.flush();
                     producer.abortTransaction();
                 }
             }
@@ -132,7 +133,7 @@ final class Transactions {
             producer.beginTransaction();
             producer.abortTransaction();
             producer.beginTransaction();
-            producer.send(new ProducerRecord<>("ledger", 0, null, "last"));
+            producer.send(new ProducerRecord<>("ledger", 0, null, "last")).get();
             producer.commitTransaction();
         }
         List<String> values = read(bootstrap, "ledger", 1, "read_committed");
