@@ -17,6 +17,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, bail, ensure};
 use odradek_common::rng::{Rng, SplitMix64};
+use odradek_tests::real::GroupMember;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, DeliveryResult, Producer, ProducerContext};
 use rdkafka::{ClientConfig, Message};
@@ -180,7 +181,7 @@ fn consumers(config: ClientConfig, topics: &[&str]) -> anyhow::Result<()> {
     })
 }
 
-fn subscribe(mut config: ClientConfig, number: usize, topic: &str) -> anyhow::Result<BaseConsumer> {
+fn subscribe(mut config: ClientConfig, number: usize, topic: &str) -> anyhow::Result<GroupMember> {
     config.set("group.id", format!("mix-{number}-{}", std::process::id()));
     if number == 0 {
         // A small queue keeps it fetching; the default one would hold minutes of its reading.
@@ -189,9 +190,7 @@ fn subscribe(mut config: ClientConfig, number: usize, topic: &str) -> anyhow::Re
             .set("queued.min.messages", "5000")
             .set("fetch.max.bytes", "1048576");
     }
-    let consumer: BaseConsumer = config.create()?;
-    consumer.subscribe(&[topic])?;
-    Ok(consumer)
+    GroupMember::subscribe(config.create()?, &[topic])
 }
 
 fn consume(consumer: &BaseConsumer, is_behind: bool, tally: &ConsumerTally) {

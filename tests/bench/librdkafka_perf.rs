@@ -12,7 +12,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use rdkafka::consumer::{BaseConsumer, Consumer};
+use odradek_tests::real::GroupMember;
+use rdkafka::consumer::BaseConsumer;
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::producer::{BaseRecord, DeliveryResult, Producer, ProducerContext, ThreadedProducer};
 use rdkafka::{ClientConfig, Message};
@@ -73,7 +74,7 @@ fn consume(bootstrap: &str, topic: &str, records: u64) -> anyhow::Result<()> {
     let mut config = ClientConfig::new();
     config.set("bootstrap.servers", bootstrap).set("group.id", group).set("auto.offset.reset", "earliest");
     let consumer: BaseConsumer = config.create()?;
-    consumer.subscribe(&[topic])?;
+    let consumer = GroupMember::subscribe(consumer, &[topic])?;
     let (mut got, mut bytes, mut begun, mut last) = (0u64, 0u64, None::<Instant>, Instant::now());
     while got < records {
         // It also returns without a record when the group has changed.
