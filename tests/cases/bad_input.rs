@@ -78,8 +78,8 @@ fn hostile() -> Vec<(&'static str, Vec<u8>)> {
             "2^31-1 topics to fetch",
             request(1, 11, &|w| w.i32(-1).i32(0).i32(1).i32(1).i8(0).i32(0).i32(-1).i32(i32::MAX)),
         ),
-        // Flexible: an array whose compact count is 2^32-2, a tagged field of 2^32-1 bytes.
-        ("a compact array without end", request(3, 12, &|w| w.raw(&[0, 0xff, 0xff, 0xff, 0xff, 0x0f]))),
+        // Flexible: an array whose compact count is 2^31-2, a tagged field of 2^32-1 bytes.
+        ("a compact array without end", request(3, 12, &|w| w.raw(&[0, 0xff, 0xff, 0xff, 0xff, 0x07]))),
         ("a header tag without end", request(3, 12, &|w| w.raw(&[1, 0, 0xff, 0xff, 0xff, 0xff, 0x0f]))),
         ("a varint of eleven bytes", request(3, 12, &|w| w.raw(&[0xff; 11]))),
     ]

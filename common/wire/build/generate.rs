@@ -395,7 +395,7 @@ fn read_function(out: &mut String, message: &Message, codes: &[FieldCode<'_>]) {
         } else {
             out.push_str("let mut unknown_tagged_fields = Vec::new();\n");
             out.push_str("let count = d.tag_count()?;\n");
-            out.push_str("for _ in 0..count {\nlet (tag, end) = d.begin_tag()?;\nmatch tag {\n");
+            out.push_str("for _ in 0..count {\nlet (tag, size) = d.tag()?;\nmatch tag {\n");
             for code in tagged {
                 let tag = code.field.tag;
                 let versions = code.tagged_versions().condition(message.flexible);
@@ -404,7 +404,7 @@ fn read_function(out: &mut String, message: &Message, codes: &[FieldCode<'_>]) {
                 }
                 _ = writeln!(out, "{tag} => f_{} = {},", code.name, code.read(true));
             }
-            out.push_str("_ => d.keep_raw_tag(tag, count, &mut unknown_tagged_fields),\n}\nd.end_tag(end)?;\n}\n");
+            out.push_str("_ => d.keep_raw_tag(tag, size, count, &mut unknown_tagged_fields)?,\n}\n}\n");
         }
     }
     out.push_str("Ok(Self {\n");

@@ -3,6 +3,9 @@
 //! Before an array reserves memory, its claimed number of elements is checked against two bounds: the remaining bytes (an
 //! element has at least `Element::LEAST_BYTES`), and the memory for all arrays of a frame, which is a constant times the
 //! frame's length. The depth is bounded because schemas are not recursive.
+//!
+//! The decoder accepts what Kafka's generated readers accept, because clients rely on it: any negative length is null, bytes
+//! that are not UTF-8 are replaced, and the size of a known tagged field is ignored.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -20,13 +23,11 @@ pub(crate) const MEMORY_PER_FRAME_BYTE: usize = 32;
 /// Memory for arrays that each frame may use in addition, for small frames with many short elements.
 pub(crate) const MEMORY_ANYWAY: usize = 1 << 20;
 
-/// A position in a frame. Invariant: position <= end <= frame.len().
+/// A position in a frame. Invariant: position <= frame.len().
 #[derive(Clone, Debug)]
 pub struct Decoder {
     frame: Bytes,
     position: usize,
-    /// End of the frame, or of the current tagged field.
-    end: usize,
     /// Remaining memory for arrays of this frame.
     memory_left: usize,
     message: &'static str,
@@ -36,14 +37,13 @@ pub struct Decoder {
 
 impl Decoder {
     pub fn new(frame: Bytes) -> Self {
-        let end = frame.len();
-        let memory_left = end.saturating_mul(MEMORY_PER_FRAME_BYTE).saturating_add(MEMORY_ANYWAY);
-        Self { frame, position: 0, end, memory_left, message: "bytes", version: 0, flexible: false }
+        let memory_left = frame.len().saturating_mul(MEMORY_PER_FRAME_BYTE).saturating_add(MEMORY_ANYWAY);
+        Self { frame, position: 0, memory_left, message: "bytes", version: 0, flexible: false }
     }
 
     /// Number of bytes not yet read.
     pub fn remaining(&self) -> usize {
-        self.end - self.position
+        self.frame.len() - self.position
     }
 
     /// Number of bytes read.
@@ -53,8 +53,8 @@ impl Decoder {
 
     /// Reads all remaining bytes.
     pub fn take_rest(&mut self) -> Bytes {
-        let rest = self.frame.slice(self.position..self.end);
-        self.position = self.end;
+        let rest = self.frame.slice(self.position..);
+        self.position = self.frame.len();
         rest
     }
 
@@ -98,14 +98,11 @@ impl Decoder {
     }
 
     fn fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
-        let left = self.remaining();
-        if left >= N
-            && let Some(bytes) = self.frame.get(self.position..).and_then(|rest| rest.first_chunk::<N>())
-        {
+        if let Some(bytes) = self.frame.get(self.position..).and_then(|rest| rest.first_chunk::<N>()) {
             self.position += N;
             return Ok(*bytes);
         }
-        Err(self.error(DecodeErrorKind::Truncated { wanted: N, left }))
+        Err(self.error(DecodeErrorKind::Truncated { wanted: N, left: self.remaining() }))
     }
 
     fn slice(&mut self, length: usize) -> Result<Bytes, DecodeError> {
@@ -154,14 +151,11 @@ impl Decoder {
         self.fixed().map(Uuid)
     }
 
-    /// An unsigned number in one to five bytes, of seven bits each, lowest first.
+    /// An unsigned number in one to five bytes, of seven bits each, lowest first. Bits beyond the 32nd are dropped.
     pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0u32;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.fixed::<1>()?;
-            if shift == 28 && byte > 0x0f {
-                break;
-            }
             value |= u32::from(byte & 0x7f) << shift;
             if byte < 0x80 {
                 return Ok(value);
@@ -171,46 +165,16 @@ impl Decoder {
     }
 
     /// The length of bytes, records or an array. `None`: null.
-    fn length(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
-        if self.flexible {
-            return self.compact_length(field);
-        }
-        match self.i32()? {
-            -1 => Ok(None),
-            length => usize::try_from(length).map(Some).map_err(|_| self.invalid_length(field, length.into())),
-        }
-    }
-
-    fn compact_length(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
-        match self.uvarint()? {
-            0 => Ok(None),
-            more if more > i32::MAX as u32 => Err(self.invalid_length(field, i64::from(more) - 1)),
-            more => Ok(Some(more as usize - 1)),
-        }
-    }
-
-    fn string_length(&mut self, field: &'static str) -> Result<Option<usize>, DecodeError> {
-        if self.flexible {
-            return match self.compact_length(field)? {
-                Some(length) if length > i16::MAX as usize => Err(self.invalid_length(field, length as i64)),
-                length => Ok(length),
-            };
-        }
-        match self.i16()? {
-            -1 => Ok(None),
-            length => usize::try_from(length).map(Some).map_err(|_| self.invalid_length(field, length.into())),
-        }
+    fn length(&mut self) -> Result<Option<usize>, DecodeError> {
+        let length = if self.flexible { self.uvarint()?.cast_signed().wrapping_sub(1) } else { self.i32()? };
+        Ok(usize::try_from(length).ok())
     }
 
     pub fn optional_string(&mut self, nullable: bool, field: &'static str) -> Result<Option<Str>, DecodeError> {
-        match self.string_length(field)? {
-            Some(length) => {
-                let bytes = self.slice(length)?;
-                match Str::from_utf8(bytes) {
-                    Ok(text) => Ok(Some(text)),
-                    Err(_) => Err(self.error(DecodeErrorKind::InvalidUtf8 { field })),
-                }
-            }
+        let length = if self.flexible { self.length()? } else { usize::try_from(self.i16()?).ok() };
+        match length {
+            Some(length) if length > Str::BYTES_MAX => Err(self.invalid_length(field, length as i64)),
+            Some(length) => self.slice(length).map(|bytes| Some(Str::from_utf8_lossy(bytes))),
             None if nullable => Ok(None),
             None => Err(self.unexpected_null(field)),
         }
@@ -229,7 +193,7 @@ impl Decoder {
     }
 
     pub fn optional_bytes(&mut self, nullable: bool, field: &'static str) -> Result<Option<Bytes>, DecodeError> {
-        match self.length(field)? {
+        match self.length()? {
             Some(length) => self.slice(length).map(Some),
             None if nullable => Ok(None),
             None => Err(self.unexpected_null(field)),
@@ -265,7 +229,7 @@ impl Decoder {
         field: &'static str,
         v: i16,
     ) -> Result<Option<Vec<T>>, DecodeError> {
-        let Some(claimed) = self.length(field)? else {
+        let Some(claimed) = self.length()? else {
             return if nullable { Ok(None) } else { Err(self.unexpected_null(field)) };
         };
         self.take_memory::<T>(claimed, if T::LEAST_BYTES == 0 { 1 } else { T::LEAST_BYTES }, field)?;
@@ -300,9 +264,8 @@ impl Decoder {
         let mut raw = Vec::new();
         let count = self.tag_count()?;
         for _ in 0..count {
-            let (tag, end) = self.begin_tag()?;
-            self.keep_raw_tag(tag, count, &mut raw);
-            self.end_tag(end)?;
+            let (tag, size) = self.tag()?;
+            self.keep_raw_tag(tag, size, count, &mut raw)?;
         }
         Ok(raw)
     }
@@ -320,33 +283,24 @@ impl Decoder {
         Ok(claimed)
     }
 
-    /// Starts a tagged field. Returns its tag, and the end to restore after it.
-    pub fn begin_tag(&mut self) -> Result<(u32, usize), DecodeError> {
-        let tag = self.uvarint()?;
-        let length = self.uvarint()? as usize;
-        let left = self.remaining();
-        if length > left {
-            return Err(self.error(DecodeErrorKind::Truncated { wanted: length, left }));
-        }
-        let end = std::mem::replace(&mut self.end, self.position + length);
-        Ok((tag, end))
+    /// Reads the tag and the size of a tagged field. A known field is read by its type, whatever its size says.
+    pub fn tag(&mut self) -> Result<(u32, usize), DecodeError> {
+        Ok((self.uvarint()?, self.uvarint()? as usize))
     }
 
-    pub fn end_tag(&mut self, end: usize) -> Result<(), DecodeError> {
-        let left = self.remaining();
-        if left > 0 {
-            return Err(self.error(DecodeErrorKind::TagTooLong { left }));
-        }
-        self.end = end;
-        Ok(())
-    }
-
-    /// Keeps the current tagged field, one of `count`, undecoded.
-    pub fn keep_raw_tag(&mut self, tag: u32, count: usize, raw: &mut Vec<RawTaggedField>) {
+    /// Keeps the value of an unknown tagged field, one of `count`, undecoded.
+    pub fn keep_raw_tag(
+        &mut self,
+        tag: u32,
+        size: usize,
+        count: usize,
+        raw: &mut Vec<RawTaggedField>,
+    ) -> Result<(), DecodeError> {
         if raw.is_empty() {
             // `tag_count` has checked this allocation.
             raw.reserve_exact(count);
         }
-        raw.push(RawTaggedField { tag, data: self.take_rest() });
+        raw.push(RawTaggedField { tag, data: self.slice(size)? });
+        Ok(())
     }
 }

@@ -25,14 +25,10 @@ pub enum DecodeErrorKind {
     InvalidLength { field: &'static str, length: i64 },
     #[error("{field}: {claimed} elements do not fit into the {left} bytes that are left")]
     TooManyElements { field: &'static str, claimed: usize, left: usize },
-    #[error("{field}: not UTF-8")]
-    InvalidUtf8 { field: &'static str },
     #[error("a variable-length number is longer than five bytes")]
     InvalidVarint,
     #[error("tag {tag} does not exist in this version")]
     UnexpectedTag { tag: u32 },
-    #[error("a tagged field is {left} bytes longer than its value")]
-    TagTooLong { left: usize },
     #[error("{left} bytes follow the message")]
     TrailingBytes { left: usize },
 }

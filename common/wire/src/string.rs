@@ -15,14 +15,37 @@ use bytes::Bytes;
 pub struct Str(Bytes);
 
 impl Str {
+    /// The longest string of the protocol.
+    pub const BYTES_MAX: usize = i16::MAX as usize;
+
     pub const fn from_static(text: &'static str) -> Self {
         Self(Bytes::from_static(text.as_bytes()))
     }
 
-    /// Checks that these bytes are UTF-8.
-    pub fn from_utf8(bytes: Bytes) -> Result<Self, std::str::Utf8Error> {
-        std::str::from_utf8(&bytes)?;
-        Ok(Self(bytes))
+    /// Takes the bytes of a string of the protocol. Those that are not UTF-8 become U+FFFD, as in Java.
+    pub fn from_utf8_lossy(bytes: Bytes) -> Self {
+        if str::from_utf8(&bytes).is_ok() { Self(bytes) } else { Self::replacing(&bytes) }
+    }
+
+    /// A replacement has three bytes, so the text grows. It ends at [`Self::BYTES_MAX`], because every string of a request can be
+    /// written again, into a response or a record.
+    #[cold]
+    fn replacing(mut rest: &[u8]) -> Self {
+        let mut text = String::new();
+        while let Some(chunk) = rest.utf8_chunks().next() {
+            text.push_str(chunk.valid());
+            rest = &rest[chunk.valid().len()..];
+            // Java replaces an encoded surrogate as a whole, and Rust each of its bytes.
+            let invalid_bytes = match rest {
+                [] => break,
+                [0xed, 0xa0..=0xbf, 0x80..=0xbf, ..] => 3,
+                [0xed, 0xa0..=0xbf, ..] => 2,
+                _ => chunk.invalid().len(),
+            };
+            text.push(char::REPLACEMENT_CHARACTER);
+            rest = &rest[invalid_bytes..];
+        }
+        Self::from(&text[..text.floor_char_boundary(Self::BYTES_MAX)])
     }
 
     #[allow(unsafe_code)]
@@ -39,7 +62,7 @@ impl Str {
     /// The text, or an empty one instead of what is too long for the protocol.
     #[doc(hidden)]
     pub fn if_short(&self) -> Self {
-        if self.0.len() <= i16::MAX as usize { self.clone() } else { Self::default() }
+        if self.0.len() <= Self::BYTES_MAX { self.clone() } else { Self::default() }
     }
 
     /// The bytes of the text.

@@ -160,7 +160,20 @@ fn a_str_is_the_text_it_holds() {
     let (less, more) = (Str::from("a"), Str::from("b"));
     assert!(less < more);
     assert_eq!(format!("{text} {text:?}"), "čaj \"čaj\"");
-    assert!(Str::from_utf8(Bytes::from_static(&[0xff])).is_err());
+}
+
+#[test]
+fn bytes_that_are_not_utf8_are_replaced_as_in_java() {
+    for (bytes, expected) in [
+        (&b"caf\xe9!"[..], "caf\u{fffd}!"),
+        (b"\xf0\x9f\xa7", "\u{fffd}"),
+        (b"\xc0\x80", "\u{fffd}\u{fffd}"),
+        (b"\xed\xa0\x80a\xed\xa0", "\u{fffd}a\u{fffd}"),
+    ] {
+        assert_eq!(Str::from_utf8_lossy(Bytes::from_static(bytes)), expected);
+    }
+    let longest = Str::from_utf8_lossy(vec![0xff; Str::BYTES_MAX].into());
+    assert_eq!(longest, "\u{fffd}".repeat(Str::BYTES_MAX / 3));
 }
 
 #[test]

@@ -149,19 +149,15 @@ fn errors_name_message_version_position_and_field() {
         "ProduceRequest v3, byte 2: 3 bytes are needed, 1 are left",
     );
     check(
-        ProduceRequest::decode(&mut decode(&[0, 1, 0xff]), 3).unwrap_err(),
-        "ProduceRequest v3, byte 3: TransactionalId: not UTF-8",
-    );
-    check(
-        ProduceRequest::decode(&mut decode(&[0xff, 0xfe]), 3).unwrap_err(),
-        "ProduceRequest v3, byte 2: TransactionalId: length -2 is not allowed",
+        ProduceRequest::decode(&mut decode(&[0x81, 0x80, 0x02]), 9).unwrap_err(),
+        "ProduceRequest v9, byte 3: TransactionalId: length 32768 is not allowed",
     );
     check(
         ProduceRequest::decode(&mut decode(&[0xff, 0xff, 0, 1, 0, 0, 0, 9, 0xff, 0xff, 0xff, 0xff]), 3).unwrap_err(),
         "ProduceRequest v3, byte 12: TopicData: null is not allowed",
     );
     check(
-        ProduceRequest::decode(&mut decode(&[0x80, 0x80, 0x80, 0x80, 0x10]), 9).unwrap_err(),
+        ProduceRequest::decode(&mut decode(&[0x80, 0x80, 0x80, 0x80, 0x80]), 9).unwrap_err(),
         "ProduceRequest v9, byte 5: a variable-length number is longer than five bytes",
     );
     check(

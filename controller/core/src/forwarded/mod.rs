@@ -173,12 +173,10 @@ impl Decider {
     }
 }
 
-/// Reads the whole body of a request.
+/// Reads the body of a request. Bytes after it are ignored, as by Kafka and by the broker that has forwarded it: librdkafka
+/// ends AlterUserScramCredentials with a spare byte.
 pub fn decode<Q: Request>(version: i16, body: Bytes) -> Result<Q, DecodeError> {
-    let mut input = Decoder::new(body);
-    let request = Q::decode(&mut input, version)?;
-    input.finish()?;
-    Ok(request)
+    Q::decode(&mut Decoder::new(body), version)
 }
 
 /// Writes the body of a response.
