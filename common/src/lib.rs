@@ -1,5 +1,5 @@
 //! Types that all other crates share: newtypes for offsets, epochs and ids, Kafka's error codes, configuration with Kafka's
-//! names and defaults, access to the disk (`Fs`), time, and seeded randomness.
+//! names and defaults, regular expressions in Kafka's dialects, access to the disk (`Fs`), time, and seeded randomness.
 //!
 //! This crate uses no other crate of the project, no async runtime, no clock and no global randomness. Time and randomness
 //! are arguments.
@@ -8,6 +8,7 @@ pub mod config;
 pub mod error_code;
 pub mod fs;
 pub mod meta_properties;
+pub mod pattern;
 pub mod quorum_properties;
 pub mod quota;
 pub mod rng;

@@ -93,7 +93,8 @@ impl Api {
     }
 
     fn api_keys(&self) -> Vec<ApiVersion> {
-        api_versions_entries(APIS.iter().map(|api| (api.key, self.versions(api))))
+        let offered = APIS.iter().filter(|api| !self.hides_telemetry(api.key));
+        api_versions_entries(offered.map(|api| (api.key, self.versions(api))))
     }
 
     fn served(&self, image: &Image, version: i16, software: &str) -> ApiVersionsResponse {

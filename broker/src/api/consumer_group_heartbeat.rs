@@ -9,7 +9,7 @@ use odradek_wire::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeat
 
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
-use super::{Api, HandlerOutcome, Operation, Resource};
+use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 /// The feature that enables consumer groups.
 const GROUP_VERSION: &str = "group.version";
@@ -43,21 +43,39 @@ impl Api {
             return HandlerOutcome::Done(answer(ErrorCode::TopicAuthorizationFailed));
         }
         let group_id = request.group_id.clone();
+        let subscriber = request.subscribed_topic_regex.is_some().then(|| (group_id.detached(), context.clone()));
         let mut client = group_client(&context, version);
         if !self.authorizer.is_super_user(&context) {
             let authorizer = self.authorizer.clone();
+            let context = context.clone();
             client.topics =
                 TopicFilter::new(move |name| authorizer.allows(&context, Operation::Describe, Resource::Topic(name)));
         }
         let request = GroupRequest::ConsumerHeartbeat(client, self.cache.image(), request);
         let outcome: HandlerOutcome<_> = self.groups.request(&group_id, request).into();
         drop((permit, group_id));
-        outcome.map(|answered| match answered {
-            Ok(GroupResponse::ConsumerHeartbeat(response)) => response,
+        outcome.map(move |answered| match answered {
+            Ok(GroupResponse::ConsumerHeartbeat(response)) => {
+                if let Some((group, context)) = &subscriber
+                    && response.error_code == ErrorCode::InvalidRegularExpression.code()
+                {
+                    log_refused_pattern(group, context, response.error_message.as_deref().unwrap_or_default());
+                }
+                response
+            }
             Ok(_) => answer(ErrorCode::UnknownServerError),
             Err(error) => answer(error),
         })
     }
+}
+
+/// Some clients report this refusal to nobody, and read nothing.
+fn log_refused_pattern(group: &str, context: &RequestContext, cause: &str) {
+    tracing::warn!(
+        event = "group.pattern_refused", recurring = "", group, peer = %context.peer, client_id = %context.client_id, cause,
+        remedy = "correct the consumer's pattern, which has the syntax of RE2",
+        "a consumer subscribes by an invalid regular expression, and gets no partitions"
+    );
 }
 
 fn answer(error: ErrorCode) -> ConsumerGroupHeartbeatResponse {

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use odradek_broker_core::transaction::{TransactionQuery, TransactionResponse, TransactionState};
+use odradek_common::pattern::Re2Pattern;
 use odradek_common::{ErrorCode, ProducerId};
 use odradek_wire::{ListTransactionsRequest, ListTransactionsResponse};
-use regex::Regex;
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
@@ -20,10 +20,18 @@ impl Api {
         let ClientRequest { context, body: request, .. } = client_request;
         let pattern = match request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty()) {
             None => None,
-            // The pattern has to match the whole id.
-            Some(pattern) => match Regex::new(&format!("^(?:{pattern})$")) {
+            Some(pattern) => match Re2Pattern::new(pattern) {
                 Ok(pattern) => Some(pattern),
-                Err(_) => return HandlerOutcome::Done(failed(ErrorCode::InvalidRegularExpression)),
+                Err(cause) => {
+                    // The response has no field for the cause.
+                    tracing::warn!(
+                        event = "transaction.pattern_refused", recurring = "", peer = %context.peer,
+                        client_id = %context.client_id, %cause, pattern,
+                        remedy = "correct the pattern, which has the syntax of RE2",
+                        "a client lists transactions by an invalid regular expression"
+                    );
+                    return HandlerOutcome::Done(failed(ErrorCode::InvalidRegularExpression));
+                }
             },
         };
         let (mut states, mut unknown_state_filters) = (Vec::new(), Vec::new());
@@ -52,7 +60,7 @@ impl Api {
             transaction_states.extend(listed.into_iter().filter(|state| {
                 let id = &state.transactional_id;
                 !is_nothing
-                    && pattern.as_ref().is_none_or(|pattern| pattern.is_match(id))
+                    && pattern.as_ref().is_none_or(|pattern| pattern.matches(id))
                     && self.allows(&context, Operation::Describe, Resource::TransactionalId(id))
             }));
         }

@@ -23,8 +23,8 @@ use odradek_node::metrics::{Histogram, Metric};
 use odradek_records::compression::decompress;
 use odradek_records::{Codec, CompressionError};
 use odradek_wire::{
-    GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse, PushTelemetryRequest, PushTelemetryResponse,
-    Str,
+    ApiKey, GetTelemetrySubscriptionsRequest, GetTelemetrySubscriptionsResponse, PushTelemetryRequest,
+    PushTelemetryResponse, Str,
 };
 
 use self::instances::ClientInstances;
@@ -59,6 +59,15 @@ struct AcceptedPush {
 }
 
 impl Api {
+    /// Whether ApiVersions leaves out an API of KIP-714 that is served. Kafka offers them only after an operator has configured
+    /// a receiver, and librdkafka prints a line whenever they are offered. Here the operator's step is a subscription. The
+    /// requests are served without one, because a connection may be older than the deletion of the last.
+    pub(super) fn hides_telemetry(&self, key: ApiKey) -> bool {
+        matches!(key, ApiKey::GetTelemetrySubscriptions | ApiKey::PushTelemetry)
+            && self.config.has_client_telemetry()
+            && self.telemetry.subscriptions(&self.cache.image()).is_empty()
+    }
+
     pub(super) fn get_telemetry_subscriptions(
         self: &Arc<Self>,
         client_request: ClientRequest<GetTelemetrySubscriptionsRequest>,

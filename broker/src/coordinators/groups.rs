@@ -195,7 +195,7 @@ const REGEX_REFRESH_INTERVAL_MS: i64 = 10 * 60 * 1_000;
 fn consumer_config(groups: &odradek_common::config::GroupConfig) -> ConsumerConfig {
     let bounded = |value, min, max| BoundedTime { value_ms: millis(value), min_ms: millis(min), max_ms: millis(max) };
     ConsumerConfig {
-        assignors: groups.consumer_assignors.iter().filter_map(|name| Assignor::by_name(name.trim())).collect(),
+        assignors: groups.assignor_names().filter_map(Assignor::by_name).collect(),
         session_timeout: bounded(
             groups.consumer_session_timeout,
             groups.consumer_session_timeout_min,

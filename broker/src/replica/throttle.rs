@@ -51,7 +51,7 @@ impl Throttled {
     }
 
     fn parse(text: &str, local: BrokerId) -> Self {
-        if text.trim() == "*" {
+        if text.split(',').map(str::trim).filter(|entry| !entry.is_empty()).eq(["*"]) {
             return Self::All;
         }
         let own = |entry: &str| {

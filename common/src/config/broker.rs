@@ -263,7 +263,7 @@ fn check_together(reader: &mut ConfigReader<'_>, config: &BrokerConfig) {
     if groups.consumer_heartbeat_interval >= groups.consumer_session_timeout {
         reader.refuse("group.consumer.heartbeat.interval.ms", "must be shorter than group.consumer.session.timeout.ms");
     }
-    if let Some(unknown) = groups.consumer_assignors.iter().find(|name| !CONSUMER_ASSIGNORS.contains(&name.trim())) {
+    if let Some(unknown) = groups.assignor_names().find(|name| !CONSUMER_ASSIGNORS.contains(name)) {
         let problem = format!("{unknown} is not known; there are {}", CONSUMER_ASSIGNORS.join(" and "));
         reader.refuse("group.consumer.assignors", problem);
     }
@@ -452,8 +452,8 @@ mod tests {
             ("inter.broker.listener.name=X", "X is not one of the advertised listeners"),
             ("controller.quorum.voters=1@localhost:9093", "must not have the id of a controller"),
             ("controller.quorum.voters=2@a:1,2@b:1", "shares its id"),
-            ("controller.quorum.voters=", "must not be an empty list"),
-            ("log.dirs=/a,/a", "stands there twice"),
+            ("controller.quorum.voters=", "names no controller"),
+            ("log.dirs=/a,/a/", "stands there twice"),
             ("log.cleaner.threads=0", "log.cleaner.enable=false"),
             ("log.cleaner.dedupe.buffer.size=1048576", "more than 1048576 bytes"),
             ("log.cleaner.threads=128", "for each of log.cleaner.threads"),

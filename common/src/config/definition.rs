@@ -3,8 +3,10 @@
 //! Kafka's definitions are in `common/schema/*.json`, which is part of the program and parsed on first use. Odradek's own
 //! configs have the prefix `odradek.` and are defined in `own`.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use regex::Regex;
 use serde::Deserialize;
 
 use super::own;
@@ -77,7 +79,7 @@ impl ConfigDefinition {
             ConfigType::Int => self.check_number(value.parse::<i32>().ok().map(f64::from)),
             ConfigType::Short => self.check_number(value.parse::<i16>().ok().map(f64::from)),
             ConfigType::Long => self.check_long(value),
-            ConfigType::Double => self.check_number(value.parse::<f64>().ok().filter(|number| !number.is_nan())),
+            ConfigType::Double => self.check_number(parse_double(value)),
             ConfigType::List => self.check_list(value),
             ConfigType::String | ConfigType::Class | ConfigType::Password => self.check_text(value),
         }
@@ -113,14 +115,15 @@ impl ConfigDefinition {
         match self.kind {
             ConfigType::Boolean => value.to_ascii_lowercase(),
             ConfigType::Int | ConfigType::Short | ConfigType::Long => number(value.parse().ok()),
-            ConfigType::Double => value.parse().map_or_else(|_| value.to_owned(), java_double),
-            ConfigType::List => {
-                let mut items: Vec<&str> = Vec::new();
-                list(value).for_each(|item| items.extend((!items.contains(&item)).then_some(item)));
-                items.join(",")
-            }
+            ConfigType::Double => parse_double(value).map_or_else(|| value.to_owned(), java_double),
+            ConfigType::List => distinct(list(value)).collect::<Vec<_>>().join(","),
             ConfigType::String | ConfigType::Class | ConfigType::Password => value.to_owned(),
         }
+    }
+
+    /// Whether a valid value means the default, as `FALSE` does for `false`, and the empty text where there is no default.
+    pub(super) fn is_default(&self, value: &str) -> bool {
+        self.printed(value) == self.printed(self.default.unwrap_or_default())
     }
 
     fn check_number(&self, number: Option<f64>) -> Result<(), String> {
@@ -157,19 +160,8 @@ impl ConfigDefinition {
 
     fn check_list(&self, value: &str) -> Result<(), String> {
         let items: Vec<&str> = list(value).collect();
-        // Kafka accepts an empty list of bootstrap servers if there are voters.
-        let may_be_empty = self.valid != Some("non-empty list") || self.name == "controller.quorum.bootstrap.servers";
-        if items.is_empty() && !may_be_empty {
-            return Err("must not be an empty list".to_owned());
-        }
         if self.valid.is_some_and(|valid| valid.starts_with("[partitionId]")) {
-            return check_throttled_replicas(self.name, value, &items);
-        }
-        // Kafka ignores duplicates in a list of fixed choices.
-        if self.choices().is_none()
-            && items.iter().enumerate().any(|(at, item)| items.iter().take(at).any(|other| other == item))
-        {
-            return Err(format!("{OF_A_LIST}{}' values must not be duplicated.", self.name));
+            return check_throttled_replicas(self.name, &items);
         }
         if self.choices().is_some() && items.iter().any(|item| item.is_empty()) {
             return Err(format!("{OF_A_LIST}{}' values must not be empty.", self.name));
@@ -181,8 +173,10 @@ impl ConfigDefinition {
         let Some((choices, ignores_case)) = self.choices() else { return Ok(()) };
         let mut choices_split = choices.split(", ");
         let fits = choices_split.any(|choice| match choice.split_once(":P") {
-            // `by_duration:PnDTnHnMn.nS`. Kafka parses the duration only when it uses it.
-            Some((prefix, _)) => value.strip_prefix(prefix).is_some_and(|rest| rest.starts_with(":P")),
+            // `by_duration:PnDTnHnMn.nS`.
+            Some((prefix, _)) => {
+                value.split_once(':').is_some_and(|(start, rest)| start == prefix && is_duration(rest))
+            }
             None if ignores_case => choice.eq_ignore_ascii_case(value),
             None => choice == value,
         });
@@ -223,6 +217,29 @@ impl ConfigDefinition {
     }
 }
 
+/// Parses a decimal number. Java also accepts the suffixes of its literals, as in `0.5f`.
+pub(super) fn parse_double(text: &str) -> Option<f64> {
+    let text = text.trim();
+    let digits = text.strip_suffix(['d', 'D', 'f', 'F']).filter(|digits| !digits.ends_with(char::is_alphabetic));
+    digits.unwrap_or(text).parse().ok().filter(|number: &f64| !number.is_nan())
+}
+
+/// Whether Java's `Duration.parse` accepts the text, and the duration is not negative. Each part can have a sign.
+fn is_duration(text: &str) -> bool {
+    static DURATION: LazyLock<Regex> = LazyLock::new(|| {
+        let number = "[-+]?[0-9]+";
+        let time = format!("(?:({number})H)?(?:({number})M)?(?:({number}(?:[.,][0-9]{{0,9}})?)S)?");
+        Regex::new(&format!("^(?i-u)[-+]?P(?:({number})D)?(?:T{time})?$")).expect("a valid expression")
+    });
+    let Some(parts) = DURATION.captures(text).filter(|_| !text.ends_with(['P', 'p', 'T', 't'])) else { return false };
+    let in_seconds =
+        parts.iter().skip(1).zip([86_400.0, 3600.0, 60.0, 1.0]).filter_map(|(part, unit)| {
+            part?.as_str().replace(',', ".").parse::<f64>().ok().map(|number| number * unit)
+        });
+    let seconds = in_seconds.sum::<f64>() * if text.starts_with('-') { -1.0 } else { 1.0 };
+    (0.0..i64::MAX as f64).contains(&seconds)
+}
+
 /// A number as Java's `Double.toString` writes it: `0.5`, `1.0E7`.
 fn java_double(number: f64) -> String {
     if number == 0.0 || !number.is_finite() || (1e-3..1e7).contains(&number.abs()) {
@@ -249,9 +266,14 @@ pub(super) fn list(value: &str) -> impl Iterator<Item = &str> {
     value.split(',').map(str::trim).filter(move |_| !value.is_empty())
 }
 
-/// As `list`, without empty items.
+/// As `list`, without empty items. Of equal items only the first counts, as in Kafka.
 pub(super) fn items(value: &str) -> impl Iterator<Item = &str> {
-    list(value).filter(|item| !item.is_empty())
+    distinct(list(value).filter(|item| !item.is_empty()))
+}
+
+fn distinct<'a>(items: impl Iterator<Item = &'a str>) -> impl Iterator<Item = &'a str> {
+    let mut seen = BTreeSet::new();
+    items.filter(move |item| seen.insert(*item))
 }
 
 /// The protocol counts the bytes of a text in 15 bits, so a longer value could be set and never be described.
@@ -268,10 +290,12 @@ pub fn check_value_size(value: &str) -> Result<(), String> {
 }
 
 /// A list config after its items were added (those that are not there yet) or taken out; `current` is what was set, else
-/// the default. An empty item is added, too, for the check of the whole to refuse.
+/// the default. An empty item is added, too, for the check of the whole to refuse. Java's `split` drops those behind
+/// the last comma.
 pub fn edit_list(current: &str, edit: &str, adds: bool) -> String {
     let mut edited: Vec<&str> = items(current).collect();
-    for item in edit.split(',').map(str::trim) {
+    let trimmed = edit.trim_end_matches(',');
+    for item in trimmed.split(',').map(str::trim).filter(|_| edit.is_empty() || !trimmed.is_empty()) {
         if !adds {
             edited.retain(|other| *other != item);
         } else if !edited.contains(&item) {
@@ -281,13 +305,15 @@ pub fn edit_list(current: &str, edit: &str, adds: bool) -> String {
     edited.join(",")
 }
 
-fn check_throttled_replicas(name: &str, value: &str, items: &[&str]) -> Result<(), String> {
-    let is_pair = |item: &&str| {
-        item.split_once(':').is_some_and(|(partition, broker)| {
-            partition.parse::<i32>().is_ok_and(|n| n >= 0) && broker.parse::<i32>().is_ok_and(|n| n >= 0)
-        })
+/// Kafka skips empty items, which scripts produce when they join lists. `none` and a plus sign are accepted only here.
+fn check_throttled_replicas(name: &str, items: &[&str]) -> Result<(), String> {
+    let is_number = |text: &str| {
+        let digits = text.strip_prefix('+').unwrap_or(text);
+        !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
     };
-    if value == "*" || value == "none" || items.iter().all(is_pair) {
+    let is_pair =
+        |item: &str| item.split_once(':').is_some_and(|(partition, broker)| is_number(partition) && is_number(broker));
+    if items.concat() == "*" || items == ["none"] || items.iter().all(|item| item.is_empty() || is_pair(item)) {
         Ok(())
     } else {
         Err(format!(
@@ -394,12 +420,13 @@ mod tests {
         check("cleanup.policy", "compact, delete", "");
         check("cleanup.policy", "compact,shred", "String must be one of: compact, delete");
         check("cleanup.policy", "compact,compact", "");
-        check("log.dirs", "/a,/b,/a", "Configuration 'log.dirs' values must not be duplicated.");
+        check("log.dirs", "/a,/b,/a", "");
         check("cleanup.policy", "compact,,delete", "Configuration 'cleanup.policy' values must not be empty.");
         check("message.timestamp.type", "createtime", "String must be one of: CreateTime, LogAppendTime");
         check("group.consumer.migration.policy", "upgrade", "");
         check("leader.replication.throttled.replicas", "0:1,1:2", "");
         check("leader.replication.throttled.replicas", "*", "");
+        check("leader.replication.throttled.replicas", ",0:1,,0:1", "");
         assert!(topic_definition("leader.replication.throttled.replicas").expect("known").check("0-1").is_err());
         check("advertised.listeners", "", "");
     }
@@ -416,7 +443,9 @@ mod tests {
         let appended = edit_list("compact", "", true);
         assert_eq!(refused("cleanup.policy", &appended), "Configuration 'cleanup.policy' values must not be empty.");
         assert_eq!((edit_list("", "", true), edit_list("a,b", "", false)), (String::new(), "a,b".to_owned()));
+        assert_eq!(edit_list("delete", "compact,", true), "delete,compact");
         for (name, value, printed) in [
+            ("min.cleanable.dirty.ratio", "0.5f", "0.5"),
             ("retention.ms", " 7000 ", "7000"),
             ("max.message.bytes", "+5000", "5000"),
             ("preallocate", "TRUE", "true"),
@@ -439,10 +468,6 @@ mod tests {
     fn every_default_passes_its_own_check() {
         for definition in broker_definitions().iter().chain(topic_definitions()).chain(group_definitions()) {
             let Some(default) = definition.default else { continue };
-            // Kafka checks these two only if they are set.
-            if definition.name.starts_with("controller.quorum.") && definition.kind == ConfigType::List {
-                continue;
-            }
             assert_eq!(definition.check(default), Ok(()), "{}", definition.name);
         }
         assert_eq!(broker_definition("node.id").and_then(|definition| definition.default), None);

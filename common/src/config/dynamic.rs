@@ -71,7 +71,7 @@ pub fn check_dynamic<'a>(
             return Err("log.retention.ms must be unlimited (-1) or, greater than or equal to 1".to_owned());
         }
         if let Support::Refused(why) = broker_support(definition.name)
-            && definition.default != Some(value.trim())
+            && !definition.is_default(value)
         {
             return Err(definition.invalid(value, why));
         }

@@ -139,7 +139,7 @@ impl GroupLimits {
                 return Err(format!("{} must be greater than {}", session.0, heartbeat.0));
             }
         }
-        if configs.get(DEAD_LETTERS).is_some_and(|topic| topic.starts_with("__")) {
+        if configs.get(DEAD_LETTERS).is_some_and(|topic| topic.trim().starts_with("__")) {
             return Err(format!("{DEAD_LETTERS}: DLQ topic name must not start with '__'"));
         }
         Ok(())

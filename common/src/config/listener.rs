@@ -154,12 +154,17 @@ impl FromStr for Voter {
         let wrong = || format!("`{text}` is not ID@HOST:PORT, as 1@controller1.example.com:9093");
         let (id, address) = text.trim().split_once('@').ok_or_else(wrong)?;
         let id = id.parse().ok().filter(|id| *id >= 0).ok_or_else(wrong)?;
-        let address: HostPort = address.parse()?;
+        let address = controller_address(address)?;
         if address.host.is_empty() || address.port == 0 {
             return Err(wrong());
         }
         Ok(Self { id, address })
     }
+}
+
+/// Parses `HOST:PORT`. A listener's name may precede it, as in `CONTROLLER://host:9093`, and has no effect in Kafka either.
+pub(super) fn controller_address(text: &str) -> Result<HostPort, String> {
+    text.split_once("://").map_or(text, |(_, address)| address).parse()
 }
 
 /// Parses `listener.security.protocol.map`: `NAME:PROTOCOL,...`.

@@ -11,6 +11,7 @@
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
 
 mod broker;
+mod client_metrics;
 mod controller;
 mod definition;
 mod dynamic;
@@ -36,6 +37,7 @@ mod warnings;
 mod compatibility;
 
 pub use broker::BrokerConfig;
+pub use client_metrics::{ClientMatch, client_matches};
 pub use controller::{BrokersConfig, ControllerConfig, QuorumConfig};
 pub use definition::{
     ConfigDefinition, ConfigType, VALUE_BYTES_MAX, broker_definition, broker_definitions, check_value_size,

@@ -78,7 +78,8 @@ pub(super) fn voters(reader: &mut ConfigReader<'_>) -> Vec<Voter> {
 
 pub(super) fn bootstrap_servers(reader: &mut ConfigReader<'_>) -> Vec<HostPort> {
     let name = "controller.quorum.bootstrap.servers";
-    let parsed: Result<Vec<HostPort>, String> = items(reader.text(name).unwrap_or_default()).map(str::parse).collect();
+    let parsed: Result<Vec<HostPort>, String> =
+        items(reader.text(name).unwrap_or_default()).map(listener::controller_address).collect();
     parsed.unwrap_or_else(|problem| {
         reader.refuse(name, problem);
         Vec::new()

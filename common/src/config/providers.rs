@@ -15,14 +15,13 @@ pub(super) mod dynamic;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
-use regex::Regex;
-
 use super::definition::items;
 use super::properties::Properties;
 use super::reader::{ConfigErrors, ConfigReader};
 use super::security::jaas::{self, JaasSections};
 use super::security::oauth::file_path;
 use crate::fs::{Fs, read_file};
+use crate::pattern::JavaPattern;
 use crate::security::Secret;
 use crate::text;
 
@@ -152,8 +151,10 @@ impl ConfigProvider {
             Self::File { allowed } | Self::Directory { allowed } if !allowed.iter().all(|path| path.is_absolute()) => {
                 reader.refuse(&parameter, "takes absolute paths");
             }
-            Self::Environment { pattern: Some(pattern) } if whole_match(pattern).is_none() => {
-                reader.refuse(&parameter, "is not a regular expression, or has look-around or back-references");
+            Self::Environment { pattern: Some(pattern) } => {
+                if let Err(error) = JavaPattern::new(pattern) {
+                    reader.refuse(&parameter, format!("is not a regular expression: {error}"));
+                }
             }
             _ => {}
         }
@@ -165,7 +166,8 @@ impl ConfigProvider {
         match self {
             Self::Environment { .. } if !path.is_empty() => Err(format!("write ${{{provider}:VARIABLE}}")),
             Self::Environment { pattern } => {
-                if pattern.as_deref().is_some_and(|pattern| whole_match(pattern).is_none_or(|it| !it.is_match(key))) {
+                let allows = |pattern| JavaPattern::new(pattern).is_ok_and(|pattern| pattern.matches(key) == Ok(true));
+                if !pattern.as_deref().is_none_or(allows) {
                     return Err("the variable does not match allowlist.pattern".to_owned());
                 }
                 (sources.variable)(key).ok_or_else(|| "the variable is not set".to_owned())
@@ -184,10 +186,6 @@ impl ConfigProvider {
             }
         }
     }
-}
-
-fn whole_match(pattern: &str) -> Option<Regex> {
-    Regex::new(pattern).and_then(|_| Regex::new(&format!("^(?:{pattern})$"))).ok()
 }
 
 /// Returns the path to read. It lies within an allowed path both as written and with its symbolic links resolved.

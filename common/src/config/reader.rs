@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Duration;
 
-use super::definition::{ConfigDefinition, ConfigType, broker_definition, items, list};
+use super::definition::{ConfigDefinition, ConfigType, broker_definition, items, list, parse_double};
 use super::properties::{Properties, Property, PropertyPosition};
 use super::providers::{LoginFile, is_of_providers, placeholders};
 use super::security::names::security_definition;
@@ -205,10 +205,10 @@ impl<'a> ConfigReader<'a> {
                 self.refuse(&entry.name, format!("{invalid}. Allowed: {allowed}."));
                 continue;
             }
-            if definition.kind == ConfigType::List && items(&entry.value).count() < list(&entry.value).count() {
+            if definition.kind == ConfigType::List && list(&entry.value).any(str::is_empty) {
                 warnings.push(warn("has an empty entry, which is ignored".to_owned()));
             }
-            let is_default = definition.default == Some(entry.value.trim());
+            let is_default = definition.is_default(&entry.value);
             match broker_support(name) {
                 Support::Honoured => {}
                 Support::WithoutEffect(why) if !is_default => warnings.push(warn(format!("has no effect: {why}"))),
@@ -332,7 +332,8 @@ macro_rules! number_settings {
         impl ConfigValue for $type {
             fn read(definition: &ConfigDefinition, text: Option<&str>) -> Result<Self, String> {
                 let text = given(text)?;
-                text.trim().parse().map_err(|_| match text.trim().starts_with('-') {
+                // Unsigned types do not parse `-0`.
+                definition.printed(text).parse().map_err(|_| match text.trim().starts_with('-') {
                     true => "Value must be at least 0".to_owned(),
                     false => format!("Not a number of type {}", definition.kind.name()),
                 })
@@ -345,7 +346,17 @@ macro_rules! number_settings {
     )*};
 }
 
-number_settings!(i16, i32, i64, u32, u64, usize, f64);
+number_settings!(i16, i32, i64, u32, u64, usize);
+
+impl ConfigValue for f64 {
+    fn read(_: &ConfigDefinition, text: Option<&str>) -> Result<Self, String> {
+        parse_double(given(text)?).ok_or_else(|| "Not a number of type DOUBLE".to_owned())
+    }
+
+    fn empty() -> Self {
+        0.0
+    }
+}
 
 impl ConfigValue for bool {
     fn read(_: &ConfigDefinition, text: Option<&str>) -> Result<Self, String> {

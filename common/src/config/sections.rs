@@ -207,6 +207,17 @@ settings! {
     }
 }
 
+impl GroupConfig {
+    /// The items of `group.consumer.assignors`, with Kafka's own classes replaced by their short names.
+    pub fn assignor_names(&self) -> impl Iterator<Item = &str> {
+        self.consumer_assignors.iter().map(|name| match name.as_str() {
+            "org.apache.kafka.coordinator.group.assignor.UniformAssignor" => "uniform",
+            "org.apache.kafka.coordinator.group.assignor.RangeAssignor" => "range",
+            name => name,
+        })
+    }
+}
+
 settings! {
     /// Committed offsets and their topic.
     pub struct OffsetsConfig {

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use super::definition::{list, topic_definition};
+use super::definition::{list, parse_double, topic_definition};
 use super::misfit::{KEEPING, MAX_COMPACTION_LAG, MIN_COMPACTION_LAG, Misfit};
 use super::properties::Properties;
 use super::reader::ConfigReader;
@@ -380,7 +380,13 @@ macro_rules! parsed {
     )*};
 }
 
-parsed!(i32, i64, f64);
+parsed!(i32, i64);
+
+impl TopicConfigValue for f64 {
+    fn read(text: Option<&str>) -> Self {
+        text.and_then(parse_double).unwrap_or_default()
+    }
+}
 
 impl TopicConfigValue for Option<i32> {
     fn read(text: Option<&str>) -> Self {

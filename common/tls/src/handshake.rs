@@ -177,7 +177,9 @@ impl Handshake {
             Certificate::parse(der).map_err(|error| HandshakeError::of_certificate("invalid", error.to_string()))?;
         let subject = &certificate.subject;
         let name = match &self.connection {
-            HandshakeConnection::Server(_, rules) => rules.apply(subject),
+            HandshakeConnection::Server(_, rules) => rules.apply(subject).map_err(|error| {
+                HandshakeError::of_certificate("no_rule", format!("ssl.principal.mapping.rules on {subject}: {error}"))
+            })?,
             HandshakeConnection::Client(_) => Some(subject.clone()),
         };
         let unmapped = || format!("no rule of ssl.principal.mapping.rules matches {subject}");

@@ -3,7 +3,7 @@
 //! Rules are separated by commas. Each is `DEFAULT`, or `RULE:pattern/replacement/` with an optional `L` or `U`. The first rule
 //! whose pattern matches the whole subject applies. Patterns and replacements have Java's syntax.
 
-use regex::{Captures, Regex};
+use odradek_common::pattern::{JavaPattern, MatchLimitError};
 
 use crate::TlsError;
 
@@ -16,9 +16,7 @@ type CaseChange = fn(&str) -> String;
 /// A rule other than `DEFAULT`.
 #[derive(Clone, Debug)]
 struct MappingRule {
-    pattern: Regex,
-    /// The pattern between anchors.
-    whole: Regex,
+    pattern: JavaPattern,
     replacement: Vec<ReplacementPart>,
     change_case: Option<CaseChange>,
 }
@@ -44,11 +42,17 @@ impl PrincipalRules {
         }
     }
 
-    /// The user's name, or `None` if no rule matches.
-    pub fn apply(&self, subject: &str) -> Option<String> {
-        self.0
-            .iter()
-            .find_map(|rule| rule.as_ref().map_or_else(|| Some(subject.to_owned()), |rule| rule.apply(subject)))
+    /// The user's name, or `None` if no rule matches. A rule that cannot be decided is an error, because a later rule might
+    /// give the subject another user's name.
+    pub fn apply(&self, subject: &str) -> Result<Option<String>, MatchLimitError> {
+        for rule in &self.0 {
+            match rule {
+                None => return Ok(Some(subject.to_owned())),
+                Some(rule) if rule.pattern.matches(subject)? => return rule.rewrite(subject).map(Some),
+                Some(_) => {}
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -65,10 +69,9 @@ fn parse_rule(text: &str) -> Result<(Option<MappingRule>, &str), String> {
             Some(("U", rest)) => (Some(str::to_uppercase), rest),
             _ => (None, rest),
         };
-        let translated = translate(pattern);
-        let (pattern, whole) = (compile(&translated)?, compile(&format!(r"\A(?:{translated})\z"))?);
+        let pattern = JavaPattern::new(pattern).map_err(|error| format!("the pattern cannot be used: {error}"))?;
         let replacement = parse_replacement(replacement, &pattern)?;
-        (Some(MappingRule { pattern, whole, replacement, change_case }), rest)
+        (Some(MappingRule { pattern, replacement, change_case }), rest)
     };
     if rest.trim_start().chars().next().is_some_and(|next| next != ',') {
         return Err(malformed().to_owned());
@@ -89,58 +92,18 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-fn compile(pattern: &str) -> Result<Regex, String> {
-    Regex::new(pattern).map_err(|error| {
-        let error = error.to_string();
-        let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-        format!("the pattern cannot be used: {reason}; correct it, or express it by several rules")
-    })
-}
-
-/// Rewrites the escapes whose meaning differs from Java's. Java's classes hold only ASCII, so a rule must not match more here.
-fn translate(pattern: &str) -> String {
-    const CLASSES: [&str; 9] = ["Alpha", "Alnum", "Digit", "XDigit", "Lower", "Upper", "Punct", "Space", "Blank"];
-    let (mut translated, mut rest) = (String::new(), pattern);
-    while let Some((plain, escape)) = rest.split_once('\\') {
-        translated.push_str(plain);
-        let mut characters = escape.chars();
-        let Some(escaped) = characters.next() else { return translated + "\\" };
-        rest = characters.as_str();
-        let negation = if escaped.is_uppercase() { "^" } else { "" };
-        let class = |name: &str| format!("[[:{negation}{}:]]", name.to_lowercase());
-        let named = rest.strip_prefix('{').and_then(|rest| rest.split_once('}'));
-        translated.push_str(&match (escaped, named) {
-            ('w' | 'W', _) => class("word"),
-            ('d' | 'D', _) => class("digit"),
-            ('s' | 'S', _) => class("space"),
-            ('p' | 'P', Some((name, after))) if CLASSES.contains(&name) => {
-                rest = after;
-                class(name)
-            }
-            ('Q', _) => {
-                let (quoted, after) = rest.split_once("\\E").unwrap_or((rest, ""));
-                rest = after;
-                regex::escape(quoted)
-            }
-            _ if escaped.is_ascii_alphanumeric() => format!("\\{escaped}"),
-            _ => regex::escape(&escaped.to_string()),
-        });
-    }
-    translated + rest
-}
-
-fn parse_replacement(text: &str, pattern: &Regex) -> Result<Vec<ReplacementPart>, String> {
+fn parse_replacement(text: &str, pattern: &JavaPattern) -> Result<Vec<ReplacementPart>, String> {
     let no_group = || "a $ in the replacement names no group of the pattern; write \\$ for the sign".to_owned();
     let (mut parts, mut characters) = (Vec::new(), text.chars().peekable());
     let digit_of = |digit: &char| digit.to_digit(10).map(|digit| digit as usize);
     while let Some(character) = characters.next() {
         parts.push(match (character, characters.peek().and_then(digit_of)) {
             ('\\', _) => ReplacementPart::Literal(characters.next().unwrap_or('\\')),
-            ('$', Some(mut group)) if group < pattern.captures_len() => {
+            ('$', Some(mut group)) if group <= pattern.group_count() => {
                 characters.next();
                 // Further digits count as long as they name a group.
                 while let Some(longer) = characters.peek().and_then(digit_of).map(|digit| group * 10 + digit)
-                    && longer < pattern.captures_len()
+                    && longer <= pattern.group_count()
                 {
                     group = longer;
                     characters.next();
@@ -148,13 +111,11 @@ fn parse_replacement(text: &str, pattern: &Regex) -> Result<Vec<ReplacementPart>
                 ReplacementPart::Group(group)
             }
             // Kafka keeps a reference beyond the last group as text.
-            ('$', Some(_)) if pattern.captures_len() > 1 => ReplacementPart::Literal('$'),
+            ('$', Some(_)) if pattern.group_count() > 0 => ReplacementPart::Literal('$'),
             ('$', _) => {
                 characters.next_if_eq(&'{').ok_or_else(no_group)?;
                 let name: String = characters.by_ref().take_while(|character| *character != '}').collect();
-                ReplacementPart::Group(
-                    pattern.capture_names().position(|known| known == Some(&name)).ok_or_else(no_group)?,
-                )
+                ReplacementPart::Group(pattern.group_number(&name).ok_or_else(no_group)?)
             }
             _ => ReplacementPart::Literal(character),
         });
@@ -163,32 +124,19 @@ fn parse_replacement(text: &str, pattern: &Regex) -> Result<Vec<ReplacementPart>
 }
 
 impl MappingRule {
-    /// Replaces every match as Java's `replaceAll` does, which also finds an empty match behind another one.
-    fn apply(&self, subject: &str) -> Option<String> {
-        if !self.whole.is_match(subject) {
-            return None;
-        }
-        let (mut name, mut copied, mut from) = (String::new(), 0, 0);
-        while from <= subject.len()
-            && let Some(groups) = self.pattern.captures_at(subject, from)
-            && let Some(found) = groups.get(0)
-        {
-            name.push_str(&subject[copied..found.start()]);
-            self.expand(&groups, &mut name);
-            copied = found.end();
-            let step = subject[copied..].chars().next().map_or(1, char::len_utf8);
-            from = if found.is_empty() { copied + step } else { copied };
-        }
-        name.push_str(&subject[copied..]);
-        Some(self.change_case.map_or_else(|| name.clone(), |change| change(&name)))
+    fn rewrite(&self, subject: &str) -> Result<String, MatchLimitError> {
+        let name = self.pattern.replace_all(subject, |groups| self.expand(groups))?;
+        Ok(self.change_case.map_or_else(|| name.clone(), |change| change(&name)))
     }
 
-    fn expand(&self, groups: &Captures<'_>, name: &mut String) {
+    fn expand(&self, groups: &[&str]) -> String {
+        let mut name = String::new();
         for part in &self.replacement {
             match *part {
                 ReplacementPart::Literal(character) => name.push(character),
-                ReplacementPart::Group(group) => name.push_str(groups.get(group).map_or("", |text| text.as_str())),
+                ReplacementPart::Group(group) => name.extend(groups.get(group).copied()),
             }
         }
+        name
     }
 }

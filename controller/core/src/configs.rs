@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::config::{
-    ConfigType, check_dynamic, check_value_size, client_metrics_definitions, dynamic_definition, edit_list,
-    topic_definition,
+    ClientMatch, ConfigType, check_dynamic, check_value_size, client_matches, client_metrics_definitions,
+    dynamic_definition, edit_list, topic_definition,
 };
+use odradek_common::pattern::{JavaPattern, PatternError};
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::features::ELIGIBLE_LEADER_REPLICAS;
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{ConfigResource, Image, ResourceType};
-use regex::bytes::RegexBuilder;
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
@@ -19,17 +19,6 @@ use crate::settings::Settings;
 use crate::topic_name;
 use crate::topics::too_large;
 
-/// The properties by which a client metrics subscription can select clients (KIP-714).
-const CLIENT_MATCHES: &[&str] = &[
-    "client_instance_id",
-    "client_id",
-    "client_software_name",
-    "client_software_version",
-    "client_source_address",
-    "client_source_port",
-];
-/// Bounds the time that the decider spends on one pattern.
-const MATCH_COMPILED_BYTES_MAX: usize = 1 << 20;
 /// The valid intervals between two pushes of a client's metrics, in milliseconds.
 const PUSH_INTERVALS_MS: std::ops::RangeInclusive<i64> = 100..=3_600_000;
 
@@ -311,24 +300,23 @@ fn check_client_metrics(subscription: &str, configs: &BTreeMap<&str, &str>) -> R
                     "Invalid value {value} for interval.ms, interval must be between 100 and 3600000 (1 hour)"
                 ));
             }
-            "match" => {
-                let patterns = value.split(',').map(str::trim).filter(|pattern| !pattern.is_empty());
-                if let Some(pattern) = patterns.into_iter().find(|pattern| !is_client_match(pattern)) {
-                    return Err(invalid_config(format!("Illegal client matching pattern: {pattern}")));
-                }
-            }
+            "match" => client_matches(value).try_for_each(check_client_match)?,
             _ => {}
         }
     }
     Ok(())
 }
 
-/// Checks `PROPERTY=REGEX`. Kafka refuses a second `=`. Brokers compile the expression in RE2's syntax.
-fn is_client_match(pattern: &str) -> bool {
-    let Some((property, regex)) = pattern.split_once('=') else { return false };
-    let compiles =
-        || RegexBuilder::new(regex.trim()).unicode(false).size_limit(MATCH_COMPILED_BYTES_MAX).build().is_ok();
-    CLIENT_MATCHES.contains(&property.trim()) && !regex.trim().is_empty() && !regex.contains('=') && compiles()
+fn check_client_match(ClientMatch { item, condition }: ClientMatch<'_>) -> Result<(), ApiError> {
+    let illegal = format!("Illegal client matching pattern: {item}");
+    match condition.map(|(_, pattern)| JavaPattern::new(pattern)) {
+        Some(Ok(_)) => Ok(()),
+        // Kafka accepts these, so its message would not explain them.
+        Some(Err(error @ (PatternError::Unsupported(_) | PatternError::TooLarge))) => {
+            Err(invalid_config(format!("{illegal}: {error}")))
+        }
+        _ => Err(invalid_config(illegal)),
+    }
 }
 
 fn check_exists(image: &Image, resource: &ConfigResource) -> Result<(), ApiError> {

@@ -39,23 +39,30 @@ fn nodes_push_by_otlp_and_clients_push_to_brokers() -> anyhow::Result<()> {
         .set_broker(2, "odradek.metrics.listener", "")
         .set_broker(2, "odradek.metrics.otlp.endpoint", "");
     spec.run(|cluster| {
-        for (id, expected) in [(1, true), (2, false)] {
-            let apis = cluster.client().connection(&cluster.broker(id).address)?.api_versions()?;
-            for key in [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry] {
-                ensure!(apis.contains(&(key.code(), 0, 0)) == expected, "{key} of broker {id}");
-            }
-        }
+        check_offer(cluster, 1, false)?;
         let broker = cluster.broker(1);
         subscribe(cluster, "wire", &[("metrics", "app."), ("match", "client_id=(?s)wire.*")])?;
         let of_librdkafka = [("metrics", "*"), ("interval.ms", "200"), ("match", "client_software_name=librdkafka")];
         subscribe(cluster, "real", &of_librdkafka)?;
         wait_for("the subscriptions", LIMIT, || Ok(real::block_on(subscription(broker))?.1.map(drop)))?;
+        check_offer(cluster, 1, true)?;
+        check_offer(cluster, 2, false)?;
         real::block_on(push_by_hand(broker))?;
         outlast_an_outage(cluster, &collector)?;
         check_pushes(cluster, &collector)?;
         push_with_librdkafka(cluster, &collector)?;
         real::block_on(check_secrecy(cluster))
     });
+    Ok(())
+}
+
+/// A broker offers the APIs if it exports metrics and a subscription exists.
+fn check_offer(cluster: &Cluster, broker: i32, expected: bool) -> anyhow::Result<()> {
+    let apis = cluster.client().connection(&cluster.broker(broker).address)?.api_versions()?;
+    for key in [ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry] {
+        let is_offered = apis.contains(&(key.code(), 0, 0));
+        ensure!(is_offered == expected, "broker {broker} offers {key}: {is_offered}");
+    }
     Ok(())
 }
 

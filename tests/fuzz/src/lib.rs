@@ -49,6 +49,7 @@ pub const TARGETS: &[Target] = &[
     target("metadata_snapshot", controller::metadata_snapshot, controller::metadata_snapshot_seeds),
     // Written by people.
     target("properties", texts::properties, texts::properties_seeds),
+    target("patterns", texts::patterns, texts::patterns_seeds),
     target("meta_properties", texts::meta_properties, texts::meta_properties_seeds),
     // From clients that log in, their servers, and identity providers.
     target("sasl_plain", sasl::plain, sasl::plain_seeds),

@@ -1,10 +1,11 @@
-//! Files that people write.
+//! Files and regular expressions that people write.
 
 use std::path::Path;
 
 use odradek_common::config::{BrokerConfig, ControllerConfig};
 use odradek_common::fs::{Fs, write_file_atomically};
 use odradek_common::meta_properties::MetaProperties;
+use odradek_common::pattern::{JavaPattern, Re2Pattern};
 use odradek_test_disks::MemFs;
 
 pub fn properties(data: &[u8]) {
@@ -22,6 +23,22 @@ pub fn properties_seeds() -> Vec<Vec<u8>> {
     let controller =
         "node.id=101\nprocess.roles=controller\ncontroller.quorum.voters=101@a:1\nlog.dirs=/a\n! a comment\n";
     vec![broker.as_bytes().to_vec(), controller.as_bytes().to_vec()]
+}
+
+/// The input is an expression in both dialects, and the text to match.
+pub fn patterns(data: &[u8]) {
+    let text = String::from_utf8_lossy(data);
+    let _ = Re2Pattern::new(&text).map(|pattern| pattern.matches(&text));
+    let _ = JavaPattern::new(&text).map(|pattern| pattern.replace_all(&text, |groups| groups.concat()));
+}
+
+pub fn patterns_seeds() -> Vec<Vec<u8>> {
+    [
+        r"(?i)^a\.[\w-.]{1,3}(?P<b>\Qé*\E|\x{e9}\141)+?[^[:alpha:]\p{Greek}]\b$",
+        r"(?xm)(?<a>.) (?!b)\k<a>\1 [a-z&&[^b]]*+ (?<=\u00e9|\0141)\p{IsAlpha}$ # c",
+    ]
+    .map(|text| text.as_bytes().to_vec())
+    .to_vec()
 }
 
 pub fn meta_properties(data: &[u8]) {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::Uuid;
+use odradek_common::config::{ClientMatch, client_matches};
+use odradek_common::pattern::JavaPattern;
 use odradek_metadata::{Configs, Image, ResourceType};
-use regex::bytes::{Regex, RegexBuilder};
 
 use crate::api::RequestContext;
 
@@ -33,7 +34,7 @@ struct Subscription {
     prefixes: Vec<String>,
     interval: Duration,
     /// By the client's property. `None`: the pattern is invalid, and matches no client.
-    patterns: BTreeMap<String, Option<Regex>>,
+    patterns: BTreeMap<String, Option<JavaPattern>>,
 }
 
 /// The subscriptions that select one client.
@@ -54,13 +55,17 @@ impl Subscriptions {
         Self { version, configs, all }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
     pub fn of_client(&self, instance_id: Uuid, context: &RequestContext) -> ClientSubscriptions {
         let selects = |subscription: &&Arc<Subscription>| {
             subscription.patterns.iter().all(|(name, pattern)| {
                 pattern
                     .as_ref()
                     .zip(property(name, instance_id, context))
-                    .is_some_and(|(pattern, text)| pattern.is_match(text.as_bytes()))
+                    .is_some_and(|(pattern, text)| pattern.matches(&text) == Ok(true))
             })
         };
         ClientSubscriptions(self.all.iter().filter(selects).cloned().collect())
@@ -69,26 +74,24 @@ impl Subscriptions {
 
 impl Subscription {
     fn new(name: &str, configs: &Configs) -> Self {
-        let items = |config: &str| {
-            let list = configs.get(config).into_iter().flat_map(|list| list.split(','));
-            list.map(str::trim).filter(|item| !item.is_empty())
-        };
-        let patterns = items("match").map(|item| {
-            let (property, pattern) = item.split_once('=').unwrap_or((item, ""));
-            // Classes such as `\w` are ASCII in Java.
-            let pattern =
-                RegexBuilder::new(&format!("^(?:{})$", pattern.trim())).unicode(false).build().inspect_err(|error| {
-                    tracing::warn!(
-                        event = "client_metrics.invalid_match", subscription = name, %error,
-                        remedy = "write the pattern in the syntax of RE2",
-                        "a subscription to clients' metrics selects no client"
-                    );
-                });
-            (property.trim().to_owned(), pattern.ok())
+        let text = |config: &str| configs.get(config).map_or("", |text| &**text);
+        let patterns = client_matches(text("match")).map(|ClientMatch { item, condition }| {
+            let pattern = condition.and_then(|(_, pattern)| JavaPattern::new(pattern).ok());
+            if pattern.is_none() {
+                tracing::warn!(
+                    event = "client_metrics.invalid_match",
+                    subscription = name,
+                    item,
+                    remedy = "write PROPERTY=PATTERN, with the pattern in Java's syntax",
+                    "a subscription to clients' metrics selects no client"
+                );
+            }
+            (condition.map_or(item, |(property, _)| property).to_owned(), pattern)
         });
+        let prefixes = text("metrics").split(',').map(str::trim).filter(|prefix| !prefix.is_empty());
         let interval = configs.get("interval.ms").and_then(|millis| millis.trim().parse().ok());
         Self {
-            prefixes: items("metrics").map(str::to_owned).collect(),
+            prefixes: prefixes.map(str::to_owned).collect(),
             interval: interval.map_or(INTERVAL_DEFAULT, Duration::from_millis),
             patterns: patterns.collect(),
         }

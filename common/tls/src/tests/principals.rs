@@ -25,10 +25,18 @@ fn the_first_matching_rule_maps_a_subject() {
         ("RULE:(.*)/<$1>/", "CN=ü", Some("<CN=ü><>")),
         (r"RULE:^CN=([\w.]+)$/$1/", "CN=a.b", Some("a.b")),
         (r"RULE:^CN=(\w+|\p{Alpha}+)$/$1/", "CN=ü", None),
+        (r"RULE:^CN=(?!admin)([\w-.]+)$/$1/", "CN=a-b.c", Some("a-b.c")),
+        (r"RULE:^CN=(?!admin)([\w-.]+)$/$1/", "CN=admin", None),
         (r"RULE:^\QCN=a.\E\<(\d)$/$1/", "CN=a.<1", Some("1")),
     ] {
-        assert_eq!(PrincipalRules::parse(rules).unwrap().apply(subject).as_deref(), name, "{rules} {subject}");
+        assert_eq!(PrincipalRules::parse(rules).unwrap().apply(subject).unwrap().as_deref(), name, "{rules} {subject}");
     }
+}
+
+#[test]
+fn a_rule_that_takes_too_many_steps_does_not_pass_the_subject_on() {
+    let rules = PrincipalRules::parse("RULE:(?:a(?!c)|a(?!d))*b/x/,DEFAULT").unwrap();
+    assert_eq!(rules.apply(&"a".repeat(64)).ok(), None);
 }
 
 #[test]
@@ -40,7 +48,7 @@ fn a_malformed_rule_is_refused_by_its_number() {
         "RULE:a/b/X",
         "RULE:a/b/LU",
         "RULE:(/b/",
-        "RULE:(?!a)/b/",
+        r"RULE:\X/b/",
         "RULE:a/$1/",
         "RULE:(a)/$x/",
     ] {

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
-use regex::{Regex, RegexBuilder};
+use odradek_common::pattern::Re2Pattern;
 
 use super::{ConsumerContext, ConsumerGroup, ConsumerMember, MemberChange};
 use crate::group::messages::{GroupRefusal, TopicFilter};
@@ -15,9 +15,6 @@ use crate::group::records::{ConsumerRecord, GroupEpoch, ResolvedRegex};
 
 /// The least time between two resolutions of a group's expressions (Kafka's `REGEX_BATCH_REFRESH_MIN_INTERVAL_MS`).
 const RESOLUTION_INTERVAL_MS: i64 = 10_000;
-
-/// The largest memory of a compiled expression.
-const COMPILED_BYTES_MAX: usize = 1 << 20;
 
 /// The effect of a heartbeat on the regular expressions of a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -93,7 +90,7 @@ impl ConsumerGroup {
                 |_| BTreeSet::new(),
                 |compiled| {
                     let names = context.topics.image().topics_by_name().map(|topic| &topic.name);
-                    names.filter(|name| compiled.is_match(name) && visible.accepts(name)).cloned().collect()
+                    names.filter(|name| compiled.matches(name) && visible.accepts(name)).cloned().collect()
                 },
             );
             let resolved = ResolvedRegex { topics: names, version, timestamp };
@@ -115,82 +112,9 @@ impl ConsumerGroup {
     }
 }
 
-/// Compiles an expression that matches whole names.
-fn compile(pattern: &str) -> Result<Regex, GroupRefusal> {
-    let build = |pattern: &str| RegexBuilder::new(pattern).size_limit(COMPILED_BYTES_MAX).build();
-    let literal = unquoted(pattern);
-    // The bare expression comes first: `a)|(b` must not become valid by the parentheses around it.
-    build(&literal).and_then(|_| build(&format!("^(?:{literal})$"))).map_err(|error| {
-        let why = match error {
-            regex::Error::Syntax(_) => "its syntax is not that of RE2".to_owned(),
-            regex::Error::CompiledTooBig(limit) => format!("compiled it would take more than {limit} bytes"),
-            other => other.to_string(),
-        };
-        let message = format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {why}.");
+fn compile(pattern: &str) -> Result<Re2Pattern, GroupRefusal> {
+    Re2Pattern::for_topics(pattern).map_err(|error| {
+        let message = format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {error}.");
         GroupRefusal::new(ErrorCode::InvalidRegularExpression, message)
     })
-}
-
-/// Escapes the literal text between `\Q` and `\E`: RE2 knows these marks, the regex library does not.
-fn unquoted(pattern: &str) -> String {
-    let mut out = String::with_capacity(pattern.len());
-    let mut rest = pattern;
-    while let Some((before, quoted)) = split_quote(rest) {
-        let (text, after) = quoted.split_once("\\E").unwrap_or((quoted, ""));
-        out.push_str(before);
-        out.push_str(&regex::escape(text));
-        rest = after;
-    }
-    out.push_str(rest);
-    out
-}
-
-/// Splits a pattern at the first `\Q` whose backslash is not itself escaped.
-fn split_quote(pattern: &str) -> Option<(&str, &str)> {
-    let mut from = 0;
-    while let Some(at) = pattern.get(from..)?.find('\\') {
-        let at = from + at;
-        let escaped = pattern.get(at + 1..)?.chars().next()?;
-        if escaped == 'Q' {
-            return Some((pattern.get(..at)?, pattern.get(at + 2..)?));
-        }
-        from = at + 1 + escaped.len_utf8();
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::compile;
-
-    #[test]
-    fn expressions_match_whole_names() {
-        for (pattern, name, matches) in [
-            ("foo", "foo", true),
-            ("foo", "foo-1", false),
-            ("foo.*", "foo-1", true),
-            ("a|b", "b", true),
-            ("a|b", "ab", false),
-            ("(?i)FOO", "foo", true),
-            (r"\Qa.b\E.*", "a.b-c", true),
-            (r"\Qa.b\E.*", "axb-c", false),
-            (r"\Qa.b", "a.b", true),
-            (r"a\\Q", r"a\Q", true),
-            ("", "", true),
-            ("[[:alpha:]]+", "abc", true),
-            ("^x.$", "xy", true),
-        ] {
-            let regex = compile(pattern).unwrap_or_else(|error| panic!("{pattern}: {error:?}"));
-            assert_eq!(regex.is_match(name), matches, "{pattern} {name}");
-        }
-    }
-
-    #[test]
-    fn invalid_and_oversized_expressions_are_refused() {
-        for pattern in ["(", "a)|(b", "[", "*", "(?=x)", r"(a)\1", r"\", "((((x{1000}){1000}){1000}){1000})"] {
-            let refusal = compile(pattern).expect_err(pattern);
-            assert_eq!(refusal.code, odradek_common::ErrorCode::InvalidRegularExpression);
-            assert!(refusal.message.contains(pattern), "{}", refusal.message);
-        }
-    }
 }
