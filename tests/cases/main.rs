@@ -36,6 +36,7 @@ mod java;
 mod kafka_quorum;
 mod kafka_tool_set;
 mod kafka_tools;
+mod leniency;
 mod librdkafka;
 mod log_files;
 mod logs;

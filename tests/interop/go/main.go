@@ -9,6 +9,9 @@
 //	                                       copies by transactional sessions; prints `BROKER kill ID` and `BROKER start ID`
 //	                                       for whoever runs it to do so
 //	interop franz-go|sarama secured PLAN   logs in with each login of a JSON file, and produces and consumes
+//	interop franz-go|sarama every-admin-call BOOTSTRAP PASSWORD TOPIC
+//	                                       calls every admin function once, as `admin` on a single broker with SASL/PLAIN;
+//	                                       TOPIC has one partition with three records
 //
 // Each prints OK at its end. Whatever does not hold panics with what was seen.
 package main
@@ -32,6 +35,12 @@ func main() {
 	name, scenario, bootstrap := os.Args[1], os.Args[2], os.Args[3]
 	if scenario == "secured" {
 		secured(name, os.Args[3])
+		fmt.Println("OK")
+		return
+	}
+	if scenario == "every-admin-call" {
+		check(len(os.Args) == 6, "every-admin-call needs a password and a topic")
+		everyAdminCall(name, bootstrap, os.Args[4], os.Args[5])
 		fmt.Println("OK")
 		return
 	}

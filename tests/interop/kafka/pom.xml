@@ -2,7 +2,7 @@
   <modelVersion>4.0.0</modelVersion>
   <!-- Apache Kafka itself: its command-line tools, run against a cluster of ours, and a broker of its own, asked the same
        as ours. `mvn process-classes` leaves all of it in target/lib, and in target/classes what runs many tools in one
-       virtual machine: see ToolShell.java. -->
+       virtual machine: see ToolShell.java. Judge.java gives generated inputs to Kafka's parsers. -->
   <groupId>interop</groupId>
   <artifactId>kafka</artifactId>
   <version>1</version>
@@ -37,6 +37,22 @@
       <groupId>org.apache.logging.log4j</groupId>
       <artifactId>log4j-1.2-api</artifactId>
       <version>${log4j.version}</version>
+    </dependency>
+    <!-- Kafka brings these three at run time. The judge is compiled against them. -->
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-metadata</artifactId>
+      <version>${kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-server</artifactId>
+      <version>${kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>com.google.re2j</groupId>
+      <artifactId>re2j</artifactId>
+      <version>1.8</version>
     </dependency>
   </dependencies>
   <build>
