@@ -78,7 +78,9 @@ impl Dialect {
         let each = (0..EXPRESSIONS).map(|number| {
             let noise = |dice: &mut Dice| dice.several(5, |dice| dice.word(NOISE).to_owned());
             let expression = if number % 4 == 0 { noise(&mut dice) } else { self.expression(&mut dice, 2) };
-            let mut asked = question(&[self.name, &expression, "", &expression]);
+            // Texts are short, because Java's backtracking has no limit.
+            let own_start: String = expression.chars().take(6).collect();
+            let mut asked = question(&[self.name, &expression, "", &own_start]);
             asked.extend(LETTERS[2..].iter().map(|letter| (*letter).to_owned()));
             asked.extend((0..20).map(|_| dice.several(4, |dice| dice.pick(LETTERS).to_owned())));
             // Java 19 has changed `\b` for letters beyond ASCII.
@@ -160,7 +162,7 @@ fn mapping_rules_give_the_names_that_kafka_gives() -> anyhow::Result<()> {
     });
     compare(&each.collect::<Vec<_>>(), |asked, of_kafka| {
         // Kafka keeps a reference beyond the last group as text, and fails if there are two.
-        if of_kafka.contains("IndexOutOfBoundsException: No group") {
+        if of_kafka.contains("No group") || of_kafka.contains("Illegal group reference") {
             return None;
         }
         let rules = PrincipalRules::parse(&asked[1]).map_err(|error| error.to_string());

@@ -102,6 +102,10 @@ fn damaged_requests_are_read_as_kafka_reads_them() -> anyhow::Result<()> {
         }
     }
     compare(&questions, |asked, of_kafka| {
+        // Kafka has read this request, and cannot write its unknown tags again.
+        if of_kafka.contains("Invalid raw tag field list") {
+            return None;
+        }
         let (key, recode) = recoders.iter().find(|(key, _)| key.code().to_string() == asked[1]).expect("a listed API");
         let ours = recode(asked[2].parse().expect("a version"), from_hex(&asked[3])).map_err(|error| error.to_string());
         (!agree(&ours, of_kafka)).then(|| format!("{key} v{} {}: {ours:?}; Kafka: {of_kafka}", asked[2], asked[3]))
