@@ -136,23 +136,44 @@ impl LogView {
         })
     }
 
-    /// Finds the first record with the log's largest timestamp (KIP-734).
+    /// Finds the first record with the largest timestamp from the log's start on (KIP-734).
     pub fn offset_of_max_timestamp(&self) -> Result<TimestampLookup, ReadError> {
         self.dir.check()?;
-        let mut latest: Option<(&Segment, (i64, i64))> = None;
+        let mut latest: Option<(&Segment, Timestamp)> = None;
         for (index, segment) in self.readable() {
-            let max = match segment.max_timestamp(&self.dir).map_err(LogError::from) {
+            let max = match self.max_readable_timestamp(segment) {
                 Err(error) if self.is_given_up(index, &error)? => continue,
                 result => result?,
             };
-            if max.0 >= 0 && latest.is_none_or(|(_, known)| max.0 > known.0) {
+            if max.0 >= 0 && latest.is_none_or(|(_, known)| max > known) {
                 latest = Some((&**segment, max));
             }
         }
-        let Some((segment, (timestamp, offset))) = latest else { return Ok(None) };
-        segment.visit_from(&self.dir, offset, |position, header| {
-            self.first_record(segment, position, header, |record_time, _| record_time.0 >= timestamp)
-        })
+        latest.map_or(Ok(None), |(segment, timestamp)| self.first_since(segment, timestamp))
+    }
+
+    /// The largest timestamp in a segment from the log's start on. Reads its batch headers if the record with its largest one was
+    /// deleted (KAFKA-21425).
+    fn max_readable_timestamp(&self, segment: &Segment) -> Result<Timestamp, LogError> {
+        let of_all = Timestamp(segment.max_timestamp(&self.dir)?.0);
+        if segment.base >= self.log_start.0 || of_all.0 < 0 || self.first_since(segment, of_all)?.is_some() {
+            return Ok(of_all);
+        }
+        let mut max = Timestamp::NONE;
+        segment.visit_from(&self.dir, self.log_start.0, |position, header| {
+            if header.base_offset < self.log_start {
+                self.first_record(segment, position, header, |record_time, offset| {
+                    if offset >= self.log_start {
+                        max = max.max(record_time);
+                    }
+                    false
+                })?;
+            } else {
+                max = max.max(header.max_timestamp);
+            }
+            Ok(None::<()>)
+        })?;
+        Ok(max)
     }
 
     /// Finds the first record of a batch that `wanted` accepts.
@@ -161,7 +182,7 @@ impl LogView {
         segment: &Segment,
         position: u64,
         header: &BatchHeader,
-        wanted: impl Fn(Timestamp, Offset) -> bool,
+        mut wanted: impl FnMut(Timestamp, Offset) -> bool,
     ) -> Result<TimestampLookup, LogError> {
         let leader_epoch = header.leader_epoch;
         let batch = Batch { header: *header, bytes: segment.read_batch(&self.dir, position, header)? };

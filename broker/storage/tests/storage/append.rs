@@ -2,9 +2,9 @@
 
 use odradek_broker_storage::{LogConfig, Recovery};
 use odradek_common::{LeaderEpoch, Offset};
-use odradek_records::BatchHeader;
+use odradek_records::{BatchHeader, RecordBatchBuilder};
 
-use crate::support::{Home, NOW, append, batch, offsets, read_all};
+use crate::support::{Home, NOW, append, batch, fill, offsets, read_all};
 
 #[test]
 fn records_get_consecutive_offsets_and_are_read_back_across_segments() {
@@ -31,4 +31,16 @@ fn records_get_consecutive_offsets_and_are_read_back_across_segments() {
         assert_eq!(log.log_end(), Offset(300));
         assert_eq!(offsets(&read_all(&log, Offset(0))), (0..300).collect::<Vec<_>>());
     }
+}
+
+/// KAFKA-17375: `segment.bytes` was lowered after the leader had accepted the batch.
+#[test]
+fn a_follower_takes_a_batch_that_is_larger_than_a_segment() {
+    let home = Home::real();
+    let mut log = home.open(&LogConfig { segment_bytes: 1000, ..LogConfig::default() }, Recovery::NEW);
+    let batches = [10, 3000, 10].into_iter().zip(0..).map(|(bytes, offset)| {
+        fill(RecordBatchBuilder::new().base_offset(Offset(offset)).leader_epoch(LeaderEpoch(0)), 1, bytes, NOW)
+    });
+    log.append_as_follower(&Vec::from_iter(batches).concat(), LeaderEpoch(0), NOW).expect("appended");
+    assert_eq!((offsets(&read_all(&log, Offset::ZERO)), log.segment_count()), (vec![0, 1, 2], 3));
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use odradek_broker_storage::{
     AppendOrigin, CleanError, CleanProgress, CleanerConfig, Log, LogConfig, LogDirs, LogDirsConfig,
-    ProducerStateConfig, ReadOutcome, Recovery,
+    ProducerStateConfig, ReadOutcome, Recovery, UnverifiedBatch,
 };
 use odradek_common::meta_properties::format_all;
 use odradek_common::rng::{Rng, SplitMix64};
@@ -327,6 +327,41 @@ fn a_small_offset_map_takes_several_passes() {
     commit(&mut log);
     let tiny = CleanerConfig { map_bytes_max: 24 * 3, ..CLEANER };
     assert!(matches!(try_clean(&mut log, cleaned, tiny, NOW), Err(CleanError::MapTooSmall(Offset(200)))));
+}
+
+/// KAFKA-21410: a pass that began behind an abort marker took the producer's next transaction for aborted, and its tombstone
+/// deleted nothing.
+#[test]
+fn a_committed_tombstone_counts_wherever_a_pass_begins_behind_an_aborted_transaction() {
+    for others in 0..30 {
+        let home = Home::real();
+        let mut log = home.open(&compacted(), Recovery::NEW);
+        append(&mut log, &records(&[("deleted", Some("old"))])).expect("appended");
+        let send = |log: &mut Log, sequence, record| {
+            let batch =
+                UnverifiedBatch { producer: ProducerId(1), epoch: ProducerEpoch(0), sequence, bumps_epoch: false };
+            let guard = log.begin_verification(batch, NOW).expect("a producer");
+            let builder = RecordBatchBuilder::new().producer(batch.producer, batch.epoch, sequence).transactional(true);
+            let origin = guard.map_or(AppendOrigin::Client, AppendOrigin::Verified);
+            log.append_as_leader(&build(builder, &[record]), LeaderEpoch(0), origin, NOW).expect("appended");
+        };
+        send(&mut log, 0, ("aborted", Some("never")));
+        marker(&mut log, 1, false);
+        for other in 0..others {
+            append(&mut log, &records(&[(&format!("other-{other}"), Some("stays"))])).expect("appended");
+        }
+        send(&mut log, 1, ("deleted", None));
+        marker(&mut log, 1, true);
+        log.roll(None, NOW).expect("rolled");
+        commit(&mut log);
+        let small = CleanerConfig { map_bytes_max: 24 * 13, ..CLEANER };
+        let mut cleaned = None;
+        while let Some(next) = try_clean(&mut log, cleaned, small, NOW).expect("cleaned") {
+            cleaned = Some(next);
+        }
+        let left = Vec::from_iter(content(&log).into_iter().filter(|(_, key, _)| key == "deleted"));
+        assert_eq!(left, lines(&[(3 + others, "deleted", None)]), "with {others} records in between");
+    }
 }
 
 #[test]

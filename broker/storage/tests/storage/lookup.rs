@@ -130,3 +130,31 @@ fn times_below_the_log_start_are_not_found() {
     let found = log.offset_for_timestamp(Timestamp(NOW.0 + 3)).expect("readable").expect("there is one");
     assert_eq!((found.offset, found.timestamp), (Offset(101), Timestamp(NOW.0 + 50)));
 }
+
+/// KAFKA-21317 and KAFKA-21425: a segment's largest timestamp may be that of a deleted record.
+#[test]
+fn lookups_by_time_pass_over_deleted_records_with_later_timestamps() {
+    let home = Home::real();
+    let mut log = home.open(&small(), Recovery::NEW);
+    let segments: [&[&[i64]]; 2] = [&[&[900], &[800, 300, 700], &[200], &[600]], &[&[100, 500], &[400]]];
+    for batches in segments {
+        log.roll(None, NOW).expect("rolled");
+        for times in batches {
+            let mut builder = RecordBatchBuilder::new();
+            times.iter().for_each(|time| builder.append(Timestamp(*time), None, None));
+            append(&mut log, &builder.build().expect("a batch")).expect("appended");
+        }
+    }
+    log.set_high_watermark(log.log_end());
+    let times = segments.concat().concat();
+    for start in 0..=times.len() {
+        log.delete_records_before(Offset(start as i64)).expect("deleted");
+        let since = |time: i64| (start..times.len()).find(|at| times[*at] >= time).map(|at| Offset(at as i64));
+        for time in (100..=1000).step_by(100) {
+            let found = log.offset_for_timestamp(Timestamp(time)).expect("readable");
+            assert_eq!(found.map(|found| found.offset), since(time), "time {time} from {start} on");
+        }
+        let latest = log.offset_of_max_timestamp().expect("readable").map(|found| found.offset);
+        assert_eq!(latest, times[start..].iter().max().and_then(|max| since(*max)), "from {start} on");
+    }
+}
