@@ -85,13 +85,20 @@ impl Bench {
         bench
     }
 
+    /// Starts a new leader. While records are held, its high watermark is below the last one.
     fn load(&mut self) {
         self.runtime = runtime(self.level);
         for batch in self.log.batches.clone() {
             self.runtime.load(batch, RECORDS_BYTES_MAX).expect("a good log");
         }
         let end = Offset(self.log.end);
-        let done = self.runtime.loaded(end, end, self.now, &mut self.rng, &mut self.log);
+        let done = self.runtime.loaded(
+            end,
+            if self.is_held { end.plus(-1) } else { end },
+            self.now,
+            &mut self.rng,
+            &mut self.log,
+        );
         self.show(done, None);
     }
 

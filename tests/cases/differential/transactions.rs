@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use odradek_common::{ProducerEpoch, ProducerId};
+use anyhow::ensure;
+use odradek_common::{ErrorCode, ProducerEpoch, ProducerId};
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::differential::{ComparedCluster, Pair};
 use odradek_tests::wait_for;
@@ -302,8 +303,20 @@ fn life(pair: &mut Pair, version: i16) -> anyhow::Result<()> {
     epoch = end(pair, "aborted", version, (&id, &id, epoch), false)?;
     describe(pair, "it is aborted", &[&id])?;
     end(pair, "aborted again", version, (&id, &id, before), false)?;
-    end(pair, "committed after that", version, (&id, &id, before), true)?;
-    if is_bumped {
+    if !is_bumped {
+        end(pair, "committed after that", version, (&id, &id, before), true)?;
+    } else {
+        // The same follows an abort by the coordinator, where Apache Kafka 4.4's error ends the client (KAFKA-20785).
+        let request = |side: &ComparedCluster| EndTxnRequest {
+            transactional_id: (&*id).into(),
+            producer_id: known(side, &id),
+            producer_epoch: before,
+            committed: true,
+            ..EndTxnRequest::default()
+        };
+        let (kafka, ours) = pair.both_of(version, &request(&pair.kafka), &request(&pair.ours))?;
+        let codes = [kafka, ours].map(|answer| ErrorCode::from_code(answer.error_code));
+        ensure!(codes == [ErrorCode::InvalidTxnState, ErrorCode::ProducerFenced], "committed after that: {codes:?}");
         end(pair, "long ago", version, (&id, &id, 0), false)?;
     }
     add(pair, "the last transaction", version, (&id, &id, epoch), one)?;

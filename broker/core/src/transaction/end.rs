@@ -219,6 +219,9 @@ fn decide_second_protocol(current: &Transaction, producer: Producer, is_commit: 
         {
             EndDecision::Prepare
         }
+        // The coordinator has aborted the transaction, after its timeout or for a successor. Clients recover from being fenced,
+        // and not from an invalid state (KAFKA-20785).
+        (TransactionState::CompleteAbort, true) if is_repeated => EndDecision::Refused(ErrorCode::ProducerFenced),
         _ => EndDecision::Refused(ErrorCode::InvalidTxnState),
     }
 }

@@ -169,7 +169,7 @@ final class Transactions {
             producer.beginTransaction();
             producer.send(new ProducerRecord<>("fenced", "slow")).get();
             await("the abort of what takes too long", () -> state(admin, "too-slow") == TransactionState.COMPLETE_ABORT);
-            refused(KafkaException.class, "the commit of what took too long", producer::commitTransaction);
+            refused(ProducerFencedException.class, "the commit of what took too long", producer::commitTransaction);
         }
         check(read(bootstrap, "fenced", 1, "read_committed").equals(List.of("of the newer")), "what was fenced is committed");
     }
