@@ -119,11 +119,9 @@ fn upgrade_records(classic: &ClassicGroup, topics: &GroupTopics) -> Result<Vec<C
     let epoch = classic.generation;
     let (mut infos, mut targets, mut currents) = (Vec::new(), Vec::new(), Vec::new());
     for member in classic.members() {
-        // No protocol is elected before the first generation is complete.
-        let metadata = match &classic.protocol_name {
-            Some(protocol) => member.metadata(protocol),
-            None => member.protocols.first().map(|(_, metadata)| metadata.clone()).unwrap_or_default(),
-        };
+        // As for the member's next JoinGroup. The group may have no protocol yet, or one that a member which has joined during a
+        // rebalance does not offer (KAFKA-21467).
+        let metadata = member.protocols.first().map(|(_, metadata)| metadata.clone()).unwrap_or_default();
         let (_, subscription) = subscription(&metadata)?;
         let target = assigned(&member.assignment, topics)?;
         let with_epoch = |partition: &i32| (*partition, epoch);
