@@ -5,13 +5,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::program;
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::process::run;
 use odradek_tests::wire::Batch;
-use odradek_tests::{Cluster, Spec, wait_for};
+use odradek_tests::{Cluster, Spec, real, wait_for};
+use odradek_wire::OffsetFetchRequest;
+use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
+use rdkafka::{Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
 use crate::disks::restart_on;
@@ -153,6 +157,80 @@ fn deleted_topics_of_one_name_return_under_other_names_or_are_removed() {
         for summary in ["restored topic t as last (1 partition)", "removed the records of deleted topic oldest"] {
             ensure!(changes.contains(summary), "{changes}");
         }
+        Ok(())
+    });
+}
+
+/// The offsets that OffsetFetch lists for a group, as `topic=offset`.
+fn listed_offsets(cluster: &Cluster, group: &str) -> anyhow::Result<Vec<String>> {
+    let (host, port) = cluster.broker(1).advertised().split_once(':').context("HOST:PORT")?;
+    let request = OffsetFetchRequest { group_id: group.into(), topics: None, ..OffsetFetchRequest::default() };
+    wait_for("the coordinator answers", LIMIT, || {
+        let response = real::block_on(async {
+            let mut connection = Connection::open(&World::real(), host, port.parse()?, "odradek-tests", LIMIT).await?;
+            anyhow::Ok(connection.call(7, &request).await?)
+        })?;
+        ensure!(response.error_code == 0, "error {}", response.error_code);
+        let offsets = response.topics.iter().flat_map(|topic| {
+            topic.partitions.iter().map(|partition| format!("{}={}", topic.name, partition.committed_offset))
+        });
+        Ok(Some(offsets.collect()))
+    })
+}
+
+#[test]
+fn committed_offsets_return_although_the_group_has_committed_in_the_next_topic_of_the_name() {
+    let spec = Spec::new(1, 1).set("offsets.topic.num.partitions", 1).set("offsets.topic.replication.factor", 1);
+    let spec = spec.set("transaction.state.log.replication.factor", 1).set("transaction.state.log.min.isr", 1);
+    spec.set("transaction.state.log.num.partitions", 1).set("log.cleaner.backoff.ms", 100).run(|cluster| {
+        let create = || {
+            let id = ok(cluster, "topic create t")?["topic_id"].as_str().context("an id")?.to_owned();
+            cluster.client().produce("t", 0, &values("v", 30, 10))?;
+            anyhow::Ok(id)
+        };
+        let commit = |group: &str, offset: i64| {
+            ok(cluster, &format!("group reset-offsets {group} --topic t --to-offset {offset} --execute")).map(drop)
+        };
+        let first = create()?;
+        commit("readers", 20)?;
+        // This transaction is still open when the group commits in the next topic.
+        let consumer: BaseConsumer = real::config(cluster.bootstrap()).set("group.id", "readers").create()?;
+        let mut offsets = TopicPartitionList::new();
+        offsets.add_partition_offset("t", 0, Offset::Offset(25))?;
+        let transactional = producer(cluster, "late")?;
+        transactional.begin_transaction()?;
+        transactional.send_offsets_to_transaction(&offsets, &consumer.group_metadata().context("a group")?, LIMIT)?;
+        ok(cluster, "topic delete t")?;
+        let second = create()?;
+        commit("readers", 3)?;
+        transactional.commit_transaction(LIMIT)?;
+        assert_eq!(listed_offsets(cluster, "readers")?, ["t=3"]);
+
+        // The next coordinator loads a log in which every key has one record.
+        ok(cluster, "config set topic/__consumer_offsets segment.ms=1 min.cleanable.dirty.ratio=0")?;
+        wait_for("the first commit is compacted away", LIMIT, || {
+            commit("others", 1)?;
+            let records = cluster.client().read_all("__consumer_offsets", 0, 0)?;
+            Ok(records.first().filter(|record| record.offset > 1).map(drop))
+        })?;
+        cluster.broker(1).kill()?;
+        cluster.broker(1).start()?;
+        cluster.wait_served()?;
+
+        ok(cluster, "topic delete t")?;
+        ok(cluster, &format!("topic undelete t --id {first}"))?;
+        ok(cluster, &format!("topic undelete t --id {second} --as u"))?;
+        cluster.client().end_offset("u", 0)?;
+        assert_eq!(listed_offsets(cluster, "readers")?, ["t=25", "u=3"]);
+        offsets.add_partition("u", 0);
+        let committed = consumer.committed_offsets(offsets, LIMIT)?;
+        let committed = Vec::from_iter(committed.elements().iter().map(|element| element.offset()));
+        assert_eq!(committed, [Offset::Offset(25), Offset::Offset(3)]);
+
+        commit("readers", 26)?;
+        assert_eq!(listed_offsets(cluster, "readers")?, ["t=26", "u=3"]);
+        ok(cluster, "group delete-offsets readers --topic t")?;
+        assert_eq!(listed_offsets(cluster, "readers")?, ["u=3"]);
         Ok(())
     });
 }

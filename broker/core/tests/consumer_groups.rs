@@ -826,7 +826,7 @@ impl Bench {
                         }],
                     }],
                 };
-                self.request(GroupRequest::DeleteOffsets(request));
+                self.request(GroupRequest::DeleteOffsets(Arc::default(), request));
             }
             "classic-join" => self.classic_join(&words),
             "classic-sync" => self.classic_sync(&words),

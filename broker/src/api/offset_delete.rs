@@ -48,7 +48,8 @@ impl Api {
         }
         request.topics.retain(|topic| !topic.partitions.is_empty());
         let group_id = request.group_id.clone();
-        let outcome: HandlerOutcome<_> = self.groups.request(&group_id, GroupRequest::DeleteOffsets(request)).into();
+        let outcome: HandlerOutcome<_> =
+            self.groups.request(&group_id, GroupRequest::DeleteOffsets(image, request)).into();
         outcome.map(move |answer| match answer {
             Ok(GroupResponse::DeleteOffsets(mut response)) => {
                 for topic in refused {

@@ -103,6 +103,10 @@ impl Api {
             if is_all {
                 let image = api.cache.image();
                 fetched.topics.retain_mut(|topic| {
+                    // The topic may have been restored under another name.
+                    if let Some(present) = image.topic(topic.topic_id).filter(|present| topic.name != *present.name) {
+                        topic.name = Str::from(&*present.name);
+                    }
                     let committed_in =
                         std::mem::replace(&mut topic.topic_id, image.topic_id(&topic.name).unwrap_or_default());
                     // By now the name may belong to a topic created after the commit.
@@ -110,10 +114,12 @@ impl Api {
                     // Versions that name topics by id cannot name a deleted topic.
                     api.allows(&context, Operation::Describe, Resource::Topic(&topic.name))
                         && !is_former
-                        && !image.is_former_name(committed_in, &topic.name)
+                        && !topic.name.is_empty()
+                        && image.kept_topic(committed_in).is_none()
                         && (version < TOPIC_IDS || !topic.topic_id.is_zero())
                 });
-                // Offsets committed without a topic id are stored apart from the topic's others.
+                // Offsets without a topic id, or under a former name, are stored apart from the topic's others.
+                fetched.topics.sort_by(|one, other| one.name.cmp(&other.name));
                 fetched.topics.dedup_by(|next, topic| {
                     let is_same = next.name == topic.name;
                     if is_same {

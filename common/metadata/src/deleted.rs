@@ -85,11 +85,6 @@ impl Image {
         self.topic(id).or_else(|| Some(&self.kept_topic(id)?.topic))
     }
 
-    /// Whether the topic with this id is known, but is deleted or was restored under another name.
-    pub fn is_former_name(&self, id: TopicId, name: &str) -> bool {
-        self.kept_topic(id).is_some() || self.topic(id).is_some_and(|topic| *topic.name != *name)
-    }
-
     /// Each topic is created and deleted again, so these records precede those of the topics that have the names now.
     pub(crate) fn kept_topic_records(&self) -> impl Iterator<Item = Kind> + Send {
         self.kept_topics.values().flat_map(|kept| kept.to_records())

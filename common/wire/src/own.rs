@@ -36,6 +36,9 @@ pub const ON_BEHALF_OF: u32 = 10_007;
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
 pub const TRANSACTION_LAST_EPOCH: u32 = 10_010;
+/// In a record of `__consumer_offsets` that copies a committed offset to another key: the position of the original record in
+/// the same log, one number. The copy is as old as that record.
+pub const OFFSET_COPIED_FROM: u32 = 10_011;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

@@ -13,7 +13,7 @@ use odradek_records::{Batches, Compression, EndTxnMarker, RecordBatchBuilder};
 use super::events::EventCounts;
 use super::shard::{
     Append, AppendKind, AppendOutcome, CoordinatorLog, CoordinatorNote, InTransaction, Origin, Shard, ShardTurn,
-    Ticket, Turn, response_error,
+    Ticket, Turn, TurnSection, response_error,
 };
 use super::survey::Survey;
 use super::timers::Timers;
@@ -194,7 +194,12 @@ impl<S: Shard> Runtime<S> {
                     if survey.is_some_and(|survey| survey.is_superseded(record.key.as_ref(), record.offset)) {
                         continue;
                     }
-                    let origin = Origin { offset: record.offset, written: record.timestamp, producer };
+                    let origin = Origin {
+                        offset: record.offset,
+                        written: record.timestamp,
+                        producer,
+                        producer_epoch: header.producer_epoch,
+                    };
                     match S::decode(record.key, record.value) {
                         Ok(decoded) => self.shard.replay(origin, decoded),
                         Err(why) if self.skipped.len() < SKIPPED_MAX => *self.skipped.entry(why).or_default() += 1,
@@ -375,7 +380,8 @@ impl<S: Shard> Runtime<S> {
             }
         }
         self.complete(done, work.immediate);
-        let appended = self.append(work.records, work.is_divisible, work.producer, now, log);
+        let appended =
+            work.sealed.into_iter().chain([work.section]).try_for_each(|section| self.append(section, now, log));
         if appended.is_ok() {
             self.notes.extend(work.notes);
             self.events.add(work.events);
@@ -436,12 +442,13 @@ impl<S: Shard> Runtime<S> {
     /// the log do not hold up the others.
     fn append(
         &mut self,
-        records: Vec<S::Record>,
-        is_divisible: bool,
-        transaction: Option<InTransaction>,
+        section: TurnSection<S::Record>,
         now: Now,
         log: &mut dyn CoordinatorLog,
     ) -> Result<(), ErrorCode> {
+        let TurnSection { records, is_divisible, transaction } = section;
+        let producer = transaction.map(|transaction| transaction.producer);
+        let producer_epoch = transaction.map_or(ProducerEpoch(-1), |transaction| transaction.epoch);
         // An indivisible batch has no limit here; the log refuses it if it is too large.
         let batch_bytes_max = is_divisible.then(|| self.config.batch_bytes_max.min(log.batch_bytes_max()));
         let mut appended = Ok(());
@@ -473,8 +480,8 @@ impl<S: Shard> Runtime<S> {
                 Err(error) => return Err(error),
             };
             for (record, n) in batched.into_iter().zip(0..) {
-                let producer = transaction.map(|transaction| transaction.producer);
-                self.shard.replay(Origin { offset: first.plus(n), written: now.wall, producer }, record);
+                self.shard
+                    .replay(Origin { offset: first.plus(n), written: now.wall, producer, producer_epoch }, record);
                 self.written = first.plus(n + 1);
             }
         }
@@ -493,9 +500,8 @@ const RECORD_OVERHEAD_BYTES: usize = 32;
 
 /// The products of a turn, without its borrow of the random number generator.
 struct TurnOutput<S: Shard> {
-    records: Vec<S::Record>,
-    is_divisible: bool,
-    producer: Option<InTransaction>,
+    sealed: Vec<TurnSection<S::Record>>,
+    section: TurnSection<S::Record>,
     replies: Vec<Completion<S>>,
     immediate: Vec<Completion<S>>,
     timers: Vec<(S::Timer, Option<Duration>)>,
@@ -506,7 +512,7 @@ struct TurnOutput<S: Shard> {
 
 impl<S: Shard> TurnOutput<S> {
     fn of(turn: ShardTurn<'_, S>) -> Self {
-        let Turn { records, is_divisible, producer, replies, immediate, timers, pending, notes, events, .. } = turn;
-        Self { records, is_divisible, producer, replies, immediate, timers, pending, notes, events }
+        let Turn { sealed, section, replies, immediate, timers, pending, notes, events, .. } = turn;
+        Self { sealed, section, replies, immediate, timers, pending, notes, events }
     }
 }

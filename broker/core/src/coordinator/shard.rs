@@ -25,6 +25,8 @@ pub struct Origin {
     pub written: Timestamp,
     /// Present for a transaction's record, which takes effect when the transaction commits.
     pub producer: Option<ProducerId>,
+    /// The epoch of `producer`.
+    pub producer_epoch: ProducerEpoch,
 }
 
 /// Outcome of appending a turn's records.
@@ -156,13 +158,26 @@ pub trait CoordinatorLog {
 pub type ShardTurn<'a, S> =
     Turn<'a, <S as Shard>::Record, <S as Shard>::Response, <S as Shard>::Timer, <S as Shard>::Pending>;
 
+/// Records of a turn that are appended in the same way. Most turns have one section.
+pub(super) struct TurnSection<Record> {
+    pub records: Vec<Record>,
+    pub is_divisible: bool,
+    pub transaction: Option<InTransaction>,
+}
+
+impl<Record> Default for TurnSection<Record> {
+    fn default() -> Self {
+        Self { records: Vec::new(), is_divisible: false, transaction: None }
+    }
+}
+
 /// One step of a shard: the time and randomness that it may use, and the records, replies and timers that it produces.
 pub struct Turn<'a, Record, Response, Timer, Pending> {
     pub now: Now,
     pub rng: &'a mut dyn Rng,
-    pub(super) records: Vec<Record>,
-    pub(super) is_divisible: bool,
-    pub(super) producer: Option<InTransaction>,
+    /// The sections before the present one.
+    pub(super) sealed: Vec<TurnSection<Record>>,
+    pub(super) section: TurnSection<Record>,
     pub(super) replies: Vec<(Ticket, Result<Response, ErrorCode>)>,
     pub(super) immediate: Vec<(Ticket, Result<Response, ErrorCode>)>,
     pub(super) timers: Vec<(Timer, Option<Duration>)>,
@@ -176,9 +191,8 @@ impl<'a, Record, Response, Timer, Pending> Turn<'a, Record, Response, Timer, Pen
         Self {
             now,
             rng,
-            records: Vec::new(),
-            is_divisible: false,
-            producer: None,
+            sealed: Vec::new(),
+            section: TurnSection::default(),
             replies: Vec::new(),
             immediate: Vec::new(),
             timers: Vec::new(),
@@ -209,17 +223,23 @@ impl<'a, Record, Response, Timer, Pending> Turn<'a, Record, Response, Timer, Pen
 
     /// Appends a record. The records of a turn form one batch, which is stored as a whole or not at all.
     pub fn record(&mut self, record: Record) {
-        self.records.push(record);
+        self.section.records.push(record);
     }
 
     /// Allows several batches, for a turn whose records may exceed the size of one.
     pub fn divisible(&mut self) {
-        self.is_divisible = true;
+        self.section.is_divisible = true;
     }
 
     /// Appends the turn's records as part of a transaction.
     pub fn transactional(&mut self, transaction: InTransaction) {
-        self.producer = Some(transaction);
+        self.section.transaction = Some(transaction);
+    }
+
+    /// Ends a section of the turn. Later records form a batch of their own, which is neither divisible nor transactional unless the
+    /// shard says so again. It is appended only if all earlier ones were.
+    pub fn seal(&mut self) {
+        self.sealed.push(std::mem::take(&mut self.section));
     }
 
     /// Replies once all records so far, including this turn's, are committed.

@@ -72,7 +72,8 @@ pub enum GroupRequest {
     },
     /// OffsetFetch with `require_stable`: answered when all records so far are committed.
     FetchStable(OffsetFetchRequestGroup),
-    DeleteOffsets(OffsetDeleteRequest),
+    /// With the metadata in which the names were looked up.
+    DeleteOffsets(Arc<Image>, OffsetDeleteRequest),
     Delete(Vec<Str>),
     /// These topics were deleted. New topics may have their names already.
     TopicsDeleted(Arc<[(TopicId, Arc<str>)]>),

@@ -1,10 +1,15 @@
 //! Committed offsets. Those of open transactions are kept apart until a marker ends the transaction.
+//!
+//! The keys of the log have a topic's name, and the offsets belong to its id. `copies` finds an offset whose key has another name
+//! than its topic has now.
+
+mod copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use odradek_common::{ErrorCode, Offset, ProducerId, TopicId, Uuid};
+use odradek_common::{ErrorCode, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
 use odradek_metadata::Image;
 use odradek_wire::Str;
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
@@ -12,17 +17,24 @@ use odradek_wire::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartitions, OffsetFetchResponseTopics,
 };
 
+pub(super) use self::copies::ParkedOffset;
+use self::copies::StoredNames;
 use super::records::{CommittedOffset, OffsetKey};
 use crate::coordinator::{Origin, TimelineMap};
 
 /// Offsets by group, topic and partition.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Offsets {
-    /// Each with the position of its record in the log.
-    committed: TimelineMap<OffsetKey, (Offset, CommittedOffset)>,
+    committed: TimelineMap<OffsetKey, StoredOffset>,
     /// Offsets of open transactions.
-    pending: BTreeMap<ProducerId, BTreeMap<OffsetKey, (Offset, CommittedOffset)>>,
+    pending: BTreeMap<ProducerId, BTreeMap<OffsetKey, StoredOffset>>,
+    /// The producers' epochs. Invariant: has the keys of `pending`.
+    epochs: BTreeMap<ProducerId, ProducerEpoch>,
+    names: StoredNames,
 }
+
+/// An offset with the position of its record in the log.
+type StoredOffset = (Offset, CommittedOffset);
 
 /// The state that a fetch reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,12 +54,11 @@ impl Offsets {
         self.committed.get(key).map(|(_, offset)| offset)
     }
 
-    fn view(&self, key: &OffsetKey, view: OffsetView) -> Option<&CommittedOffset> {
+    fn view(&self, key: &OffsetKey, view: OffsetView) -> Option<&StoredOffset> {
         match view {
             OffsetView::Latest => self.committed.get(key),
             OffsetView::Committed => self.committed.get_committed(key),
         }
-        .map(|(_, offset)| offset)
     }
 
     /// Whether an open transaction has an offset of this partition.
@@ -79,11 +90,17 @@ impl Offsets {
         self.pending.values().any(|offsets| offsets.range(of_group(group)).next().is_some())
     }
 
-    /// All offsets whose records are committed, except those that wait for the restoration of their topic.
+    /// All offsets whose records are committed, under the present names of their topics. Those that wait for the restoration of
+    /// their topic are left out.
     pub fn all_committed(&self, image: &Image) -> Vec<(OffsetKey, i64)> {
         let all = self.committed.range_committed(..);
-        let all = all.filter(|(key, (_, offset))| !image.is_former_name(offset.topic_id, &key.topic));
-        all.map(|(key, (_, offset))| (key.clone(), offset.offset)).collect()
+        let all = all.filter(|(key, stored)| self.is_valid_copy(key, stored, OffsetView::Committed));
+        let named = all.filter_map(|(key, (_, offset))| match image.topic(offset.topic_id) {
+            Some(topic) => Some((key.under(topic.name.clone()), offset.offset)),
+            None if key.is_parked() || image.kept_topic(offset.topic_id).is_some() => None,
+            None => Some((key.clone(), offset.offset)),
+        });
+        named.collect()
     }
 
     pub fn of_group(&self, group: &Arc<str>) -> impl Iterator<Item = (&OffsetKey, &CommittedOffset)> {
@@ -97,11 +114,15 @@ impl Offsets {
     }
 
     pub fn replay(&mut self, origin: Origin, key: OffsetKey, value: Option<CommittedOffset>) {
+        if let Some(value) = &value {
+            self.names.insert(value.topic_id, &key.topic);
+        }
         match (value, origin.producer) {
             (Some(value), None) => {
                 self.committed.insert(origin.offset, key, (origin.offset, value));
             }
             (Some(value), Some(producer)) => {
+                self.epochs.insert(producer, origin.producer_epoch);
                 self.pending.entry(producer).or_default().insert(key, (origin.offset, value));
             }
             (None, _) => {
@@ -114,6 +135,7 @@ impl Offsets {
     }
 
     pub fn end_transaction(&mut self, at: Offset, producer: ProducerId, is_commit: bool) {
+        self.epochs.remove(&producer);
         let Some(pending) = self.pending.remove(&producer) else { return };
         if !is_commit {
             return;
@@ -138,14 +160,13 @@ impl Offsets {
         self.committed.commit(offset);
     }
 
-    /// Answers OffsetFetch for a group that `exists`, or for one that does not.
+    /// Answers OffsetFetch for a group that `exists`, or for one that does not. If the request names no topics, the response has the
+    /// names of the keys, and none for parked offsets; the caller finds the present names by the ids.
     pub fn fetch(&self, exists: bool, request: &OffsetFetchRequestGroup, view: OffsetView) -> OffsetFetchResponseGroup {
         let group: Arc<str> = request.group_id.as_str().into();
         let partition = |key: &OffsetKey, topic_id: Uuid| {
-            let found = if exists { self.view(key, view) } else { None };
-            // An offset in a deleted topic says nothing about the topic that has its name now.
-            let found = found.filter(|offset| offset.is_in(topic_id));
-            if view == OffsetView::Latest && self.pending_at(key).any(|offset| offset.is_in(topic_id)) {
+            let found = self.find(key, topic_id, view).filter(|_| exists).map(|(_, offset)| offset);
+            if view == OffsetView::Latest && self.is_pending_in(key, topic_id) {
                 fetched_partition(key.partition, ErrorCode::UnstableOffsetCommit, None)
             } else {
                 fetched_partition(key.partition, ErrorCode::None, found)
@@ -177,17 +198,18 @@ impl Offsets {
                 // By name and id: a name may have offsets in a topic that was deleted.
                 let mut topics: Vec<OffsetFetchResponseTopics> = Vec::new();
                 for key in keys {
-                    let topic_id = self.view(key, view).map_or(Uuid::ZERO, |offset| offset.topic_id);
-                    if topics.last().is_none_or(|topic| topic.name != *key.topic || topic.topic_id != topic_id) {
-                        let name = Str::from(&*key.topic);
+                    let stored = self.view(key, view).filter(|stored| self.is_valid_copy(key, stored, view));
+                    let Some(topic_id) = stored.map(|(_, offset)| offset.topic_id) else { continue };
+                    let name = if key.is_parked() { "" } else { &*key.topic };
+                    if topics.last().is_none_or(|topic| topic.name != *name || topic.topic_id != topic_id) {
                         topics.push(OffsetFetchResponseTopics {
-                            name,
+                            name: Str::from(name),
                             topic_id,
                             ..OffsetFetchResponseTopics::default()
                         });
                     }
                     if let Some(topic) = topics.last_mut() {
-                        topic.partitions.push(partition(key, Uuid::ZERO));
+                        topic.partitions.push(partition(key, topic_id));
                     }
                 }
                 topics

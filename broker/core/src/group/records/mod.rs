@@ -13,9 +13,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use odradek_common::Uuid;
+use odradek_common::{Offset, TopicId, Uuid};
 use odradek_wire as wire;
-use odradek_wire::{DecodeError, Decoder, EncodeError, Message, Str, TypedRecord, decode_versioned, encode_versioned};
+use odradek_wire::{
+    DecodeError, Decoder, EncodeError, Message, Str, TypedRecord, decode_versioned, encode_versioned, own,
+};
 
 pub use self::consumer::{ConsumerRecord, GroupEpoch, ResolvedRegex, TargetEpoch};
 pub use self::member::{
@@ -34,6 +36,25 @@ pub struct OffsetKey {
     pub partition: i32,
 }
 
+/// Begins the topic of a key that stands for a topic id. No topic's name has a colon.
+const PARKED_PREFIX: &str = "id:";
+
+impl OffsetKey {
+    /// The key of the same group and partition under another name.
+    pub(super) fn under(&self, topic: Arc<str>) -> Self {
+        Self { group: self.group.clone(), topic, partition: self.partition }
+    }
+
+    /// The key for the offset in this topic while another topic has its name.
+    pub(super) fn parked(&self, topic_id: TopicId) -> Self {
+        self.under(format!("{PARKED_PREFIX}{topic_id}").into())
+    }
+
+    pub(super) fn is_parked(&self) -> bool {
+        self.topic.starts_with(PARKED_PREFIX)
+    }
+}
+
 /// A committed offset.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CommittedOffset {
@@ -46,6 +67,8 @@ pub struct CommittedOffset {
     pub expire_timestamp: i64,
     /// Zero: unknown.
     pub topic_id: Uuid,
+    /// Of a copy under another key: the position of the original record in the log.
+    pub copied_from: Option<Offset>,
 }
 
 /// The stored state of a classic group: GroupMetadataValue.
@@ -114,6 +137,7 @@ pub fn encode(record: &GroupRecord) -> Result<EncodedRecord, EncodeError> {
 
 fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
     let version = if offset.expire_timestamp >= 0 { OFFSET_VALUE_WITH_EXPIRY } else { OFFSET_VALUE };
+    let copied_from = offset.copied_from.map(|position| own::numbers_field(own::OFFSET_COPIED_FROM, [position.0]));
     let value = wire::OffsetCommitValue {
         offset: offset.offset,
         leader_epoch: offset.leader_epoch,
@@ -121,7 +145,7 @@ fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
         commit_timestamp: offset.commit_timestamp,
         expire_timestamp: offset.expire_timestamp,
         topic_id: offset.topic_id,
-        ..Default::default()
+        unknown_tagged_fields: copied_from.into_iter().collect(),
     };
     encode_versioned(&value, version)
 }
@@ -179,6 +203,7 @@ pub fn decode(key: Option<Bytes>, value: Option<Bytes>) -> Result<GroupRecord, S
 
 fn decode_offset(value: Bytes) -> Result<CommittedOffset, DecodeError> {
     let (_, value) = decode_versioned::<wire::OffsetCommitValue>(value)?;
+    let copied_from = own::field(&value.unknown_tagged_fields, own::OFFSET_COPIED_FROM);
     Ok(CommittedOffset {
         offset: value.offset,
         leader_epoch: value.leader_epoch,
@@ -186,6 +211,7 @@ fn decode_offset(value: Bytes) -> Result<CommittedOffset, DecodeError> {
         commit_timestamp: value.commit_timestamp,
         expire_timestamp: value.expire_timestamp,
         topic_id: value.topic_id,
+        copied_from: copied_from.and_then(|field| own::numbers(field).next()).map(Offset),
     })
 }
 

@@ -249,7 +249,7 @@ impl Shard for GroupShard {
                 let response = self.fetch_offsets(&request, OffsetView::Latest);
                 turn.reply(ticket, GroupResponse::Fetch(response));
             }
-            GroupRequest::DeleteOffsets(request) => self.delete_offsets(ticket, &request, turn),
+            GroupRequest::DeleteOffsets(image, request) => self.delete_offsets(ticket, &image, &request, turn),
             GroupRequest::Delete(groups) => self.delete_groups(ticket, groups, turn),
             GroupRequest::TopicsDeleted(topics) => self.topics_deleted(ticket, &topics, turn),
             GroupRequest::ConsumerHeartbeat(client, image, request) => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicId};
+use odradek_metadata::Image;
 use odradek_wire::offset_commit_request::OffsetCommitRequestPartition;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use odradek_wire::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
@@ -17,7 +18,7 @@ use crate::group::classic::{ClassicGroup, ClassicState};
 use crate::group::commit_api::CommitApi;
 use crate::group::consumer::ConsumerGroup;
 use crate::group::messages::{GroupClient, GroupResponse};
-use crate::group::offsets::OffsetView;
+use crate::group::offsets::{OffsetView, ParkedOffset};
 use crate::group::records::{CommittedOffset, GroupRecord, OffsetKey};
 use crate::group::turn::GroupTurn;
 
@@ -98,6 +99,7 @@ impl GroupShard {
             retention => self.now_ms.saturating_add(retention),
         };
         let mut topics = Vec::with_capacity(request.topics.len());
+        let mut offsets = Vec::new();
         for topic in &request.topics {
             let name: Arc<str> = topic.name.as_str().into();
             let mut partitions = Vec::with_capacity(topic.partitions.len());
@@ -119,9 +121,9 @@ impl GroupShard {
                     commit_timestamp: self.now_ms,
                     expire_timestamp,
                     topic_id: topic.topic_id,
+                    copied_from: None,
                 };
-                turn.record(GroupRecord::Offset(key, Some(offset)));
-                turn.count(CoordinatorEvent::OffsetCommitted);
+                offsets.push((key, offset));
             }
             topics.push(OffsetCommitResponseTopic {
                 name: topic.name.clone(),
@@ -130,7 +132,29 @@ impl GroupShard {
                 ..OffsetCommitResponseTopic::default()
             });
         }
+        self.park_offsets(offsets.iter().map(|(key, offset)| (key, offset.topic_id)), turn);
+        for (key, offset) in offsets {
+            turn.record(GroupRecord::Offset(key, Some(offset)));
+            turn.count(CoordinatorEvent::OffsetCommitted);
+        }
         OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
+    }
+
+    /// Saves the offsets that other topics have under these keys. Must precede all other records of the turn.
+    fn park_offsets<'a>(&self, keys: impl Iterator<Item = (&'a OffsetKey, TopicId)>, turn: &mut GroupTurn<'_>) {
+        let mut parked: Vec<ParkedOffset> = keys.flat_map(|(key, id)| self.offsets.to_park(key, id)).collect();
+        // Under each key, the later commit has to be the later record.
+        parked.sort_by_key(|parked| (parked.transaction.is_some(), parked.offset.copied_from));
+        for section in parked.chunk_by(|one, next| one.transaction == next.transaction) {
+            for ParkedOffset { key, offset, transaction } in section {
+                turn.record(GroupRecord::Offset(key.clone(), Some(offset.clone())));
+                if let Some(transaction) = transaction {
+                    turn.transactional(*transaction);
+                }
+            }
+            turn.divisible();
+            turn.seal();
+        }
     }
 
     fn check_metadata(&self, partition: &OffsetCommitRequestPartition) -> ErrorCode {
@@ -174,14 +198,22 @@ impl GroupShard {
         }
     }
 
-    pub(super) fn delete_offsets(&mut self, ticket: Ticket, request: &OffsetDeleteRequest, turn: &mut GroupTurn<'_>) {
+    pub(super) fn delete_offsets(
+        &mut self,
+        ticket: Ticket,
+        image: &Image,
+        request: &OffsetDeleteRequest,
+        turn: &mut GroupTurn<'_>,
+    ) {
         if let Err(error) = self.check_delete(&request.group_id) {
             return turn.refuse(ticket, error);
         }
         let group: Arc<str> = request.group_id.as_str().into();
         let mut topics = Vec::with_capacity(request.topics.len());
+        let mut deleted = Vec::new();
         for topic in &request.topics {
             let name: Arc<str> = topic.name.as_str().into();
+            let topic_id = image.topic_id(&name).unwrap_or_default();
             let error = match self.is_subscribed(&group, &name) {
                 true => ErrorCode::GroupSubscribedToTopic,
                 false => ErrorCode::None,
@@ -193,12 +225,14 @@ impl GroupShard {
                     error_code: error.code(),
                 });
                 let key = OffsetKey { group: group.clone(), topic: name.clone(), partition: partition.partition_index };
-                if !error.is_error() && (self.offsets.get(&key).is_some() || self.offsets.is_pending(&key)) {
-                    delete_offset(key, turn);
+                if !error.is_error() {
+                    deleted.extend(self.offsets.keys_in(&key, topic_id).into_iter().map(|key| (key, topic_id)));
                 }
             }
             topics.push(OffsetDeleteResponseTopic { name: topic.name.clone(), partitions });
         }
+        self.park_offsets(deleted.iter().map(|(key, topic_id)| (key, *topic_id)), turn);
+        deleted.into_iter().for_each(|(key, _)| delete_offset(key, turn));
         let response = OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() };
         turn.reply(ticket, GroupResponse::DeleteOffsets(response));
     }
@@ -265,21 +299,24 @@ impl GroupShard {
     pub(super) fn expire(&mut self, turn: &mut GroupTurn<'_>) {
         turn.divisible();
         self.remove_offsets_of_missing_topics(turn);
+        self.offsets.forget_unused_names();
         let now_ms = turn.wall().0;
         let (mut expired, mut groups) = (0, 0);
         for id in self.groups.keys().chain(self.consumers.keys()) {
             let mut is_all = true;
             for (key, offset) in self.offsets.of_group(id) {
-                let is_expired = !self.is_subscribed(id, &key.topic)
-                    && self.is_expired(id, offset, now_ms)
-                    && !self.offsets.is_pending(key);
+                let topic = self.topics.image().existing_or_kept_topic(offset.topic_id);
+                let name = topic.map_or(&key.topic, |topic| &topic.name);
+                let is_expired = !self.is_subscribed(id, name) && self.is_expired(id, offset, now_ms);
+                if !(is_expired || self.offsets.is_outdated(key)) || self.offsets.is_pending(key) {
+                    is_all = false;
+                    continue;
+                }
                 if is_expired {
                     expired += 1;
                     turn.count(CoordinatorEvent::OffsetExpired);
-                    turn.record(GroupRecord::Offset(key.clone(), None));
-                } else {
-                    is_all = false;
                 }
+                turn.record(GroupRecord::Offset(key.clone(), None));
             }
             let is_unused = self.groups.get(id).is_some_and(ClassicGroup::is_unused)
                 || self.consumers.get(id).is_some_and(ConsumerGroup::is_empty);

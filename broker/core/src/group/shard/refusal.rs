@@ -29,7 +29,7 @@ impl GroupRequest {
             Self::Leave(request) if request.group_id.is_empty() => {
                 GroupResponse::Leave(LeaveGroupResponse { error_code, ..LeaveGroupResponse::default() })
             }
-            Self::DeleteOffsets(request) if request.group_id.is_empty() => {
+            Self::DeleteOffsets(_, request) if request.group_id.is_empty() => {
                 GroupResponse::DeleteOffsets(OffsetDeleteResponse { error_code, ..OffsetDeleteResponse::default() })
             }
             Self::ConsumerHeartbeat(client, _, request) => {

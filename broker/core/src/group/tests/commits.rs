@@ -105,13 +105,16 @@ fn an_offset_in_a_deleted_topic_does_not_apply_to_the_next_topic_of_the_name() {
 fn offsets_are_deleted_only_in_topics_without_subscribers() {
     let mut bench = Bench::new(config());
     let delete = |topic: &str| {
-        GroupRequest::DeleteOffsets(OffsetDeleteRequest {
-            group_id: "g".into(),
-            topics: vec![OffsetDeleteRequestTopic {
-                name: topic.into(),
-                partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
-            }],
-        })
+        GroupRequest::DeleteOffsets(
+            Arc::default(),
+            OffsetDeleteRequest {
+                group_id: "g".into(),
+                topics: vec![OffsetDeleteRequestTopic {
+                    name: topic.into(),
+                    partitions: vec![OffsetDeleteRequestPartition { partition_index: 0 }],
+                }],
+            },
+        )
     };
     let code = |answer: Answer| match answer {
         Ok(GroupResponse::DeleteOffsets(response)) => ErrorCode::from_code(response.topics[0].partitions[0].error_code),
@@ -132,7 +135,7 @@ fn offsets_of_the_group_with_an_empty_name_can_be_committed_but_not_deleted() {
     let mut bench = Bench::new(config());
     bench.ask(commit_request("", "", -1, &[("t", 0, 1)])).expect("committed");
     let Ok(GroupResponse::DeleteOffsets(response)) =
-        bench.ask(GroupRequest::DeleteOffsets(OffsetDeleteRequest::default()))
+        bench.ask(GroupRequest::DeleteOffsets(Arc::default(), OffsetDeleteRequest::default()))
     else {
         panic!("another answer")
     };

@@ -6,6 +6,8 @@ use odradek_metadata::proto::{self, record::Kind};
 
 use super::*;
 
+mod restored;
+
 const FORMER: TopicId = Uuid([1; 16]);
 const PRESENT: TopicId = Uuid([2; 16]);
 const PRODUCER: ProducerId = ProducerId(9);

@@ -95,7 +95,8 @@ fn offsets_of_groups_with_unknown_subscriptions_do_not_expire() {
         }
         assert!(bench.runtime.shard().committed_offset("g", "t", 0).is_some(), "{protocol_type}");
         let request = OffsetDeleteRequest { group_id: "g".into(), ..Default::default() };
-        let is_refused = bench.ask(GroupRequest::DeleteOffsets(request)) == Err(ErrorCode::NonEmptyGroup);
+        let is_refused =
+            bench.ask(GroupRequest::DeleteOffsets(Arc::default(), request)) == Err(ErrorCode::NonEmptyGroup);
         assert_eq!(is_refused, protocol_type == "connect");
     }
 }
