@@ -94,6 +94,9 @@ bugs! {
     CompletionNotRepeated = "completion-not-repeated", noticed by "refused-completion";
     /// A duplicate of a batch older than the producer's last five is refused as out of sequence.
     ForgottenBatchIsGap = "forgotten-batch-is-gap", noticed by "old-batches";
+    /// A producer that a partition does not know may begin with any sequence, so that its second batch overtakes a refused
+    /// first one (KAFKA-15591).
+    FirstBatchOvertaken = "first-batch-overtaken", noticed by "early-batches";
     /// A coordinator's timer is lost if its records cannot be appended: a failed member keeps its partitions.
     RefusedTimerIsSpent = "refused-timer-is-spent", noticed by "silent-member";
     /// The members of a group that returns to the classic protocol get no request to rejoin.

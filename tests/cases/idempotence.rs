@@ -1,5 +1,7 @@
 //! Idempotent producers: a batch that is sent twice is stored once, by whichever broker it is sent to.
 
+mod first_batches;
+
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, NewTopic};
 use odradek_tests::wire::{Batch, error};

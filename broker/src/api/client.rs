@@ -1,6 +1,7 @@
 //! The client of a connection, and the context that its requests carry.
 
 mod permitted_topics;
+mod refused_batches;
 mod refused_writes;
 
 use std::net::{IpAddr, SocketAddr};
@@ -13,6 +14,7 @@ use odradek_common::time::Instant;
 use odradek_wire::{ApiKey, Str};
 
 use self::permitted_topics::PermittedTopics;
+pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
 
@@ -42,6 +44,8 @@ pub struct Client {
     /// Both are boxed, so that the connections of a cluster without quotas and ACLs stay small.
     quotas: Option<Box<ConnectionQuotas>>,
     permitted: Option<Box<PermittedTopics>>,
+    /// Present from the first produce request on.
+    refused_batches: Option<Arc<RefusedBatches>>,
 }
 
 impl Client {
@@ -59,7 +63,7 @@ impl Client {
             software_name: None,
             software_version: None,
         };
-        Self { context: Arc::new(context), quotas: None, permitted: None }
+        Self { context: Arc::new(context), quotas: None, permitted: None, refused_batches: None }
     }
 
     /// Sets the identity that a certificate or a login has proved. A connection that acts for an operator keeps the operator's.
@@ -100,6 +104,10 @@ impl Client {
         if self.quotas.is_some() || api.cache.quotas_version() != 0 {
             self.quotas.get_or_insert_default().refresh(api, &self.context);
         }
+    }
+
+    pub(super) fn refused_batches(&mut self) -> Arc<RefusedBatches> {
+        self.refused_batches.get_or_insert_default().clone()
     }
 
     pub(super) fn limits(&self) -> Option<Arc<ClientLimits>> {

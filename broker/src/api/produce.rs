@@ -22,6 +22,7 @@ use odradek_wire::produce_response::{
 };
 use odradek_wire::{ApiKey, Str, Uuid};
 
+use super::client::{RefusedBatches, RequestedPartition};
 use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
 use super::leaders::Leaders;
@@ -41,6 +42,9 @@ const ZSTD: u8 = 4;
 /// The first version whose clients know TRANSACTION_ABORTABLE; those of the next one leave it to the broker to add
 /// partitions to their transactions.
 const TRANSACTION_ABORTABLE: i16 = 11;
+
+/// The first version that names topics by id.
+const TOPIC_IDS: i16 = 13;
 
 /// The position of a batch's format version.
 const MAGIC: usize = 16;
@@ -78,21 +82,13 @@ struct PendingProduce {
     /// By their places in `entries`.
     refused: BTreeMap<usize, AppendResult>,
     context: Arc<RequestContext>,
+    /// Those of the connection.
+    refused_batches: Arc<RefusedBatches>,
     acks: i16,
     timeout: Duration,
 }
 
 impl PendingProduce {
-    fn new(
-        draft: ResponseDraft,
-        entries: Vec<AppendEntry>,
-        context: Arc<RequestContext>,
-        acks: i16,
-        timeout: Duration,
-    ) -> Self {
-        Self { draft, entries, refused: BTreeMap::new(), context, acks, timeout }
-    }
-
     fn refuse(&mut self, place: usize, result: AppendResult) {
         self.refused.insert(place, result);
     }
@@ -126,9 +122,11 @@ impl Api {
         let ClientRequest { context, version, body: request, permit } = client_request;
         let (acks, timeout_ms) = (request.acks, request.timeout_ms);
         let transactional_id = request.transactional_id.as_ref().map(Str::detached);
-        let (draft, entries) = self.check(client, version, request);
+        let refused_batches = client.refused_batches();
+        let (draft, entries) = self.check(client, &refused_batches, version, request);
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
-        let mut appending = PendingProduce::new(draft, entries, context, acks, timeout);
+        let mut appending =
+            PendingProduce { draft, entries, refused: BTreeMap::new(), context, refused_batches, acks, timeout };
         let Some(transactional_id) = transactional_id else { return self.append(appending, permit) };
         let enlisting = Enlisting::of_version(version, TRANSACTION_ABORTABLE);
         let Some(mut unverified) = self.begin_verification(&mut appending, enlisting) else {
@@ -178,15 +176,32 @@ impl Api {
         appending: PendingProduce,
         permit: MemoryPermit,
     ) -> HandlerOutcome<ProduceOutcome> {
-        let PendingProduce { mut draft, mut entries, mut refused, context, acks, timeout } = appending;
+        let PendingProduce { mut draft, mut entries, mut refused, context, refused_batches, acks, timeout } = appending;
         let count = entries.len();
+        let note_refusal = |place: usize, entry: &AppendEntry, error: ErrorCode| {
+            if let Some(partition) = draft.requested(place) {
+                refused_batches.on_refused(partition, &entry.records, error, self.world.instant());
+            }
+        };
+        // The places of the remaining entries; empty if all remain.
+        let mut remaining = Vec::new();
         if !refused.is_empty() {
             let mut places = 0..count;
-            entries.retain(|_| places.next().is_some_and(|place| !refused.contains_key(&place)));
+            entries.retain(|entry| {
+                let Some(place) = places.next() else { return false };
+                match refused.get(&place) {
+                    Some(result) => note_refusal(place, entry, result.error),
+                    None => remaining.push(place),
+                }
+                !refused.contains_key(&place)
+            });
         }
+        let on_refused = |part: usize, entry: &AppendEntry, error| {
+            note_refusal(remaining.get(part).copied().unwrap_or(part), entry, error);
+        };
         let appended: HandlerOutcome<Vec<AppendResult>> = match entries.is_empty() {
             true => HandlerOutcome::Done(Vec::new()),
-            false => self.replicas.append(entries, acks, timeout).into(),
+            false => self.replicas.append_observed(entries, acks, timeout, on_refused).into(),
         };
         drop(permit);
         let api = self.clone();
@@ -249,6 +264,7 @@ impl Api {
     fn check(
         &self,
         client: &mut Client,
+        refused_batches: &RefusedBatches,
         version: i16,
         mut request: ProduceRequest,
     ) -> (ResponseDraft, Vec<AppendEntry>) {
@@ -264,6 +280,7 @@ impl Api {
             node_endpoints: Vec::new(),
         };
         let mut entries = Vec::new();
+        let has_refusals = refused_batches.has_any(|| self.world.instant());
         for topic_data in request.topic_data.into_iter().filter(|topic| !topic.partition_data.is_empty()) {
             let found = match may_write {
                 true => self.find(client, version, request.acks, &topic_data, &image),
@@ -274,9 +291,17 @@ impl Api {
             for data in topic_data.partition_data {
                 let partition_index = partition_responses.len();
                 partition_responses.push(PartitionProduceResponse { index: data.index, ..unanswered() });
-                match found.and_then(|topic| entry(topic, version, data)) {
-                    Ok(entry) => {
-                        let (partition, bytes) = (entry.partition, entry.records.len());
+                let requested = || RequestedPartition::new(&topic_data.name, topic_data.topic_id, data.index);
+                let records = data.records.as_ref().and_then(odradek_wire::Records::as_bytes);
+                let records: &[u8] = records.map_or(&[], |records| records);
+                let follows_refusal =
+                    has_refusals && refused_batches.on_received(requested(), records, self.world.instant());
+                match found.and_then(|topic| partition_to_append(topic, version, &data)) {
+                    Ok(partition) => {
+                        let records = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
+                        let is_by_name = version < TOPIC_IDS;
+                        let entry = AppendEntry { follows_refusal, is_by_name, ..AppendEntry::new(partition, records) };
+                        let bytes = entry.records.len();
                         draft.places.push(EntryPlace {
                             partition,
                             bytes,
@@ -287,6 +312,7 @@ impl Api {
                         entries.push(entry);
                     }
                     Err((error, message)) => {
+                        refused_batches.on_refused(requested(), records, error, self.world.instant());
                         if let Some(response) = partition_responses.last_mut() {
                             response.error_code = error.code();
                             response.error_message = Some(Str::from_static(message));
@@ -323,7 +349,7 @@ impl Api {
         image: &'a Image,
     ) -> Result<&'a Topic, (ErrorCode, &'static str)> {
         let topic = match version {
-            13.. => Some(image.topic(data.topic_id).ok_or((ErrorCode::UnknownTopicId, "no topic has this id"))?),
+            TOPIC_IDS.. => Some(image.topic(data.topic_id).ok_or((ErrorCode::UnknownTopicId, "no topic has this id"))?),
             _ => image.topic_by_name(&data.name),
         };
         let is_allowed = match topic {
@@ -365,14 +391,17 @@ fn unanswered() -> PartitionProduceResponse {
     }
 }
 
-fn entry(topic: &Topic, version: i16, data: PartitionProduceData) -> Result<AppendEntry, (ErrorCode, &'static str)> {
+fn partition_to_append(
+    topic: &Topic,
+    version: i16,
+    data: &PartitionProduceData,
+) -> Result<TopicIdPartition, (ErrorCode, &'static str)> {
     let partition = PartitionIndex(data.index);
     if topic.partition(partition).is_none() {
         return Err((ErrorCode::UnknownTopicOrPartition, "the topic has no such partition"));
     }
-    check_records(version, &data)?;
-    let records: Bytes = data.records.and_then(odradek_wire::Records::into_bytes).unwrap_or_default();
-    Ok(AppendEntry::new(TopicIdPartition { topic_id: topic.id, partition }, records))
+    check_records(version, data)?;
+    Ok(TopicIdPartition { topic_id: topic.id, partition })
 }
 
 /// Whether the records can be a batch that clients of this version may send.
@@ -453,6 +482,13 @@ fn not_enlisted(error: ErrorCode, enlisting: Enlisting) -> AppendResult {
 }
 
 impl ResponseDraft {
+    /// The partition of an entry, as the request has named it.
+    fn requested(&self, place: usize) -> Option<RequestedPartition> {
+        let place = self.places.get(place)?;
+        let topic = self.topics.get(place.topic_index)?;
+        Some(RequestedPartition::new(&topic.name, topic.topic_id, place.partition.partition.0))
+    }
+
     /// The sizes of the batches that were accepted.
     fn volumes(&self, results: &[AppendResult]) -> impl Iterator<Item = TopicVolume> {
         let accepted = results.iter().zip(&self.places).filter(|(result, _)| !result.error.is_error());

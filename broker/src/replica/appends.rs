@@ -1,14 +1,16 @@
 //! Appends of records over many partitions, and where they are made: in place, or on the disk pool.
 
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
-use odradek_broker_storage::AppendOrigin;
-use odradek_common::{ErrorCode, LeaderEpoch};
+use odradek_broker_storage::{AppendOrigin, FirstSequence};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset};
+use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 
 use super::catch_up::RecentAppends;
+use super::deleted_names::DeletedNames;
 use super::flushes::LogFlusher;
 use super::large_appends::{LargeAppends, largest_bytes};
 use super::partition::{Append, AppendOutcome, Partition, ProducePart};
@@ -22,6 +24,7 @@ pub(super) struct Appends {
     flusher: Arc<LogFlusher>,
     load: Arc<RecentAppends>,
     large: Arc<LargeAppends>,
+    deleted_names: RwLock<DeletedNames>,
 }
 
 /// Takes the waiters of a produce back when it is dropped.
@@ -46,17 +49,38 @@ impl Appends {
         load: Arc<RecentAppends>,
         large: Arc<LargeAppends>,
     ) -> Self {
-        Self { world, registry, flusher, load, large }
+        Self { world, registry, flusher, load, large, deleted_names: RwLock::default() }
+    }
+
+    /// Must precede the opening of the delta's new partitions.
+    pub fn note_deleted_topics(&self, delta: &Delta) {
+        self.deleted_names.write().unwrap_or_else(PoisonError::into_inner).note(delta);
+    }
+
+    fn first_sequence(&self, entry: &AppendEntry, image: &Image) -> FirstSequence {
+        let had_namesake = || {
+            let names = self.deleted_names.read().unwrap_or_else(PoisonError::into_inner);
+            image.topic(entry.partition.topic_id).is_some_and(|topic| names.contains(&topic.name))
+        };
+        if entry.follows_refusal {
+            FirstSequence::Zero
+        } else if entry.is_by_name && had_namesake() {
+            FirstSequence::Any
+        } else {
+            FirstSequence::ZeroInNewLog
+        }
     }
 
     /// Appends each entry as its partition's leader. With acks=-1 the answer comes when all of it is committed, or after
-    /// `timeout`; else at once. Results are in the order of the entries.
+    /// `timeout`; else at once. Results are in the order of the entries. `on_refused` receives each entry that was not
+    /// appended, with its place, before this returns.
     pub fn append(
         &self,
         origin: AppendOrigin,
         entries: Vec<AppendEntry>,
         acks: i16,
         timeout: Duration,
+        mut on_refused: impl FnMut(usize, &AppendEntry, ErrorCode),
     ) -> Outcome<Vec<AppendResult>> {
         if !(-1..=1).contains(&acks) {
             let refused = AppendResult::failed(ErrorCode::InvalidRequiredAcks);
@@ -74,22 +98,31 @@ impl Appends {
         let mut results = Vec::with_capacity(entries.len());
         for (part, entry) in entries.into_iter().enumerate() {
             let Some(partition) = self.registry.get(entry.partition) else {
-                results.push(Some(absent(entry.partition, &image).into()));
+                let refused = AppendResult::from(absent(entry.partition, &image));
+                on_refused(part, &entry, refused.error);
+                results.push(Some(refused));
                 continue;
             };
-            let origin = match (origin, entry.guard) {
-                (AppendOrigin::Client, Some(guard)) => AppendOrigin::Verified(guard),
-                (origin, _) => origin,
+            let origin = match origin {
+                AppendOrigin::Client => {
+                    AppendOrigin::ClientWith { guard: entry.guard, first_sequence: self.first_sequence(&entry, &image) }
+                }
+                origin => origin,
             };
             let append = Append { records: &entry.records, origin, leader_epoch: LeaderEpoch::NONE, acks };
             if part > 0 {
                 context.now = self.world.now();
             }
-            let part = ProducePart { part, join: &mut join };
-            let (outcome, effects) = partition.append(&append, part, in_place_max, context);
+            let (outcome, effects) =
+                partition.append(&append, ProducePart { part, join: &mut join }, in_place_max, context);
             self.flusher.carry_out(&partition, effects);
             match outcome {
-                AppendOutcome::Done(result) => results.push(Some(result)),
+                AppendOutcome::Done(result) => {
+                    if result.next_offset == Offset::NONE {
+                        on_refused(part, &entry, result.error);
+                    }
+                    results.push(Some(result));
+                }
                 AppendOutcome::Waiting(waiter) => {
                     guard.waiters.push((partition, waiter));
                     results.push(None);

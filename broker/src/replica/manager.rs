@@ -9,7 +9,7 @@ use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
-use odradek_common::{BrokerEpoch, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
+use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
@@ -286,6 +286,7 @@ impl ReplicaManager {
 impl ReplicaManager {
     /// Applies one change of metadata. `image` is the state after `delta`.
     pub fn publish(&self, image: &Arc<Image>, delta: &Delta) {
+        self.appends.note_deleted_topics(delta);
         self.assignments.apply(image, delta);
     }
 
@@ -321,6 +322,18 @@ impl ReplicaManager {
         self.append_as(AppendOrigin::Client, entries, acks, timeout)
     }
 
+    /// As [`ReplicaManager::append`]. `on_refused` receives each entry that was not appended, with its place, before this
+    /// returns; the results may wait for other entries.
+    pub fn append_observed(
+        &self,
+        entries: Vec<AppendEntry>,
+        acks: i16,
+        timeout: Duration,
+        on_refused: impl FnMut(usize, &AppendEntry, ErrorCode),
+    ) -> Outcome<Vec<AppendResult>> {
+        self.appends.append(AppendOrigin::Client, entries, acks, timeout, on_refused)
+    }
+
     /// As [`ReplicaManager::append`], for records that a coordinator of this broker has made too.
     pub fn append_as(
         &self,
@@ -329,7 +342,7 @@ impl ReplicaManager {
         acks: i16,
         timeout: Duration,
     ) -> Outcome<Vec<AppendResult>> {
-        self.appends.append(origin, entries, acks, timeout)
+        self.appends.append(origin, entries, acks, timeout, |_, _, _| ())
     }
 
     /// Where on the disk pool these appends are to be made. `None`: in place.

@@ -52,6 +52,7 @@ mod config;
 mod controller;
 mod coordinated;
 mod delete_records;
+mod deleted_names;
 mod describing;
 mod directories;
 mod disks;

@@ -61,11 +61,15 @@ pub struct AppendEntry {
     pub records: Bytes,
     /// The guard under which the transaction that begins with this batch was verified.
     pub guard: Option<VerificationGuard>,
+    /// An earlier batch of the same producer was refused and has not come again.
+    pub follows_refusal: bool,
+    /// The client has named the topic without its id, and so cannot tell it from a deleted one of that name.
+    pub is_by_name: bool,
 }
 
 impl AppendEntry {
     pub fn new(partition: TopicIdPartition, records: Bytes) -> Self {
-        Self { partition, records, guard: None }
+        Self { partition, records, guard: None, follows_refusal: false, is_by_name: false }
     }
 }
 

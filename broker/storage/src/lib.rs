@@ -51,9 +51,9 @@ pub use error::{AppendError, Corruption, LogError, ReadError, RecordFault, Stora
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
     AppendInfo, AppendOrigin, AppendStart, CheckedBatch, CompletedFlush, CopyMark, DeferredDelete, DeleteFailure,
-    FUTURE_SUFFIX, FlushJob, LastBatches, Log, LogLocation, LogView, PendingAppend, PendingSwap, ReadOutcome,
-    ReadSlice, RebuiltIndexes, ReplicatedBatches, SegmentRemoval, TimestampLookup, TimestampOffset, WrittenAhead,
-    future_dir_name,
+    FUTURE_SUFFIX, FirstSequence, FlushJob, LastBatches, Log, LogLocation, LogView, PendingAppend, PendingSwap,
+    ReadOutcome, ReadSlice, RebuiltIndexes, ReplicatedBatches, SegmentRemoval, TimestampLookup, TimestampOffset,
+    WrittenAhead, future_dir_name,
 };
 pub use log_dir::{LogDir, Room};
 pub use log_dirs::{

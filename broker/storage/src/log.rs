@@ -45,7 +45,7 @@ use crate::recovery::RecoveryReport;
 use crate::segment::{BatchPosition, Segment};
 use retention::LeavingSegments;
 
-pub use batches::{AppendInfo, AppendOrigin, CheckedBatch, ReplicatedBatches};
+pub use batches::{AppendInfo, AppendOrigin, CheckedBatch, FirstSequence, ReplicatedBatches};
 pub use cleaning::LastBatches;
 pub use departure::DeleteFailure;
 pub use flush::{CompletedFlush, FlushJob};

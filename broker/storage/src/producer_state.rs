@@ -25,7 +25,7 @@ use odradek_records::header::sequence_minus;
 use odradek_records::{BatchHeader, EndTxnMarker};
 
 use crate::config::ProducerStateConfig;
-use crate::log::AppendOrigin;
+use crate::log::{AppendOrigin, FirstSequence};
 use crate::producer_entry::{ActiveProducer, AppliedMarker, BatchMetadata, ProducerEntry, check_sequence};
 use crate::txn_index::AbortedTxn;
 
@@ -40,6 +40,8 @@ pub enum ProducerError {
     OutOfOrderSequence { producer: ProducerId, epoch: ProducerEpoch, sequence: i32, last: i32 },
     #[error("producer {producer} began epoch {epoch} with sequence {sequence}; a new epoch begins with 0")]
     EpochBeginsLate { producer: ProducerId, epoch: ProducerEpoch, sequence: i32 },
+    #[error("producer {producer} began with sequence {sequence}; its earlier batches have to come first")]
+    ProducerBeginsLate { producer: ProducerId, sequence: i32 },
     #[error("producer {producer} has an open transaction and sent a batch outside of it")]
     OutsideTransaction { producer: ProducerId },
     #[error("the batch of producer {producer} is not part of a transaction that is known to be open")]
@@ -52,7 +54,9 @@ impl ProducerError {
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::InvalidEpoch { .. } => ErrorCode::InvalidProducerEpoch,
-            Self::OutOfOrderSequence { .. } | Self::EpochBeginsLate { .. } => ErrorCode::OutOfOrderSequenceNumber,
+            Self::OutOfOrderSequence { .. } | Self::EpochBeginsLate { .. } | Self::ProducerBeginsLate { .. } => {
+                ErrorCode::OutOfOrderSequenceNumber
+            }
             Self::OutsideTransaction { .. } | Self::NotVerified { .. } => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
         }
@@ -213,6 +217,20 @@ impl ProducerStates {
         Ok(())
     }
 
+    /// Checks the first batch of an unknown producer.
+    fn check_first_sequence(&self, header: &BatchHeader, rule: FirstSequence) -> Result<(), ProducerError> {
+        let needs_zero = match rule {
+            FirstSequence::ZeroInNewLog => self.end == 0,
+            FirstSequence::Zero => true,
+            FirstSequence::Any => false,
+        };
+        let sequence = header.base_sequence;
+        if needs_zero && sequence != 0 && !active(Bug::FirstBatchOvertaken) {
+            return Err(ProducerError::ProducerBeginsLate { producer: header.producer_id, sequence });
+        }
+        Ok(())
+    }
+
     /// Checks whether a leader may append this batch. `marker` is the content of a control batch.
     pub fn check(
         &self,
@@ -224,7 +242,10 @@ impl ProducerStates {
         let epoch = header.producer_epoch;
         let is_data = header.attributes.is_transactional() && !header.attributes.is_control();
         let Some(entry) = self.producers.get(&producer.0) else {
-            return if is_data { self.check_verified(header, origin) } else { Ok(()) };
+            if is_data {
+                self.check_verified(header, origin)?;
+            }
+            return self.check_first_sequence(header, origin.first_sequence());
         };
         // A marker with the known epoch is a duplicate or late, and another transaction is open.
         let is_late = matches!(origin, AppendOrigin::Marker { bumped: true, .. })

@@ -274,8 +274,12 @@ fn idempotence(pair: &mut Pair) -> anyhow::Result<()> {
             }
             request
         };
-        let (kafka, ours) = (request(ids.0, topics.0, 0, 3, 1, 1), request(ids.1, topics.1, 0, 3, 1, 1));
-        pair.same_at("the first sequence is not 0", version, &kafka, &ours, level)?;
+        // Apache Kafka 4.4 lets it overtake the batches before it (KAFKA-15591).
+        let (kafka, ours) =
+            pair.both_of(version, &request(ids.0, topics.0, 0, 3, 1, 1), &request(ids.1, topics.1, 0, 3, 1, 1))?;
+        let codes = [kafka, ours].map(|answer| answer.responses[0].partition_responses[0].error_code);
+        let expected = [error::NONE, error::OUT_OF_ORDER_SEQUENCE_NUMBER];
+        ensure!(codes == expected, "{version}: the first sequence of a new partition is not 0: {codes:?}");
         for (case, epoch, sequence, records) in [
             ("the first", 0, 0, 2),
             ("the first again", 0, 0, 2),
@@ -305,6 +309,8 @@ fn idempotence(pair: &mut Pair) -> anyhow::Result<()> {
         let codes = [kafka, ours].map(|answer| answer.responses[0].partition_responses[0].error_code);
         let expected = [error::OUT_OF_ORDER_SEQUENCE_NUMBER, error::DUPLICATE_SEQUENCE_NUMBER];
         ensure!(codes == expected, "{version}: a duplicate older than the last five: {codes:?}");
+        let stranger = |topic_id| request(987_654_321, topic_id, 0, 3, 1, 0);
+        pair.same_at("an unknown producer continues", version, &stranger(topics.0), &stranger(topics.1), level)?;
     }
     Ok(())
 }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_broker_storage::{
-    AbortedTxn, AppendError, AppendOrigin, Log, LogConfig, ProducerStateConfig, Recovery, UnverifiedBatch,
+    AbortedTxn, AppendError, AppendOrigin, FirstSequence, Log, LogConfig, ProducerStateConfig, Recovery,
+    UnverifiedBatch,
 };
 use odradek_common::fs::Fs;
 use odradek_common::rng::SplitMix64;
@@ -34,7 +35,9 @@ fn sequences_follow_each_other_and_epochs_never_go_back() {
     let mut log = home.open(&LogConfig::default(), Recovery::NEW);
     // Epoch, first sequence, number of records, result.
     let script = [
-        (0, 5, 2, None), // A producer that is not known may begin anywhere: its past may be deleted.
+        (0, 5, 2, Gap), // The log never had the batches before it.
+        (0, 0, 5, None),
+        (0, 5, 2, None),
         (0, 7, 3, None),
         (0, 5, 2, Duplicate),
         (0, 7, 3, Duplicate),
@@ -58,9 +61,57 @@ fn sequences_follow_each_other_and_epochs_never_go_back() {
 }
 
 #[test]
+fn an_unknown_producer_begins_with_0_unless_the_log_may_have_forgotten_it() {
+    use ErrorCode::{None, OutOfOrderSequenceNumber as Gap};
+    type Preparation = fn(&mut Log);
+    fn write(log: &mut Log) {
+        append(log, &idempotent(9, 0, 0, 3)).expect("the first batch");
+    }
+    // The results with each rule.
+    let logs: [(&str, Preparation, [ErrorCode; 3]); 4] = [
+        ("new", |_| (), [Gap, Gap, None]),
+        (
+            "truncated to its beginning",
+            |log| {
+                write(log);
+                log.truncate_to(Offset::ZERO, NOW).expect("truncated");
+            },
+            [Gap, Gap, None],
+        ),
+        (
+            "emptied",
+            |log| {
+                write(log);
+                log.truncate_fully_and_start_at(Offset(3), NOW).expect("emptied");
+            },
+            [None, Gap, None],
+        ),
+        (
+            "with an expired producer",
+            |log| {
+                write(log);
+                assert_eq!(log.expire_producers(Timestamp(i64::MAX)), 1);
+            },
+            [None, Gap, None],
+        ),
+    ];
+    for (name, prepare, expected) in logs {
+        let results = [FirstSequence::ZeroInNewLog, FirstSequence::Zero, FirstSequence::Any].map(|first_sequence| {
+            let home = Home::real();
+            let mut log = home.open(&LogConfig::default(), Recovery::NEW);
+            prepare(&mut log);
+            let origin = AppendOrigin::ClientWith { guard: Option::None, first_sequence };
+            code(log.append_as_leader(&idempotent(9, 0, 3, 1), LeaderEpoch(9), origin, NOW))
+        });
+        assert_eq!(results, expected, "a log that is {name}");
+    }
+}
+
+#[test]
 fn sequences_wrap_and_five_batches_are_remembered() {
     let home = Home::real();
     let mut log = home.open(&LogConfig::default(), Recovery::NEW);
+    append(&mut log, &idempotent(8, 0, 0, 1)).expect("another producer's");
     let first = append(&mut log, &idempotent(9, 0, i32::MAX - 2, 5)).expect("across the wrap");
     let again = append(&mut log, &idempotent(9, 0, i32::MAX - 2, 5)).expect("known");
     assert!(again.duplicate && again.first_offset == first.first_offset && again.last_offset == first.last_offset);
@@ -82,7 +133,8 @@ fn a_batch_older_than_those_remembered_is_a_duplicate_if_all_of_it_was_appended(
     let home = Home::real();
     let config = LogConfig { segment_bytes: 1000, ..LogConfig::default() };
     let mut log = home.open(&config, Recovery::NEW);
-    // This log never had the sequences 0 to 3, because an unknown producer may start with any.
+    // This log never had the sequences 0 to 3, because an unknown producer may start with any in a log with records.
+    append(&mut log, &idempotent(8, 0, 0, 1)).expect("another producer's");
     for sequence in (4..60).step_by(2) {
         append(&mut log, &idempotent(9, 0, sequence, 2)).expect("in order");
     }
@@ -98,7 +150,7 @@ fn a_batch_older_than_those_remembered_is_a_duplicate_if_all_of_it_was_appended(
     drop(log);
     let mut log = home.open(&config, Recovery { clean: true, ..Recovery::NEW });
     check(&mut log, [Duplicate, Duplicate, Duplicate, Gap, Gap], "from its snapshot");
-    log.truncate_to(Offset(30), NOW).expect("truncated");
+    log.truncate_to(Offset(31), NOW).expect("truncated");
     check(&mut log, [Duplicate, Duplicate, Duplicate, Gap, Gap], "truncated");
     append(&mut log, &idempotent(9, 1, 0, 2)).expect("a new epoch");
     assert_eq!(code(append(&mut log, &idempotent(9, 1, i32::MAX - 1, 2))), Gap, "the epoch has begun with 0");
@@ -543,6 +595,7 @@ fn a_batch_does_not_overtake_one_that_is_being_verified() {
     use ErrorCode::{None as Fine, OutOfOrderSequenceNumber as Gap};
     let home = Home::real();
     let mut log = verifying(&home);
+    append(&mut log, &batch(1, 10, NOW)).expect("a record, after which unknown producers may continue their sequences");
     let guard = begin(&mut log, 0, 7, false).expect("begun").expect("nothing is open");
     assert_eq!(begin(&mut log, 0, 3, false), Ok(Some(guard)));
     assert_eq!(in_transaction(&mut log, 0, 7, AppendOrigin::Verified(guard)), Gap, "3 comes first");

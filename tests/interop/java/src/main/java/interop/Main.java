@@ -66,6 +66,7 @@ public final class Main {
             case "consumers" -> Consumers.run(args[1]);
             case "consumer-protocol" -> ConsumerProtocol.run(args[1]);
             case "producers" -> Producers.run(args[1]);
+            case "lines" -> Lines.run(args[1], args[2]);
             case "admin" -> Admins.run(args[1]);
             case "transactions" -> Transactions.run(args[1]);
             case "copies" -> Copies.run(args[1]);
@@ -73,7 +74,7 @@ public final class Main {
             case "not-served" -> NotServed.run(args[1]);
             case "mix" -> Mix.run(args[1], args[2].split(","), Integer.parseInt(args[3]));
             default -> {
-                System.err.println("roundtrip|groups|consumers|consumer-protocol|producers|admin|transactions|copies|not-served BOOTSTRAP, or survive|gap BOOTSTRAP TOPIC SECONDS");
+                System.err.println("roundtrip|groups|consumers|consumer-protocol|producers|admin|transactions|copies|not-served BOOTSTRAP, lines BOOTSTRAP TOPIC, or survive|gap BOOTSTRAP TOPIC SECONDS");
                 System.exit(2);
             }
         }
