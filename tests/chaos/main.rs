@@ -17,6 +17,7 @@
 
 mod admin;
 mod consumers;
+mod early;
 mod files;
 mod history;
 mod java;
@@ -216,6 +217,7 @@ fn run(
             let work = move || remade.run(cluster, history, seed.wrapping_add(number));
             writers.push(worker(scope, history, "topics made again", work));
         }
+        writers.push(worker(scope, history, "new partitions", || early::run(cluster, history, seed)));
         writers.push(worker(scope, history, "keys", || keys.write(cluster, history, seed)));
         writers.push(worker(scope, history, "administration", || people::administer(cluster, history, seed)));
         let work = || {

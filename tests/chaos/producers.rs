@@ -54,7 +54,7 @@ pub fn idempotent(cluster: &Cluster, history: &History, ledger: &Ledger, id: u32
     Ok(())
 }
 
-fn identity(client: &mut Client, cluster: &Cluster) -> anyhow::Result<(i64, i16)> {
+pub fn identity(client: &mut Client, cluster: &Cluster) -> anyhow::Result<(i64, i16)> {
     wait_for("a producer id", LIVE_LIMIT, || {
         for broker in cluster.brokers() {
             let address = broker.advertised().to_owned();

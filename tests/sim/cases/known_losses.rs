@@ -47,6 +47,12 @@ fn kafka_19012_no_record_reaches_another_topic() {
     play("broken-off");
 }
 
+/// Kafka's KAFKA-15591: a producer's second batch overtook the first in a new partition, and the first was lost.
+#[test]
+fn kafka_15591_no_batch_overtakes_the_first_one() {
+    play("early-batches");
+}
+
 /// Jepsen's analysis of NATS 2.12.1: one flipped bit on one node lost records that all nodes had acknowledged.
 #[test]
 fn nats_2_12_a_flipped_bit_in_one_replica_loses_nothing() {

@@ -17,6 +17,7 @@ use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
 use crate::workload::aging::Aging;
 use crate::workload::consumers::Consumers;
+use crate::workload::early::Early;
 use crate::workload::epochs::Epochs;
 use crate::workload::greedy::Greedy;
 use crate::workload::groups::Groups;
@@ -161,6 +162,9 @@ fn mix_produce(mix: &mut Mix<'_, '_>) {
     if mix.draws(2) {
         mix.with(&[], Rc::new(Greedy { topic: SIMULATED, connections: 2 }));
     }
+    if mix.draws(2) {
+        mix.with(&[], Early::new(Duration::from_millis(500)));
+    }
 }
 
 fn mix_admin(mix: &mut Mix<'_, '_>) {
@@ -168,6 +172,7 @@ fn mix_admin(mix: &mut Mix<'_, '_>) {
     let pace = Duration::from_millis(100 + mix.cluster.rng.below(400));
     mix.with(&[], Admin::new(CHANGING, 3, pace));
     mix.with(&[], Recreated::new(CHANGING));
+    mix.with(&[], Early::new(pace * 2));
     mix.with(&[], Rc::new(Steady { idle_partitions: 40, pace: Duration::from_millis(400) }));
 }
 

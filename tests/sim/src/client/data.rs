@@ -10,7 +10,7 @@ use odradek_records::{Batches, RecordBatchBuilder};
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
-use odradek_wire::{FetchRequest, ListOffsetsRequest, ProduceRequest, Records, Str};
+use odradek_wire::{FetchRequest, ListOffsetsRequest, ProduceRequest, ProduceResponse, Records, Str};
 
 use super::{Client, PATIENCE, Producer, RequestFailure};
 
@@ -89,11 +89,64 @@ impl FetchPosition {
     }
 }
 
+/// The result of a request with one batch.
+fn first_offset(response: &ProduceResponse) -> Result<i64, RequestFailure> {
+    let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
+    let result = result.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
+    RequestFailure::check(result.error_code)?;
+    Ok(result.base_offset)
+}
+
 impl Client {
     /// Sends one batch to the partition's leader and returns its first offset. With acks=0, returns -1 as soon as the
     /// batch is sent.
     pub async fn send(&mut self, topic: &str, partition: i32, sending: &BatchOptions) -> Result<i64, RequestFailure> {
         let leader = *self.leaders.get(&partition).ok_or(RequestFailure::Kafka(ErrorCode::LeaderNotAvailable))?;
+        let (version, request) = self.produce_request(topic, partition, sending)?;
+        if sending.acks == 0 {
+            let mut connection = self.connection(leader.broker).await?;
+            self.world.timeout(PATIENCE, connection.send(version, &request)).await.map_err(io::Error::from)??;
+            self.connections.insert(leader.broker, connection);
+            return Ok(-1);
+        }
+        first_offset(&self.ask(leader.broker, version, &request).await?)
+    }
+
+    /// Sends batches to a broker with a pause after each, without waiting for responses. Then returns the result of each.
+    pub async fn pipeline(
+        &mut self,
+        broker: i32,
+        (topic, partition): (&str, i32),
+        batches: &[BatchOptions],
+        pause: std::time::Duration,
+    ) -> Result<Vec<Result<i64, RequestFailure>>, RequestFailure> {
+        let mut connection = self.connection(broker).await?;
+        let (requests, responses) = connection.halves();
+        let all = async {
+            let mut sent = Vec::new();
+            for batch in batches {
+                let (version, request) = self.produce_request(topic, partition, batch)?;
+                sent.push((version, requests.send(version, &request).await?));
+                self.world.sleep(pause).await;
+            }
+            let mut results = Vec::new();
+            for (version, id) in sent {
+                results.push(first_offset(&responses.receive::<ProduceRequest>(version, id).await?));
+            }
+            Ok::<_, io::Error>(results)
+        };
+        let results = self.world.timeout(PATIENCE, all).await.map_err(io::Error::from)??;
+        self.connections.insert(broker, connection);
+        Ok(results)
+    }
+
+    /// The request for one batch, with its version.
+    fn produce_request(
+        &self,
+        topic: &str,
+        partition: i32,
+        sending: &BatchOptions,
+    ) -> io::Result<(i16, ProduceRequest)> {
         let mut batch = RecordBatchBuilder::new().transactional(sending.transactional_id.is_some());
         if let Some((producer, sequence)) = sending.producer {
             batch = batch.producer(producer.id.into(), producer.epoch.into(), sequence);
@@ -126,17 +179,7 @@ impl Client {
             topic_data: vec![to],
             ..Default::default()
         };
-        if sending.acks == 0 {
-            let mut connection = self.connection(leader.broker).await?;
-            self.world.timeout(PATIENCE, connection.send(version, &request)).await.map_err(io::Error::from)??;
-            self.connections.insert(leader.broker, connection);
-            return Ok(-1);
-        }
-        let response = self.ask(leader.broker, version, &request).await?;
-        let result = response.responses.first().and_then(|topic| topic.partition_responses.first());
-        let result = result.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
-        RequestFailure::check(result.error_code)?;
-        Ok(result.base_offset)
+        Ok((version, request))
     }
 
     /// Sends `times` fetches of a whole partition at once, and reads the answers after a pause.

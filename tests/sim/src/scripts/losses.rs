@@ -22,7 +22,7 @@ use super::{PartitionLoad, PartitionWatcher, Script, ask, broker, others, read_a
 use crate::client::Client;
 use crate::cluster::Cluster;
 use crate::faults::flip_bit;
-use crate::workload::Topic;
+use crate::workload::{JobContext, Topic, early};
 
 pub(super) const SCRIPTS: &[Script] = &[
     Script {
@@ -64,6 +64,14 @@ pub(super) const SCRIPTS: &[Script] = &[
         brokers: 3,
         settings: &[],
         play: broken_off,
+    },
+    Script {
+        name: "early-batches",
+        about: "KAFKA-15591: a producer's first batch arrives before its partition, and the second one after it",
+        controllers: 1,
+        brokers: 3,
+        settings: &[],
+        play: early_batches,
     },
     Script {
         name: "flipped-bit",
@@ -414,4 +422,21 @@ fn flipped_bit(cluster: &mut Cluster<'_>) {
     }
     watcher.until_in_sync(cluster, 3);
     load.finish(cluster);
+}
+
+/// Producers keep five batches in flight to a broker while it learns of their partition. The batches before that moment are
+/// refused. If a later one were stored, its producer would take the earlier ones for stored as well.
+fn early_batches(cluster: &mut Cluster<'_>) {
+    const TOPICS: usize = 16;
+    let bootstrap = cluster.bootstrap();
+    let history = cluster.history.clone();
+    ask(cluster, "new partitions are filled and read", move |world| async move {
+        let context = JobContext { world, bootstrap, history };
+        for number in 0..TOPICS {
+            let name = format!("early-{number}");
+            assert!(early::fill(&context, &name).await, "liveness: {name} is not filled");
+            assert!(early::check(&context, &name).await, "liveness: {name} cannot be read");
+        }
+    });
+    cluster.run_for(Duration::from_millis(10));
 }

@@ -6,7 +6,7 @@
 //! - `groups`: members of a classic group. `consumers`: members of a group of the newer protocol (KIP-848).
 //! - `transactions`: transactional producers. `pipeline`: transactions that read one topic and write another.
 //! - `admin`: creates, grows, configures and deletes topics. `recreated`: produces to topics that are deleted and created
-//!   again.
+//!   again. `early`: pipelines batches into partitions while they are created.
 //! - `lives`: produces and commits to a topic that is created again at once. `settings`: changes configs of every level,
 //!   beside a topic whose records are kept for ever.
 //! - `epochs`: raises the epochs of coordinators. `steady`: creates topics beside many idle ones. `greedy`: floods
@@ -32,6 +32,7 @@ pub mod access;
 pub mod admin;
 pub mod aging;
 pub mod consumers;
+pub mod early;
 pub mod epochs;
 pub mod greedy;
 pub mod groups;

@@ -48,7 +48,7 @@ impl Steady {
 }
 
 /// Repeats a request until it has taken effect, possibly by an earlier attempt without an answer.
-async fn insist(context: &JobContext, mut request: impl AsyncFnMut() -> Result<(), RequestFailure>) {
+pub(super) async fn insist(context: &JobContext, mut request: impl AsyncFnMut() -> Result<(), RequestFailure>) {
     const DONE: [ErrorCode; 2] = [ErrorCode::TopicAlreadyExists, ErrorCode::UnknownTopicOrPartition];
     while !context.history.stops() {
         match request().await {
