@@ -47,6 +47,7 @@ pub mod adopt;
 pub mod config;
 mod group;
 mod status;
+pub mod strays;
 mod topic;
 mod transactions;
 pub mod undelete;
@@ -274,6 +275,8 @@ Examples:
         #[arg(long, value_name = "TOPIC")]
         topic: Vec<String>,
     },
+    /// List the logs that brokers have set aside, adopt them as topics, or remove them.
+    Strays(strays::StraysArgs),
     /// Remove a broker that will not return. Move its replicas away first. Its id can be used again.
     Unregister {
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]

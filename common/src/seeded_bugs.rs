@@ -64,6 +64,8 @@ bugs! {
     PartitionHandedOverTooEarly = "partition-handed-over-too-early", noticed by "groups";
     /// The log of a recreated topic starts with the offsets that the checkpoints have for the old one.
     OldCheckpointLinesStay = "old-checkpoint-lines-stay", noticed by "old-checkpoints";
+    /// A log is erased because the metadata lacks its topic.
+    AbsenceIsDeletion = "absence-is-deletion", noticed by "lost-majority-cold";
     /// A log is compacted while it is copied to another log directory.
     CompactedWhileMoved = "compacted-while-moved", noticed by "cleaned-while-moved";
     /// A leader that leads again uses its followers' offsets from its previous term.

@@ -56,6 +56,7 @@ mod report;
 mod restart;
 mod roll;
 mod security;
+mod strays;
 mod tidy;
 mod transactions;
 mod undelete;

@@ -19,7 +19,7 @@ use crate::reassignment::ok;
 use crate::transactions::{LIMIT, producer, read, send};
 use crate::values;
 
-fn read_values(cluster: &Cluster, topic: &str, partition: i32, from: i64) -> anyhow::Result<Vec<Vec<u8>>> {
+pub(crate) fn read_values(cluster: &Cluster, topic: &str, partition: i32, from: i64) -> anyhow::Result<Vec<Vec<u8>>> {
     Ok(cluster.client().read_all(topic, partition, from)?.into_iter().map(|record| record.value).collect())
 }
 
@@ -46,7 +46,7 @@ fn listed(cluster: &Cluster) -> anyhow::Result<Value> {
     Ok(topics.map(|topic| json!([topic["topic"], topic["lost_partitions"]])).collect())
 }
 
-fn refused(cluster: &Cluster, line: &str, code: i32, words: &str) -> anyhow::Result<()> {
+pub(crate) fn refused(cluster: &Cluster, line: &str, code: i32, words: &str) -> anyhow::Result<()> {
     let mut command = program("odradek");
     command.args(["--bootstrap", cluster.bootstrap()]).args(line.split(' '));
     let done = run(command, LIMIT)?;
@@ -226,6 +226,58 @@ fn the_oldest_deleted_topic_gives_way_before_a_producer_is_refused() {
         ensure!(cluster.client().produce("older", 0, &values("again", 1, 10))? == 0);
         ensure!(read_values(cluster, "newer", 0, 0)?.len() == 1 + 4 * 4 * 4);
         Ok(())
+    });
+}
+
+#[test]
+fn a_deleted_topic_shows_its_size_and_gives_way_before_the_disk_alarms() {
+    const MIB: u64 = 1 << 20;
+    Spec::new(1, 1).run(|cluster| {
+        let Some(disk) = SmallDisk::mount(cluster.scratch("small")?, 40)? else { return Ok(()) };
+        fs::copy(cluster.broker(1).data().join("meta.properties"), disk.path().join("meta.properties"))?;
+        restart_on(cluster, 1, &[disk.path()])?;
+        let mut client = cluster.client();
+        let mut fill = |topic: &str, mebibytes: u64| {
+            client.create_topic(&NewTopic::new(topic, 1, 1))?;
+            (0..2 * mebibytes).try_for_each(|_| client.produce(topic, 0, &values(topic, 8, 1 << 16)).map(drop))
+        };
+        fill("large", 20)?;
+        ok(cluster, "topic delete large")?;
+        let kept = || anyhow::Ok(ok(cluster, "broker log-dirs")?["directories"][0]["kept_bytes"].as_u64());
+        let bytes = wait_for("the kept bytes show", LIMIT, || Ok(kept()?.filter(|bytes| *bytes > 0)))?;
+        ensure!((20 * MIB..21 * MIB).contains(&bytes), "{bytes}");
+        let listed = ok(cluster, "topic list --deleted --sort size")?;
+        ensure!(listed["topics"][0]["bytes"] == bytes, "{listed}");
+
+        // The disk is 82 % full, and far from its soft limit.
+        fill("growing", 13)?;
+        wait_for("the deleted topic gives way", LIMIT, || Ok((kept()? == Some(0)).then_some(())))?;
+        ensure!(kept_in(disk.path())?.is_empty());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_purge_reaches_a_stopped_broker() {
+    Spec::new(1, 2).run(|cluster| {
+        let mut client = cluster.client();
+        for topic in ["gone-at-once", "gone-later", "gone-kept"] {
+            client.create_topic(&NewTopic::assigned(topic, &[&[1, 2]]))?;
+            client.produce(topic, 0, &values(topic, 3, 20))?;
+        }
+        ok(cluster, "topic delete gone-kept")?;
+        wait_kept(cluster, 2, &["gone-kept-0"])?;
+        cluster.broker(2).stop()?;
+        ok(cluster, "topic delete gone-at-once --purge")?;
+        ok(cluster, "topic delete gone-later")?;
+        ok(cluster, "topic delete gone-later gone-kept --deleted")?;
+        cluster.broker(2).start()?;
+        wait_for("the records are gone", LIMIT, || {
+            let names = fs::read_dir(cluster.broker(2).data())?.flatten().map(|entry| entry.file_name());
+            let left = Vec::from_iter(names.filter(|name| name.to_string_lossy().starts_with("gone")));
+            ensure!(left.is_empty(), "{left:?} are left");
+            Ok(Some(()))
+        })
     });
 }
 

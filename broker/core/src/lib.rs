@@ -24,6 +24,7 @@ pub mod deletion_clock;
 pub mod fetch_session;
 pub mod group;
 pub mod lag;
+pub mod log_fate;
 pub mod log_source;
 pub mod partition;
 pub mod purgatory;

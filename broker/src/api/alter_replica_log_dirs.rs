@@ -1,4 +1,6 @@
 //! AlterReplicaLogDirs (KIP-113): moves replicas of this broker to other directories of its `log.dirs`.
+//!
+//! A request with the own tagged field `REMOVE_STRAYS` removes stray logs instead.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -7,14 +9,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicPartition};
+use odradek_node::unserved::StrayRemoval;
 use odradek_wire::alter_replica_log_dirs_request::AlterReplicaLogDirsRequest;
 use odradek_wire::alter_replica_log_dirs_response::{
     AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult, AlterReplicaLogDirsResponse,
 };
-use odradek_wire::{ApiKey, Str};
+use odradek_wire::{ApiKey, RawTaggedField, Str, own};
 
 use super::dispatch::ClientRequest;
-use super::{Api, HandlerOutcome, Operation, Resource};
+use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 
 impl Api {
     pub(super) fn alter_replica_log_dirs(
@@ -22,6 +25,9 @@ impl Api {
         client_request: ClientRequest<AlterReplicaLogDirsRequest>,
     ) -> HandlerOutcome<AlterReplicaLogDirsResponse> {
         let ClientRequest { context, body: request, .. } = client_request;
+        if let Some(paths) = own::field(&request.unknown_tagged_fields, own::REMOVE_STRAYS) {
+            return self.remove_strays(&context, paths);
+        }
         // A partition that is named twice goes where it is named last, as in Kafka's map.
         let mut targets: BTreeMap<(Str, i32), Str> = BTreeMap::new();
         for dir in request.dirs {
@@ -53,6 +59,27 @@ impl Api {
             response(keys.into_iter().zip(codes))
         })
     }
+
+    /// A field that cannot be read is not answered, as by a broker that does not know it.
+    fn remove_strays(&self, context: &RequestContext, paths: &[u8]) -> HandlerOutcome<AlterReplicaLogDirsResponse> {
+        if !self.authorize(context, ApiKey::AlterReplicaLogDirs, Operation::Alter, Resource::Cluster) {
+            return HandlerOutcome::Done(removal_response(&StrayRemoval { is_denied: true, ..Default::default() }));
+        }
+        let Ok(paths) = serde_json::from_slice(paths) else { return HandlerOutcome::Done(Default::default()) };
+        let replicas = self.replicas.clone();
+        let world = self.world.clone();
+        let principal = context.identity.principal.to_string();
+        HandlerOutcome::waiting(async move {
+            let failures = world.on_disk(move || replicas.remove_strays(paths, &principal)).await;
+            removal_response(&StrayRemoval { is_denied: false, failures })
+        })
+    }
+}
+
+fn removal_response(removal: &StrayRemoval) -> AlterReplicaLogDirsResponse {
+    let field =
+        RawTaggedField { tag: own::REMOVE_STRAYS, data: serde_json::to_vec(removal).unwrap_or_default().into() };
+    AlterReplicaLogDirsResponse { unknown_tagged_fields: vec![field], ..Default::default() }
 }
 
 fn response(codes: impl Iterator<Item = ((Str, i32), ErrorCode)>) -> AlterReplicaLogDirsResponse {

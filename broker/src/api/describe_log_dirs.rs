@@ -1,9 +1,10 @@
 //! DescribeLogDirs (KIP-113, KIP-827): the replicas in each log directory of this broker, and its free space.
+//!
+//! Own tagged fields add the logs that are no replicas.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 
 use odradek_common::ErrorCode;
@@ -11,11 +12,11 @@ use odradek_wire::describe_log_dirs_request::DescribeLogDirsRequest;
 use odradek_wire::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResponse, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
-use odradek_wire::{ApiKey, Str};
+use odradek_wire::{ApiKey, RawTaggedField, Str, own};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
-use crate::replica::LogDirDescription;
+use crate::replica::{LogDirDescription, absolute};
 
 impl Api {
     pub(super) fn describe_log_dirs(
@@ -32,11 +33,21 @@ impl Api {
                 topics.iter().flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic.clone(), *index)));
             named.collect()
         });
+        let tells_bytes = own::field(&request.unknown_tagged_fields, own::UNSERVED_BYTES).is_some();
+        let tells_logs = own::field(&request.unknown_tagged_fields, own::UNSERVED_LOGS).is_some();
         // The free space of a file system is read from the disk.
         let (world, replicas) = (self.world.clone(), self.replicas.clone());
         HandlerOutcome::waiting(async move {
-            let directories = world.on_disk(move || replicas.describe_log_dirs()).await;
-            let results = directories.into_iter().map(|directory| result(directory, wanted.as_ref()));
+            let describe = move || (tells_logs.then(|| replicas.describe_unserved()), replicas.describe_log_dirs());
+            let (unserved, directories) = world.on_disk(describe).await;
+            let results = directories.into_iter().map(|directory| {
+                let sizes = [directory.kept_bytes, directory.stray_bytes].map(number);
+                let bytes = tells_bytes.then(|| own::numbers_field(own::UNSERVED_BYTES, sizes));
+                let logs = unserved.as_ref().and_then(|all| serde_json::to_vec(all.get(&directory.path)?).ok());
+                let logs = logs.map(|json| RawTaggedField { tag: own::UNSERVED_LOGS, data: json.into() });
+                let unknown_tagged_fields = bytes.into_iter().chain(logs).collect();
+                DescribeLogDirsResult { unknown_tagged_fields, ..result(directory, wanted.as_ref()) }
+            });
             DescribeLogDirsResponse { results: results.collect(), ..DescribeLogDirsResponse::default() }
         })
     }
@@ -87,8 +98,4 @@ fn result(directory: LogDirDescription, wanted: Option<&BTreeSet<(Str, i32)>>) -
 
 fn number(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
-}
-
-fn absolute(path: &Path) -> String {
-    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
 }

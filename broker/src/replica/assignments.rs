@@ -1,5 +1,5 @@
-//! Brings this broker's partitions in line with metadata: opens the logs of those that it is given, deletes the logs of those
-//! that are taken away, and changes the roles and configs of the others.
+//! Brings this broker's partitions in line with metadata: opens the logs of those that it is given, hands the logs of those
+//! that are taken away to `removal`, and changes the roles and configs of the others.
 //!
 //! Called by the metadata publisher only, one delta after another. Roles of open logs change before it returns; opening
 //! logs takes disk work, which goes to the disk pool in a few batches, and each partition takes up whatever role
@@ -8,10 +8,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_core::log_source::Suspicion;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, TopicId, TopicIdPartition, TopicPartition};
-use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType};
+use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType, Topic};
 use odradek_node::World;
 use tokio::sync::watch;
 
@@ -50,8 +51,11 @@ impl Assignments {
         let mut departed = Vec::new();
         for topic in &delta.removed_topics {
             for (partition, _) in topic.partitions() {
-                departed.extend(self.remove(TopicIdPartition { topic_id: topic.id, partition }, None));
+                departed.extend(self.remove(TopicIdPartition { topic_id: topic.id, partition }, None, delta));
             }
+        }
+        if !delta.is_replayed {
+            departed.extend(self.remove_unknown(delta));
         }
         self.apply_topic_configs(image, delta);
         self.apply_quotas(image, delta);
@@ -65,6 +69,10 @@ impl Assignments {
             // Before a new topic's logs are made: a stray may have the name of one.
             departed.extend(self.sort_out_found(image));
             self.suspect_missing(&to_open);
+        } else if !delta.is_replayed {
+            // A snapshot may bring back a partition that an earlier one has taken away.
+            let has_stray = |id| self.opener.store.dirs.longest_stray(id).is_some() || self.deletion.is_departing(id);
+            self.suspect_missing(&Vec::from_iter(to_open.iter().filter(|partition| has_stray(partition.id)).cloned()));
         }
         self.suspect_restored(&to_open, &delta.before);
         self.opener.open_all(to_open);
@@ -91,7 +99,7 @@ impl Assignments {
                 let Some(registration) = topic.partition(*index) else { continue };
                 let id = TopicIdPartition { topic_id: *topic_id, partition: *index };
                 if !registration.replicas.contains(&local) {
-                    departed.extend(self.remove(id, Some(registration)));
+                    departed.extend(self.remove(id, Some(registration), delta));
                 } else if let Some(partition) = self.registry.get(id) {
                     let former = delta.before.partition(*topic_id, *index).map(|before| before.leader);
                     elected += usize::from(registration.leader == local && former != Some(local));
@@ -175,22 +183,34 @@ impl Assignments {
 
     // ---- partitions that are not this broker's any more ----
 
-    /// Takes a partition out of service. Returns its log, which is to be deleted. `moved` is absent if its topic is deleted.
-    fn remove(&self, id: TopicIdPartition, moved: Option<&Arc<PartitionRegistration>>) -> Option<DepartedLog> {
+    /// Takes the partitions out of service that a snapshot lacks.
+    fn remove_unknown(&self, delta: &Delta) -> Vec<DepartedLog> {
+        let all = self.registry.all();
+        let unknown = all.iter().filter(|one| delta.after.partition(one.id.topic_id, one.id.partition).is_none());
+        unknown.filter_map(|partition| self.remove(partition.id, None, delta)).collect()
+    }
+
+    /// Takes a partition out of service, and returns its log. `moved` is absent if the metadata lacks the partition.
+    fn remove(
+        &self,
+        id: TopicIdPartition,
+        moved: Option<&Arc<PartitionRegistration>>,
+        delta: &Delta,
+    ) -> Option<DepartedLog> {
         let partition = self.registry.take(id)?;
         self.fetchers.remove(id);
-        let (log, was_opening, wake) = partition.close(moved);
+        let (log, was_opening, wake) = partition.close(moved, delta.is_replayed);
         wake.fire();
         self.moves.cancel_move(&partition);
         self.deletion.take_name(&partition);
-        // A log that is being opened is deleted by the opener, which finds the partition gone.
+        // A log that is being opened is handed over by the opener, which finds the partition gone.
         (!was_opening).then(|| self.deletion.depart(&partition, log.map(Box::new)))
     }
 
-    /// Keeps logs under other names, for a person to look at, that the first metadata does not give to this broker, as Kafka
-    /// does: their topics were deleted, or moved away, while it was down, or somebody has copied a directory.
+    /// Sets the logs aside that the first metadata does not give to this broker: it lacks their topics, they were moved away while
+    /// the broker was down, or somebody has copied a directory.
     ///
-    /// Returns the logs of topics that were deleted meanwhile and can be restored, or were restored under another name.
+    /// Returns the logs of topics that were deleted meanwhile, or were restored under another name.
     fn sort_out_found(&self, image: &Image) -> Vec<DepartedLog> {
         self.moves.drop_moves_of_others();
         let local = self.registry.local();
@@ -199,14 +219,13 @@ impl Assignments {
             let registration = topic.and_then(|topic| topic.partition(name.partition));
             registration.is_some_and(|found| found.replicas.contains(&local))
         };
-        let may_return = |name: &TopicPartition, id: TopicId| {
-            let topic = image.existing_or_kept_topic(id);
-            let was_deleted =
-                topic.is_some_and(|topic| topic.restored_epoch.is_some()) || image.kept_topic(id).is_some();
-            let registration = topic.and_then(|topic| topic.partition(name.partition));
-            was_deleted && registration.is_some_and(|found| found.replicas.contains(&local))
+        let was_deleted = |name: &TopicPartition, topic_id: TopicId| {
+            // Only a restoration renames a topic. Any other log under a wrong name is a copy.
+            let is_original = |topic: &Arc<Topic>| topic.restored_epoch.is_some() || *topic.name == *name.topic;
+            let fate = log_fate::decide(TopicIdPartition { topic_id, partition: name.partition }, local, image, false);
+            fate != LogFate::SetAside && image.existing_or_kept_topic(topic_id).is_none_or(is_original)
         };
-        let is_claimed = |name: &TopicPartition, id| is_ours(name, id) || id.is_some_and(|id| may_return(name, id));
+        let is_claimed = |name: &TopicPartition, id| is_ours(name, id) || id.is_some_and(|id| was_deleted(name, id));
         self.deletion.set_aside_all(self.found.take_strays(is_claimed));
         let departed = self.found.identities().into_iter().filter(|(name, id)| !is_ours(name, Some(*id)));
         departed.map(|(name, id)| self.deletion.depart_found(name, id)).collect()

@@ -18,6 +18,10 @@ pub struct LogDirDescription {
     pub replicas: Vec<ReplicaDescription>,
     /// Copies that are on their way into it.
     pub futures: Vec<FutureDescription>,
+    /// The size of the logs of deleted topics.
+    pub kept_bytes: u64,
+    /// The size of the logs that were set aside.
+    pub stray_bytes: u64,
 }
 
 /// A copy of a log that is moved to another directory.
@@ -62,7 +66,9 @@ impl ReplicaManager {
             };
             let replicas = replicas.remove(&dir.path).unwrap_or_default();
             let futures = futures.remove(&dir.path).unwrap_or_default();
-            LogDirDescription { path: dir.path.clone(), space, replicas, futures }
+            let kept_bytes = self.opener.store.kept.bytes_in(dir.id);
+            let stray_bytes = self.dirs.stray_bytes(dir);
+            LogDirDescription { path: dir.path.clone(), space, replicas, futures, kept_bytes, stray_bytes }
         });
         let mut all: Vec<LogDirDescription> = opened.collect();
         let failed = self.dirs.failures().iter();
@@ -71,6 +77,8 @@ impl ReplicaManager {
             space: None,
             replicas: Vec::new(),
             futures: Vec::new(),
+            kept_bytes: 0,
+            stray_bytes: 0,
         }));
         all
     }

@@ -6,7 +6,7 @@
 //! mark until the next look; between two looks logs count what they write. When there is room again, everything goes on by
 //! itself.
 //!
-//! The logs of deleted topics give way first: a look removes them well above the soft mark.
+//! The logs of deleted topics give way first: a look removes them before the disk is full enough for an alarm. Strays never do.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -37,6 +37,12 @@ const CLOSE_FACTOR: u64 = 4;
 
 /// Deleted topics give way below so many times the higher mark. The distance is for the writes between two looks.
 const RESERVE_FACTOR: u64 = 2;
+
+/// Logs of deleted topics that take a smaller part of a disk give way only to the reserve. Their removal would end no alarm.
+const KEPT_SHARE_DIVISOR: u64 = 100;
+
+/// The kept logs that one look measures, so that it stays short.
+const MEASURED_LOGS_MAX: usize = 500;
 
 /// A mark that was passed is left behind only with so many percent more, so that the two states do not alternate.
 const RETURN_PERCENT: u64 = 110;
@@ -237,13 +243,17 @@ impl DiskWatcher {
         // A write has found no room although bytes are free: inodes or a quota are exhausted.
         let mut has_failed_write = dir.room() == Room::None;
         let mut is_measured = true;
+        let kept = &self.opener.store.kept;
+        kept.measure(dir.id, MEASURED_LOGS_MAX);
+        let wanted = space.total / 100 * u64::from(self.config.log.free_kept_percent);
         let needs_space = || {
             if !std::mem::take(&mut is_measured) {
                 space = self.dirs.space(dir).unwrap_or(space);
             }
-            std::mem::take(&mut has_failed_write) || space.available < needed
+            let is_in_the_way = space.available < wanted && kept.bytes_in(dir.id) > space.total / KEPT_SHARE_DIVISOR;
+            std::mem::take(&mut has_failed_write) || space.available < needed || is_in_the_way
         };
-        let has_kept_logs = self.opener.store.kept.make_room(dir, &self.registry.image(), needs_space);
+        let has_kept_logs = kept.make_room(dir, &self.registry.image(), needs_space);
         (space, has_kept_logs)
     }
 

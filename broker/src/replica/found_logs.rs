@@ -5,7 +5,7 @@
 //! compared by topic id.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use odradek_broker_core::log_source::{ClosedLog, Suspicion};
 use odradek_broker_storage::{LoadRequest, Log, LogDir, LogLocation, PartitionCheckpoint};
@@ -22,6 +22,8 @@ pub(super) struct FoundLogs {
     unopened: Mutex<BTreeMap<TopicPartition, Vec<LoadRequest>>>,
     /// Taken after the others.
     suspicions: Mutex<HashMap<TopicIdPartition, Suspicion>>,
+    /// Strays that are back in place to compete for the leadership, and not open yet.
+    adopted: Mutex<BTreeSet<TopicIdPartition>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -172,6 +174,14 @@ impl FoundLogs {
         lock(&self.suspicions).remove(&id);
     }
 
+    pub fn note_adopted(&self, id: TopicIdPartition) {
+        lock(&self.adopted).insert(id);
+    }
+
+    pub fn take_adopted(&self, id: TopicIdPartition) -> bool {
+        lock(&self.adopted).remove(&id)
+    }
+
     // ---- all of them ----
 
     /// The lines that a directory's checkpoints keep for logs that no partition has yet.
@@ -196,7 +206,7 @@ impl FoundLogs {
         line
     }
 
-    /// Counts a deleted topic's log among the closed ones until it is kept. The checkpoints then have its offsets, with a suspicion of
+    /// Counts a departing log among the closed ones until it is renamed. The checkpoints then have its offsets, with a suspicion of
     /// lost records, and no mark of a clean stop vouches for it.
     pub fn add_departing(&self, log: &Log) {
         self.add_closed(LoadRequest { high_watermark: self.checkpoint(log).high_watermark, ..log.request() });
@@ -212,33 +222,18 @@ impl FoundLogs {
     }
 
     /// Takes out the logs that are not this broker's, by the names of their directories and the topic ids in them.
-    pub fn take_strays(&self, is_ours: impl Fn(&TopicPartition, Option<TopicId>) -> bool) -> Vec<StrayLog> {
+    pub fn take_strays(&self, is_ours: impl Fn(&TopicPartition, Option<TopicId>) -> bool) -> Vec<LoadRequest> {
         let mut unclaimed = lock(&self.unclaimed);
         let mut strays: Vec<_> = unclaimed
             .extract_if(|name, log| !is_ours(name, Some(log.topic_id())))
-            .map(|(name, log)| StrayLog { dir: log.log_dir().clone(), name, topic_id: Some(log.topic_id()) })
+            .map(|(_, log)| log.request())
             .collect();
         drop(unclaimed);
         let mut unopened = lock(&self.unopened);
         for (name, requests) in unopened.iter_mut() {
-            strays.extend(requests.extract_if(.., |request| !is_ours(name, request.topic_id)).map(StrayLog::from));
+            strays.extend(requests.extract_if(.., |request| !is_ours(name, request.topic_id)));
         }
         unopened.retain(|_, requests| !requests.is_empty());
         strays
-    }
-}
-
-/// A log that metadata gives to no partition of this broker.
-pub(super) struct StrayLog {
-    pub dir: Arc<LogDir>,
-    pub name: TopicPartition,
-    /// `None`: it has none that can be read.
-    pub topic_id: Option<TopicId>,
-}
-
-impl From<LoadRequest> for StrayLog {
-    fn from(request: LoadRequest) -> Self {
-        let LogLocation { log_dir, partition, .. } = request.location;
-        Self { dir: log_dir, name: partition, topic_id: request.topic_id }
     }
 }

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_storage::{KeptLog, LogDir, LogDirs};
-use odradek_common::{TopicIdPartition, Uuid};
+use odradek_common::{BrokerId, TopicId, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::world::DiskWork;
@@ -18,40 +19,61 @@ use tokio::sync::{Notify, watch};
 pub(super) struct KeptLogs {
     world: World,
     dirs: Arc<LogDirs>,
-    /// By partition and log directory. Two directories have the same partition if one of them was absent for a while.
-    logs: Mutex<BTreeMap<(TopicIdPartition, Uuid), KeptLog>>,
+    local: BrokerId,
+    inventory: Mutex<KeptInventory>,
     /// The number of syncs that are running.
     syncing: watch::Sender<usize>,
     changed: Notify,
 }
 
+#[derive(Default)]
+struct KeptInventory {
+    /// By partition and log directory, each with its size once that is measured. Two directories have the same partition if one of
+    /// them was absent for a while.
+    logs: BTreeMap<(TopicIdPartition, Uuid), (KeptLog, Option<u64>)>,
+    /// Invariant: the sum of the measured sizes in each log directory.
+    bytes: BTreeMap<Uuid, u64>,
+}
+
+impl KeptInventory {
+    fn take(&mut self, id: TopicIdPartition, dir: Uuid) -> Option<KeptLog> {
+        let (log, bytes) = self.logs.remove(&(id, dir))?;
+        *self.bytes.entry(dir).or_default() -= bytes.unwrap_or(0);
+        Some(log)
+    }
+}
+
 impl KeptLogs {
-    pub fn new(world: World, dirs: Arc<LogDirs>) -> Self {
-        Self { world, dirs, logs: Mutex::default(), syncing: watch::Sender::new(0), changed: Notify::new() }
+    pub fn new(world: World, dirs: Arc<LogDirs>, local: BrokerId) -> Self {
+        Self { world, dirs, local, inventory: Mutex::default(), syncing: watch::Sender::new(0), changed: Notify::new() }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(TopicIdPartition, Uuid), KeptLog>> {
-        self.logs.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, KeptInventory> {
+        self.inventory.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn add(&self, logs: impl IntoIterator<Item = KeptLog>) {
-        self.lock().extend(logs.into_iter().map(|log| ((log.id, log.dir.id), log)));
+        let mut inventory = self.lock();
+        for log in logs {
+            inventory.take(log.id, log.dir.id);
+            inventory.logs.insert((log.id, log.dir.id), (log, None));
+        }
     }
 
     /// The directory that has the partition's log: `preferred` if that has one.
     pub fn dir_of(&self, id: TopicIdPartition, preferred: Option<Uuid>) -> Option<Uuid> {
-        let logs = self.lock();
-        let dirs = logs.range((id, Uuid::ZERO)..).map_while(|((of, dir), _)| (*of == id).then_some(*dir));
+        let inventory = self.lock();
+        let dirs = inventory.logs.range((id, Uuid::ZERO)..).map_while(|((of, dir), _)| (*of == id).then_some(*dir));
         dirs.min_by_key(|dir| Some(*dir) != preferred)
     }
 
     pub fn take(&self, id: TopicIdPartition, dir: Uuid) -> Option<KeptLog> {
-        self.lock().remove(&(id, dir))
+        self.lock().take(id, dir)
     }
 
     /// The partition and the directory of each log.
     pub fn all(&self) -> Vec<(TopicIdPartition, Uuid)> {
-        self.lock().keys().copied().collect()
+        self.lock().logs.keys().copied().collect()
     }
 
     /// The logs or the metadata have changed, and are to be compared.
@@ -61,6 +83,37 @@ impl KeptLogs {
 
     pub async fn changed(&self) {
         self.changed.notified().await;
+    }
+
+    // ---- sizes ----
+
+    /// Measures new logs of a directory, on a thread that may wait.
+    pub fn measure(&self, dir: Uuid, logs_max: usize) {
+        let is_new = |(log, bytes): &&(KeptLog, Option<u64>)| bytes.is_none() && log.dir.id == dir;
+        let new: Vec<KeptLog> =
+            self.lock().logs.values().filter(is_new).take(logs_max).map(|(log, _)| log.clone()).collect();
+        for log in new {
+            let measured = self.dirs.kept_bytes(&log);
+            let inventory = &mut *self.lock();
+            if let Some((_, bytes @ None)) = inventory.logs.get_mut(&(log.id, dir)) {
+                *bytes = Some(measured);
+                *inventory.bytes.entry(dir).or_default() += measured;
+            }
+        }
+    }
+
+    /// The size of a directory's measured logs.
+    pub fn bytes_in(&self, dir: Uuid) -> u64 {
+        self.lock().bytes.get(&dir).copied().unwrap_or(0)
+    }
+
+    /// The same for each topic.
+    pub fn bytes_by_topic(&self, dir: Uuid) -> BTreeMap<TopicId, u64> {
+        let mut topics = BTreeMap::new();
+        for (log, bytes) in self.lock().logs.values().filter(|(log, _)| log.dir.id == dir) {
+            *topics.entry(log.id.topic_id).or_default() += bytes.unwrap_or(0);
+        }
+        topics
     }
 
     // ---- durability ----
@@ -85,10 +138,13 @@ impl KeptLogs {
 
     // ---- removal ----
 
-    /// Removes a log, on a thread that may wait. `false`: another thread has taken it, or it cannot be removed now.
-    pub fn remove(&self, id: TopicIdPartition, dir: Uuid) -> bool {
+    /// Gives a log up, on a thread that may wait. It is erased if `image` has its topic's deletion, and set aside otherwise. Returns
+    /// whether it was erased.
+    pub fn remove(&self, id: TopicIdPartition, dir: Uuid, image: &Image) -> bool {
         let Some(log) = self.take(id, dir) else { return false };
-        let Err(error) = self.dirs.remove_kept(&log) else { return true };
+        let is_deleted = matches!(log_fate::decide(id, self.local, image, false), LogFate::Erase | LogFate::Keep);
+        let removed = if is_deleted { self.dirs.remove_kept(&log) } else { self.dirs.set_aside_kept(&log) };
+        let Err(error) = removed else { return is_deleted };
         tracing::error!(event = "log.not_deleted", %error, "the log of a deleted topic cannot be removed");
         if self.dirs.is_kept(&log) {
             self.add([log]);
@@ -100,7 +156,7 @@ impl KeptLogs {
     /// Returns whether the directory still has such logs.
     pub fn make_room(&self, dir: &LogDir, image: &Image, mut needs_space: impl FnMut() -> bool) -> bool {
         if !needs_space() {
-            return self.lock().keys().any(|(_, of)| *of == dir.id);
+            return self.lock().logs.keys().any(|(_, of)| *of == dir.id);
         }
         let in_dir = self.all().into_iter().filter(|(_, of)| *of == dir.id);
         let mut oldest_first: Vec<_> =
@@ -109,7 +165,7 @@ impl KeptLogs {
         for logs in oldest_first.chunk_by(|a, b| a.1.topic_id == b.1.topic_id) {
             let (mut partitions, mut is_enough) = (0_usize, false);
             for (_, id) in logs {
-                partitions += usize::from(self.remove(*id, dir.id));
+                partitions += usize::from(self.remove(*id, dir.id, image));
                 is_enough = !needs_space();
                 if is_enough {
                     break;

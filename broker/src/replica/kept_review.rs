@@ -1,5 +1,5 @@
 //! Compares the kept logs with the metadata, and acts until both agree: removes the logs of topics that can no longer be restored,
-//! and reports the missing logs of those that can.
+//! sets those of unknown topics aside, and reports the missing logs of topics that can be restored.
 //!
 //! The report only informs the operator, and spares the restoration a second election. A replica that finds no log after a
 //! restoration reports that loss before it serves (`losses`).
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_core::log_source::HomeDir;
 use odradek_broker_storage::LogDirs;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition, Uuid};
@@ -41,7 +42,11 @@ impl KeptLogReview {
     /// Runs for as long as the broker.
     pub async fn run(self) {
         loop {
-            let _ = self.world.timeout(INTERVAL, self.kept.changed()).await;
+            let is_idle = self.world.timeout(INTERVAL, self.kept.changed()).await.is_err();
+            if is_idle && self.dirs.online().any(|dir| self.dirs.stray_bytes(dir) > 0) {
+                let dirs = self.dirs.clone();
+                self.world.disk.execute(DiskWork::Upkeep.into(), Box::new(move || dirs.forget_missing_strays()));
+            }
             let Some(image) = self.applied.borrow().clone() else { continue };
             self.remove_unwanted();
             if self.report_missing(&image).await {
@@ -54,7 +59,7 @@ impl KeptLogReview {
     fn remove_unwanted(&self) {
         let mut by_dir = BTreeMap::<Uuid, Vec<TopicIdPartition>>::new();
         for (id, dir) in self.kept.all() {
-            if self.dirs.online_dir(dir).is_some() && !is_wanted(id, &self.registry) {
+            if self.dirs.online_dir(dir).is_some() && !is_wanted(id, &self.registry.image(), &self.registry) {
                 by_dir.entry(dir).or_default().push(id);
             }
         }
@@ -62,8 +67,11 @@ impl KeptLogReview {
             let (kept, registry) = (self.kept.clone(), self.registry.clone());
             let remove = move || {
                 // A restored topic may have been deleted again while this waited.
-                let logs =
-                    unwanted.into_iter().filter(|id| !is_wanted(*id, &registry) && kept.remove(*id, dir)).count();
+                let is_erased = |id: &TopicIdPartition| {
+                    let image = registry.image();
+                    !is_wanted(*id, &image, &registry) && kept.remove(*id, dir, &image)
+                };
+                let logs = unwanted.into_iter().filter(is_erased).count();
                 if logs > 0 {
                     tracing::info!(event = "log.deleted", logs, "the logs of deleted topics are removed");
                 }
@@ -108,9 +116,10 @@ impl KeptLogReview {
 }
 
 /// Whether a kept log may still be needed. A restored partition that serves has taken its log, or another copy.
-fn is_wanted(id: TopicIdPartition, registry: &PartitionRegistry) -> bool {
-    let image = registry.image();
-    let partition = image.existing_or_kept_topic(id.topic_id).and_then(|topic| topic.partition(id.partition));
-    partition.is_some_and(|partition| partition.replicas.contains(&registry.local()))
-        && registry.get(id).is_none_or(|partition| partition.saved_dir().is_none())
+fn is_wanted(id: TopicIdPartition, image: &Image, registry: &PartitionRegistry) -> bool {
+    match log_fate::decide(id, registry.local(), image, false) {
+        LogFate::Keep => true,
+        LogFate::Return => registry.get(id).is_none_or(|partition| partition.saved_dir().is_none()),
+        LogFate::Erase | LogFate::SetAside => false,
+    }
 }

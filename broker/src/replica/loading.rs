@@ -25,7 +25,10 @@ impl LogStore {
             self.registry.note_last_run(written);
         }
         let dirs = self.dirs.clone();
-        let look = move || (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs());
+        let look = move || {
+            dirs.find_strays();
+            (dirs.partitions(), dirs.future_logs(), dirs.deleted_logs(), dirs.kept_logs())
+        };
         let (requests, copies, deleted, kept) = self.world.on_lane(DiskWork::Open, look).await;
         self.kept.add(kept);
         self.world.spawn("removal of what the last process deleted", remove_later(self.world.clone(), deleted));

@@ -5,12 +5,13 @@ use std::sync::Arc;
 
 use odradek_broker_core::log_source::{self, HomeDir, LogFacts, LogSource, OfflineReason, Suspicion};
 use odradek_broker_storage::{LoadRequest, Log, LogDir, LogDirs, LogError};
+use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
 
 use super::checkpoints::DirectoryCheckpoints;
 use super::config::ReplicaConfigs;
-use super::found_logs::{FoundLogs, StrayLog};
+use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
@@ -20,7 +21,7 @@ use super::removal::LogDeletion;
 pub(super) enum OpenError {
     #[error("the log that was found at the start is gone")]
     Gone,
-    #[error("the log is still kept as that of a deleted topic")]
+    #[error("the log is still kept as that of a deleted topic, or set aside")]
     Kept,
     #[error("no log directory is usable")]
     NoDirectory,
@@ -61,7 +62,7 @@ impl LogStore {
     /// Takes a place for the partition's log if it is to be made anew, in the directory that was chosen for it if there is one.
     pub fn place_new(&self, partition: &Partition, chosen: impl FnOnce() -> Option<Uuid>) -> Option<Arc<LogDir>> {
         match log_source::decide(&self.facts(partition)) {
-            LogSource::New(dir) if self.kept_in(partition).is_none() => self.dirs.place(chosen().or(dir)),
+            LogSource::New(dir) if self.returning_in(partition).is_none() => self.dirs.place(chosen().or(dir)),
             _ => None,
         }
     }
@@ -76,7 +77,7 @@ impl LogStore {
         if let Some(dir) = new_in {
             return self.create(partition, dir);
         }
-        if self.kept_in(partition).is_some() {
+        if self.returning_in(partition).is_some() {
             return Err(OpenError::Kept);
         }
         match log_source::decide(&self.facts(partition)) {
@@ -96,7 +97,7 @@ impl LogStore {
     }
 
     /// The facts that decide where the partition's log comes from.
-    fn facts(&self, partition: &Partition) -> LogFacts {
+    pub(super) fn facts(&self, partition: &Partition) -> LogFacts {
         let image = self.registry.image();
         let registration = image.partition(partition.id.topic_id, partition.id.partition);
         let registered = registration.and_then(|found| found.directory(self.registry.local()));
@@ -124,7 +125,11 @@ impl LogStore {
             return Err(OpenError::Unreadable(fault));
         }
         let (producers, now) = (self.configs.producer_state(), self.world.timestamp());
-        let log = LogDirs::load(request.clone(), partition.id.topic_id, partition.log_config(), producers, now)?;
+        let mut log = LogDirs::load(request.clone(), partition.id.topic_id, partition.log_config(), producers, now)?;
+        if self.found.take_adopted(partition.id) {
+            // The metadata may have given the ids of its producers to others, whose batches would pass for duplicates.
+            log.expire_producers(Timestamp(i64::MAX));
+        }
         self.suspect_short(&log, &request);
         for other in closed {
             let home = request.location.log_dir.path.display();
@@ -133,7 +138,7 @@ impl LogStore {
                 "{} is a copy: metadata has the partition in {home}",
                 other.location.dir().display()
             );
-            self.deletion.set_aside(&StrayLog::from(other));
+            self.deletion.set_aside(&other);
         }
         self.found.remove_closed(&partition.name);
         let is_short = matches!(self.found.suspicion(partition.id), Some(Suspicion::Short { .. }));

@@ -112,6 +112,14 @@ impl ReplicaManager {
                 Some(of(dir).bytes)
             }),
             by_dir(
+                "odradek_log_directory_kept_bytes",
+                "The size of the logs of deleted topics that can be restored.",
+                &|dir| Some(self.opener.store.kept.bytes_in(dir.id)),
+            ),
+            by_dir("odradek_log_directory_stray_bytes", "The size of the logs that were set aside.", &|dir| {
+                Some(self.dirs.stray_bytes(dir))
+            }),
+            by_dir(
                 "odradek_log_directory_full",
                 "Whether a log directory refuses clients' records for lack of space (odradek.disk.free.*).",
                 &|dir| Some((dir.room() != Room::Enough).into()),

@@ -19,14 +19,14 @@
 //! - `removal` deletes or keeps the logs of partitions that are gone, and sets strays aside; `kept_review` compares the kept ones
 //!   with the metadata.
 //! - `log_store` makes and opens logs on disk: all of them at the start (`loading`), each where the core's `log_source` decides,
-//!   and those of restored topics (`restoring`).
+//!   and those that were kept or set aside (`restoring`).
 //! - `opening` brings partitions into service; `reopening` those whose logs are not open and should be; `losses` those whose logs
 //!   lack records, when the controller knows.
 //! - `moves` moves logs from one directory to another; `disks` copes with directories that fail or fill up.
 //! - `retention`, `cleaner` (compaction) and `upkeep` happen by the clock; `closing` is the clean end.
 //! - `health` logs lasting problems.
 //! - `assignments` brings all of that in line with new metadata.
-//! - `delete_records`, `describing`, `coordinated` and `metrics` are further requests to the manager.
+//! - `delete_records`, `describing`, `unserved`, `coordinated` and `metrics` are further requests to the manager.
 //!
 //! Every decision is made in `odradek-broker-core`; here are the locks, tasks, sockets and files around it.
 //!
@@ -89,6 +89,7 @@ mod throttle;
 mod traffic;
 mod truncation;
 mod types;
+mod unserved;
 mod upkeep;
 mod waiting;
 
@@ -106,6 +107,7 @@ pub use types::{
     AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FetchResult,
     FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,
 };
+pub use unserved::absolute;
 
 #[cfg(test)]
 pub(crate) mod tests;

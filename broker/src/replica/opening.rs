@@ -59,7 +59,7 @@ impl LogOpener {
         for partition in partitions {
             if !self.deletion.hold_back(&partition) {
                 let new_in = self.store.place_new(&partition, || self.directories.take_chosen(&partition.name));
-                let found_in = || self.store.kept_in(&partition).or_else(|| self.store.found.dir_of(&partition));
+                let found_in = || self.store.returning_in(&partition).or_else(|| self.store.found.dir_of(&partition));
                 let disk = new_in.as_ref().map(|dir| dir.id).or_else(found_in);
                 by_disk.entry(disk).or_default().push(OpeningJob { partition, new_in });
             }

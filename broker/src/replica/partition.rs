@@ -109,6 +109,8 @@ enum Role {
     /// Deleted, or, with `is_moved`, no longer assigned to this broker.
     Gone {
         is_moved: bool,
+        /// A record that this broker has replayed says so, and no mere snapshot.
+        is_replayed: bool,
     },
 }
 
@@ -252,7 +254,7 @@ impl PartitionState {
     fn refusal(&self) -> PartitionError {
         match &self.role {
             Role::Offline(reason) => PartitionError::new(ErrorCode::KafkaStorageError, reason.clone()),
-            Role::Gone { is_moved: false } => ErrorCode::UnknownTopicOrPartition.into(),
+            Role::Gone { is_moved: false, .. } => ErrorCode::UnknownTopicOrPartition.into(),
             Role::Opening => {
                 PartitionError::new(ErrorCode::NotLeaderOrFollower, "the partition's log is being opened: try again")
             }

@@ -1,5 +1,5 @@
-//! Deletes the logs of partitions that are gone: of topics that were deleted, and of replicas that were moved away. Hands
-//! the logs of topics that can be restored to `kept_logs` instead. Sets aside logs that belong to nobody.
+//! Takes the logs of partitions that are gone out of their places. The core's `log_fate` decides for each, at the moment of its
+//! rename: the log is erased, handed to `kept_logs`, or set aside. No caller can ask for an erasure.
 //!
 //! A partition's directory has its topic's name, and a new topic may have the same one. A name is taken until the last log
 //! that had it is out of its place. The partition that wants the name next waits here for as long as that takes, and is then
@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
 use odradek_common::{TopicId, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::Image;
@@ -16,7 +17,7 @@ use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use tokio::sync::mpsc;
 
-use super::found_logs::{FoundLogs, StrayLog};
+use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
@@ -50,6 +51,11 @@ impl LogName {
     fn both(name: &TopicPartition, id: TopicIdPartition) -> [Self; 2] {
         [Self::Directory(name.clone()), Self::Id(id)]
     }
+
+    fn of_stray(stray: &LoadRequest) -> [Self; 2] {
+        let name = &stray.location.partition;
+        Self::both(name, TopicIdPartition { topic_id: stray.topic_id.unwrap_or_default(), partition: name.partition })
+    }
 }
 
 #[derive(Debug, Default)]
@@ -68,8 +74,8 @@ pub(super) struct DepartedLog {
     /// `None`: it could not be opened.
     log: Option<Box<Log>>,
     delete_delay_ms: i64,
-    /// Its topic was deleted, and can be restored.
-    may_return: bool,
+    /// This broker has replayed the record that moved the replica away.
+    has_seen_move: bool,
 }
 
 impl DepartedLog {
@@ -88,7 +94,7 @@ impl LogDeletion {
         found: Arc<FoundLogs>,
     ) -> (Self, FreedPartitions) {
         let (freed, receiver) = mpsc::unbounded_channel();
-        let kept = Arc::new(KeptLogs::new(world.clone(), dirs.clone()));
+        let kept = Arc::new(KeptLogs::new(world.clone(), dirs.clone(), registry.local()));
         (Self { world, dirs, registry, found, kept, taken_names: Mutex::default(), freed }, receiver)
     }
 
@@ -152,9 +158,9 @@ impl LogDeletion {
     /// The log of a partition that is gone. `log`: `None` if it is not open. There may be something in its place all the same.
     pub fn depart(&self, partition: &Partition, log: Option<Box<Log>>) -> DepartedLog {
         let (id, delete_delay_ms) = (partition.id, partition.log_config().file_delete_delay_ms);
-        let may_return = partition.is_deleted() && self.registry.image().existing_or_kept_topic(id.topic_id).is_some();
-        log.iter().filter(|_| may_return).for_each(|log| self.found.add_departing(log));
-        DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, may_return }
+        let has_seen_move = partition.has_seen_move();
+        log.iter().for_each(|log| self.found.add_departing(log));
+        DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move }
     }
 
     /// Takes the names of a log that the start has found, and whose topic was deleted while this broker was down.
@@ -163,36 +169,54 @@ impl LogDeletion {
         self.count_logs(LogName::both(&name, id), 1);
         let log = self.found.take_open(&name, topic_id).map(Box::new);
         log.iter().for_each(|log| self.found.add_departing(log));
-        DepartedLog { id, name, log, delete_delay_ms: 0, may_return: true }
+        DepartedLog { id, name, log, delete_delay_ms: 0, has_seen_move: false }
+    }
+
+    fn fate(&self, departed: &DepartedLog, image: &Image) -> LogFate {
+        log_fate::decide(departed.id, self.registry.local(), image, departed.has_seen_move)
     }
 
     // ---- strays ----
 
     /// Keeps logs that no topic of this broker claims under other names. A partition that has one of theirs waits for that.
-    pub fn set_aside_all(self: &Arc<Self>, strays: Vec<StrayLog>) {
-        let mut by_dir: BTreeMap<Uuid, Vec<StrayLog>> = BTreeMap::new();
+    pub fn set_aside_all(self: &Arc<Self>, strays: Vec<LoadRequest>) {
+        let mut by_dir: BTreeMap<Uuid, Vec<LoadRequest>> = BTreeMap::new();
         for stray in strays {
-            self.count_logs([LogName::Directory(stray.name.clone())], 1);
-            by_dir.entry(stray.dir.id).or_default().push(stray);
+            self.count_logs(LogName::of_stray(&stray), 1);
+            by_dir.entry(stray.location.log_dir.id).or_default().push(stray);
         }
         for (dir, strays) in by_dir {
             let own = self.clone();
             let set_aside = move || {
-                strays.iter().for_each(|stray| own.set_aside(stray));
-                own.free_names(strays.into_iter().map(|stray| LogName::Directory(stray.name)));
+                for stray in &strays {
+                    own.set_aside(stray);
+                }
+                own.free_names(strays.iter().flat_map(LogName::of_stray));
             };
             self.world.disk.execute(DiskWork::Open.on(dir), Box::new(set_aside));
         }
     }
 
-    pub fn set_aside(&self, stray: &StrayLog) {
-        let StrayLog { dir, name, topic_id } = stray;
-        if let Err(error) = self.dirs.set_aside(dir, name, topic_id.unwrap_or_default()) {
-            tracing::error!(
-                event = "log.stray", partition = %name, %error,
-                "a stray log cannot be set aside: move it out of its log directory"
-            );
+    /// Returns whether another attempt may succeed.
+    pub fn set_aside(&self, stray: &LoadRequest) -> bool {
+        let Err(error) = self.dirs.set_aside_closed(stray) else { return false };
+        tracing::error!(
+            event = "log.stray", partition = %stray.location.partition, %error,
+            "a stray log cannot be set aside: move it out of its log directory"
+        );
+        stray.location.log_dir.failure().is_none() && stray.location.fs.exists(&stray.location.dir()).unwrap_or(true)
+    }
+
+    /// Returns the log if it is still in its place.
+    fn set_departed_aside(&self, departed: DepartedLog) -> Result<Vec<DeferredDelete>, DepartedLog> {
+        let mut left = self.found.closed_of(&departed.name, departed.id.topic_id);
+        left.retain(|request| self.set_aside(request));
+        self.found.forget_closed(&departed.name, departed.id.topic_id);
+        if left.is_empty() {
+            return Ok(Vec::new());
         }
+        left.into_iter().for_each(|request| self.found.add_closed(request));
+        Err(departed)
     }
 
     // ---- deleted logs ----
@@ -269,7 +293,8 @@ impl LogDeletion {
         let mut by_dir: BTreeMap<Uuid, Vec<(DepartedLog, Uuid, LoadRequest)>> = BTreeMap::new();
         for (log, unique) in departed {
             log.log.iter().for_each(|open| open.end_cleaning());
-            match log.may_return.then(|| self.request_to_keep(&log, &image)).flatten() {
+            let is_kept = matches!(self.fate(&log, &image), LogFate::Keep | LogFate::Return);
+            match is_kept.then(|| self.request_to_keep(&log, &image)).flatten() {
                 Some(request) => by_dir.entry(request.location.log_dir.id).or_default().push((log, unique, request)),
                 None => others.push((log, unique)),
             }
@@ -309,14 +334,18 @@ impl LogDeletion {
 
     /// The closed log that is to be kept: of several, the one in the directory that the metadata names.
     fn request_to_keep(&self, departed: &DepartedLog, image: &Image) -> Option<LoadRequest> {
-        let partition = image.existing_or_kept_topic(departed.id.topic_id)?.partition(departed.id.partition)?;
-        let home = partition.directory(self.registry.local());
+        let partition = image.existing_or_kept_topic(departed.id.topic_id)?.partition(departed.id.partition);
+        let home = partition.and_then(|partition| partition.directory(self.registry.local()));
         let closed = self.found.closed_of(&departed.name, departed.id.topic_id);
         closed.into_iter().min_by_key(|request| Some(request.location.log_dir.id) != home)
     }
 
+    /// Erases a log that is not kept, if this broker has seen its deletion or its move. Sets any other aside.
     fn rename_one(&self, departed: DepartedLog, unique: Uuid) -> Result<Vec<DeferredDelete>, DepartedLog> {
-        let DepartedLog { id, name, log, delete_delay_ms, may_return } = departed;
+        if matches!(self.fate(&departed, &self.registry.image()), LogFate::Return | LogFate::SetAside) {
+            return self.set_departed_aside(departed);
+        }
+        let DepartedLog { id, name, log, delete_delay_ms, has_seen_move } = departed;
         self.found.forget_closed(&name, id.topic_id);
         let Some(log) = log else {
             return Ok(self.dirs.delete_unopened(&name, id.topic_id, unique, delete_delay_ms));
@@ -338,7 +367,8 @@ impl LogDeletion {
                     event = "log.not_deleted", partition = %name, %error,
                     "a log cannot be deleted now: it is tried again"
                 );
-                Err(DepartedLog { id, name, log: Some(log), delete_delay_ms, may_return })
+                self.found.add_departing(&log);
+                Err(DepartedLog { id, name, log: Some(log), delete_delay_ms, has_seen_move })
             }
         }
     }

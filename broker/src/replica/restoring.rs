@@ -1,30 +1,58 @@
-//! Takes the kept logs of restored topics back, so that they are opened like logs that the start has found.
+//! Takes back the kept logs of restored topics and the strays of partitions that have returned, so that they are opened like logs
+//! that the start has found.
 //!
-//! The checkpoint files get a log's offsets before the log gets its name. A start after a crash then finds both, or a kept log.
+//! The checkpoint files get a log's offsets before the log gets its name. A start after a crash then finds both, or the log where
+//! it was.
 
 use std::sync::Arc;
 
-use odradek_broker_storage::{KeptLog, LoadRequest, LogDir, LogDirs, StorageError};
-use odradek_common::Uuid;
+use odradek_broker_core::log_fate::{self, StrayFacts, StrayReturn};
+use odradek_broker_core::log_source::{self, LogSource, Suspicion};
+use odradek_broker_storage::{KeptLog, LoadRequest, LogDir, LogDirs, StorageError, StrayLog};
+use odradek_common::{Offset, Uuid};
 
 use super::log_store::LogStore;
 use super::partition::Partition;
 
+/// A log on its way back.
+struct ReturningLog {
+    place: KeptLog,
+    /// `None` for the log of a deleted topic.
+    stray: Option<StrayReturn>,
+}
+
 impl LogStore {
-    /// The directory with the kept log that the partition is to get.
-    pub fn kept_in(&self, partition: &Partition) -> Option<Uuid> {
+    /// The directory with the kept log or the stray that the partition is to get.
+    pub fn returning_in(&self, partition: &Partition) -> Option<Uuid> {
+        self.kept_in(partition).or_else(|| Some(self.stray_for(partition)?.0.place.dir.id))
+    }
+
+    fn kept_in(&self, partition: &Partition) -> Option<Uuid> {
         let image = self.registry.image();
         let registration = image.partition(partition.id.topic_id, partition.id.partition);
         let home = registration.and_then(|found| found.directory(self.registry.local()));
         self.kept.dir_of(partition.id, home).filter(|_| !self.found.has(partition))
     }
 
-    /// Takes back the logs of these partitions that are kept in one directory. A log that fails stays kept, and is tried again.
+    fn stray_for(&self, partition: &Partition) -> Option<(StrayLog, StrayReturn)> {
+        let stray = self.dirs.longest_stray(partition.id).filter(|_| !self.found.has(partition))?;
+        let is_missed = match log_source::decide(&self.facts(partition)) {
+            LogSource::Lost => true,
+            LogSource::New(_) => false,
+            // The partition's log may be in a directory that is out of reach.
+            LogSource::Open | LogSource::Closed(_) | LogSource::Offline(_) => return None,
+        };
+        let facts = StrayFacts { last_epoch: stray.last_epoch, is_superseded: stray.is_superseded, is_missed };
+        let image = self.registry.image();
+        Some((stray, log_fate::take_back(facts, image.partition(partition.id.topic_id, partition.id.partition)?)?))
+    }
+
+    /// Takes back those logs of these partitions that are in one directory. A log that fails stays where it is, and is tried again.
     pub fn restore_all<'a>(&self, dir: Uuid, partitions: impl Iterator<Item = &'a Arc<Partition>>) {
         let mut taken = Vec::new();
-        for partition in partitions.filter(|partition| !partition.is_gone() && self.kept_in(partition) == Some(dir)) {
-            let Some(log) = self.kept.take(partition.id, dir) else { continue };
-            match self.dirs.request_of_kept(&log, partition.name.clone()) {
+        for partition in partitions.filter(|partition| !partition.is_gone()) {
+            let Some(log) = self.take_returning(partition, dir) else { continue };
+            match self.request_of(&log, partition) {
                 Ok(request) => {
                     self.found.add_closed(request.clone());
                     taken.push((log, request));
@@ -32,19 +60,44 @@ impl LogStore {
                 Err(error) => self.put_back(log, &error),
             }
         }
-        if let Some(dir) = taken.first().map(|(log, _)| log.dir.clone()) {
+        if let Some(dir) = taken.first().map(|(log, _)| log.place.dir.clone()) {
             self.rename_all(&dir, taken);
         }
     }
 
-    fn rename_all(&self, dir: &LogDir, taken: Vec<(KeptLog, LoadRequest)>) {
+    fn take_returning(&self, partition: &Partition, dir: Uuid) -> Option<ReturningLog> {
+        if let Some(kept_in) = self.kept_in(partition) {
+            let place = (kept_in == dir).then(|| self.kept.take(partition.id, dir))??;
+            return Some(ReturningLog { place, stray: None });
+        }
+        let (stray, how) = self.stray_for(partition)?;
+        let is_claimed = stray.place.dir.id == dir && self.dirs.claim_stray(&stray);
+        is_claimed.then_some(ReturningLog { place: stray.place, stray: Some(how) })
+    }
+
+    fn request_of(&self, log: &ReturningLog, partition: &Partition) -> Result<LoadRequest, StorageError> {
+        let name = partition.name.clone();
+        match log.stray {
+            None => self.dirs.request_of_kept(&log.place, name),
+            Some(StrayReturn::Competes) => self.dirs.request_of_stray(&log.place, name),
+            // A log below its high watermark is reported before it serves, after a crash too.
+            Some(StrayReturn::AsShort) => {
+                Ok(LoadRequest { high_watermark: Offset(i64::MAX), ..self.dirs.request_of_stray(&log.place, name)? })
+            }
+        }
+    }
+
+    fn rename_all(&self, dir: &LogDir, taken: Vec<(ReturningLog, LoadRequest)>) {
         let written = self.checkpoints.write(dir, LogDirs::write_all_checkpoints);
         let mut restored = Vec::new();
         for (log, request) in taken {
-            match written.clone().and_then(|()| self.dirs.restore_kept(&log, &request)) {
-                Ok(()) => restored.push(request),
+            match written.clone().and_then(|()| self.dirs.restore_kept(&log.place, &request)) {
+                Ok(()) => {
+                    self.on_restored(&log);
+                    restored.push(request);
+                }
                 Err(error) => {
-                    self.found.forget_closed(&request.location.partition, log.id.topic_id);
+                    self.found.forget_closed(&request.location.partition, log.place.id.topic_id);
                     self.put_back(log, &error);
                 }
             }
@@ -55,16 +108,29 @@ impl LogStore {
             tracing::info!(
                 event = "log.restored",
                 logs = restored.len(),
-                "the logs of a restored topic are back in place"
+                "logs that were kept or set aside are back in place"
             );
         }
     }
 
-    fn put_back(&self, log: KeptLog, error: &StorageError) {
+    fn on_restored(&self, log: &ReturningLog) {
+        let Some(how) = log.stray else { return };
+        let id = log.place.id;
+        self.dirs.release_stray(&log.place);
+        match how {
+            StrayReturn::AsShort => self.found.suspect(id, Suspicion::Short { high_watermark: Offset(i64::MAX) }),
+            StrayReturn::Competes => self.found.note_adopted(id),
+        }
+    }
+
+    fn put_back(&self, log: ReturningLog, error: &StorageError) {
         tracing::error!(
             event = "log.not_opened", recurring = "kept", %error,
-            "the log of a restored topic cannot be put back in place"
+            "a log that was kept or set aside cannot be put back in place"
         );
-        self.kept.add([log]);
+        match log.stray {
+            None => self.kept.add([log.place]),
+            Some(_) => self.dirs.release_stray(&log.place),
+        }
     }
 }

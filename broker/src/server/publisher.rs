@@ -33,7 +33,8 @@ impl Publish for Publisher {
             let config = self.config.publish(&delta.after);
             self.replicas.set_dynamic_config(&config, &delta.after);
         }
-        for topic in delta.removed_topics.iter().filter(|topic| delta.after.topic(topic.id).is_none()) {
+        let is_deleted = |id| delta.after.kept_topic(id).is_some() || delta.after.is_removed_topic(id);
+        for topic in delta.removed_topics.iter().filter(|topic| is_deleted(topic.id)) {
             tracing::info!(
                 event = "topic.deleted", topic = %topic.name, id = %topic.id,
                 "a topic was deleted; the active controller logs by whom"

@@ -58,7 +58,7 @@ pub use log::{
 pub use log_dir::{LogDir, Room};
 pub use log_dirs::{
     CheckpointOffsets, DirFailure, FutureLog, IdentityError, KAFKAS_METADATA_DIR, KeptLog, LOCK, LoadReport,
-    LoadRequest, LogDirs, LogDirsConfig, PartitionCheckpoint, format_directory, parse_partition,
+    LoadRequest, LogDirs, LogDirsConfig, PartitionCheckpoint, StrayLog, format_directory, parse_partition,
 };
 pub use log_file::OpenFiles;
 pub use offset_index::OffsetPosition;

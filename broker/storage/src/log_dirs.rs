@@ -6,6 +6,7 @@
 mod checkpointing;
 mod found;
 mod kept;
+mod strays;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use odradek_common::fs::{DiskSpace, Fs, write_file_atomically};
 use odradek_common::meta_properties::{FILE_NAME as META_PROPERTIES, MetaProperties, MetaPropertiesError, format_all};
 use odradek_common::rng::Rng;
-use odradek_common::{BrokerId, Offset, TopicId, TopicPartition, Uuid, time::Timestamp};
+use odradek_common::{BrokerId, Offset, TopicId, TopicIdPartition, TopicPartition, Uuid, time::Timestamp};
 
 use crate::checkpoints;
 use crate::config::{LogConfig, ProducerStateConfig};
@@ -31,6 +32,7 @@ pub(crate) use checkpointing::CheckpointLines;
 pub use found::{FutureLog, LoadReport, LoadRequest, is_kafkas_metadata, parse_partition};
 pub use kept::KeptLog;
 pub(crate) use kept::parse_kept;
+pub use strays::StrayLog;
 
 /// The directory of the metadata log and snapshots of a Kafka node.
 pub const KAFKAS_METADATA_DIR: &str = "__cluster_metadata-0";
@@ -156,6 +158,7 @@ pub struct LogDirs {
     placing: Mutex<()>,
     /// A log has lost records.
     has_lost: AtomicBool,
+    strays: Mutex<strays::StrayMap>,
 }
 
 impl fmt::Debug for LogDirs {
@@ -234,6 +237,7 @@ impl LogDirs {
                 failures,
                 placing: Mutex::default(),
                 has_lost: AtomicBool::new(false),
+                strays: Mutex::default(),
             }),
         }
     }
@@ -375,6 +379,7 @@ impl LogDirs {
         producers: ProducerStateConfig,
         now: Timestamp,
     ) -> Result<Log, LogError> {
+        self.supersede_strays(TopicIdPartition { topic_id, partition: partition.partition });
         let location = LogLocation { fs: self.fs.clone(), log_dir: log_dir.clone(), partition };
         let log = self.make_room_for(&location, topic_id).and_then(|exists| {
             let recovery = Recovery { clean: !exists, ..Recovery::NEW };
@@ -404,11 +409,6 @@ impl LogDirs {
         }
         self.forget_lines(dir, &location.partition)?;
         Ok(exists)
-    }
-
-    /// Renames a log without a topic on this broker to a stray. It must not be open.
-    pub fn set_aside(&self, dir: &LogDir, partition: &TopicPartition, topic_id: TopicId) -> Result<(), StorageError> {
-        departure::set_aside(&*self.fs, dir, partition, topic_id).map(drop)
     }
 
     /// Marks a deleted topic's log that could not be opened as deleted, in all directories. Call [`LogDirs::sync_names`]

@@ -91,8 +91,8 @@ pub struct TopicListArgs {
     /// Only topics with partitions that are under-replicated or offline.
     #[arg(long, aliases = ["under-replicated", "under-replicated-partitions"])]
     pub unhealthy: bool,
-    /// The deleted topics that can be restored, the most recent first.
-    #[arg(long, conflicts_with_all = ["internal", "unhealthy", "sort"])]
+    /// The deleted topics that can be restored, the most recent first. `--sort size` adds their sizes.
+    #[arg(long, conflicts_with_all = ["internal", "unhealthy"])]
     pub deleted: bool,
     /// The order. Numbers descend.
     #[arg(long, value_enum, value_name = "ORDER", default_value_t)]

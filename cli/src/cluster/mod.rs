@@ -17,6 +17,7 @@ pub mod quotas;
 pub mod tokens;
 pub mod topics;
 pub mod transactions;
+pub mod unserved;
 pub mod usage;
 pub mod users;
 

@@ -41,6 +41,8 @@ impl DiskUsage {
                 is_offline: !dir.error.is_empty(),
                 free_bytes: dir.usable_bytes.map(size),
                 total_bytes: dir.total_bytes.map(size),
+                kept_bytes: dir.kept_bytes.map(size),
+                stray_bytes: dir.stray_bytes.map(size),
                 replicas: replicas.collect(),
             }
         });

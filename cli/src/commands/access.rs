@@ -7,6 +7,7 @@ use odradek_common::ErrorCode;
 
 use super::{Context, selection};
 use crate::args::cluster::ClusterCommand;
+use crate::args::strays::{StraysArgs, StraysCommand};
 use crate::args::{
     AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand,
     QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
@@ -102,6 +103,10 @@ fn effect(command: &Command) -> CommandEffect {
     use Command::*;
     match command {
         Quorum(QuorumCommand::Features(features)) if !features.is_read() => CommandEffect::Destroys,
+        Broker(BrokerCommand::Strays(StraysArgs { command: Some(command) })) => match command {
+            StraysCommand::Remove(remove) if remove.selection.execute => CommandEffect::Destroys,
+            StraysCommand::Remove(_) | StraysCommand::Adopt(_) => CommandEffect::Changes,
+        },
         Topic(TopicCommand::Delete(_) | TopicCommand::Alter(_))
         | Group(GroupCommand::Delete { .. } | GroupCommand::DeleteOffsets { .. } | GroupCommand::ResetOffsets(_))
         | Broker(BrokerCommand::Unregister { .. } | BrokerCommand::Fence { .. } | BrokerCommand::Decommission(_))

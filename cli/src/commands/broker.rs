@@ -27,6 +27,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
             let topics = super::selection::topic_names(&mut admin()?, topic).await?;
             super::log_dirs::execute(context, &ids, &topics).await
         }
+        BrokerCommand::Strays(args) => super::strays::execute(context, args.command).await,
         BrokerCommand::Recommission { id } => super::decommission::recommission(context, id).await,
         BrokerCommand::List => output::print(context.global.output, &listing(brokers(&mut admin()?).await?), text),
         BrokerCommand::Describe { id } => {

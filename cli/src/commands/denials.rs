@@ -81,6 +81,8 @@ pub fn needed_grant(command: &Command) -> String {
         | Command::Quota(QuotaCommand::List | QuotaCommand::Check { .. })
         | Command::Report(ReportCommand::Wait { .. }) => "--observer --cluster".to_owned(),
         Command::Quorum(QuorumCommand::Features(features)) if features.is_read() => "--observer --cluster".to_owned(),
+        Command::Broker(BrokerCommand::Strays(strays)) if strays.command.is_none() => "--observer --cluster".to_owned(),
+        Command::Broker(BrokerCommand::Strays(_)) => cluster("alter,create"),
         Command::Quorum(QuorumCommand::Recover(_)) => cluster("alter,cluster-action"),
         Command::Acl(_) | Command::User(_) | Command::Quorum(_) => cluster("alter"),
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),

@@ -2,6 +2,7 @@
 
 use odradek_common::ErrorCode;
 use odradek_wire::describe_log_dirs_response::DescribeLogDirsResult;
+use odradek_wire::own;
 use serde::Serialize;
 
 use super::Context;
@@ -21,6 +22,10 @@ struct DirectoryEntry {
     error: Option<&'static str>,
     /// The size of all replicas in the directory.
     bytes: u64,
+    /// The size of the logs of deleted topics that can be restored. Absent if unknown.
+    kept_bytes: Option<u64>,
+    /// The size of the logs that were set aside. Absent if unknown.
+    stray_bytes: Option<u64>,
     /// The size of the file system. Absent if unknown.
     total_bytes: Option<u64>,
     usable_bytes: Option<u64>,
@@ -51,11 +56,15 @@ impl DirectoryEntry {
         });
         let replicas: Vec<ReplicaEntry> = replicas.collect();
         let error = ErrorCode::from_code(result.error_code);
+        let unserved = own::field(&result.unknown_tagged_fields, own::UNSERVED_BYTES);
+        let mut unserved = unserved.into_iter().flat_map(own::numbers).map(i64::unsigned_abs);
         Self {
             broker_id,
             directory: result.log_dir.to_string(),
             error: error.is_error().then(|| error.name()),
             bytes: replicas.iter().map(|replica| replica.bytes).sum(),
+            kept_bytes: unserved.next(),
+            stray_bytes: unserved.next(),
             total_bytes: u64::try_from(result.total_bytes).ok(),
             usable_bytes: u64::try_from(result.usable_bytes).ok(),
             replicas,
@@ -108,10 +117,12 @@ fn text_of_directories(listing: &DirectoriesReport, format: OutputFormat) -> Tab
             format.bytes(one.bytes),
             size(one.usable_bytes),
             size(one.total_bytes),
+            size(one.kept_bytes),
+            size(one.stray_bytes),
         ]
     };
     let rows: Vec<Vec<String>> = listing.directories.iter().map(row).collect();
-    Table::new(&["BROKER", "DIRECTORY", "STATE", "REPLICAS", "SIZE", "FREE", "OF"], &rows)
+    Table::new(&["BROKER", "DIRECTORY", "STATE", "REPLICAS", "SIZE", "FREE", "OF", "KEPT", "STRAY"], &rows)
         .alarms(listing.directories.iter().map(|one| one.error.is_some()))
 }
 

@@ -37,6 +37,7 @@ pub mod report;
 mod selection;
 mod status;
 mod storage;
+mod strays;
 mod token;
 mod top;
 mod topic;

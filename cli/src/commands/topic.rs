@@ -20,7 +20,7 @@ use crate::output::{self, Page, Table, id, ids};
 pub async fn execute(context: &Context, command: TopicCommand) -> Result<(), CliError> {
     match command {
         TopicCommand::Create(command) => create(context, command).await,
-        TopicCommand::List(command) if command.deleted => deleted::list(context, &command.topics).await,
+        TopicCommand::List(command) if command.deleted => deleted::list(context, &command.topics, command.sort).await,
         TopicCommand::List(command) => list::list(context, command).await,
         TopicCommand::Describe { topics } => describe(context, topics).await,
         TopicCommand::Alter(command) => alter::alter(context, command).await,

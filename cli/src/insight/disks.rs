@@ -19,6 +19,10 @@ pub struct DirectoryFacts {
     pub is_offline: bool,
     pub free_bytes: Option<u64>,
     pub total_bytes: Option<u64>,
+    /// The logs of deleted topics, which give way before the directory is full.
+    pub kept_bytes: Option<u64>,
+    /// The logs that were set aside.
+    pub stray_bytes: Option<u64>,
     pub replicas: Vec<ReplicaFacts>,
 }
 
@@ -97,7 +101,7 @@ impl DirectoryFacts {
 
     /// `None` if the space lasts for so many days.
     pub fn forecast_within(&self, days: u64) -> Option<DiskForecast> {
-        let free = self.free_bytes?;
+        let free = self.free_bytes?.saturating_add(self.kept_bytes.unwrap_or(0));
         let hours: Vec<i64> = (1..=days as i64 * 24).map(|hour| hour * HOUR_MS).collect();
         let has_room = |after_ms: &i64| self.replicas.iter().map(|one| one.growth(*after_ms)).sum::<u64>() < free;
         let full_in_ms = *hours.get(hours.partition_point(has_room))?;

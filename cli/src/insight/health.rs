@@ -214,7 +214,11 @@ fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<Health
     } else if directory.is_nearly_full() {
         let free_bytes = directory.free_bytes?;
         let problem = format!("broker {broker} has {} left in {path}", bytes(free_bytes));
-        (DirectoryTrouble::NearlyFull { free_bytes }, problem, "topic list --sort size".into())
+        let trouble = DirectoryTrouble::NearlyFull { free_bytes };
+        match directory.stray_bytes.filter(|strays| *strays > free_bytes) {
+            Some(strays) => (trouble, format!("{problem}; stray logs take {}", bytes(strays)), "broker strays".into()),
+            None => (trouble, problem, "topic list --sort size".into()),
+        }
     } else {
         let forecast = directory.forecast()?;
         let (time, growth) = (clock.at(clock.now_ms + forecast.full_in_ms), bytes(forecast.bytes_per_day));

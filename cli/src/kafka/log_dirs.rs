@@ -6,6 +6,7 @@ use std::time::Duration;
 use odradek_common::ErrorCode;
 use odradek_wire::describe_log_dirs_request::DescribeLogDirsRequest;
 use odradek_wire::describe_log_dirs_response::DescribeLogDirsResult;
+use odradek_wire::own;
 
 use super::{AttemptFailure, Cluster};
 
@@ -42,7 +43,8 @@ impl ReplicaSizes {
 
 /// All directories of a broker.
 pub async fn describe(cluster: &mut Cluster, id: i32) -> Result<Vec<DescribeLogDirsResult>, AttemptFailure> {
-    let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
+    let unknown_tagged_fields = vec![own::numbers_field(own::UNSERVED_BYTES, [])];
+    let request = DescribeLogDirsRequest { topics: None, unknown_tagged_fields };
     let answer = cluster.call(id, WITHIN, (1, 4), &request).await?;
     match answer.error_code {
         0 => Ok(answer.results),

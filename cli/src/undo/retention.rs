@@ -13,6 +13,8 @@ use crate::commands::Context;
 
 /// The configs of topics that delete records. Those of brokers begin with `log.`.
 const DELETING_CONFIGS: [&str; 3] = ["retention.ms", "retention.bytes", "cleanup.policy"];
+/// The config that removes the records of deleted topics.
+const UNDELETE_MS: &str = "odradek.topic.undelete.ms";
 /// The longest wait for the brokers' defaults. Without them the notes are less exact.
 const DEFAULTS_WAIT_MAX: Duration = Duration::from_secs(3);
 
@@ -25,6 +27,19 @@ pub enum RetentionNote {
     Shortens,
     /// The undo restores a default that is unknown.
     MayShorten,
+    /// The change may have purged deleted topics.
+    PurgedTopicsStayPurged,
+    /// The undo purges deleted topics.
+    Purges,
+    /// The undo restores the period of the controllers' files, which is unknown.
+    MayPurge,
+}
+
+impl RetentionNote {
+    /// Whether the undo itself may delete records.
+    pub fn is_loss(self) -> bool {
+        !matches!(self, Self::DeletedRecordsStayDeleted | Self::PurgedTopicsStayPurged)
+    }
 }
 
 impl fmt::Display for RetentionNote {
@@ -33,6 +48,13 @@ impl fmt::Display for RetentionNote {
             Self::DeletedRecordsStayDeleted => "Records that the shorter retention has deleted do not return.",
             Self::Shortens => "The former retention is shorter: it deletes the records that exceed it.",
             Self::MayShorten => "If the former retention is shorter, it deletes the records that exceed it.",
+            Self::PurgedTopicsStayPurged => "Deleted topics that the shorter period has purged cannot be restored.",
+            Self::Purges => {
+                "The former period is shorter: it purges the deleted topics that exceed it, with their records."
+            }
+            Self::MayPurge => {
+                "If the former period is shorter, it purges the deleted topics that exceed it, with their records."
+            }
         })
     }
 }
@@ -46,9 +68,12 @@ pub async fn notes(context: &Context, configs: &[ChangedConfig]) -> Vec<Retentio
 }
 
 fn of_config(config: &ChangedConfig, defaults: &BTreeMap<String, String>) -> Vec<RetentionNote> {
-    if !DELETING_CONFIGS.contains(&config.name.strip_prefix("log.").unwrap_or(&config.name)) {
-        return Vec::new();
-    }
+    use RetentionNote::*;
+    let [past, certain, possible] = match config.name.strip_prefix("log.").unwrap_or(&config.name) {
+        UNDELETE_MS => [PurgedTopicsStayPurged, Purges, MayPurge],
+        name if DELETING_CONFIGS.contains(&name) => [DeletedRecordsStayDeleted, Shortens, MayShorten],
+        _ => return Vec::new(),
+    };
     let default = defaults.get(&config.name).map(String::as_str);
     let [old, new, present] = [config.old_value.as_deref(), config.new_value.as_deref(), present_value(config)]
         .map(|value| value.or(default));
@@ -56,10 +81,10 @@ fn of_config(config: &ChangedConfig, defaults: &BTreeMap<String, String>) -> Vec
     let has_deleted = [new, present].into_iter().any(|value| deletes_more(value, old) != Some(false));
     let future = match deletes_more(old, present) {
         Some(false) => None,
-        Some(true) => Some(RetentionNote::Shortens),
-        None => Some(RetentionNote::MayShorten),
+        Some(true) => Some(certain),
+        None => Some(possible),
     };
-    has_deleted.then_some(RetentionNote::DeletedRecordsStayDeleted).into_iter().chain(future).collect()
+    has_deleted.then_some(past).into_iter().chain(future).collect()
 }
 
 /// Whether the value `a` deletes records that `b` keeps.
@@ -105,6 +130,9 @@ mod tests {
             ("log.retention.ms", None, Some("5"), &[DeletedRecordsStayDeleted, MayShorten]),
             ("cleanup.policy", Some("compact"), Some("compact,delete"), &[DeletedRecordsStayDeleted]),
             ("cleanup.policy", Some("delete"), Some("compact"), &[DeletedRecordsStayDeleted, Shortens]),
+            (UNDELETE_MS, Some("5"), Some("900"), &[Purges]),
+            (UNDELETE_MS, Some("900"), Some("5"), &[PurgedTopicsStayPurged]),
+            (UNDELETE_MS, None, Some("900"), &[PurgedTopicsStayPurged, MayPurge]),
             ("segment.ms", Some("9"), Some("5"), &[]),
         ] {
             let (old_value, new_value) = (old.map(str::to_owned), new.map(str::to_owned));

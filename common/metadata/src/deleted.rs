@@ -140,7 +140,9 @@ impl Image {
 
     pub(crate) fn replay_purge_topic(&mut self, record: &proto::PurgeTopicRecord) -> Result<(), ReplayError> {
         let id = uuid("topic_id", &record.topic_id)?;
-        self.kept_topics.remove(&id).map(drop).ok_or(ReplayError::UnknownTopic(id))
+        self.kept_topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
+        self.removed_topics.insert(id);
+        Ok(())
     }
 }
 

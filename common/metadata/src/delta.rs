@@ -27,6 +27,8 @@ pub struct TopicDelta {
 pub struct Delta {
     pub before: Image,
     pub after: Image,
+    /// Records have led from `before` to `after`. Otherwise two images were compared, and no decision is known to explain a difference.
+    pub is_replayed: bool,
     /// Created or changed, by id. All of them are in `after`.
     pub topics: BTreeMap<TopicId, TopicDelta>,
     /// The topics of `before` that are not in `after`. A topic that was created again has a new id, and is in `topics`. A
@@ -81,7 +83,7 @@ impl Delta {
                 old.and_then(|old| old.partition(*index)).is_none_or(|old| old != *partition)
             });
             let partitions: BTreeSet<_> = changed.map(|(index, _)| index).collect();
-            if old.is_none() || !partitions.is_empty() {
+            if old.is_none_or(|old| old.partition_count() != topic.partition_count()) || !partitions.is_empty() {
                 delta.topics.insert(topic.id, TopicDelta { created: old.is_none(), partitions });
             }
         }
@@ -159,6 +161,7 @@ impl DeltaTracker {
         let removed = removed.iter().filter_map(|id| before.topic(*id));
         let removed_topics = removed.filter(|topic| same_topic(&after, topic).is_none()).cloned().collect();
         Delta {
+            is_replayed: true,
             removed_topics,
             kept_topics: std::mem::take(&mut self.kept_topics),
             topics: std::mem::take(&mut self.topics),

@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
 use crate::deleted::KeptTopic;
+use crate::removed::RemovedTopics;
 use crate::security::SecurityTables;
 use crate::types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, PartitionRegistration, Topic,
@@ -27,6 +28,8 @@ pub struct Image {
     pub(crate) partition_count: usize,
     /// Invariant: no id of `topics`.
     pub(crate) kept_topics: OrdMap<TopicId, Arc<KeptTopic>>,
+    /// Invariant: no id of `topics` or `kept_topics`.
+    pub(crate) removed_topics: RemovedTopics,
     pub(crate) brokers: OrdMap<BrokerId, Arc<BrokerRegistration>>,
     pub(crate) configs: OrdMap<ConfigResource, Arc<Configs>>,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
@@ -44,6 +47,7 @@ impl Default for Image {
             topics_by_name: OrdMap::new(),
             partition_count: 0,
             kept_topics: OrdMap::new(),
+            removed_topics: RemovedTopics::default(),
             brokers: OrdMap::new(),
             configs: OrdMap::new(),
             features: Arc::default(),

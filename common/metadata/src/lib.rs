@@ -19,6 +19,7 @@ pub mod delta;
 pub mod features;
 mod image;
 mod records;
+mod removed;
 mod replay;
 mod security;
 pub mod snapshot;

@@ -42,6 +42,7 @@ impl Image {
             .chain(features)
             .chain(controllers)
             .chain(brokers)
+            .chain(self.removed_topics.to_records())
             .chain(self.kept_topic_records())
             .chain(topics)
             .chain(configs)

@@ -68,7 +68,10 @@ impl Image {
     pub fn replay(&mut self, record: &Record, offset: i64) -> Result<(), ReplayError> {
         match record.kind.as_ref().ok_or(ReplayError::UnknownKind)? {
             Kind::Topic(record) => self.replay_topic(record)?,
-            Kind::RemoveTopic(record) => drop(self.take_topic(&record.topic_id)?),
+            Kind::RemoveTopic(record) => {
+                let (topic, _) = self.take_topic(&record.topic_id)?;
+                self.removed_topics.insert(topic.id);
+            }
             Kind::Partition(record) => self.replay_partition(record)?,
             Kind::PartitionChange(record) => self.replay_partition_change(record)?,
             Kind::RegisterBroker(record) => self.replay_register_broker(record, offset)?,
@@ -130,6 +133,7 @@ impl Image {
             return Err(ReplayError::TopicExists { name: record.name.clone(), id });
         }
         let name: Arc<str> = record.name.as_str().into();
+        self.removed_topics.remove(id);
         self.topics_by_name.insert(name.clone(), id);
         self.topics.insert(id, Arc::new(Topic { name, id, restored_epoch: None, partitions: imbl::Vector::new() }));
         Ok(())

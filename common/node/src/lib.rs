@@ -20,6 +20,7 @@ pub mod shutdown;
 pub mod standstill;
 pub mod telemetry;
 pub mod traffic;
+pub mod unserved;
 pub mod version;
 pub mod world;
 

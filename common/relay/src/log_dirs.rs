@@ -8,7 +8,7 @@ use odradek_controller_core::ApiError;
 use odradek_proto::admin as proto;
 use odradek_wire::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use odradek_wire::describe_log_dirs_response::DescribeLogDirsResult;
-use odradek_wire::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest};
+use odradek_wire::{AlterReplicaLogDirsRequest, DescribeLogDirsRequest, own};
 
 use crate::client::no_broker;
 use crate::leaders::{by_topic, check_exists};
@@ -26,7 +26,8 @@ pub async fn describe_log_dirs(
         named if named.is_empty() => Some(relay.brokers()).filter(|all| !all.is_empty()).ok_or_else(no_broker)?,
         named => named.into_iter().map(|id| relay.broker(id)).collect::<Result<_, _>>()?,
     };
-    let everything = DescribeLogDirsRequest { topics: None, ..Default::default() };
+    let unknown_tagged_fields = vec![own::numbers_field(own::UNSERVED_BYTES, [])];
+    let everything = DescribeLogDirsRequest { topics: None, unknown_tagged_fields };
     let (responses, mut failures) = relay.ask_all(&peers, DESCRIBE_LOG_DIRS, &everything).await;
     let (topics, mut dirs) = (BTreeSet::from_iter(request.topics), Vec::new());
     for (broker, response) in responses {
@@ -50,7 +51,10 @@ fn log_dir(broker: BrokerId, dir: &DescribeLogDirsResult, topics: &BTreeSet<Stri
         })
     });
     let known = |bytes: i64| (bytes >= 0).then_some(bytes);
+    let mut unserved = own::field(&dir.unknown_tagged_fields, own::UNSERVED_BYTES).into_iter().flat_map(own::numbers);
     proto::LogDir {
+        kept_bytes: unserved.next(),
+        stray_bytes: unserved.next(),
         broker_id: broker.0,
         path: dir.log_dir.to_string(),
         error: outcome(&checked(dir.error_code, &dir.log_dir)).0,

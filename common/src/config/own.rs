@@ -45,6 +45,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "odradek.disk.free.hard.bytes as a share of the file system.",
     ),
     own(
+        "odradek.disk.free.kept.percent",
+        ConfigType::Int,
+        "25",
+        "[0,...,100]",
+        "With a smaller share of its file system free, a log directory removes the logs of deleted topics early, until they \
+         take less than 1% of it. Below twice the soft limit it removes all of them.",
+    ),
+    own(
         "odradek.disk.free.soft.bytes",
         ConfigType::Long,
         "1073741824",

@@ -96,6 +96,8 @@ settings! {
         /// No records are written while less than this and less than the percentage is free.
         free_hard_bytes: u64 = "odradek.disk.free.hard.bytes",
         free_hard_percent: u32 = "odradek.disk.free.hard.percent",
+        /// The logs of deleted topics give way while less than this is free.
+        free_kept_percent: u32 = "odradek.disk.free.kept.percent",
     }
 }
 

@@ -36,6 +36,14 @@ pub const ON_BEHALF_OF: u32 = 10_007;
 /// present epoch and may not have received the response. After a coordinator has loaded the log, it recognises the producer's
 /// retry by it.
 pub const TRANSACTION_LAST_EPOCH: u32 = 10_010;
+/// In DescribeLogDirs. The response has, in each directory, two numbers: the bytes of the kept logs of deleted topics, and those of
+/// stray logs.
+pub const UNSERVED_BYTES: u32 = 10_020;
+/// In DescribeLogDirs. The response has, in each directory, those logs as `odradek_node::unserved::UnservedLogs`.
+pub const UNSERVED_LOGS: u32 = 10_021;
+/// In AlterReplicaLogDirs: the paths of stray logs that the broker is to remove, as a JSON array. The response has an
+/// `odradek_node::unserved::StrayRemoval`.
+pub const REMOVE_STRAYS: u32 = 10_022;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

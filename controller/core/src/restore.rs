@@ -2,13 +2,16 @@
 //!
 //! Each decision writes all of its records or none, and leaves out those that the metadata has. A restore that was interrupted can
 //! therefore be repeated from its start.
+//!
+//! A topic whose logs brokers have set aside is *adopted*. Its partitions have no leader until all replicas have taken their logs back
+//! and reported them ([`crate::losses`]), so that no empty log leads.
 
 use std::collections::BTreeMap;
 
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
-use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicId, Uuid};
-use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL};
-use odradek_metadata::proto::{TopicRecord, record::Kind};
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, Uuid};
+use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL, UNDELETE_RECORD_LEVEL};
+use odradek_metadata::proto::{KeepTopicRecord, ProducerIdsRecord, RestoreTopicRecord, TopicRecord, record::Kind};
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_record, scram_record};
 use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
@@ -20,6 +23,11 @@ use crate::topics::{check_assignment, manual_partition, place, too_large};
 
 /// The limit of a user's name and of a salt, as in AlterUserScramCredentials.
 const TEXT_BYTES_MAX: usize = 2_048;
+
+/// Above the last epoch that strays have shown. After a power failure their records may have later ones than their files of epochs.
+const STRAY_EPOCH_GAP: i32 = 1_000;
+/// More producer ids than any metadata can have allocated for each millisecond since 1970.
+const PRODUCER_IDS_PER_MS: i64 = 1_000;
 
 /// A topic of a backup.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +41,8 @@ pub struct RestoredTopic {
     /// The brokers of the new partitions. Empty: the controller chooses.
     pub assignments: BTreeMap<PartitionIndex, Vec<BrokerId>>,
     pub configs: Vec<(String, Option<String>)>,
+    /// Set if brokers have stray logs of the topic: the highest leader epoch in them.
+    pub stray_epoch: Option<LeaderEpoch>,
 }
 
 /// A credential of a backup.
@@ -62,6 +72,9 @@ impl Decider {
                     |error: ApiError| ApiError::new(error.code, format!("topic {}: {}", topic.name, error.message));
                 partitions += self.push_missing_records(&mut draft, context, topic).map_err(named)?;
             }
+            if partitions > 0 && topics.iter().any(|topic| topic.stray_epoch.is_some()) {
+                skip_producer_ids(&mut draft, context);
+            }
             self.mutations.charge(&self.overlay, context, partitions)
         });
         if restored.is_ok() { self.decide(draft, restored) } else { self.answer(restored) }
@@ -85,9 +98,17 @@ impl Decider {
         if draft.records.len() + 1 + configs.len() + count > RECORDS_PER_REQUEST_MAX {
             return Err(too_large());
         }
-        let partitions = new_partitions(&draft.image, context, topic, first)?;
+        let mut partitions = new_partitions(&draft.image, context, topic, first)?;
+        let adopted_epoch = topic.stray_epoch.map(|last| LeaderEpoch(last.0.saturating_add(STRAY_EPOCH_GAP)));
+        if let Some(epoch) = adopted_epoch {
+            for partition in &mut partitions {
+                partition.leader = BrokerId::NONE;
+                partition.leader_epoch = epoch;
+                partition.isr.clear();
+            }
+        }
         if existing.is_none() {
-            draft.push(Kind::Topic(TopicRecord { name: topic.name.clone(), topic_id: topic.id.0.to_vec() }));
+            push_topic(draft, topic, adopted_epoch);
         }
         for (name, value) in &configs {
             draft.push(config_record(&ConfigResource::topic(&*topic.name), name, Some(value)));
@@ -126,6 +147,28 @@ impl Decider {
     }
 }
 
+/// An adopted topic counts as restored, so that its leaders abort the transactions that were open in its logs.
+fn push_topic(draft: &mut Draft, topic: &RestoredTopic, adopted_epoch: Option<LeaderEpoch>) {
+    let topic_id = topic.id.0.to_vec();
+    draft.push(Kind::Topic(TopicRecord { name: topic.name.clone(), topic_id: topic_id.clone() }));
+    if let Some(epoch) = adopted_epoch.filter(|_| draft.image.record_level() >= UNDELETE_RECORD_LEVEL) {
+        draft.push(Kind::KeepTopic(KeepTopicRecord { topic_id: topic_id.clone(), ..Default::default() }));
+        draft.push(Kind::RestoreTopic(RestoreTopicRecord {
+            topic_id,
+            name: topic.name.clone(),
+            leader_epoch: epoch.0,
+        }));
+    }
+}
+
+/// Adopted logs have producer ids that this metadata has not allocated. A new producer must get none of them.
+fn skip_producer_ids(draft: &mut Draft, context: &Context<'_>) {
+    let next_producer_id = context.now.wall.0.saturating_mul(PRODUCER_IDS_PER_MS);
+    if next_producer_id > draft.image.next_producer_id() {
+        draft.push(Kind::ProducerIds(ProducerIdsRecord { broker_id: -1, broker_epoch: -1, next_producer_id }));
+    }
+}
+
 /// Names that collide in metrics pass, because the cluster of the backup has accepted them.
 fn check_identity(image: &Image, topic: &RestoredTopic) -> Result<(), ApiError> {
     topic_name::check(&topic.name)?;
@@ -154,7 +197,7 @@ fn new_partitions(
     topic: &RestoredTopic,
     first: usize,
 ) -> Result<Vec<PartitionRegistration>, ApiError> {
-    if topic.assignments.is_empty() && first < topic.partitions {
+    if topic.assignments.is_empty() && topic.stray_epoch.is_none() && first < topic.partitions {
         return place(image, (topic.partitions - first) as i32, topic.replication_factor, context);
     }
     let assigned = (first..topic.partitions).map(|index| {

@@ -136,6 +136,7 @@ impl<'a> Cluster<'a> {
     fn build(seed: u64, shape: Shape, settings: &[&str], authority: Option<ClusterAuthority>) -> Self {
         crate::stall::clear();
         crate::addresses::clear();
+        crate::oracle::erasures::clear();
         (1..=shape.controllers)
             .for_each(|n| crate::addresses::set_controller(&format!("controller-{n}"), Some(CONTROLLER_PORT)));
         let security = if authority.is_some() { security::common_lines() } else { String::new() };
@@ -363,7 +364,7 @@ impl<'a> Cluster<'a> {
         }
         let failure = self.failure.lock().expect("no holder panics").clone();
         let broken = self.history.broken.lock().expect("no holder panics").first().cloned();
-        if let Some(text) = failure.or(broken) {
+        if let Some(text) = failure.or(broken).or_else(crate::oracle::erasures::broken) {
             self.fail(&text);
         }
     }

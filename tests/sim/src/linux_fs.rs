@@ -1,5 +1,5 @@
 //! Adds two limits of Linux to `MemFs`: names have at most 255 bytes, and a rename does not replace a directory with
-//! entries.
+//! entries. Shows each erasure of a log to its oracle.
 
 use std::io;
 use std::path::Path;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use odradek_common::fs::{self, File, Fs, OpenMode, WholeFs};
 use odradek_test_disks::MemFs;
 
+use crate::oracle::erasures;
 use crate::slow_disk::{SlowDisk, SlowFile};
 
 /// Length of one component of a path, in bytes.
@@ -53,6 +54,9 @@ impl fs::FsLayer for LinuxFs {
         if from != to && self.fs.read_dir(to).is_ok_and(|entries| !entries.is_empty()) {
             return Err(io::Error::from_raw_os_error(libc::ENOTEMPTY));
         }
+        if to.to_string_lossy().ends_with("-delete") {
+            erasures::check(&self.fs, from);
+        }
         self.fs.rename(from, to)
     }
 
@@ -63,6 +67,7 @@ impl fs::FsLayer for LinuxFs {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         self.disk.call(path);
+        erasures::check(&self.fs, path);
         self.fs.remove_dir_all(path)
     }
 

@@ -60,18 +60,18 @@ impl Partition {
         matches!(self.lock().role, Role::Gone { .. })
     }
 
-    /// Whether it is gone with its topic, and not moved to other brokers.
-    pub fn is_deleted(&self) -> bool {
-        matches!(self.lock().role, Role::Gone { is_moved: false })
+    /// Whether this broker has replayed the record that moved the partition to other brokers.
+    pub fn has_seen_move(&self) -> bool {
+        matches!(self.lock().role, Role::Gone { is_moved: true, is_replayed: true })
     }
 
     /// Closes a partition that was deleted, or moved to other brokers: then `moved` is its present registration, by
     /// which requests that wait find its leader. Returns the log, if it was open, and whether it is being opened at
     /// this moment.
-    pub fn close(&self, moved: Option<&Arc<PartitionRegistration>>) -> (Option<Log>, bool, Wake) {
+    pub fn close(&self, moved: Option<&Arc<PartitionRegistration>>, is_replayed: bool) -> (Option<Log>, bool, Wake) {
         let mut inner = self.lock();
         let was_opening = matches!(inner.role, Role::Opening);
-        inner.role = Role::Gone { is_moved: moved.is_some() };
+        inner.role = Role::Gone { is_moved: moved.is_some(), is_replayed };
         if let Some(registration) = moved {
             inner.registration = registration.clone();
         }

@@ -18,4 +18,5 @@ mod reopening;
 mod replication;
 mod sessions;
 mod single;
+mod strays;
 mod unread;

@@ -111,6 +111,6 @@ async fn a_topic_with_the_longest_name_is_made_again_after_its_deletion_was_miss
     fill(&cluster, tp(new, 0), 1).await;
     assert_eq!(cluster.manager(1).describe_partition(tp(new, 0)).expect("open").log_end, Offset(1));
     let dir = cluster.manager(1).dirs.online().next().expect("a directory").path.clone();
-    let names = cluster.world.fs.read_dir(&dir).expect("readable");
-    assert!(names.iter().any(|entry| entry.name.ends_with(&format!("-0.{old}-stray"))), "{names:?}");
+    let logs = || cluster.world.fs.read_dir(&dir).expect("readable").iter().filter(|entry| entry.is_dir).count();
+    cluster.until("the old log is erased", || logs() == 1).await;
 }

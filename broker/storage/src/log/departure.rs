@@ -71,10 +71,10 @@ pub(crate) fn retire(fs: &dyn Fs, dir: &LogDir, partition: &TopicPartition) -> R
 pub(crate) fn set_aside(
     fs: &dyn Fs,
     dir: &LogDir,
+    from: PathBuf,
     partition: &TopicPartition,
     topic_id: TopicId,
 ) -> Result<PathBuf, StorageError> {
-    let from = dir.path.join(partition.to_string());
     // An earlier one of the same topic may exist.
     let mut uniques = (0..).map(|count| if count == 0 { topic_id.to_string() } else { format!("{topic_id}-{count}") });
     let renamed = loop {
@@ -89,6 +89,7 @@ pub(crate) fn set_aside(
     let dir = dir.path.display();
     tracing::warn!(
         event = "log.stray",
+        remedy = "`odradek broker strays` lists such logs, and adopts or removes them",
         "no topic of this broker has the log {partition} in {dir}: it is kept as {}",
         to.display()
     );

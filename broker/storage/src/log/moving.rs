@@ -184,7 +184,8 @@ impl Log {
     fn clear_place(&self, path: &Path) -> Result<(), StorageError> {
         let PartitionDir { fs, log_dir, .. } = &*self.dir;
         let found = log_dir.guard("reading", || path.to_owned(), checkpoints::read_topic_id(&**fs, path))?;
-        departure::set_aside(&**fs, log_dir, &self.partition, found.unwrap_or(self.topic_id)).map(drop)
+        let from = log_dir.path.join(self.partition.to_string());
+        departure::set_aside(&**fs, log_dir, from, &self.partition, found.unwrap_or(self.topic_id)).map(drop)
     }
 
     /// Updates a copy with the log start and high watermark of its log.

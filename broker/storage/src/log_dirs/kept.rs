@@ -21,6 +21,7 @@ use std::sync::Arc;
 use odradek_common::fs::{OpenMode, read_file, write_temporary};
 use odradek_common::{Offset, PartitionIndex, TopicId, TopicIdPartition, TopicPartition, Uuid};
 
+use super::strays::{SUPERSEDED, file_sizes};
 use super::{KEPT_SUFFIX, LoadRequest, LogDirs, PartitionCheckpoint};
 use crate::checkpoints::{self, parse_lines};
 use crate::error::{SYNCING, StorageError};
@@ -29,7 +30,7 @@ use crate::log::{LogLocation, departure};
 use crate::log_dir::LogDir;
 use crate::recovery::Recovery;
 
-const OFFSETS: &str = "kept.checkpoint";
+pub(super) const OFFSETS: &str = "kept.checkpoint";
 const OFFSETS_BYTES_MAX: u64 = 1024;
 
 /// Up to so many logs are synced one by one. More share a sync of the whole file system.
@@ -127,12 +128,13 @@ impl LogDirs {
         dir.guard(SYNCING, || path.to_owned(), unless_missing(self.fs.sync_dir(path)))
     }
 
-    /// The request that opens a kept log once it has the partition's name again. Damaged offsets cause a scan of all records.
+    /// The request that opens a kept log once it has the partition's name again. Missing or damaged offsets cause a scan of all
+    /// records.
     pub fn request_of_kept(&self, log: &KeptLog, partition: TopicPartition) -> Result<LoadRequest, StorageError> {
         log.dir.check()?;
         let path = log.path.join(OFFSETS);
         let bytes = match read_file(&*self.fs, &path, OFFSETS_BYTES_MAX) {
-            Err(error) if error.kind() == ErrorKind::InvalidData => Vec::new(),
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound) => Vec::new(),
             result => log.dir.guard("reading", || path, result)?,
         };
         let (recovery, high_watermark) = decode_offsets(&bytes);
@@ -162,9 +164,16 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Removes the file of offsets from a restored log whose name is durable. After a failure it stays without harm.
+    /// Removes the files of its absence from a restored log whose name is durable. After a failure they stay without harm.
     pub fn forget_kept_offsets(&self, request: &LoadRequest) {
-        let _ = self.fs.remove_file(&request.location.dir().join(OFFSETS));
+        for name in [OFFSETS, SUPERSEDED] {
+            let _ = self.fs.remove_file(&request.location.dir().join(name));
+        }
+    }
+
+    /// The size of a kept log's files.
+    pub fn kept_bytes(&self, log: &KeptLog) -> u64 {
+        file_sizes(&*self.fs, &log.path).iter().map(|(_, bytes)| bytes).sum()
     }
 
     /// Removes a kept log with its records. It needs no free space.
@@ -202,7 +211,7 @@ fn decode_offsets(bytes: &[u8]) -> (Recovery, Offset) {
     (recovery, offset("high-watermark").unwrap_or_default())
 }
 
-fn encode_offsets(offsets: &PartitionCheckpoint) -> String {
+pub(super) fn encode_offsets(offsets: &PartitionCheckpoint) -> String {
     let named = [
         ("recovery-point", Some(offsets.recovery_point)),
         ("high-watermark", Some(offsets.high_watermark)),

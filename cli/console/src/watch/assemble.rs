@@ -224,6 +224,8 @@ fn disk(directory: &DirectoryFacts, is_alive: bool, now_ms: i64) -> DiskSummary 
         path: directory.path.clone(),
         is_offline: directory.is_offline,
         bytes: directory.replicas.iter().map(|replica| replica.bytes).sum(),
+        kept_bytes: directory.kept_bytes,
+        stray_bytes: directory.stray_bytes,
         free_bytes: directory.free_bytes,
         total_bytes: directory.total_bytes,
         full_at_ms: forecast.as_ref().map(|forecast| now_ms + forecast.full_in_ms),

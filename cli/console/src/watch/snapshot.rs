@@ -138,6 +138,10 @@ pub struct DiskSummary {
     pub is_offline: bool,
     /// The size of the replicas.
     pub bytes: u64,
+    /// The size of the logs of deleted topics.
+    pub kept_bytes: Option<u64>,
+    /// The size of the logs that were set aside.
+    pub stray_bytes: Option<u64>,
     pub free_bytes: Option<u64>,
     pub total_bytes: Option<u64>,
     /// `None` if the space lasts for a year.

@@ -148,7 +148,7 @@ impl Inspection {
             self.notes.extend(locations.into_iter().map(|location| {
                 let path = location.path.display();
                 format!(
-                    "{path} is of no partition {name} that broker {node_id} has: the broker sets it aside as -stray"
+                    "{path} is of no partition {name} that broker {node_id} has: the broker sets it aside as -stray, unless its topic was deleted"
                 )
             }));
         }

@@ -8,6 +8,7 @@ mod plan;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use odradek_node::unserved::StrayStanding;
 use odradek_proto::admin::{
     self as proto, AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ListBrokersRequest, ListOffsetsRequest,
     OffsetPosition, RestoreCredentialsRequest, RestoreTopicsRequest, TopicPartitions,
@@ -22,9 +23,11 @@ use super::contents::{AclEntry, ClusterContents, ContentCounts, QuotaEntry, User
 use super::file;
 use crate::admin::{Admin, PAGE, error_of};
 use crate::args::cluster::{BackupPart, RestoreArgs};
+use crate::cluster::unserved::{StrayHolders, UnservedSurvey};
 use crate::cluster::{BrokerClient, acls, quotas};
 use crate::commands::Context;
 use crate::commands::cluster::with_remedy;
+use crate::commands::strays::restore_topics;
 use crate::error::CliError;
 use crate::output::{self, Page};
 
@@ -64,8 +67,8 @@ pub async fn execute(context: &Context, args: RestoreArgs) -> Result<(), CliErro
     }
     admin.renew();
     let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
-    let mut restorer =
-        ClusterRestorer { admin, brokers, plan: RestorePlan::new(&args, &saved, &present, &registered)? };
+    let plan = RestorePlan::new(&args, &saved, &present, &registered, &unknown_strays(context).await?)?;
+    let mut restorer = ClusterRestorer { admin, brokers, plan };
     restorer.write(true).await?;
     if !args.dry_run {
         restorer
@@ -84,6 +87,15 @@ pub async fn execute(context: &Context, args: RestoreArgs) -> Result<(), CliErro
         };
         Page::of(summary).lines(notes.iter().cloned())
     })
+}
+
+/// The strays of the topics that the cluster does not know, by topic id. Those of a topic that somebody has deleted stay aside.
+async fn unknown_strays(context: &Context) -> Result<BTreeMap<String, StrayHolders>, CliError> {
+    let survey = UnservedSurvey::read(&mut context.each_broker().await?, context.global.timeout).await?;
+    for gap in &survey.gaps {
+        output::note(&format!("warning: stray logs may be missing from the restored topics: {gap}"));
+    }
+    Ok(StrayHolders::of(survey.strays.iter().filter(|stray| stray.log.standing == StrayStanding::Unknown)))
 }
 
 /// A cluster in use may agree with its own backup in all but its records.
@@ -178,8 +190,10 @@ impl ClusterRestorer {
             let pieces = batch.iter().filter(|piece| !(validate_only && piece.continues));
             let topics: Vec<_> = pieces.map(|piece| piece.topic.clone()).collect();
             if !topics.is_empty() {
-                self.admin.renew();
-                self.admin.call("topics", RestoreTopicsRequest { topics, validate_only, ..Default::default() }).await?;
+                let epochs = topics.iter().filter_map(|topic| self.plan.stray_epochs.get_key_value(&topic.topic_id));
+                let stray_epochs = epochs.map(|(id, epoch)| (id.clone(), *epoch)).collect();
+                let request = RestoreTopicsRequest { topics, stray_epochs, validate_only, ..Default::default() };
+                restore_topics(&mut self.admin, request).await?;
             }
         }
         Ok(())

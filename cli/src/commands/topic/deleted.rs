@@ -1,13 +1,16 @@
 //! Deleted topics that can be restored: `odradek topic list --deleted`, `undelete` and `delete --deleted`.
 
+use std::cmp::Reverse;
+
 use odradek_proto::admin::{DeleteTopicRequest, DeletedTopic, ListDeletedTopicsRequest, UndeleteTopicRequest};
 use serde::Serialize;
 
 use crate::admin::Admin;
-use crate::args::TopicDeleteArgs;
 use crate::args::undelete::TopicUndeleteArgs;
+use crate::args::{TopicDeleteArgs, TopicOrder};
 use crate::cluster::ClusterAdmin;
 use crate::cluster::topics::changes::delete_each;
+use crate::cluster::unserved::UnservedSurvey;
 use crate::commands::Context;
 use crate::error::{CliError, Exit};
 use crate::names::{NamePattern, is_pattern};
@@ -27,6 +30,9 @@ struct DeletedTopicEntry {
     deleted_at_ms: i64,
     expires_at_ms: i64,
     lost_partitions: Vec<i32>,
+    /// The size of all its logs, if the order needs sizes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    bytes: Option<u64>,
 }
 
 impl From<DeletedTopic> for DeletedTopicEntry {
@@ -39,6 +45,7 @@ impl From<DeletedTopic> for DeletedTopicEntry {
             deleted_at_ms: topic.deleted_timestamp_ms,
             expires_at_ms: topic.expiry_timestamp_ms,
             lost_partitions: topic.lost_partitions,
+            bytes: None,
         }
     }
 }
@@ -72,8 +79,27 @@ fn not_kept(name: &str, id: Option<impl std::fmt::Display>) -> CliError {
     CliError::new(Exit::NotFound, message)
 }
 
-pub async fn list(context: &Context, typed: &[String]) -> Result<(), CliError> {
-    let topics = matching(&mut context.controllers("topic list --deleted").await?, typed).await?;
+async fn add_sizes(context: &Context, topics: &mut [DeletedTopicEntry]) -> Result<(), CliError> {
+    let survey = UnservedSurvey::read(&mut context.each_broker().await?, context.global.timeout).await?;
+    survey.doubts().iter().for_each(|doubt| output::note(&format!("warning: the sizes are too small: {doubt}")));
+    for topic in topics {
+        topic.bytes = Some(survey.kept.get(&topic.topic_id).copied().unwrap_or(0));
+    }
+    Ok(())
+}
+
+pub async fn list(context: &Context, typed: &[String], order: TopicOrder) -> Result<(), CliError> {
+    let mut topics = matching(&mut context.controllers("topic list --deleted").await?, typed).await?;
+    let mut head = vec!["TOPIC", "PARTITIONS", "DELETED", "KEPT UNTIL", "RECORDS", "ID"];
+    match order {
+        TopicOrder::Name => {}
+        TopicOrder::Partitions => topics.sort_by_key(|topic| Reverse(topic.partitions)),
+        TopicOrder::Size | TopicOrder::Growth => {
+            add_sizes(context, &mut topics).await?;
+            topics.sort_by_key(|topic| Reverse(topic.bytes));
+            head.push("SIZE");
+        }
+    }
     let format = context.global.output;
     let row = |topic: &DeletedTopicEntry| {
         let records = match topic.lost_partitions.len() {
@@ -81,10 +107,12 @@ pub async fn list(context: &Context, typed: &[String]) -> Result<(), CliError> {
             lost => format!("lost in {lost} of {}", counted(topic.partitions as usize, "partition")),
         };
         let [deleted, expiry] = [topic.deleted_at_ms, topic.expires_at_ms].map(|time| format.time(time));
-        [topic.topic.clone(), topic.partitions.to_string(), deleted, expiry, records, topic.topic_id.clone()]
+        let cells =
+            [topic.topic.clone(), topic.partitions.to_string(), deleted, expiry, records, topic.topic_id.clone()];
+        Vec::from_iter(cells.into_iter().chain(topic.bytes.map(|bytes| format.bytes(bytes))))
     };
     output::print(format, &DeletedTopicsReport { topics }, |report| {
-        Table::new(&["TOPIC", "PARTITIONS", "DELETED", "KEPT UNTIL", "RECORDS", "ID"], report.topics.iter().map(row))
+        Table::new(&head, report.topics.iter().map(row))
             .optional(&["PARTITIONS", "DELETED"])
             .alarms(report.topics.iter().map(|topic| !topic.lost_partitions.is_empty()))
             .if_empty(if typed.is_empty() { "no deleted topic is kept" } else { "no deleted topic matches" })

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use odradek_common::Uuid;
 use odradek_common::time::Timestamp;
 use odradek_metadata::snapshot::{self, Position, SnapshotError};
 use odradek_metadata::{Image, batch, proto};
@@ -93,7 +94,13 @@ fn records_of_level_2_stay_readable_in_a_batch_and_in_a_snapshot() {
     assert!(image.topic_id("again").is_some());
     let position = Position { last_offset: 13, ..POSITION };
     snapshot::write(&image, position, &mut written).expect("memory");
-    check_golden("snapshot-v1-level-2.bin", &written);
+    check_golden("snapshot-v1-removed-topic.bin", &written);
+    // Version 0.2.0 has written the same image without the id of the purged topic.
+    let (_, released) =
+        snapshot::read(&mut &include_bytes!("../golden/snapshot-v1-level-2.bin")[..]).expect("readable");
+    assert!(released.topics().eq(image.topics()) && released.kept_topics().eq(image.kept_topics()));
+    let purged = Uuid(id(3).try_into().expect("16 bytes"));
+    assert_eq!([&released, &image].map(|image| image.is_removed_topic(purged)), [false, true]);
     assert_eq!(snapshot::read(&mut written.as_slice()).expect("readable"), (position, image));
 }
 

@@ -3,8 +3,10 @@
 //! Other lists omit the items that the caller may not describe. An export fails instead, because a gap in a backup would be noticed
 //! only after the disaster.
 
+use std::collections::BTreeMap;
+
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
-use odradek_common::{BrokerId, PartitionIndex};
+use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex};
 use odradek_controller_core::restore::{RestoredCredential, RestoredTopic};
 use odradek_metadata::{ConfigResource, Image, ResourceType, Topic, quota_entity};
 use odradek_proto::admin::{self as proto, ExportMetadataResponse};
@@ -151,19 +153,20 @@ pub async fn restore_topics(
     request: proto::RestoreTopicsRequest,
 ) -> Result<proto::RestoreTopicsResponse, Status> {
     let decided = call.decide(request, |decider, context, request| {
-        let topics: Vec<_> = request.topics.into_iter().map(restored_topic).collect();
-        decider
-            .restore_topics(context, &topics)
-            .map(|result| result.map(|()| Default::default()).map_err(|error| status(&error)))
+        let topics: Vec<_> = request.topics.into_iter().map(|one| restored_topic(one, &request.stray_epochs)).collect();
+        let adopted_topics = topics.iter().filter(|topic| topic.stray_epoch.is_some()).count() as i32;
+        let response = proto::RestoreTopicsResponse { adopted_topics, ..Default::default() };
+        decider.restore_topics(context, &topics).map(|result| result.map(|()| response).map_err(|error| status(&error)))
     });
     decided.await
 }
 
 /// The fields are checked.
-fn restored_topic(topic: proto::ExportedTopic) -> RestoredTopic {
+fn restored_topic(topic: proto::ExportedTopic, stray_epochs: &BTreeMap<String, i32>) -> RestoredTopic {
     let assignments = topic.assignments.into_iter();
     RestoredTopic {
         id: topic.topic_id.parse().unwrap_or_default(),
+        stray_epoch: stray_epochs.get(&topic.topic_id).copied().map(LeaderEpoch),
         name: topic.name,
         partitions: topic.partitions.unsigned_abs() as usize,
         replication_factor: topic.replication_factor as i16,

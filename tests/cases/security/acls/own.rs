@@ -10,6 +10,7 @@ use odradek_common::security::AclPermission::{Allow, Deny};
 use odradek_common::security::{Operation, PatternKind, Resource};
 use odradek_node::diagnostics::NodeQuery;
 use odradek_node::traffic::TrafficReport;
+use odradek_node::unserved::StrayRemoval;
 use odradek_proto::admin::GroupHistory;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::{Cluster, Spec, wait_for};
@@ -17,8 +18,9 @@ use odradek_wire::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use odradek_wire::create_acls_request::AclCreation;
 use odradek_wire::create_topics_request::CreatableReplicaAssignment;
 use odradek_wire::{
-    AlterClientQuotasRequest, ConsumerGroupHeartbeatRequest, DescribeClusterRequest, DescribeGroupsRequest,
-    DescribeTopicPartitionsRequest, EndTxnRequest, FetchRequest, FetchResponse, MetadataRequest, RawTaggedField, own,
+    AlterClientQuotasRequest, AlterReplicaLogDirsRequest, ConsumerGroupHeartbeatRequest, DescribeClusterRequest,
+    DescribeGroupsRequest, DescribeTopicPartitionsRequest, EndTxnRequest, FetchRequest, FetchResponse, MetadataRequest,
+    RawTaggedField, own,
 };
 use prost::Message as _;
 
@@ -158,6 +160,13 @@ fn own_fields_show_only_visible_topics(Users { admin, bob, .. }: &mut Users) -> 
         let journal = GroupHistory::decode(user.call(5, &history)?.groups[0].unknown_tagged_fields[0].data.clone())?;
         let moves = journal.rebalances.into_iter().flat_map(|rebalance| rebalance.moves);
         assert_eq!(distinct(moves.map(|moved| moved.topic).collect()), expected);
+    }
+
+    let removal = RawTaggedField { tag: own::REMOVE_STRAYS, data: r#"["/no-stray"]"#.into() };
+    let removal = with!(AlterReplicaLogDirsRequest { unknown_tagged_fields: vec![removal] });
+    for (user, is_denied) in [(&mut *admin, false), (&mut *bob, true)] {
+        let outcome: StrayRemoval = serde_json::from_slice(&user.call(2, &removal)?.unknown_tagged_fields[0].data)?;
+        assert_eq!((outcome.is_denied, outcome.failures.len()), (is_denied, usize::from(!is_denied)));
     }
 
     let diagnostics = with!(DescribeClusterRequest { unknown_tagged_fields: vec![NodeQuery::Identity.field()] });

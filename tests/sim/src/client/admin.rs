@@ -21,6 +21,7 @@ use odradek_wire::{
 };
 
 use super::{Client, PATIENCE, RequestFailure};
+use crate::oracle::erasures;
 
 /// Kafka's code for topics as config resources.
 const TOPIC: i8 = 2;
@@ -88,6 +89,7 @@ impl Client {
     }
 
     pub async fn delete(&mut self, name: &str) -> Result<(), RequestFailure> {
+        erasures::allow_deletion(name);
         let topic = DeleteTopicState { name: Some(Str::from(name)), ..Default::default() };
         let request = DeleteTopicsRequest { topics: vec![topic], timeout_ms: TIMEOUT_MS, ..Default::default() };
         let response = self.ask_any(6, &request).await?;
@@ -137,6 +139,7 @@ impl Client {
         partition: i32,
         replicas: Option<Vec<i32>>,
     ) -> Result<(), RequestFailure> {
+        erasures::allow_reassignment(topic, partition);
         let partition = ReassignablePartition { partition_index: partition, replicas, ..Default::default() };
         let topic = ReassignableTopic { name: Str::from(topic), partitions: vec![partition], ..Default::default() };
         let request =
@@ -185,6 +188,7 @@ impl Client {
 
     /// Decommissions a broker: the cluster moves its replicas away and then unregisters it.
     pub async fn decommission(&mut self, controllers: usize, broker_id: i32) -> Result<(), tonic::Status> {
+        erasures::allow_decommission();
         let request = || DecommissionBrokerRequest { broker_id: Some(broker_id), ..Default::default() };
         let ask = |mut client: AdminServiceClient<_>| async move { client.decommission_broker(request()).await };
         self.ask_controller(controllers, ask).await.map(drop)

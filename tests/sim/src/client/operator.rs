@@ -16,6 +16,7 @@ use odradek_wire::{
 };
 
 use super::{Client, RequestFailure};
+use crate::oracle::erasures;
 
 /// Kafka's code for brokers as config resources.
 const BROKER: i8 = 4;
@@ -27,6 +28,7 @@ fn missing() -> RequestFailure {
 impl Client {
     /// Deletes the topic of this id, never a later one of the same name.
     pub async fn delete_by_id(&mut self, topic_id: Uuid) -> Result<(), RequestFailure> {
+        erasures::allow_deletion_of_id(topic_id);
         let request = DeleteTopicsRequest {
             topics: vec![DeleteTopicState { topic_id, ..Default::default() }],
             timeout_ms: 4_000,

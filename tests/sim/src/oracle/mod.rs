@@ -7,9 +7,11 @@
 //! - `committed`: committed offsets do not go back, and no record is skipped.
 //! - `linear`: some order of the administrators' calls explains all responses.
 //! - `replicas`: the replicas on the brokers' disks agree.
+//! - `erasures`: no log is erased unless a client has asked for that.
 //! - `liveness`: full service within a bound after the last fault.
 
 pub mod committed;
+pub(crate) mod erasures;
 pub mod linear;
 pub mod liveness;
 pub mod metadata;

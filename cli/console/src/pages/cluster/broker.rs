@@ -108,18 +108,31 @@ fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
             }
         }
     };
-    let table = Table::new(v, v.t("Disks", "磁盘"), snapshot.broker(id).map_or(&[][..], |broker| &broker.disks))
+    let disks = snapshot.broker(id).map_or(&[][..], |broker| &broker.disks);
+    let table = Table::new(v, v.t("Disks", "磁盘"), disks)
         .text(v.t("Directory", "目录"), |disk| {
             html! { (ui::name(&disk.path)) @if disk.is_offline { " " (ui::tag(Tone::Bad, v.t("offline", "离线"))) } }
         })
         .number(v.t("Replicas", "副本占用"), |disk| v.bytes(disk.bytes))
+        .number(v.t("Deleted topics", "已删除主题"), |disk| size(disk.kept_bytes))
+        .number(v.t("Stray logs", "搁置的日志"), |disk| size(disk.stray_bytes))
         .number(v.t("Free", "可用"), |disk| size(disk.free_bytes))
         .number(v.t("Total", "总量"), |disk| size(disk.total_bytes))
         .text(v.t("Used", "已用"), |disk| disk_cell(v, disk.used_share()))
         .prose(v.t("Full on", "预计写满"), |disk| html! { @if disk.free_bytes.is_some() { (forecast(disk)) } })
         .prefix("disks")
         .empty(v.t("The broker has not reported its disks.", "该 Broker 未报告磁盘信息。"));
-    ui::section(v.t("Disks", "磁盘"), "", table.render())
+    let command = html! { code { "odradek broker strays" } };
+    let strays = say!(
+        v,
+        { "This broker has set logs aside, and never removes them by itself. " (command) " lists, adopts and removes them." },
+        { "该 Broker 搁置了一些日志，且不会自行删除。可用 " (command) " 列出、接管或删除它们。" }
+    );
+    let body = html! {
+        (table.render())
+        @if disks.iter().any(|disk| disk.stray_bytes > Some(0)) { (ui::notice(Tone::Warn, strays)) }
+    };
+    ui::section(v.t("Disks", "磁盘"), "", body)
 }
 
 async fn configs_section(v: &Visit, context: &Context, broker: &BrokerDescription, is_kafka: bool) -> Markup {

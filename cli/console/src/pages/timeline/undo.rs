@@ -101,7 +101,7 @@ fn endangered(plan: &UndoPlan) -> Option<String> {
     }
     let resource = owner(&plan.assessment.configs.first()?.resource);
     let name = resource.split_once('/').map_or(resource.as_str(), |(_, name)| name);
-    plan.retention.iter().any(|note| *note != RetentionNote::DeletedRecordsStayDeleted).then(|| name.to_owned())
+    plan.retention.iter().any(|note| note.is_loss()).then(|| name.to_owned())
 }
 
 fn with_effects<P>(v: &Visit, mut preview: Preview<P>, plan: &UndoPlan) -> Preview<P> {
@@ -118,6 +118,9 @@ fn with_effects<P>(v: &Visit, mut preview: Preview<P>, plan: &UndoPlan) -> Previ
             RetentionNote::DeletedRecordsStayDeleted => (Tone::Warn, "因保留期较短而已被删除的记录不会恢复。"),
             RetentionNote::Shortens => (Tone::Bad, "原来的保留期更短：超出它的记录将被删除。"),
             RetentionNote::MayShorten => (Tone::Warn, "如果原来的保留期更短，超出它的记录将被删除。"),
+            RetentionNote::PurgedTopicsStayPurged => (Tone::Warn, "因期限较短而已被清除的已删除主题无法恢复。"),
+            RetentionNote::Purges => (Tone::Bad, "原来的期限更短：超出它的已删除主题及其记录将被清除。"),
+            RetentionNote::MayPurge => (Tone::Warn, "如果原来的期限更短，超出它的已删除主题及其记录将被清除。"),
         };
         preview = preview.effect(tone, v.t("records", "记录"), v.t(note.to_string(), chinese.to_owned()));
     }

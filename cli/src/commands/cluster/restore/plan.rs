@@ -10,6 +10,7 @@ use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetsEntry, TopicEntry, UserEntry};
 use crate::admin::PAGE;
 use crate::args::cluster::{BackupPart, RestoreArgs};
+use crate::cluster::unserved::StrayHolders;
 use crate::error::{CliError, Exit};
 use crate::output::{self, counted, some_of};
 
@@ -22,6 +23,8 @@ pub struct RestorePlan {
     pub missing: ClusterContents,
     /// The calls that create the topics, in their order.
     pub batches: Vec<Vec<TopicPiece>>,
+    /// The topics that get the logs which brokers have set aside, by id, each with the last leader epoch in those logs.
+    pub stray_epochs: BTreeMap<String, i32>,
     pub notes: Vec<String>,
 }
 
@@ -67,9 +70,10 @@ impl RestorePlan {
         saved: &ClusterContents,
         present: &ClusterContents,
         brokers: &[BrokerDescription],
+        strays: &BTreeMap<String, StrayHolders>,
     ) -> Result<Self, CliError> {
         let mut plan = Self::default();
-        plan.add_topics(args, saved, present, brokers)?;
+        plan.add_topics(args, saved, present, brokers, strays)?;
         plan.add_configs(args, saved, present, brokers);
         plan.add_users(saved, present);
         plan.add_offsets(saved, present);
@@ -87,6 +91,7 @@ impl RestorePlan {
         saved: &ClusterContents,
         present: &ClusterContents,
         brokers: &[BrokerDescription],
+        strays: &BTreeMap<String, StrayHolders>,
     ) -> Result<(), CliError> {
         let usable: BTreeSet<i32> =
             brokers.iter().filter(|one| !one.decommissioning).map(|one| one.broker_id).collect();
@@ -103,6 +108,13 @@ impl RestorePlan {
                 Some(same) if same.replicas.len() >= topic.replicas.len() => continue,
                 same => same.map_or(0, |same| same.replicas.len()),
             };
+            if let Some(holders) = strays.get(&topic.id) {
+                let adopted = on_holders(topic, holders, |id| keeps_placement && usable.contains(id));
+                pieces.extend(pieces_of(&adopted, existing, None));
+                self.stray_epochs.insert(topic.id.clone(), holders.last_epoch);
+                self.missing.topics.push(TopicEntry { replicas: adopted.replicas[existing..].to_vec(), ..adopted });
+                continue;
+            }
             let lacking: Vec<i32> =
                 topic.replicas.iter().flatten().copied().filter(|id| !usable.contains(id)).collect();
             let factor = (!keeps_placement || !lacking.is_empty())
@@ -139,6 +151,11 @@ impl RestorePlan {
         }
         if !reduced.is_empty() {
             self.notes.push(format!("The replicas of {topics} are reduced to {}.", usable.len()));
+        }
+        if !self.stray_epochs.is_empty() {
+            let adopted = counted(self.stray_epochs.len(), "topic");
+            self.notes
+                .push(format!("Brokers have set logs of {adopted} aside, and take them back with their records."));
         }
         self.batches = batches(pieces);
         Ok(())
@@ -218,7 +235,8 @@ impl RestorePlan {
                 self.missing.offsets.push(OffsetsEntry { partitions, ..entry.clone() });
             }
         }
-        if self.missing.offsets.iter().flat_map(|entry| &entry.partitions).any(|one| one.offset > 0) {
+        let of_new_logs = self.missing.offsets.iter().filter(|entry| !self.stray_epochs.contains_key(&entry.topic_id));
+        if of_new_logs.flat_map(|entry| &entry.partitions).any(|one| one.offset > 0) {
             self.notes.push(
                 "A backup has no records, so these offsets lie beyond the ends of the new logs. A consumer that starts now follows its \
                  auto.offset.reset; one that starts after the log has grown past its offset skips the records before it."
@@ -231,6 +249,14 @@ impl RestorePlan {
 /// Whether a config or a quota is written. The file replaces the defaults of a new cluster, and no value of one in use.
 fn is_due<T: PartialEq>(args: &RestoreArgs, present: Option<&T>, saved: &T) -> bool {
     present.is_none_or(|present| present != saved && !args.merge)
+}
+
+/// The topic with its replicas on the brokers that have its logs, and on those of the file that fit.
+fn on_holders(topic: &TopicEntry, holders: &StrayHolders, fits: impl Fn(&i32) -> bool) -> TopicEntry {
+    let replicas = topic.replicas.iter().enumerate();
+    let replicas =
+        replicas.map(|(index, saved)| holders.replicas(index, &Vec::from_iter(saved.iter().copied().filter(&fits))));
+    TopicEntry { replicas: replicas.collect(), ..topic.clone() }
 }
 
 /// The partitions from `existing` on. With a `factor`, the controller chooses their brokers.

@@ -145,7 +145,10 @@ rules! { |m, f|
     WatchRequest => f.at_least("after_offset", m.after_offset, 0);
 
     ExportMetadataRequest => {};
-    RestoreTopicsRequest => f.limited("topics", &m.topics);
+    RestoreTopicsRequest => {
+        let are_epochs = m.stray_epochs.values().all(|epoch| (-1..2_000_000_000).contains(epoch));
+        f.limited("topics", &m.topics).ensure("stray_epochs", are_epochs, "must be from -1 to 1,999,999,999")
+    };
     ExportedTopic => {
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1).each("assignments", &m.assignments);
         f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is no id as ExportMetadata returns it");

@@ -1,0 +1,118 @@
+//! Decides what becomes of a log that no partition of this broker uses, and whether a partition takes back one that was set aside.
+//!
+//! A log is erased only for a decision that this broker has seen: the deletion of its topic id, or the record that has moved its
+//! replica away. The absence of a topic or of a replica is no decision, because the metadata may be older than the log.
+
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{BrokerId, LeaderEpoch, TopicIdPartition};
+use odradek_metadata::{Image, PartitionRegistration};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFate {
+    Erase,
+    /// Its topic was deleted and can be restored. The log may be erased if its disk needs the space.
+    Keep,
+    /// The partition is this broker's again, maybe under another name. The log is kept until the partition takes it.
+    Return,
+    SetAside,
+}
+
+/// `has_seen_move`: this broker has replayed the record that took the replica from it.
+pub fn decide(id: TopicIdPartition, local: BrokerId, image: &Image, has_seen_move: bool) -> LogFate {
+    if has_seen_move || image.is_removed_topic(id.topic_id) {
+        LogFate::Erase
+    } else if image.kept_topic(id.topic_id).is_some() {
+        LogFate::Keep
+    } else if image.partition(id.topic_id, id.partition).is_some_and(|found| found.replicas.contains(&local)) {
+        LogFate::Return
+    } else if active(Bug::AbsenceIsDeletion) {
+        LogFate::Erase
+    } else {
+        LogFate::SetAside
+    }
+}
+
+/// A stray with the id of a partition that has no other log on this broker.
+#[derive(Clone, Copy, Debug)]
+pub struct StrayFacts {
+    pub last_epoch: LeaderEpoch,
+    /// The partition has had a new log on this broker since.
+    pub is_superseded: bool,
+    /// The metadata counts on records that this broker should have, and its log is missing.
+    pub is_missed: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StrayReturn {
+    /// No replica is known to be complete. The log reports its end, and the longest one leads.
+    Competes,
+    /// The log may be stale. Its replica leaves ISR and ELR before it is opened.
+    AsShort,
+}
+
+/// `None`: the stray stays. Beside a leader it would gain nothing, and could be truncated to that leader's log.
+pub fn take_back(stray: StrayFacts, partition: &PartitionRegistration) -> Option<StrayReturn> {
+    let PartitionRegistration { isr, elr, last_known_elr, .. } = partition;
+    if stray.last_epoch > partition.leader_epoch {
+        // The partition has begun anew, and will repeat the log's epochs.
+        None
+    } else if !partition.has_leader() && [isr, elr, last_known_elr].iter().all(|ids| ids.is_empty()) {
+        Some(StrayReturn::Competes)
+    } else {
+        (stray.is_missed && !stray.is_superseded).then_some(StrayReturn::AsShort)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::{PartitionIndex, Uuid};
+    use odradek_metadata::proto::{self, Record, record::Kind};
+
+    use super::*;
+
+    #[test]
+    fn only_a_seen_decision_erases() {
+        let id = || vec![7; 16];
+        let created = [
+            Kind::Topic(proto::TopicRecord { name: "t".to_owned(), topic_id: id() }),
+            Kind::Partition(proto::PartitionRecord { topic_id: id(), replicas: vec![1], ..Default::default() }),
+        ];
+        let removed = Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: id() });
+        let kept = Kind::KeepTopic(proto::KeepTopicRecord { topic_id: id(), ..Default::default() });
+        let purged = Kind::PurgeTopic(proto::PurgeTopicRecord { topic_id: id() });
+        for (what, later, broker, partition, has_seen_move, expected) in [
+            ("removed", vec![removed], 1, 0, false, LogFate::Erase),
+            ("kept", vec![kept.clone()], 1, 0, false, LogFate::Keep),
+            ("purged", vec![kept, purged], 1, 0, false, LogFate::Erase),
+            ("still this broker's", vec![], 1, 0, false, LogFate::Return),
+            ("moved by a record", vec![], 2, 0, true, LogFate::Erase),
+            ("another broker's in a snapshot", vec![], 2, 0, false, LogFate::SetAside),
+            ("an unknown partition", vec![], 1, 1, false, LogFate::SetAside),
+        ] {
+            let records = created.iter().cloned().chain(later).map(|kind| Record { kind: Some(kind) });
+            let mut image = Image::new();
+            image.apply_records(&Vec::from_iter(records), 1).expect("they fit");
+            let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(partition) };
+            assert_eq!(decide(at, BrokerId(broker), &image, has_seen_move), expected, "{what}");
+            assert_eq!(decide(at, BrokerId(broker), &Image::new(), false), LogFate::SetAside);
+        }
+    }
+
+    #[test]
+    fn a_stray_returns_only_where_it_vouches_for_nothing() {
+        let orphan =
+            PartitionRegistration { leader: BrokerId::NONE, leader_epoch: LeaderEpoch(5), ..Default::default() };
+        let led = PartitionRegistration { leader: BrokerId(2), isr: [BrokerId(2)][..].into(), ..orphan.clone() };
+        let stray = StrayFacts { last_epoch: LeaderEpoch(5), is_superseded: false, is_missed: false };
+        let missed = StrayFacts { is_missed: true, ..stray };
+        for (what, stray, partition, expected) in [
+            ("adopted", stray, &orphan, Some(StrayReturn::Competes)),
+            ("moved away and back", stray, &led, None),
+            ("missed", missed, &led, Some(StrayReturn::AsShort)),
+            ("missed, after a newer log", StrayFacts { is_superseded: true, ..missed }, &led, None),
+            ("of later epochs", StrayFacts { last_epoch: LeaderEpoch(6), ..missed }, &orphan, None),
+        ] {
+            assert_eq!(take_back(stray, partition), expected, "{what}");
+        }
+    }
+}

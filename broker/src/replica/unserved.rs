@@ -1,0 +1,78 @@
+//! Operators' requests about the logs that are no replicas: those of deleted topics, and strays.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use odradek_broker_storage::StrayLog;
+use odradek_metadata::Image;
+use odradek_node::unserved::{StrayDescription, StrayStanding, UnservedLogs};
+
+use super::ReplicaManager;
+
+impl ReplicaManager {
+    /// The unserved logs of each usable directory, by its path. Reads from the disks.
+    pub fn describe_unserved(&self) -> BTreeMap<PathBuf, UnservedLogs> {
+        let kept = &self.opener.store.kept;
+        let mut described = BTreeMap::<PathBuf, UnservedLogs>::new();
+        for dir in self.dirs.online() {
+            kept.measure(dir.id, usize::MAX);
+            let topics = kept.bytes_by_topic(dir.id).into_iter().map(|(id, bytes)| (id.to_string(), bytes));
+            described.entry(dir.path.clone()).or_default().kept = topics.collect();
+        }
+        self.dirs.find_strays();
+        let image = self.registry.image();
+        for stray in self.dirs.strays() {
+            described.entry(stray.place.dir.path.clone()).or_default().strays.push(description(&stray, &image));
+        }
+        described
+    }
+
+    /// Removes the strays with these paths, and no other file. Returns the reason for each that stays. Waits for the disks.
+    pub fn remove_strays(&self, paths: Vec<String>, principal: &str) -> BTreeMap<String, String> {
+        let strays: BTreeMap<_, _> =
+            self.dirs.strays().into_iter().map(|stray| (absolute(&stray.place.path), stray)).collect();
+        let failure = |path: String| {
+            let Some(stray) = strays.get(&path).filter(|stray| self.dirs.claim_stray(stray)) else {
+                return Some((path, "the broker has no such stray log, or is just taking it back".to_owned()));
+            };
+            let removed = self.dirs.remove_stray(&stray.place);
+            self.dirs.release_stray(&stray.place);
+            if removed.is_ok() {
+                tracing::info!(
+                    event = "log.deleted", %path, bytes = stray.bytes, user = principal,
+                    "a stray log is removed on request"
+                );
+            }
+            removed.err().map(|error| (path, error.to_string()))
+        };
+        paths.into_iter().filter_map(failure).collect()
+    }
+}
+
+/// A path as operators see it.
+pub fn absolute(path: &Path) -> String {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).display().to_string()
+}
+
+fn description(stray: &StrayLog, image: &Image) -> StrayDescription {
+    let id = stray.place.id;
+    let standing = if image.partition(id.topic_id, id.partition).is_some() {
+        StrayStanding::Copy
+    } else if image.kept_topic(id.topic_id).is_some() {
+        StrayStanding::Deleted
+    } else if image.is_removed_topic(id.topic_id) {
+        StrayStanding::Purged
+    } else {
+        StrayStanding::Unknown
+    };
+    StrayDescription {
+        path: absolute(&stray.place.path),
+        topic: stray.topic.clone(),
+        topic_id: (!id.topic_id.is_zero()).then(|| id.topic_id.to_string()),
+        partition: id.partition.0,
+        bytes: stray.bytes,
+        last_epoch: stray.last_epoch.0,
+        standing,
+        known_as: image.existing_or_kept_topic(id.topic_id).map(|topic| topic.name.to_string()),
+    }
+}

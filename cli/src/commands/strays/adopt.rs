@@ -1,0 +1,213 @@
+//! `odradek broker strays adopt`: creates topics with the ids of stray logs, on the brokers that have them.
+//!
+//! The command moves no file. Each broker takes its logs back when its metadata has the topic.
+
+use std::collections::BTreeMap;
+
+use odradek_metadata::Topic;
+use odradek_node::unserved::StrayStanding;
+use odradek_proto::admin::{ExportedTopic, ReplicaAssignment, RestoreTopicsRequest};
+use serde::Serialize;
+
+use crate::admin::{Admin, PAGE};
+use crate::args::strays::StrayAdoptArgs;
+use crate::cluster::Image;
+use crate::cluster::unserved::{BrokerStray, StrayHolders, UnservedSurvey};
+use crate::commands::Context;
+use crate::error::{CliError, Exit};
+use crate::output::{self, Page, Table, counted, quote, some_of};
+
+/// Keeps a directory with an absurd number from creating that many partitions.
+const EMPTY_PARTITIONS_MAX: usize = 100_000;
+
+#[derive(Serialize)]
+struct AdoptionReport {
+    executed: bool,
+    topics: Vec<TopicAdoption>,
+}
+
+#[derive(Serialize)]
+struct TopicAdoption {
+    topic: String,
+    topic_id: String,
+    /// Of a topic that exists with fewer partitions; otherwise 0.
+    existing_partitions: usize,
+    partitions: usize,
+    /// The new partitions of which no log was found.
+    empty_partitions: Vec<usize>,
+    brokers: Vec<i32>,
+    bytes: u64,
+    #[serde(skip)]
+    holders: StrayHolders,
+}
+
+pub async fn execute(context: &Context, args: StrayAdoptArgs, survey: UnservedSurvey) -> Result<(), CliError> {
+    if let Some(doubt) = survey.doubts().first().filter(|_| !args.force) {
+        return Err(CliError::failed(format!(
+            "{doubt}, and may have the longest logs; bring it back, or add --force to adopt the others"
+        )));
+    }
+    let image = context.brokers().await?.read_image().await?;
+    let report = AdoptionReport { executed: args.selection.execute, topics: plan(&args, survey.strays, &image)? };
+    let mut admin = context.controllers("broker strays adopt").await?;
+    for topic in &report.topics {
+        topic.write(&mut admin, true).await?;
+    }
+    for topic in report.topics.iter().filter(|_| report.executed) {
+        topic.write(&mut admin, false).await?;
+    }
+    output::print(context.global.output, &report, |report| page(report, context))
+}
+
+fn plan(args: &StrayAdoptArgs, strays: Vec<BrokerStray>, image: &Image) -> Result<Vec<TopicAdoption>, CliError> {
+    let is_free = |stray: &&BrokerStray| matches!(stray.log.standing, StrayStanding::Unknown | StrayStanding::Purged);
+    // All logs of an id count, whatever their directories are called.
+    let mut holders = StrayHolders::of(strays.iter().filter(is_free));
+    let mut selected = super::select(strays, &args.selection)?;
+    // A topic that somebody has deleted returns only by its name.
+    let is_named = |stray: &BrokerStray| args.selection.topics.contains(&stray.log.topic);
+    selected.retain(|stray| is_named(stray) || stray.log.standing == StrayStanding::Unknown);
+    let mut topics = Vec::new();
+    // The name of the largest log counts, because a copy by hand has another name and is older.
+    selected.sort_by_key(|stray| std::cmp::Reverse(stray.log.bytes));
+    for BrokerStray { log, .. } in selected.iter().filter(is_free) {
+        let Some((topic_id, holders)) = log.topic_id.as_ref().and_then(|id| holders.remove_entry(id)) else { continue };
+        let topic = args.new_name.as_ref().or(log.known_as.as_ref()).unwrap_or(&log.topic);
+        topics.push(TopicAdoption::new(topic.clone(), topic_id, holders, image)?);
+    }
+    let is_adopted = |name: &String| {
+        selected.iter().filter(is_free).any(|stray| stray.log.topic == *name && stray.log.topic_id.is_some())
+    };
+    if let Some(refused) = selected.iter().find(|stray| is_named(stray) && !is_adopted(&stray.log.topic)) {
+        return Err(obstacle(refused));
+    }
+    topics.sort_by(|a, b| a.topic.cmp(&b.topic));
+    if let Some([first, second]) = topics.windows(2).find(|pair| pair[0].topic == pair[1].topic) {
+        return Err(CliError::failed(format!(
+            "the logs with the ids {} and {} would both become topic {}; adopt one at a time, with --id and --as",
+            first.topic_id, second.topic_id, first.topic
+        )));
+    }
+    Ok(topics)
+}
+
+fn obstacle(BrokerStray { broker_id, log }: &BrokerStray) -> CliError {
+    let topic = quote(log.known_as.as_ref().unwrap_or(&log.topic));
+    match log.standing {
+        StrayStanding::Copy => CliError::new(
+            Exit::Exists,
+            format!(
+                "these logs are copies of topic {topic}, which exists; to replace it with them, first run `odradek topic delete \
+                 {topic} --purge`"
+            ),
+        ),
+        StrayStanding::Deleted => CliError::failed(format!(
+            "these logs are copies of a deleted topic; `odradek topic undelete {topic}` restores it, and `odradek topic delete \
+             {topic} --deleted` frees its id for them"
+        )),
+        StrayStanding::Unknown | StrayStanding::Purged => CliError::failed(format!(
+            "{} on broker {broker_id} has no topic id; restore its partition.metadata",
+            log.path
+        )),
+    }
+}
+
+impl TopicAdoption {
+    fn new(topic: String, topic_id: String, holders: StrayHolders, image: &Image) -> Result<Self, CliError> {
+        let existing = image.topic_by_name(&topic);
+        if existing.is_some_and(|other| other.id.to_string() != topic_id) {
+            let message = format!(
+                "another topic has the name {} now; delete it first, or adopt the logs with the id {topic_id} alone, with --as NAME",
+                quote(&topic)
+            );
+            return Err(CliError::new(Exit::Exists, message));
+        }
+        let existing_partitions = existing.map_or(0, |topic| topic.partitions().len());
+        let partitions = holders.partitions.last_key_value().map_or(0, |(last, _)| last + 1);
+        if partitions > existing_partitions + holders.partitions.len() + EMPTY_PARTITIONS_MAX {
+            let last = partitions - 1;
+            return Err(CliError::failed(format!(
+                "a log of {topic} is named as partition {last}, and too many before it are missing; correct its directory's name"
+            )));
+        }
+        let empty = (existing_partitions..partitions).filter(|index| !holders.partitions.contains_key(index));
+        let brokers = std::collections::BTreeSet::from_iter(holders.partitions.values().flatten().copied());
+        Ok(Self {
+            topic,
+            topic_id,
+            existing_partitions,
+            partitions,
+            empty_partitions: empty.collect(),
+            brokers: brokers.into_iter().collect(),
+            bytes: holders.bytes,
+            holders,
+        })
+    }
+
+    /// A dry run checks the first piece of a large topic.
+    async fn write(&self, admin: &mut Admin, validate_only: bool) -> Result<(), CliError> {
+        let pieces = (self.existing_partitions..self.partitions).step_by(PAGE);
+        for first in pieces.take(if validate_only { 1 } else { usize::MAX }) {
+            let request = RestoreTopicsRequest {
+                topics: vec![self.piece(first)],
+                stray_epochs: BTreeMap::from([(self.topic_id.clone(), self.holders.last_epoch)]),
+                validate_only,
+                ..Default::default()
+            };
+            restore_topics(admin, request).await?;
+        }
+        Ok(())
+    }
+
+    fn piece(&self, first: usize) -> ExportedTopic {
+        let end = self.partitions.min(first + PAGE);
+        let assignment =
+            |index| ReplicaAssignment { partition: Some(index as i32), brokers: self.holders.replicas(index, &[]) };
+        // The former configs are unknown. These delete nothing that a reader could miss.
+        let configs: &[_] = if Topic::is_internal_name(&self.topic) {
+            &[("cleanup.policy", "compact")]
+        } else {
+            &[("cleanup.policy", "delete"), ("retention.ms", "-1"), ("retention.bytes", "-1")]
+        };
+        ExportedTopic {
+            name: self.topic.clone(),
+            topic_id: self.topic_id.clone(),
+            partitions: end as i32,
+            replication_factor: 0,
+            assignments: (first..end).map(assignment).collect(),
+            configs: configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+        }
+    }
+}
+
+/// # Errors
+/// Also if the controller has ignored `stray_epochs`. A dry run shows that before empty logs are made.
+pub async fn restore_topics(admin: &mut Admin, request: RestoreTopicsRequest) -> Result<(), CliError> {
+    let has_strays = !request.stray_epochs.is_empty();
+    admin.renew();
+    if admin.call("topics", request).await?.adopted_topics == 0 && has_strays {
+        return Err(CliError::failed("the active controller cannot adopt stray logs; upgrade the controllers first"));
+    }
+    Ok(())
+}
+
+fn page(report: &AdoptionReport, context: &Context) -> Page {
+    if report.topics.is_empty() {
+        return Page::of("no stray log of an unknown topic matches");
+    }
+    let row = |one: &TopicAdoption| {
+        let size = context.global.output.bytes(one.bytes);
+        [one.topic.clone(), one.partitions.to_string(), output::ids(&one.brokers), size, one.topic_id.clone()]
+    };
+    let incomplete = report.topics.iter().filter(|one| !one.empty_partitions.is_empty());
+    let empty = incomplete.map(|one| {
+        format!("These partitions of {} have no log, and start empty: {}.", one.topic, some_of(&one.empty_partitions))
+    });
+    let table = Table::new(&["TOPIC", "PARTITIONS", "BROKERS", "SIZE", "ID"], report.topics.iter().map(row));
+    Page::from(table).lines(empty).line(if report.executed {
+        let topics = counted(report.topics.len(), "topic");
+        format!("Adopted {topics}. A new topic keeps its records for ever, until you set its configs again.")
+    } else {
+        "Nothing is adopted yet. Repeat with --execute.".to_owned()
+    })
+}

@@ -1,0 +1,92 @@
+//! The ids of the topics that were deleted for good.
+//!
+//! A broker erases a log only for a deletion that it has seen. These ids show a deletion to a broker that was down, or that gets a
+//! snapshot in place of the record. The absence of a topic proves nothing: the metadata may be older than the log.
+
+use imbl::OrdMap;
+use odradek_common::TopicId;
+use odradek_proto::metadata::{self as proto, record::Kind};
+
+use crate::Image;
+
+/// Every node holds the ids in memory, and each takes 44 bytes of a snapshot. A broker that has missed more deletions sets the logs
+/// of the earlier ones aside.
+const REMOVED_TOPICS_MAX: usize = 20_000;
+
+/// Invariant: each map is the inverse of the other.
+#[derive(Clone, Default)]
+pub(crate) struct RemovedTopics {
+    in_order: OrdMap<u64, TopicId>,
+    numbers: OrdMap<TopicId, u64>,
+}
+
+impl RemovedTopics {
+    pub fn insert(&mut self, id: TopicId) {
+        let number = self.in_order.get_max().map_or(0, |(last, _)| last + 1);
+        self.in_order.insert(number, id);
+        self.numbers.insert(id, number);
+        if let Some(&(_, oldest)) = self.in_order.get_min().filter(|_| self.in_order.len() > REMOVED_TOPICS_MAX) {
+            self.remove(oldest);
+        }
+    }
+
+    /// A topic with this id exists again, as after the restore of a backup.
+    pub fn remove(&mut self, id: TopicId) {
+        if let Some(number) = self.numbers.get(&id).copied() {
+            self.numbers.remove(&id);
+            self.in_order.remove(&number);
+        }
+    }
+
+    /// Each topic is created without a name and removed again. Every release reads these records.
+    pub fn to_records(&self) -> impl Iterator<Item = Kind> + Send {
+        self.in_order.values().flat_map(|id| {
+            [
+                Kind::Topic(proto::TopicRecord { name: String::new(), topic_id: id.0.to_vec() }),
+                Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id: id.0.to_vec() }),
+            ]
+        })
+    }
+}
+
+/// The numbers only give the order. They start anew with each snapshot.
+impl PartialEq for RemovedTopics {
+    fn eq(&self, other: &Self) -> bool {
+        self.in_order.ptr_eq(&other.in_order) || self.in_order.values().eq(other.in_order.values())
+    }
+}
+
+impl std::fmt::Debug for RemovedTopics {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.in_order.values()).finish()
+    }
+}
+
+impl Image {
+    /// Whether the topic is known to be deleted, and can no longer be restored. `false` does not mean that it exists.
+    pub fn is_removed_topic(&self, id: TopicId) -> bool {
+        self.removed_topics.numbers.contains_key(&id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::Uuid;
+    use odradek_proto::metadata::Record;
+
+    use super::*;
+
+    #[test]
+    fn the_latest_deletions_survive_a_snapshot_until_their_ids_return() {
+        let id = |number: usize| Uuid((number as u128).to_be_bytes());
+        let mut image = Image::new();
+        (0..=REMOVED_TOPICS_MAX).for_each(|number| image.removed_topics.insert(id(number)));
+        let again = Kind::Topic(proto::TopicRecord { name: "again".to_owned(), topic_id: id(2).0.to_vec() });
+        image.replay(&Record { kind: Some(again) }, 7).expect("a free id");
+        let mut rebuilt = Image::new();
+        rebuilt.apply_records(&Vec::from_iter(image.to_records()), 7).expect("its own records");
+        assert!(rebuilt == image);
+        let removed = [0, 1, 2, REMOVED_TOPICS_MAX].map(|number| rebuilt.is_removed_topic(id(number)));
+        assert_eq!(removed, [false, true, false, true]);
+    }
+}
