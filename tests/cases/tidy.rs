@@ -341,6 +341,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("cold_reader", &[]),
             ("deletion_clock", &[]),
             ("fetch_session", &[]),
+            ("log_fate", &[]),
             ("log_source", &[]),
             ("partition", &[]),
             ("purgatory", &[]),

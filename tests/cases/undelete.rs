@@ -239,18 +239,23 @@ fn a_deleted_topic_shows_its_size_and_gives_way_before_the_disk_alarms() {
         let mut client = cluster.client();
         let mut fill = |topic: &str, mebibytes: u64| {
             client.create_topic(&NewTopic::new(topic, 1, 1))?;
-            (0..2 * mebibytes).try_for_each(|_| client.produce(topic, 0, &values(topic, 8, 1 << 16)).map(drop))
+            for _ in 0..2 * mebibytes {
+                client.produce(topic, 0, &values(topic, 8, 1 << 16))?;
+                // A faster writer would make the broker enlarge its reserve.
+                std::thread::sleep(Duration::from_millis(50));
+            }
+            anyhow::Ok(())
         };
-        fill("large", 20)?;
+        fill("large", 10)?;
         ok(cluster, "topic delete large")?;
         let kept = || anyhow::Ok(ok(cluster, "broker log-dirs")?["directories"][0]["kept_bytes"].as_u64());
         let bytes = wait_for("the kept bytes show", LIMIT, || Ok(kept()?.filter(|bytes| *bytes > 0)))?;
-        ensure!((20 * MIB..21 * MIB).contains(&bytes), "{bytes}");
+        ensure!((10 * MIB..11 * MIB).contains(&bytes), "{bytes}");
         let listed = ok(cluster, "topic list --deleted --sort size")?;
         ensure!(listed["topics"][0]["bytes"] == bytes, "{listed}");
 
         // The disk is 82 % full, and far from its soft limit.
-        fill("growing", 13)?;
+        fill("growing", 23)?;
         wait_for("the deleted topic gives way", LIMIT, || Ok((kept()? == Some(0)).then_some(())))?;
         ensure!(kept_in(disk.path())?.is_empty());
         Ok(())
@@ -259,7 +264,7 @@ fn a_deleted_topic_shows_its_size_and_gives_way_before_the_disk_alarms() {
 
 #[test]
 fn a_purge_reaches_a_stopped_broker() {
-    Spec::new(1, 2).run(|cluster| {
+    Spec::new(1, 2).set("log.segment.delete.delay.ms", 100).run(|cluster| {
         let mut client = cluster.client();
         for topic in ["gone-at-once", "gone-later", "gone-kept"] {
             client.create_topic(&NewTopic::assigned(topic, &[&[1, 2]]))?;

@@ -5,6 +5,7 @@
 //! - [`cleaning`]: which compacted log is cleaned next.
 //! - [`deletion_clock`]: the time by which old data is deleted, which ignores a jump of the wall clock.
 //! - [`log_source`]: where a partition's log comes from when it is opened.
+//! - [`log_fate`]: whether a log without a partition is erased, kept or set aside, and whether a stray is taken back.
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.

@@ -38,6 +38,9 @@ impl Api {
         // The free space of a file system is read from the disk.
         let (world, replicas) = (self.world.clone(), self.replicas.clone());
         HandlerOutcome::waiting(async move {
+            if tells_logs {
+                replicas.wait_for_departures().await;
+            }
             let describe = move || (tells_logs.then(|| replicas.describe_unserved()), replicas.describe_log_dirs());
             let (unserved, directories) = world.on_disk(describe).await;
             let results = directories.into_iter().map(|directory| {

@@ -43,7 +43,7 @@ pub(super) struct LogStore {
     pub(super) found: Arc<FoundLogs>,
     pub(super) checkpoints: Arc<DirectoryCheckpoints>,
     pub(super) kept: Arc<KeptLogs>,
-    deletion: Arc<LogDeletion>,
+    pub(super) deletion: Arc<LogDeletion>,
 }
 
 impl LogStore {

@@ -109,6 +109,11 @@ impl LogDeletion {
         self.taken_names().contains_key(&LogName::Id(id))
     }
 
+    /// Whether any log is on its way out.
+    pub fn has_departures(&self) -> bool {
+        !self.taken_names().is_empty()
+    }
+
     /// Whether the partition's name is taken: then it waits here, unless it is gone itself.
     pub fn hold_back(&self, partition: &Arc<Partition>) -> bool {
         let mut names = self.taken_names();

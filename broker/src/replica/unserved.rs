@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use odradek_broker_storage::StrayLog;
 use odradek_metadata::Image;
@@ -9,7 +10,19 @@ use odradek_node::unserved::{StrayDescription, StrayStanding, UnservedLogs};
 
 use super::ReplicaManager;
 
+/// The longest wait for logs that are being renamed. One that cannot be renamed is tried again for ever.
+const DEPARTURES_WAIT_MAX: Duration = Duration::from_secs(10);
+const DEPARTURES_PAUSE: Duration = Duration::from_millis(20);
+
 impl ReplicaManager {
+    /// Waits for the logs that are being kept or set aside, so that a list right after a start has all of them.
+    pub async fn wait_for_departures(&self) {
+        let deadline = self.world.instant() + DEPARTURES_WAIT_MAX;
+        while self.opener.store.deletion.has_departures() && self.world.instant() < deadline {
+            self.world.sleep(DEPARTURES_PAUSE).await;
+        }
+    }
+
     /// The unserved logs of each usable directory, by its path. Reads from the disks.
     pub fn describe_unserved(&self) -> BTreeMap<PathBuf, UnservedLogs> {
         let kept = &self.opener.store.kept;

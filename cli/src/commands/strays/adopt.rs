@@ -97,8 +97,8 @@ fn obstacle(BrokerStray { broker_id, log }: &BrokerStray) -> CliError {
         StrayStanding::Copy => CliError::new(
             Exit::Exists,
             format!(
-                "these logs are copies of topic {topic}, which exists; to replace it with them, first run `odradek topic delete \
-                 {topic} --purge`"
+                "these logs are copies of topic {topic}, which exists and usually has all their records; only if it lacks them, \
+                 delete it with --purge, and adopt them afterwards"
             ),
         ),
         StrayStanding::Deleted => CliError::failed(format!(
