@@ -164,8 +164,11 @@ impl LogDeletion {
     pub fn depart(&self, partition: &Partition, log: Option<Box<Log>>) -> DepartedLog {
         let (id, delete_delay_ms) = (partition.id, partition.log_config().file_delete_delay_ms);
         let has_seen_move = partition.has_seen_move();
-        log.iter().for_each(|log| self.found.add_departing(log));
-        DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move }
+        let departed = DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move };
+        if self.fate(&departed, &self.registry.image()) != LogFate::Erase {
+            departed.log.iter().for_each(|log| self.found.add_departing(log));
+        }
+        departed
     }
 
     /// Takes the names of a log that the start has found, and whose topic was deleted while this broker was down.
@@ -215,6 +218,10 @@ impl LogDeletion {
     /// Returns the log if it is still in its place.
     fn set_departed_aside(&self, departed: DepartedLog) -> Result<Vec<DeferredDelete>, DepartedLog> {
         let mut left = self.found.closed_of(&departed.name, departed.id.topic_id);
+        if left.is_empty() {
+            // It was to be erased, by metadata that has been replaced since.
+            left.extend(departed.log.iter().map(|log| log.request()));
+        }
         left.retain(|request| self.set_aside(request));
         self.found.forget_closed(&departed.name, departed.id.topic_id);
         if left.is_empty() {
@@ -372,7 +379,6 @@ impl LogDeletion {
                     event = "log.not_deleted", partition = %name, %error,
                     "a log cannot be deleted now: it is tried again"
                 );
-                self.found.add_departing(&log);
                 Err(DepartedLog { id, name, log: Some(log), delete_delay_ms, has_seen_move })
             }
         }

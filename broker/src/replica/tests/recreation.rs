@@ -99,7 +99,7 @@ async fn a_new_topic_waits_until_the_log_of_its_former_namesake_is_gone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_with_the_longest_name_is_made_again_after_its_deletion_was_missed() {
     let name = "x".repeat(249);
-    let mut cluster = Cluster::start(1, "").await;
+    let mut cluster = Cluster::start(1, "log.segment.delete.delay.ms=0").await;
     let old = cluster.create_topic(&name, &[&[1]], &[]);
     cluster.until_leads(1, tp(old, 0)).await;
     fill(&cluster, tp(old, 0), 3).await;
