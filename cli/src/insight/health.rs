@@ -251,6 +251,8 @@ mod tests {
         let orders = TopicFacts { name: "orders".into(), offline: 1, under_replicated: 2, ..Default::default() };
         let clicks = ReplicaFacts { topic: "clicks".into(), last_day_bytes: 41 << 30, ..Default::default() };
         let disk = |broker, free| DirectoryFacts {
+            kept_bytes: None,
+            stray_bytes: None,
             broker,
             path: "/d".into(),
             is_offline: false,
