@@ -22,6 +22,7 @@ pub mod features;
 mod image;
 mod lineage;
 mod records;
+mod removed;
 mod replay;
 mod security;
 pub mod snapshot;

@@ -99,7 +99,7 @@ async fn a_new_topic_waits_until_the_log_of_its_former_namesake_is_gone() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_topic_with_the_longest_name_is_made_again_after_its_deletion_was_missed() {
     let name = "x".repeat(249);
-    let mut cluster = Cluster::start(1, "").await;
+    let mut cluster = Cluster::start(1, "log.segment.delete.delay.ms=0").await;
     let old = cluster.create_topic(&name, &[&[1]], &[]);
     cluster.until_leads(1, tp(old, 0)).await;
     fill(&cluster, tp(old, 0), 3).await;
@@ -111,6 +111,6 @@ async fn a_topic_with_the_longest_name_is_made_again_after_its_deletion_was_miss
     fill(&cluster, tp(new, 0), 1).await;
     assert_eq!(cluster.manager(1).describe_partition(tp(new, 0)).expect("open").log_end, Offset(1));
     let dir = cluster.manager(1).dirs.online().next().expect("a directory").path.clone();
-    let names = cluster.world.fs.read_dir(&dir).expect("readable");
-    assert!(names.iter().any(|entry| entry.name.ends_with(&format!("-0.{old}-stray"))), "{names:?}");
+    let logs = || cluster.world.fs.read_dir(&dir).expect("readable").iter().filter(|entry| entry.is_dir).count();
+    cluster.until("the old log is erased", || logs() == 1).await;
 }
