@@ -115,6 +115,8 @@ bugs! {
     FormerMembershipCampaigns = "former-membership-campaigns", noticed by "former-majority";
     /// A controller with a new disk votes in the place of its lost one, before it has caught up.
     NewDiskVotes = "new-disk-votes", noticed by "forgetful-voter";
+    /// A process on a copy of a controller's directory votes and counts as that controller.
+    CopyVotes = "copy-votes", noticed by "twin-controllers";
     /// A removed controller that has taken over the address of a voter votes in that one's place.
     RemovedMemberVotes = "removed-member-votes", noticed by "taken-address";
 }

@@ -152,7 +152,10 @@ impl Front {
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
-            .serve_with_incoming(Gate::new(self.routes(&steward, &handle, &admin)?, security), incoming);
+            .serve_with_incoming(
+                Gate::new(self.routes(&steward, &handle, &admin)?, security, node.witness.clone()),
+                incoming,
+            );
         let result = tokio::select! {
             biased;
             () = accepting => Err(anyhow::anyhow!("the thread of handshakes ended")),
@@ -160,6 +163,7 @@ impl Front {
             Ok(fatal) = failure => Err(fatal.into()),
             wrong = node.formation.refused() => Err(wrong.into()),
             replaced = node.seat.replaced() => Err(replaced.into()),
+            failure = node.witness.run() => Err(failure),
             failure = announcer.run() => Err(failure.into()),
             () = steward.run() => Ok(()),
             () = admin.run() => Ok(()),

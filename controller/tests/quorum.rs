@@ -201,6 +201,8 @@ async fn serve(world: &World, options: RaftOptions, port: u16) -> Result<Node, S
         let serving = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
         tokio::select! {
             served = serving => served.expect("served"),
+            // The end of a test removes the directories of running nodes.
+            failure = node.witness.run() => eprintln!("{failure:#}"),
             () = signal.wait() => {}
         }
         node.raft.shutdown().await.expect("stopped");

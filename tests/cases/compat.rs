@@ -1,12 +1,14 @@
 //! The directories that released programs wrote (`tests/compat`), opened by the present ones.
 //!
-//! Each archive has one controller and three brokers, and beside it the content that the release served before it ended. The nodes
+//! Each archive has the controllers and three brokers, and beside it the content that the release served before it ended. The nodes
 //! always run on the day of the recording, by a shifted clock. Producers, transactions and offsets would otherwise expire.
 
 mod content;
+pub mod later;
 mod requests;
 mod writing;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,14 +37,37 @@ struct ArchiveKind {
     store: &'static str,
     /// The nodes were killed while broker 1 moved a replica between its two log directories. Otherwise they stopped cleanly.
     is_killed: bool,
+    /// Release 0.1.0 has one controller, and none of `later`.
+    is_first: bool,
 }
 
-const SLED: ArchiveKind = ArchiveKind { store: "sled", is_killed: false };
-const SEGMENTS: ArchiveKind = ArchiveKind { store: "segments", is_killed: true };
+const SLED: ArchiveKind = ArchiveKind { store: "sled", is_killed: false, is_first: false };
+const SEGMENTS: ArchiveKind = ArchiveKind { store: "segments", is_killed: true, is_first: false };
+
+/// Sets the wall clock of a process.
+#[derive(Clone)]
+pub struct ShiftedClock {
+    library: PathBuf,
+    shift_seconds: i64,
+}
+
+impl ShiftedClock {
+    fn at(library: &Path, time_ms: i64) -> Self {
+        Self { library: library.to_owned(), shift_seconds: (time_ms - now_ms()) / 1_000 }
+    }
+
+    fn environment(&self) -> Vec<(&'static str, PathBuf)> {
+        vec![("LD_PRELOAD", self.library.clone()), ("ODRADEK_CLOCK_SHIFT", self.shift_seconds.to_string().into())]
+    }
+}
 
 impl ArchiveKind {
     fn spec(self) -> Spec {
-        let mut spec = Spec::new(1, 3).set("odradek.quorum.log.store", self.store);
+        let mut spec = Spec::new(if self.is_first { 1 } else { 3 }, 3).set("odradek.quorum.log.store", self.store);
+        if !self.is_first {
+            spec = spec.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
+            spec = spec.set("super.users", "User:ANONYMOUS");
+        }
         for (name, value) in [
             ("metadata.log.max.record.bytes.between.snapshots", 2_000),
             ("offsets.topic.num.partitions", 2),
@@ -63,10 +88,9 @@ impl ArchiveKind {
     }
 
     /// Sets the nodes' clocks and log directories.
-    fn prepare(self, cluster: &Cluster, clock: &Path, time_ms: i64) -> anyhow::Result<()> {
-        let shift = ((time_ms - now_ms()) / 1_000).to_string();
+    fn prepare(self, cluster: &Cluster, clock: &ShiftedClock) -> anyhow::Result<()> {
         for node in cluster.nodes() {
-            node.set_environment(vec![("LD_PRELOAD", clock.to_owned()), ("ODRADEK_CLOCK_SHIFT", (&shift).into())]);
+            node.set_environment(clock.environment());
         }
         if self.is_killed {
             let broker = cluster.broker(1);
@@ -121,15 +145,18 @@ fn fresh_directories_of_the_release_open_and_return_to_it() -> anyhow::Result<()
 }
 
 fn record(out: &Path, kind: ArchiveKind, clock: &Path, released: &Path) {
+    let shifted = OnceCell::new();
     let prepare = |cluster: &Cluster| {
-        kind.prepare(cluster, clock, RECORDED_AT_MS)?;
+        kind.prepare(cluster, shifted.get_or_init(|| ShiftedClock::at(clock, RECORDED_AT_MS)))?;
         cluster.nodes().iter().try_for_each(|node| {
             node.set_bin(released);
             format_storage_by(Some(released), &cluster.cluster_id, &node.config())
         })
     };
     kind.spec().run_prepared(prepare, |cluster| {
+        let console = later::start_console(cluster, released, shifted.get().context("prepared")?.clone())?;
         writing::fill(cluster)?;
+        later::fill(cluster, released, &console)?;
         let mut last = String::new();
         let settled = wait_for("the content to settle", LIMIT, || {
             let before = std::mem::replace(&mut last, content(cluster)?);
@@ -156,6 +183,7 @@ fn record(out: &Path, kind: ArchiveKind, clock: &Path, released: &Path) {
         for dir in cluster.nodes().iter().flat_map(|node| node.log_dirs()) {
             tar.arg(dir.strip_prefix(top(cluster)?)?);
         }
+        tar.args([later::BACKUP, later::CONSOLE]);
         run_ok(tar, LIMIT).map(drop)
     });
 }
@@ -181,18 +209,24 @@ pub fn unpack(archive: &Path, into: &Path) -> anyhow::Result<()> {
 /// Opens an archive, compares its content, and continues the work of its clients. With `released`, these programs take the
 /// directories back in between.
 fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>) {
-    let recorded = std::cell::OnceCell::new();
+    let kind = ArchiveKind { is_first: release.ends_with("0.1.0"), ..kind };
+    let recorded = OnceCell::new();
     let prepare = |cluster: &Cluster| {
-        kind.prepare(cluster, clock, OPENED_AT_MS)?;
+        let clock = ShiftedClock::at(clock, OPENED_AT_MS);
+        kind.prepare(cluster, &clock)?;
         unpack(&kind.file(release, "tar.gz"), top(cluster)?)?;
-        let _ = recorded.set(formats(cluster)?);
-        Ok(())
+        let _ = recorded.set((formats(cluster)?, later::directories(cluster)?));
+        if kind.is_first { Ok(()) } else { later::check_console(cluster, clock) }
     };
     kind.spec().run_prepared(prepare, |cluster| {
-        let (expected, recorded) =
-            (fs::read_to_string(kind.file(release, "txt"))?, recorded.get().context("prepared")?);
+        let expected = fs::read_to_string(kind.file(release, "txt"))?;
+        let (recorded, directories) = recorded.get().context("prepared")?;
+        let compare = || {
+            await_content(cluster, &expected)?;
+            if kind.is_first { Ok(()) } else { later::check(cluster, directories) }
+        };
         check_kinds(recorded, kind)?;
-        await_content(cluster, &expected)?;
+        compare()?;
         for node in cluster.nodes() {
             let log = node.log_text();
             ensure!(!log.contains(" ERROR "), "{} has logged an error", node.name);
@@ -210,11 +244,12 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         }
         cluster.start_all()?;
         cluster.wait_served()?;
-        await_content(cluster, &expected).context("after the second start")?;
+        compare().context("after the second start")?;
         if released.is_none() {
-            upgrade_features(cluster, &expected)?;
+            upgrade_features(cluster, &expected, kind)?;
         }
-        continue_clients(cluster, kind)
+        continue_clients(cluster, kind)?;
+        if kind.is_first { Ok(()) } else { later::undelete(cluster) }
     });
 }
 
@@ -235,12 +270,12 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
 }
 
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
-fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
+fn upgrade_features(cluster: &Cluster, expected: &str, kind: ArchiveKind) -> anyhow::Result<()> {
     let update = FeatureUpdateKey { feature: "kraft.version".into(), max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;
     let report = crate::transactions::json(cluster, "quorum features upgrade --execute")?;
-    ensure!(report["changed"] == true, "{report}");
+    ensure!(report["changed"] == true || !kind.is_first, "{report}");
     let is_feature = |line: &&str| line.starts_with("feature ");
     wait_for("the new levels beside the recorded content", LIMIT, || {
         let found = content(cluster)?;
@@ -325,7 +360,8 @@ fn formats(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
 /// Files that an archive may lack although its release knows them, or that the release passes over.
 fn is_skipped_by_release(format: &str) -> bool {
     let kind = format.split(' ').nth(1).unwrap_or_default();
-    ["copied-to", "quorum.properties", ".kafka_cleanshutdown", "snap"].contains(&kind) || kind.ends_with(".deleted")
+    ["copied-to", "quorum.properties", "quorum.starts", ".kafka_cleanshutdown", "snap"].contains(&kind)
+        || kind.ends_with(".deleted")
 }
 
 fn check_kinds(recorded: &BTreeSet<String>, kind: ArchiveKind) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ mod browser;
 mod cluster;
 mod groups;
 mod messages;
-mod overview;
+pub mod overview;
 mod safety;
 mod timeline;
 mod topics;

@@ -17,7 +17,7 @@ use odradek_common::fs::RealFs;
 use odradek_common::meta_properties::MetaProperties;
 use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{Permit, bin_dir, format_storage_by, free_port, program, released_bin_dir};
+use odradek_tests::cluster::{Permit, bin_dir, first_release_bin_dir, format_storage_by, free_port, program};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::real::block_on;
@@ -278,8 +278,8 @@ fn fixed_quorum(mut quorum: TestedQuorum<'_>) -> anyhow::Result<()> {
 }
 
 #[test]
-fn the_quorum_of_the_last_release_does_not_change() {
-    let Some(released) = released_bin_dir("the refusals at kraft.version 0") else { return };
+fn the_quorum_of_the_first_release_does_not_change() {
+    let Some(released) = first_release_bin_dir("the refusals at kraft.version 0") else { return };
     let prepare = |cluster: &Cluster| {
         cluster.nodes().iter().try_for_each(|node| {
             node.set_bin(&released);

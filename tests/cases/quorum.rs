@@ -1,6 +1,7 @@
 //! The controller quorum: its members change by commands and announcements, and never by `controller.quorum.voters`.
 
 mod changes;
+mod copies;
 mod history;
 mod recovery;
 

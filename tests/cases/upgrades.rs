@@ -1,4 +1,4 @@
-//! Clusters with nodes of the last release and of the present version: the way up, the way back, and the upgrade of features.
+//! Clusters with nodes of a release and of the present version: the way up, the way back, and the upgrade of features.
 
 mod load;
 
@@ -8,7 +8,9 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
-use odradek_tests::cluster::{Node, bin_dir, format_storage_by, program, released_bin_dir, repository};
+use odradek_tests::cluster::{
+    Node, bin_dir, first_release_bin_dir, format_storage_by, program, released_bin_dir, repository,
+};
 use odradek_tests::process::{run, run_ok};
 use odradek_tests::{Cluster, Spec, real, wait_for};
 
@@ -52,19 +54,49 @@ fn replace(cluster: &Cluster, load: &UpgradeLoad, node: &Node, programs: &Path) 
     load.await_progress().with_context(|| format!("after the restart of {}", node.name))
 }
 
-#[test]
-fn a_cluster_under_load_goes_up_and_back_and_up_for_good() {
-    let Some(released) = released_bin_dir("the rolling upgrade and downgrade") else { return };
+/// Runs `body` on three controllers and three brokers that a release has formatted and started.
+fn run_released(released: &Path, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
     // Frequent snapshots, so that each version reads those of the other.
     let spec = Spec::new(3, 3).set("metadata.log.max.record.bytes.between.snapshots", 4_000);
     let spec = spec.set("offsets.topic.num.partitions", 3).set("transaction.state.log.num.partitions", 3);
     let prepare = |cluster: &Cluster| {
         cluster.nodes().iter().try_for_each(|node| {
-            node.set_bin(&released);
-            format_storage_by(Some(&released), &cluster.cluster_id, &node.config())
+            node.set_bin(released);
+            format_storage_by(Some(released), &cluster.cluster_id, &node.config())
         })
     };
-    spec.set("group.initial.rebalance.delay.ms", 0).run_prepared(prepare, |cluster| {
+    spec.set("group.initial.rebalance.delay.ms", 0).run_prepared(prepare, body);
+}
+
+#[test]
+fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
+    let Some(released) = released_bin_dir("the rolling upgrade and downgrade") else { return };
+    run_released(&released, |cluster| {
+        let directories = crate::compat::later::directories(cluster)?;
+        UpgradeLoad::during(cluster, |load| {
+            let present = bin_dir();
+            // Controllers first, in both directions: brokers of each version meet controllers of the other.
+            for (round, programs) in [&present, &released, &present].into_iter().enumerate() {
+                says(cluster, &format!("topic create kept-{round} --replication-factor 3"), 0, "")?;
+                says(cluster, &format!("topic delete kept-{round} --execute"), 0, "")?;
+                says(cluster, &format!("quota set --user user-{round} producer_byte_rate=1000000"), 0, "")?;
+                cluster.nodes().iter().try_for_each(|node| replace(cluster, load, node, programs))?;
+                says(cluster, &format!("topic undelete kept-{round}"), 0, "is restored")?;
+                says(cluster, "quota list", 0, &format!("user-{round}"))?;
+            }
+            says(cluster, "quorum features upgrade --execute", 0, "")?;
+            load.await_progress()
+        })?;
+        let after = crate::compat::later::directories(cluster)?;
+        ensure!(after == directories, "a controller was taken for a copy: {directories:?} became {after:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_cluster_of_the_first_release_goes_up_and_back_and_up_for_good() {
+    let Some(released) = first_release_bin_dir("the rolling upgrade of features") else { return };
+    run_released(&released, |cluster| {
         UpgradeLoad::during(cluster, |load| {
             let (present, upgrade) = (bin_dir(), "quorum features upgrade --execute");
             let replace = |name, programs: &Path| replace(cluster, load, cluster.node(name), programs);
@@ -111,8 +143,8 @@ fn a_cluster_under_load_goes_up_and_back_and_up_for_good() {
 }
 
 #[test]
-fn a_new_quorum_with_a_controller_of_the_release_stays_at_its_levels() {
-    let Some(released) = released_bin_dir("a new quorum of two versions") else { return };
+fn a_new_quorum_with_a_controller_of_the_first_release_stays_at_its_levels() {
+    let Some(released) = first_release_bin_dir("a new quorum of two versions") else { return };
     let prepare = |cluster: &Cluster| {
         cluster.node("controller-3").set_bin(&released);
         cluster.broker(1).set_bin(&released);
@@ -127,7 +159,7 @@ fn a_new_quorum_with_a_controller_of_the_release_stays_at_its_levels() {
 /// Without the released programs, the present ones start on the directories that the release wrote for `compat`.
 #[test]
 fn the_guide_runs_as_printed() -> anyhow::Result<()> {
-    let released = released_bin_dir("the old nodes in upgrading.md");
+    let released = first_release_bin_dir("the old nodes in upgrading.md");
     let mut is_prepared = false;
     follow_with("upgrading.md", |place, command| {
         if released.is_none() && command.starts_with("restart=") {

@@ -127,7 +127,7 @@ fn partitions(broker: &Node) -> anyhow::Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
+pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
     if to.exists() {
         fs::remove_dir_all(to)?;
     }

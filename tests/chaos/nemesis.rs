@@ -6,18 +6,19 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use odradek_tests::Cluster;
 use odradek_tests::cluster::{Node, Role, bin_dir};
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::faults::LinkEnd;
+use odradek_tests::process::Process;
 use odradek_tests::slow_disk::SlowDisk;
+use odradek_tests::{Cluster, wait_for};
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use crate::admin::wait_well;
 use crate::consumers::check_committed;
 use crate::history::History;
-use crate::{quorum, recovery};
+use crate::{LIVE_LIMIT, quorum, recovery};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fault {
@@ -60,9 +61,13 @@ pub enum Fault {
     Voter,
     /// A controller is stopped or killed, and starts with an empty disk.
     ControllerDisk,
+    /// A controller's directory is copied, and a second process starts on the copy.
+    ControllerTwin,
+    /// One controller is put back from a copy of its directory.
+    ControllerCopy,
 }
 
-const ALL_KINDS: [Fault; 21] = [
+const ALL_KINDS: [Fault; 23] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Part,
@@ -84,6 +89,8 @@ const ALL_KINDS: [Fault; 21] = [
     Fault::Files,
     Fault::Voter,
     Fault::ControllerDisk,
+    Fault::ControllerTwin,
+    Fault::ControllerCopy,
 ];
 /// Faults that may overlap another one.
 const SMALL_KINDS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::PartOneWay, Fault::Slow];
@@ -145,7 +152,9 @@ impl<'a> Nemesis<'a> {
         match fault {
             Fault::PutBack | Fault::AllControllerDisks | Fault::EarlyMajority => return self.recover_quorum(fault),
             Fault::Files => return self.change_files(),
-            Fault::Voter | Fault::ControllerDisk => return self.change_quorum(fault),
+            Fault::Voter | Fault::ControllerDisk | Fault::ControllerTwin | Fault::ControllerCopy => {
+                return self.change_quorum(fault);
+            }
             _ => self.apply(fault)?,
         }
         let mut silence = self.random.random_range(500..6_000);
@@ -203,16 +212,8 @@ impl<'a> Nemesis<'a> {
             false => cluster.controllers().choose(&mut self.random).context("a controller")?,
         };
         history.note(format_args!("{fault:?} {}", controller.name));
-        if fault == Fault::Voter {
-            quorum::remove_voter(cluster, history, controller)?;
-        } else {
-            if self.random.random_bool(0.5) {
-                controller.kill()?;
-            } else {
-                stop(controller, history);
-            }
-            quorum::replace_disk(cluster, controller)?;
-        }
+        let directory = quorum::directory_of(controller)?;
+        let twin = self.begin_change(fault, controller)?;
         sleep(self.random.random_range(0..1_000));
         if self.random.random_bool(0.5) {
             let more = *SMALL_KINDS.choose(&mut self.random).context("some kinds")?;
@@ -223,6 +224,13 @@ impl<'a> Nemesis<'a> {
         if fault == Fault::Voter {
             quorum::add_voter(cluster, history, controller)?;
         }
+        if twin.is_some() {
+            quorum::wait_refused(cluster, history, controller)?;
+        }
+        let is_new = matches!(fault, Fault::ControllerDisk | Fault::ControllerCopy);
+        wait_for("rule 11: only a new disk or a copy has a new directory id", LIVE_LIMIT, || {
+            Ok(((quorum::directory_of(controller)? != directory) == is_new).then_some(()))
+        })?;
         quorum::wait_whole(cluster, history)?;
         history.count(&format!("fault: {fault:?}"), 1);
         Ok(())
@@ -264,6 +272,27 @@ impl<'a> Nemesis<'a> {
         quorum::wait_whole(cluster, history)?;
         history.count(&format!("fault: {fault:?}"), 1);
         Ok(())
+    }
+
+    /// Returns the process of a twin, which ends when it is dropped.
+    fn begin_change(&mut self, fault: Fault, controller: &Node) -> anyhow::Result<Option<Process>> {
+        if fault == Fault::Voter {
+            return quorum::remove_voter(self.cluster, self.history, controller).map(|()| None);
+        }
+        if self.random.random_bool(0.5) {
+            controller.kill()?;
+        } else {
+            stop(controller, self.history);
+        }
+        if fault == Fault::ControllerDisk {
+            return quorum::replace_disk(self.cluster, controller).map(|()| None);
+        }
+        let copy = quorum::take_copy(self.cluster, controller)?;
+        sleep(self.random.random_range(0..3_000));
+        if fault == Fault::ControllerTwin {
+            return quorum::start_twin(controller, &copy).map(Some);
+        }
+        quorum::put_back(controller, &copy).map(|()| None)
     }
 
     /// Picks one or two nodes, without those that an earlier fault has killed.
@@ -356,7 +385,7 @@ impl<'a> Nemesis<'a> {
                 victims.iter().try_for_each(|node| node.kill())?;
                 names(&victims)
             }
-            Fault::Files | Fault::Voter | Fault::ControllerDisk => {
+            Fault::Files | Fault::Voter | Fault::ControllerDisk | Fault::ControllerTwin | Fault::ControllerCopy => {
                 anyhow::bail!("{fault:?} begins while all else is well")
             }
             Fault::PutBack | Fault::AllControllerDisks | Fault::EarlyMajority => {

@@ -39,19 +39,29 @@ pub fn bin_dir() -> PathBuf {
     std::env::var_os("ODRADEK_BIN_DIR").map_or_else(|| repository().join("target/release"), PathBuf::from)
 }
 
-/// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or the one of `tests/compat/build`. A long run builds
-/// them. `None`, and `case` is reported as skipped, if they do not exist.
+/// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else as [`first_release_bin_dir`].
 pub fn released_bin_dir(case: &str) -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    let dir = repository().join("target/released/0.1.0");
+    built_release("0.2.0", case)
+}
+
+/// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`, and `case` is
+/// reported as skipped, if they do not exist.
+pub fn first_release_bin_dir(case: &str) -> Option<PathBuf> {
+    built_release("0.1.0", case)
+}
+
+fn built_release(version: &str, case: &str) -> Option<PathBuf> {
+    let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {
-        let build = Command::new(repository().join("tests/compat/build"));
-        process::run_ok(build, Duration::from_secs(3_600)).expect("the last release is built");
+        let mut build = Command::new(repository().join("tests/compat/build"));
+        build.arg(version);
+        process::run_ok(build, Duration::from_secs(3_600)).expect("the release is built");
     }
     if !dir.exists() {
-        crate::skip(&format!("{case}: the programs of release 0.1.0 are not built (tests/compat/build)"));
+        crate::skip(&format!("{case}: the programs of release {version} are not built (tests/compat/build {version})"));
         return None;
     }
     Some(dir)

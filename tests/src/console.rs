@@ -26,7 +26,11 @@ const REDIRECTS_MAX: usize = 5;
 pub struct Console {
     /// `HOST:PORT`.
     pub address: String,
+    /// Makes the command of the program, without flags.
+    program: Box<dyn Fn() -> Command + Send + Sync>,
     flags: Vec<String>,
+    /// Relative to `home`, or absolute.
+    dir: PathBuf,
     process: Mutex<Option<Process>>,
     cookies: Mutex<BTreeMap<String, String>>,
     headers: Mutex<BTreeMap<String, String>>,
@@ -44,11 +48,23 @@ impl Console {
 
     /// Starts a console that knows only brokers, which may be Apache Kafka's.
     pub fn start_at(bootstrap: &str, flags: &[&str]) -> Result<Self> {
+        Self::start_in("data".into(), || program("odradek-console"), bootstrap, flags)
+    }
+
+    /// As [`Self::start_at`], with another program and a directory that outlasts the console.
+    pub fn start_in(
+        dir: PathBuf,
+        program: impl Fn() -> Command + Send + Sync + 'static,
+        bootstrap: &str,
+        flags: &[&str],
+    ) -> Result<Self> {
         let address = format!("127.0.0.1:{}", free_port());
         let own = ["--listen", &address, "--bootstrap", bootstrap];
         let console = Self {
             flags: own.iter().chain(flags).map(|flag| (*flag).to_owned()).collect(),
             address,
+            program: Box::new(program),
+            dir,
             process: Mutex::default(),
             cookies: Mutex::default(),
             headers: Mutex::default(),
@@ -63,7 +79,7 @@ impl Console {
         if locked(&self.process).is_some() {
             self.stop()?;
         }
-        let mut command = program("odradek-console");
+        let mut command = (self.program)();
         command.args(&self.flags).arg("--dir").arg(self.dir());
         let mut process = Process::start(command, &self.home.path().join("log"))?;
         let is_ready = wait_for("the console is ready", WAIT_MAX, || match process.exited() {
@@ -93,7 +109,7 @@ impl Console {
 
     /// The console's `--dir`.
     pub fn dir(&self) -> PathBuf {
-        self.home.path().join("data")
+        self.home.path().join(&self.dir)
     }
 
     pub fn log_text(&self) -> String {

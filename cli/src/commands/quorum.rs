@@ -33,6 +33,15 @@ struct QuorumReport {
     /// The brokers whose metadata belongs to another history.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     diverged_brokers: Vec<i32>,
+    refused: Vec<RefusedEntry>,
+}
+
+/// A controller process whose announcements the quorum refuses.
+#[derive(Serialize)]
+struct RefusedEntry {
+    controller_id: i32,
+    endpoint: String,
+    reason: String,
 }
 
 #[derive(Serialize)]
@@ -133,9 +142,13 @@ fn page(context: &Context, status: &QuorumReport) -> Page {
             heard(one.last_fetch_timestamp_ms),
         ]
     });
-    let table = Table::new(&["NODE", "ROLE", "ENDPOINT", "LOG END", "LAG", "LAST HEARD"], controllers.chain(brokers))
+    let refused = status.refused.iter().map(|one| {
+        [one.controller_id.to_string(), "refused".to_owned(), dash(&one.endpoint), dash(""), dash(""), dash("")]
+    });
+    let rows = controllers.chain(refused).chain(brokers);
+    let table = Table::new(&["NODE", "ROLE", "ENDPOINT", "LOG END", "LAG", "LAST HEARD"], rows)
         .optional(&["LOG END", "ENDPOINT"])
-        .alarms(status.controllers.iter().map(|one| !one.reachable))
+        .alarms(status.controllers.iter().map(|one| !one.reachable).chain(status.refused.iter().map(|_| true)))
         .if_empty("no controller responds");
     let state = match status.leader_id {
         Some(leader) => format!("active controller {leader}"),
@@ -143,7 +156,8 @@ fn page(context: &Context, status: &QuorumReport) -> Page {
         None => "no majority".to_owned(),
     };
     let (epoch, committed) = (number(known(status.leader_epoch)), number(known(status.high_watermark)));
-    Page::of(format!("cluster {}  {state}  epoch {epoch}  high watermark {committed}", status.cluster_id)).table(table)
+    let page = Page::of(format!("cluster {}  {state}  epoch {epoch}  high watermark {committed}", status.cluster_id));
+    status.refused.iter().fold(page.table(table), |page, one| page.line(&one.reason))
 }
 
 impl From<QuorumStatusResponse> for QuorumReport {
@@ -175,6 +189,11 @@ impl From<QuorumStatusResponse> for QuorumReport {
             last_fetch_timestamp_ms: known(broker.last_fetch_timestamp_ms),
             last_caught_up_timestamp_ms: known(broker.last_caught_up_timestamp_ms),
         });
+        let refused = answer.refused.into_iter().map(|one| RefusedEntry {
+            controller_id: one.controller_id,
+            endpoint: one.address,
+            reason: one.reason,
+        });
         Self {
             cluster_id: answer.cluster_id,
             leader_id: health.active,
@@ -184,6 +203,7 @@ impl From<QuorumStatusResponse> for QuorumReport {
             controllers,
             observers: observers.collect(),
             diverged_brokers: answer.diverged_brokers,
+            refused: refused.collect(),
         }
     }
 }

@@ -178,13 +178,6 @@ impl DeltaTracker {
         }
     }
 
-    /// Starts over from a snapshot, and returns the changes since the last publication.
-    pub fn reset(&mut self, image: Image) -> Delta {
-        let delta = Delta::between(&self.published, &image);
-        *self = Self::new(image);
-        delta
-    }
-
     /// `before` is the image before the batch. It has the name and the configs of a removed topic. A topic that is not in it was
     /// created in the same batch, and never published.
     fn note(&mut self, record: &Record, before: &Image) {

@@ -11,7 +11,7 @@
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
-//! - [`formation`]: the formation of the quorum
+//! - [`formation`], [`starts`]: the formation of the quorum, and copies of a controller's directory
 //! - [`features`], [`bootstrap`], [`update_features`]: the first records of a cluster, and feature levels
 //! - [`queries`], [`quorum`]: summaries of the metadata and of the quorum
 //! - `forwarded`: clients' requests in Kafka's encoding, which brokers pass on ([`Decider::forward`], [`FORWARDED_APIS`])
@@ -57,6 +57,7 @@ pub mod request_outcomes;
 pub mod restore;
 mod room;
 mod settings;
+pub mod starts;
 pub mod tokens;
 pub mod topic_name;
 pub mod topics;

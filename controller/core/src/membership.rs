@@ -133,9 +133,19 @@ pub struct Announcement {
     pub address: HostPort,
     /// `controller.quorum.auto.join.enable`, until the controller has been a voter.
     pub wants_vote: bool,
+    /// The directory has taken its id because it is an outdated copy of the member's.
+    pub is_copy: bool,
 }
 
 impl Announcement {
+    /// The member that this announcement would make, if it states a new directory or address.
+    pub fn new_member(&self, membership: &QuorumMembership) -> Option<QuorumMember> {
+        match membership.members.get(&self.id) {
+            Some(member) => Some(member.updated(self)).filter(|updated| updated != member),
+            None => Some(QuorumMember::announced(self.directory, self.address.clone())),
+        }
+    }
+
     /// Whether the membership leaves nothing to do for this controller.
     pub fn is_reflected_in(&self, membership: &QuorumMembership) -> bool {
         let is_registered = |member: &QuorumMember| *member == member.updated(self) && !member.is_joining;
@@ -230,6 +240,16 @@ impl QuorumSurvey {
         };
         let is_voter = self.membership.voters.contains(&id);
         if member.directory.is_some_and(|known| known != announcement.directory) {
+            // A machine that the controller has left must not take its place at each restart of the new one.
+            if announcement.is_copy && *member.announced.as_ref().unwrap_or(&member.address) != announcement.address {
+                let message = format!(
+                    "Controller {id} is registered at {}, and the process at {} runs on an outdated copy of its \
+                     directory. Stop that process and delete the copy. If it is to replace the registered one, format \
+                     it with --no-initial-controllers.",
+                    member.address, announcement.address
+                );
+                return Err(ApiError::new(ErrorCode::DuplicateVoter, message));
+            }
             if self.alive.contains(&id) {
                 let message = format!(
                     "Controller {id} runs at {} with another directory. Give this one a node.id of its own.",

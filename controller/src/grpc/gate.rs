@@ -2,6 +2,8 @@
 //!
 //! The caller is the connection's peer, unless the call carries a password in `authorization: Basic`. A handler takes the
 //! resulting [`CallGrant`] from its request, for the checks that depend on the request's content.
+//!
+//! A controller on a copy of its directory serves only other controllers. Brokers and operators then try the next address.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -24,6 +26,7 @@ use tonic::service::Routes;
 use tonic::{Extensions, Status};
 
 use super::permissions::{self, Permission};
+use crate::raft::witness::QuorumWitness;
 use crate::security::{ControllerSecurity, PortConnection};
 
 /// The extension of each request: its connection, and the gate's decision.
@@ -160,19 +163,23 @@ fn unauthenticated(message: &str) -> Status {
 pub struct Gate {
     routes: Routes,
     security: Arc<ControllerSecurity>,
+    witness: Arc<QuorumWitness>,
 }
 
 type GateResponse = Result<Response<Body>, Infallible>;
 
 impl Gate {
-    pub fn new(routes: Routes, security: Arc<ControllerSecurity>) -> Self {
-        Self { routes: routes.prepare(), security }
+    pub fn new(routes: Routes, security: Arc<ControllerSecurity>, witness: Arc<QuorumWitness>) -> Self {
+        Self { routes: routes.prepare(), security, witness }
     }
 
     /// Enters the grant into the request.
     fn admit(&self, request: &mut Request<Body>, logged_in: Option<Identity>) -> Result<(), Status> {
         let entry = permissions::of_path(request.uri().path());
         let (method, permission) = entry.ok_or_else(|| Status::unimplemented(""))?;
+        if !matches!(permission, Permission::Controller | Permission::Anybody) && self.witness.is_copy() {
+            return Err(Status::unavailable("this controller runs on an outdated copy of its directory; read its log"));
+        }
         let caller = request.extensions_mut().get_mut::<PortCaller>();
         let caller = caller.ok_or_else(|| Status::internal("the call has no connection"))?;
         let peer = caller.connection.peer;

@@ -1,4 +1,5 @@
-//! The announcements of other controllers. The active controller changes the quorum for them; any other names the active one.
+//! The announcements of other controllers. Each receiver calls a new address before it uses it. The active controller changes the
+//! quorum; any other names the active one.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -34,7 +35,13 @@ fn announcement(request: &AnnounceRequest) -> Result<Announcement, Malformed> {
         return Err(Malformed::Invalid("address"));
     }
     let directory = convert::directory_from_proto(&request.directory_id)?;
-    Ok(Announcement { id: request.node_id, directory, address, wants_vote: request.wants_vote })
+    Ok(Announcement {
+        id: request.node_id,
+        directory,
+        address,
+        wants_vote: request.wants_vote,
+        is_copy: request.is_copy,
+    })
 }
 
 #[tonic::async_trait]
@@ -46,8 +53,11 @@ impl MembershipService for MembershipApi {
         check_cluster(&self.cluster_id, &request.cluster_id)?;
         request.generation.map_or(Ok(()), |generation| node.seat.check_generation(generation))?;
         let announcement = announcement(&request).map_err(invalid)?;
-        node.roster.on_announcement(&announcement);
-        Ok(Response::new(match self.steward.on_announcement(announcement).await {
+        if announcement.id == node.seat.id && announcement.directory == node.seat.directory() {
+            return Err(Status::not_found("a controller is no witness of its own directory and address"));
+        }
+        node.witness.meet(request.sender.as_ref())?;
+        Ok(Response::new(match self.steward.receive(announcement).await {
             Ok(()) => AnnounceResponse::default(),
             Err(QuorumRefusal::Refused(error)) => AnnounceResponse { leader: None, refusal: error.message },
             Err(QuorumRefusal::NotActive(refusal)) => AnnounceResponse {

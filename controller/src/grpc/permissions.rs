@@ -32,6 +32,7 @@ const RAFT: MethodTable = &[
     ("InstallSnapshot", Controller),
     ("ResumeSnapshot", Controller),
     ("TransferLeader", Controller),
+    ("Greet", Controller),
     ("DescribeFormation", Controller),
     ("DescribeRecordLevel", Controller),
 ];

@@ -1,7 +1,8 @@
 //! Raft's messages from the other controllers.
 //!
 //! A message of another cluster or quorum is refused with FAILED_PRECONDITION, so that a wrong `controller.quorum.voters` shows
-//! on both sides and harms neither. [`QuorumSeat`] refuses a message for another controller.
+//! on both sides and harms neither. [`QuorumSeat`] refuses a message for another controller, and [`QuorumWitness`] one
+//! from or for a copy of a directory.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
@@ -26,6 +27,7 @@ use crate::raft::types::{
     AppendEntriesRequest, AppendEntriesResponse, LogId, NodeId, TransferLeaderRequest, TypeConfig, Vote, VoteRequest,
     VoteResponse, WatchReceiver,
 };
+use crate::raft::witness::QuorumWitness;
 use crate::raft::{Raft, RaftNode};
 
 /// A larger snapshot is an error of the sender.
@@ -41,6 +43,7 @@ pub struct RaftApi {
     formation: Arc<Formation>,
     cluster_id: Arc<str>,
     seat: Arc<QuorumSeat>,
+    witness: Arc<QuorumWitness>,
     receipt: SnapshotReceipt,
     stopping: Shutdown,
 }
@@ -55,6 +58,7 @@ impl RaftApi {
             formation: node.formation.clone(),
             cluster_id,
             seat: node.seat.clone(),
+            witness: node.witness.clone(),
             stopping: node.stopping.clone(),
         };
         RaftServiceServer::new(service)
@@ -75,8 +79,10 @@ impl RaftApi {
     ) -> Result<Vote, Status> {
         check_cluster(&self.cluster_id, cluster_id)?;
         let vote = convert::vote_from_proto(vote).map_err(invalid)?;
+        self.witness.greeted().await;
         let voters: Vec<NodeId> = self.raft.voter_ids().collect();
         self.seat.admit(receiver, !voters.is_empty()).await?;
+        self.witness.admit(receiver)?;
         let sender = vote.leader_id.voted_for;
         if receiver.is_some() || voters.is_empty() || voters.contains(&sender) {
             return Ok(vote);
@@ -102,6 +108,15 @@ impl RaftApi {
         let mut vote = VoteRequest::new(vote, last_log_id);
         vote.leadership_transfer = request.leadership_transfer;
         Ok(vote)
+    }
+
+    fn vote_response(&self, response: &VoteResponse<TypeConfig>) -> Response<proto::VoteResponse> {
+        Response::new(proto::VoteResponse {
+            vote: Some(convert::vote_to_proto(&response.vote)),
+            granted: response.vote_granted,
+            last_log_id: response.last_log_id.as_ref().map(convert::log_id_to_proto),
+            responder: Some(self.witness.describe()),
+        })
     }
 
     /// Completes after a moment if the disk already holds this leader's vote and its log up to `previous`. That is all which a
@@ -165,14 +180,6 @@ fn disk(error: std::io::Error) -> Status {
     Status::internal(format!("the snapshot cannot be stored: {error}"))
 }
 
-fn vote_response(response: &VoteResponse<TypeConfig>) -> Response<proto::VoteResponse> {
-    Response::new(proto::VoteResponse {
-        vote: Some(convert::vote_to_proto(&response.vote)),
-        granted: response.vote_granted,
-        last_log_id: response.last_log_id.as_ref().map(convert::log_id_to_proto),
-    })
-}
-
 fn outcome(response: AppendEntriesResponse<TypeConfig>) -> proto::append_entries_response::Outcome {
     use proto::append_entries_response::Outcome;
     match response {
@@ -215,17 +222,18 @@ impl RaftService for RaftApi {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.leader_contact.heard(received_at);
         }
-        Ok(Response::new(proto::AppendEntriesResponse { outcome: Some(outcome(response)) }))
+        let responder = Some(self.witness.describe());
+        Ok(Response::new(proto::AppendEntriesResponse { outcome: Some(outcome(response)), responder }))
     }
 
     async fn vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
         let rpc = self.vote_request(&request.into_inner()).await?;
-        Ok(vote_response(&self.in_raft(self.raft.vote(rpc)).await?))
+        Ok(self.vote_response(&self.in_raft(self.raft.vote(rpc)).await?))
     }
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
         let rpc = self.vote_request(&request.into_inner()).await?;
-        Ok(vote_response(&self.in_raft(self.raft.pre_vote(rpc)).await?))
+        Ok(self.vote_response(&self.in_raft(self.raft.pre_vote(rpc)).await?))
     }
 
     async fn install_snapshot(
@@ -281,6 +289,15 @@ impl RaftService for RaftApi {
             Ok(()) => Ok(Response::new(proto::TransferLeaderResponse {})),
             Err(rejected) => Err(Status::aborted(rejected.to_string())),
         }
+    }
+
+    async fn greet(&self, request: Request<proto::GreetRequest>) -> Result<Response<proto::GreetResponse>, Status> {
+        let request = request.into_inner();
+        check_cluster(&self.cluster_id, &request.cluster_id)?;
+        let receiver = request.receiver.as_ref().ok_or_else(|| invalid(Malformed::Missing("receiver")))?;
+        self.seat.admit(Some(receiver), self.raft.voter_ids().next().is_some()).await?;
+        self.witness.admit(Some(receiver))?;
+        Ok(Response::new(proto::GreetResponse { responder: Some(self.witness.describe()) }))
     }
 
     async fn describe_formation(

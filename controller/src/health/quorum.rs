@@ -20,6 +20,9 @@ pub(super) fn check(node: &RaftNode, has_majority: bool, watched: &mut Vec<NodeI
     }
     if has_majority {
         telemetry::ended("quorum.lost", "", "this controller is part of a majority again");
+    } else if node.witness.is_copy() {
+        // The remedy for a lost majority would replace a sound quorum by this copy.
+        telemetry::ended("quorum.lost", "", "this controller runs on a copy, and cannot judge its quorum");
     } else {
         tracing::error!(
             event = "quorum.lost",

@@ -2,6 +2,8 @@
 //!
 //! An announcement goes to every known address, because any of them may be out of date. It is repeated while the membership lacks
 //! this directory, this address or a wanted vote, and while no leader is heard: the others may be calling an old address.
+//!
+//! A leader registers its own new address only after another controller has reached it there.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,6 +27,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The active controller responds after its changes are committed.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
+/// The responses to one announcement.
+#[derive(Default)]
+struct AnnouncementRound {
+    /// A controller has reached the announced address, or knew it already.
+    is_accepted: bool,
+    refusal: Option<String>,
+}
+
 /// See the module.
 pub struct QuorumAnnouncer {
     steward: Arc<QuorumSteward>,
@@ -47,6 +57,7 @@ impl QuorumAnnouncer {
             directory: seat.directory(),
             address: seat.address.clone(),
             wants_vote: auto_join,
+            is_copy: false,
         };
         Self {
             steward,
@@ -62,10 +73,11 @@ impl QuorumAnnouncer {
     pub async fn run(mut self) -> std::io::Error {
         let (world, node) = (self.steward.world.clone(), self.steward.node.clone());
         node.formation.ended().await;
-        // The formation may have renewed it.
-        self.announcement.directory = node.seat.directory();
+        node.witness.greeted().await;
         let mut pause = PAUSE_MIN;
         loop {
+            // The formation or the witness may have renewed it.
+            self.announcement.directory = node.seat.directory();
             let committed = node.raft.server_metrics().borrow_watched().committed_membership_config.clone();
             let committed = convert::membership_to_core(committed.membership());
             let own = committed.members.get(&node.seat.id).filter(|own| own.directory == Some(node.seat.directory()));
@@ -95,11 +107,45 @@ impl QuorumAnnouncer {
     }
 
     async fn announce(&mut self, membership: &QuorumMembership) {
-        let (world, node) = (&self.steward.world, &self.steward.node);
-        if node.raft.is_leader() {
-            // The next round repeats a failure.
-            return drop(self.steward.on_announcement(self.announcement.clone()).await);
+        let steward = self.steward.clone();
+        let node = &steward.node;
+        if node.witness.is_refuted() {
+            return;
         }
+        self.announcement.is_copy = node.witness.is_copy();
+        let leads = node.raft.is_leader() && !self.announcement.is_copy;
+        let is_checked = node.roster.is_alone() || node.roster.new_address(&self.announcement).is_none();
+        let round = if leads && is_checked { AnnouncementRound::default() } else { self.send(membership).await };
+        if leads && (is_checked || round.is_accepted) && !node.witness.is_copy() {
+            steward.refusals.note(&self.announcement, None, steward.world.instant());
+            // The next round repeats a failure.
+            return drop(steward.on_announcement(self.announcement.clone()).await);
+        }
+        if leads {
+            steward.refusals.note(&self.announcement, round.refusal.as_deref(), steward.world.instant());
+        }
+        if round.refusal.is_some() || membership.voters.is_empty() || self.announcement.is_copy {
+            self.log_refusal(round.refusal.as_deref());
+        }
+    }
+
+    fn log_refusal(&self, refusal: Option<&str>) {
+        let asked: Vec<String> = self.channels.keys().map(ToString::to_string).collect();
+        let remedy = if self.announcement.is_copy {
+            "if this controller runs elsewhere, stop this process and delete its directory; otherwise start a majority of the other controllers"
+        } else {
+            "check controller.quorum.bootstrap.servers, and that the other controllers reach this one's address"
+        };
+        tracing::error!(
+            event = "quorum.not_joined", ongoing = "", grace_ms = 5_000, asked = asked.join(","),
+            own = %self.announcement.address, remedy,
+            "this controller has not joined its quorum: {}", refusal.unwrap_or("no leader has sent its log")
+        );
+    }
+
+    /// Sends the announcement to all known addresses.
+    async fn send(&mut self, membership: &QuorumMembership) -> AnnouncementRound {
+        let (world, node) = (&self.steward.world, &self.steward.node);
         let others = membership.members.iter().filter(|(id, _)| **id != node.seat.id);
         let mut addresses: BTreeSet<HostPort> =
             others.flat_map(|(id, member)| node.roster.candidates(*id, member)).collect();
@@ -117,31 +163,30 @@ impl QuorumAnnouncer {
             address: Some(convert::address_to_proto(&node.seat.address)),
             generation: node.seat.generation().or(has_log.then_some(0)),
             wants_vote: self.announcement.wants_vote,
+            sender: Some(node.witness.describe()),
+            is_copy: node.witness.is_copy(),
         };
         let calls = self.channels.values().map(|channel| {
             let (mut client, request) = (MembershipServiceClient::new(channel.clone()), request.clone());
             world.timeout(ANSWER_MAX, async move { client.announce(request).await })
         });
-        let mut refusal = None;
+        let mut round = AnnouncementRound::default();
         for (address, answer) in self.channels.keys().zip(join_all(calls).await) {
             match answer {
                 Ok(Ok(response)) => {
                     let response = response.into_inner();
                     let leader = response.leader.and_then(|leader| convert::address_from_proto(&leader).ok());
                     self.leader = leader.or(self.leader.take());
-                    refusal = refusal.or(Some(response.refusal).filter(|refusal| !refusal.is_empty()));
+                    round.is_accepted |= response.refusal.is_empty();
+                    round.refusal = round.refusal.or(Some(response.refusal).filter(|refusal| !refusal.is_empty()));
                 }
-                Ok(Err(status)) => network::log_failure(&node.seat, address, &status),
+                Ok(Err(status)) => {
+                    node.witness.on_refusal(&status);
+                    network::log_failure(&node.seat, address, &status);
+                }
                 Err(_) => {}
             }
         }
-        if refusal.is_some() || !has_log {
-            let asked: Vec<String> = self.channels.keys().map(ToString::to_string).collect();
-            tracing::error!(
-                event = "quorum.not_joined", ongoing = "", grace_ms = 5_000, asked = asked.join(","), own = %node.seat.address,
-                remedy = "check controller.quorum.bootstrap.servers, and that the other controllers reach this one's address",
-                "this controller has not joined its quorum: {}", refusal.as_deref().unwrap_or("no leader has sent its log")
-            );
-        }
+        round
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::time::Instant;
+use odradek_common::{ErrorCode, Uuid};
 use odradek_controller_core::ApiError;
 use odradek_controller_core::membership::{
     self, Announcement, MembershipChange, MembershipStep, QuorumMembership, QuorumRequest,
@@ -13,6 +13,7 @@ use odradek_controller_core::membership::{
 use odradek_node::World;
 use tokio::sync::Mutex;
 
+use super::refusals::AnnouncementRefusals;
 use crate::decider::{DeciderHandle, NotActive};
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
@@ -45,13 +46,14 @@ pub struct QuorumSteward {
     pub(super) world: World,
     pub node: RaftNode,
     pub(super) decider: DeciderHandle,
+    pub refusals: AnnouncementRefusals,
     /// Held from a survey until its change is committed.
     turn: Mutex<()>,
 }
 
 impl QuorumSteward {
     pub fn new(world: World, node: RaftNode, decider: DeciderHandle) -> Self {
-        Self { world, node, decider, turn: Mutex::default() }
+        Self { world, node, decider, refusals: AnnouncementRefusals::default(), turn: Mutex::default() }
     }
 
     /// Makes the changes of a request. A dry run only decides them.
@@ -106,11 +108,40 @@ impl QuorumSteward {
         }
     }
 
+    /// Serves the announcement of another controller. A new address counts only if that controller answers there.
+    ///
+    /// # Errors
+    /// As [`Self::carry_out`], and INVALID_REQUEST for an address at which it does not.
+    pub async fn receive(&self, announcement: Announcement) -> Result<(), QuorumRefusal> {
+        let outcome = async {
+            self.check_announced(&announcement).await.map_err(QuorumRefusal::Refused)?;
+            self.node.roster.on_announcement(&announcement);
+            self.on_announcement(announcement.clone()).await
+        };
+        let outcome = outcome.await;
+        let reason = match &outcome {
+            Err(QuorumRefusal::Refused(error)) => Some(error.message.as_str()),
+            _ => None,
+        };
+        self.refusals.note(&announcement, reason, self.world.instant());
+        outcome
+    }
+
+    async fn check_announced(&self, announcement: &Announcement) -> Result<(), ApiError> {
+        let Some(address) = self.node.roster.new_address(announcement) else { return Ok(()) };
+        let remedy = if announcement.is_copy {
+            "Stop the process that runs on an outdated copy of its directory, and delete the copy."
+        } else {
+            "Correct its advertised.listeners, or its own entry in controller.quorum.voters."
+        };
+        self.check_address(announcement.id, Some(announcement.directory), &address, remedy).await
+    }
+
     /// Takes the steps that an announcement needs now. A step that has to wait follows the next announcement.
     ///
     /// # Errors
     /// As [`Self::carry_out`].
-    pub async fn on_announcement(&self, announcement: Announcement) -> Result<(), QuorumRefusal> {
+    pub(super) async fn on_announcement(&self, announcement: Announcement) -> Result<(), QuorumRefusal> {
         if !self.node.raft.is_leader() {
             return Err(NotActive::of(&self.node).into());
         }
@@ -129,13 +160,26 @@ impl QuorumSteward {
             return Ok(());
         }
         let directory = membership.members.get(&id).and_then(|member| member.directory);
+        self.check_address(id, directory, address, "Start it there first.").await
+    }
+
+    async fn check_address(
+        &self,
+        id: NodeId,
+        directory: Option<Uuid>,
+        address: &HostPort,
+        remedy: &str,
+    ) -> Result<(), ApiError> {
         let problem = match self.node.formation.identify(&self.world, address).await {
             Ok(found) if found == (id, directory) => return Ok(()),
-            Ok((found, _)) if found == id => "It answers there with another directory.".to_owned(),
-            Ok((found, _)) => format!("Controller {found} answers there."),
-            Err(status) => format!("Start it there first ({}).", odradek_node::grpc::cause(&status)),
+            Ok((found, _)) if found == id => "It answers there with another directory".to_owned(),
+            Ok((found, _)) => format!("Controller {found} answers there"),
+            Err(status) => format!("No controller answers there ({})", odradek_node::grpc::cause(&status)),
         };
-        Err(ApiError::new(ErrorCode::InvalidRequest, format!("Controller {id} is not at {address}. {problem}")))
+        Err(ApiError::new(
+            ErrorCode::InvalidRequest,
+            format!("Controller {id} is not at {address}. {problem}. {remedy}"),
+        ))
     }
 
     /// Brokers learn the members from the metadata.

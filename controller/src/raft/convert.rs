@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_common::Uuid;
 use odradek_common::config::HostPort;
 use odradek_controller_core::membership::{QuorumMember, QuorumMembership};
+use odradek_controller_core::starts::{ControllerProcess, DirectoryStarts, KnownStart, LogPromise};
 use odradek_proto::raft as proto;
 use openraft::EntryPayload;
 use openraft::vote::RaftLeaderId;
@@ -73,6 +74,46 @@ pub fn address_to_proto(address: &HostPort) -> proto::Address {
 
 pub fn address_from_proto(address: &proto::Address) -> Result<HostPort, Malformed> {
     HostPort::text(&address.host, address.port).parse().map_err(|_| Malformed::Invalid("address"))
+}
+
+fn promise_to_proto(promise: LogPromise) -> Option<proto::Promise> {
+    Some(proto::Promise { term: promise.term, end: promise.end })
+}
+
+fn promise_from_proto(promise: Option<proto::Promise>) -> LogPromise {
+    promise.map(|promise| LogPromise { term: promise.term, end: promise.end }).unwrap_or_default()
+}
+
+pub fn process_to_proto(process: &ControllerProcess) -> proto::Process {
+    proto::Process {
+        directory_id: directory_to_proto(process.directory),
+        start_count: process.starts.count,
+        start_ids: process.starts.ids.clone(),
+        opened: promise_to_proto(process.opened),
+        promised: promise_to_proto(process.promised),
+    }
+}
+
+pub fn process_from_proto(process: &proto::Process) -> Result<ControllerProcess, Malformed> {
+    if process.start_ids.is_empty() {
+        return Err(Malformed::Missing("start_ids"));
+    }
+    Ok(ControllerProcess {
+        directory: directory_from_proto(&process.directory_id)?,
+        starts: DirectoryStarts { count: process.start_count, ids: process.start_ids.clone() },
+        opened: promise_from_proto(process.opened),
+        promised: promise_from_proto(process.promised),
+    })
+}
+
+pub fn known_to_proto(directory: Uuid, known: &KnownStart) -> proto::KnownStart {
+    let directory_id = directory_to_proto(directory);
+    proto::KnownStart { directory_id, number: known.number, id: known.id, promised: promise_to_proto(known.promised) }
+}
+
+pub fn known_from_proto(known: &proto::KnownStart) -> Result<(Uuid, KnownStart), Malformed> {
+    let start = KnownStart { number: known.number, id: known.id, promised: promise_from_proto(known.promised) };
+    Ok((directory_from_proto(&known.directory_id)?, start))
 }
 
 /// The membership as the core's decisions read it. Changes never pass through a joint configuration.

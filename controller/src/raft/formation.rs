@@ -274,6 +274,15 @@ impl Formation {
         responses.into_iter().flatten().any(|response| !response.members.is_empty())
     }
 
+    /// A founder is known to answer only at its listed address. Another one is checked when the founder announces it.
+    fn founder(&self, id: NodeId, stated: QuorumMember) -> QuorumMember {
+        let is_formatted_so = self.founders.len() > 1 && self.seat.properties().initial_controllers.is_some();
+        match self.founders.get(&id).filter(|listed| is_formatted_so && **listed != stated.address) {
+            Some(listed) => QuorumMember { directory: stated.directory, ..QuorumMember::at(listed.clone()) },
+            None => stated,
+        }
+    }
+
     /// The responses of the other founders, and all founders as a new quorum would register them.
     async fn ask(
         &self,
@@ -283,10 +292,11 @@ impl Formation {
         let responses = join_all(clients.values().map(|client| self.call(world, client))).await;
         let mut members: BTreeMap<_, _> =
             self.founders.iter().map(|(id, address)| (*id, QuorumMember::at(address.clone()))).collect();
-        members.insert(self.seat.id, QuorumMember::announced(self.seat.directory(), self.seat.address.clone()));
+        let own = QuorumMember::announced(self.seat.directory(), self.seat.address.clone());
+        members.insert(self.seat.id, self.founder(self.seat.id, own));
         let mut answers = BTreeMap::new();
         for (id, response) in clients.keys().copied().zip(responses) {
-            members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, member)));
+            members.extend(response.as_ref().ok().and_then(announced).map(|member| (id, self.founder(id, member))));
             let answer = match response {
                 Ok(response) => answer(id, response),
                 Err(status) if status.code() == Code::Unimplemented => VoterResponse::Unspecific,

@@ -14,13 +14,14 @@ use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::Stream;
+use odradek_controller_core::starts::LogPromise;
 use odradek_node::World;
 use odradek_node::standstill::WorkProgress;
 use odradek_node::world::DiskWork;
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::types::{Entry, IoFlushed, LogId, LogState, TypeConfig, Vote};
 
@@ -64,6 +65,17 @@ pub struct Recovered {
     pub last: Option<LogId>,
 }
 
+impl Recovered {
+    pub fn promise(&self) -> LogPromise {
+        promise(self.vote.as_ref(), self.last.as_ref())
+    }
+}
+
+fn promise(vote: Option<&Vote>, last: Option<&LogId>) -> LogPromise {
+    let voted = vote.map(|vote| LogPromise { term: vote.leader_id.term, end: 0 });
+    voted.max(last.map(|last| LogPromise { term: last.leader_id.term, end: last.index + 1 })).unwrap_or_default()
+}
+
 /// Votes and entries on disk. Calls block.
 pub trait LogStore: Send + Sync + 'static {
     /// Makes the changes, in order. All of them are durable when this returns `Ok`. After an error any of them may be, and the
@@ -103,6 +115,7 @@ struct RaftLogState {
     truncations: u64,
     /// The write error after which nothing more is written.
     failed: Option<String>,
+    promised: watch::Sender<LogPromise>,
 }
 
 impl RaftLogState {
@@ -199,6 +212,11 @@ impl RaftLog {
     /// Marks the time that the writer spends on the disk.
     pub fn writes(&self) -> WorkProgress {
         self.writes.clone()
+    }
+
+    /// What this process has made durable. It rises before a change is acknowledged.
+    pub fn promised(&self) -> watch::Receiver<LogPromise> {
+        self.state().promised.subscribe()
     }
 
     fn state(&self) -> MutexGuard<'_, RaftLogState> {
@@ -356,6 +374,12 @@ async fn write_groups(
 
 fn note_stored<'a>(state: &mut RaftLogState, changes: impl Iterator<Item = (&'a LogChange, u64)>) {
     for (change, truncations) in changes {
+        let written = match change {
+            LogChange::Vote(vote) => promise(Some(vote), None),
+            LogChange::Append(entries) => promise(None, entries.last().map(|last| &last.log_id)),
+            _ => LogPromise::default(),
+        };
+        state.promised.send_modify(|promised| *promised = written.max(*promised));
         // Entries that were appended before the last truncation may have been replaced by others, which are not stored yet.
         if let (LogChange::Append(entries), true) = (change, truncations == state.truncations)
             && let Some(last) = entries.last()

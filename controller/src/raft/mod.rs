@@ -19,11 +19,13 @@ pub mod seat;
 pub mod segment_store;
 pub mod sled_store;
 pub mod snapshot;
+pub mod starts_file;
 pub mod state_machine;
 mod survey;
 pub mod tick_control;
 pub mod types;
 pub mod view;
+pub mod witness;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -45,6 +47,7 @@ use seat::QuorumSeat;
 use state_machine::StateMachine;
 use types::{Entry, NodeId, TypeConfig};
 use view::MetadataView;
+use witness::QuorumWitness;
 
 pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 
@@ -94,6 +97,7 @@ pub struct RaftNode {
     pub formation: Arc<Formation>,
     pub seat: Arc<QuorumSeat>,
     pub roster: Arc<QuorumRoster>,
+    pub witness: Arc<QuorumWitness>,
     /// After this time without a message, the majority counts as silent.
     pub silence_max: Duration,
     /// Triggered before Raft stops, which logs an error for each call that it then receives or has not answered.
@@ -204,11 +208,14 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     recovery::take_effect(&world, &options, &seat).await?;
     let roster = Arc::new(QuorumRoster::new(options.node_id, options.voters.clone()));
     let store = Arc::new(LocatedStore { store, dir: options.dir.clone() });
+    let opened = recovered.promise();
     let log = RaftLog::new(world.clone(), store, recovered);
+    let witness = Arc::new(QuorumWitness::start(&world, &options, seat.clone(), roster.clone(), &log, opened).await?);
     let writes = log.writes();
     let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
     let view = machine.view();
-    let network = network::Network::new(world.clone(), options.cluster_id.clone(), seat.clone(), roster.clone());
+    let network =
+        network::Network::new(world.clone(), options.cluster_id.clone(), seat.clone(), roster.clone(), witness.clone());
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
     roster.attach(&raft);
     let formation = Arc::new(Formation::new(&options, seat.clone(), view.clone()));
@@ -239,5 +246,15 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     // On the thread of Raft's own tasks.
     drop(TypeConfig::spawn(tick_control.run()));
     let silence_max = Duration::from_millis(options.election_timeout_ms * 2);
-    Ok(RaftNode { raft, view, leader_contact, formation, seat, roster, silence_max, stopping: Shutdown::new() })
+    Ok(RaftNode {
+        raft,
+        view,
+        leader_contact,
+        formation,
+        seat,
+        roster,
+        witness,
+        silence_max,
+        stopping: Shutdown::new(),
+    })
 }

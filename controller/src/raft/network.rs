@@ -31,6 +31,7 @@ use super::seat::QuorumSeat;
 use super::snapshot::SnapshotFile;
 use super::state_machine::Snapshot;
 use super::types::{NodeId, TypeConfig, Vote};
+use super::witness::QuorumWitness;
 
 /// An append of entries may wait for the follower's disk. Heartbeats have openraft's own, shorter limit.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,14 +62,21 @@ pub struct Network {
     cluster_id: Arc<str>,
     seat: Arc<QuorumSeat>,
     roster: Arc<QuorumRoster>,
+    witness: Arc<QuorumWitness>,
     clients: Arc<Mutex<ClientTable>>,
 }
 
 type ClientTable = HashMap<(NodeId, ConnectionPurpose), (HostPort, Client)>;
 
 impl Network {
-    pub fn new(world: World, cluster_id: Arc<str>, seat: Arc<QuorumSeat>, roster: Arc<QuorumRoster>) -> Self {
-        Self { world, cluster_id, seat, roster, clients: Arc::default() }
+    pub fn new(
+        world: World,
+        cluster_id: Arc<str>,
+        seat: Arc<QuorumSeat>,
+        roster: Arc<QuorumRoster>,
+        witness: Arc<QuorumWitness>,
+    ) -> Self {
+        Self { world, cluster_id, seat, roster, witness, clients: Arc::default() }
     }
 
     fn connection(&self, target: NodeId, member: &QuorumMember, purpose: ConnectionPurpose) -> PeerConnection {
@@ -122,14 +130,24 @@ struct CallTarget {
 }
 
 impl PeerConnection {
-    fn next_target(&mut self) -> CallTarget {
-        let Network { world, seat, roster, .. } = &self.network;
+    async fn next_target(&mut self) -> Result<CallTarget, Unreachable<TypeConfig>> {
+        let Network { world, roster, witness, .. } = &self.network;
+        witness.greeted().await;
         if let Some(member) = roster.member(self.target) {
             self.member = member;
         }
         let address = roster.next_address(self.target, &self.member, world.instant());
         let client = self.network.client(self.target, self.purpose, &address);
-        CallTarget { address, client, receiver: seat.receiver(self.target, self.member.directory) }
+        let receiver = witness.receiver(self.target, self.member.directory).map_err(Unreachable::from_string)?;
+        Ok(CallTarget { address, client, receiver })
+    }
+
+    /// A response counts only if neither process has turned out to run on a copy meanwhile.
+    fn check_responder(&self, responder: Option<&proto::Process>) -> Result<(), Unreachable<TypeConfig>> {
+        if self.network.witness.is_copy() {
+            return Err(Unreachable::from_string("this controller runs on a copy of its directory"));
+        }
+        self.network.witness.meet(responder).map_err(Unreachable::from_string)
     }
 
     async fn call<T>(
@@ -149,6 +167,7 @@ impl PeerConnection {
     }
 
     fn failed(&self, address: &HostPort, status: &Status) -> RPCError<TypeConfig> {
+        self.network.witness.on_refusal(status);
         log_failure(&self.network.seat, address, status);
         RPCError::Unreachable(Unreachable::from_string(status.message()))
     }
@@ -226,7 +245,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
         let limit = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let has_previous = rpc.prev_log_id.is_some();
-        let CallTarget { address, mut client, receiver } = self.next_target();
+        let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let request = proto::AppendEntriesRequest {
             cluster_id: self.network.cluster_id.to_string(),
             receiver,
@@ -236,6 +255,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             committed: rpc.leader_commit.as_ref().map(convert::log_id_to_proto),
         };
         let response = self.call(&address, limit, client.append_entries(request)).await?;
+        self.check_responder(response.responder.as_ref())?;
         append_response(response, has_previous).map_err(malformed)
     }
 
@@ -244,8 +264,9 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let CallTarget { address, mut client, receiver } = self.next_target();
+        let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let response = self.call(&address, option.hard_ttl(), client.vote(self.vote_request(&rpc, receiver))).await?;
+        self.check_responder(response.responder.as_ref())?;
         vote_response(&response).map_err(malformed)
     }
 
@@ -254,9 +275,10 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let CallTarget { address, mut client, receiver } = self.next_target();
+        let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let response =
             self.call(&address, option.hard_ttl(), client.pre_vote(self.vote_request(&rpc, receiver))).await?;
+        self.check_responder(response.responder.as_ref())?;
         vote_response(&response).map_err(malformed)
     }
 
@@ -268,7 +290,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (chunks, queue) = mpsc::channel(SNAPSHOT_CHUNKS_QUEUED);
-        let CallTarget { address, mut client, receiver } = self.next_target();
+        let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let mut start = proto::SnapshotStart {
             position: 0,
             cluster_id: self.network.cluster_id.to_string(),
@@ -308,7 +330,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let CallTarget { address, mut client, receiver } = self.next_target();
+        let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let request = proto::TransferLeaderRequest {
             cluster_id: self.network.cluster_id.to_string(),
             receiver,

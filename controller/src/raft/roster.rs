@@ -69,6 +69,10 @@ impl QuorumRoster {
         self.stored().membership().get_node(&id).cloned()
     }
 
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.stored().voter_ids().any(|voter| voter == id)
+    }
+
     /// Whether no other controller votes.
     pub fn is_alone(&self) -> bool {
         self.stored().voter_ids().all(|id| id == self.own_id)
@@ -89,6 +93,12 @@ impl QuorumRoster {
             }
         }
         candidates
+    }
+
+    /// The address at which this controller would call the sender of an announcement that states a new directory or address.
+    pub fn new_address(&self, announcement: &Announcement) -> Option<HostPort> {
+        let member = announcement.new_member(&self.membership())?;
+        Some(self.configured.get(&announcement.id).filter(|_| !member.has_moved).cloned().unwrap_or(member.address))
     }
 
     /// The most likely address of a controller.

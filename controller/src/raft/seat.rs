@@ -35,7 +35,7 @@ pub struct QuorumReplaced {
 /// See the module.
 pub struct QuorumSeat {
     pub id: NodeId,
-    /// Changes at most once, before the first message of a quorum is admitted.
+    /// Changes when the directory turns out to have the id of another one.
     directory: Mutex<Uuid>,
     /// The address that this controller announces.
     pub address: HostPort,
@@ -90,7 +90,7 @@ impl QuorumSeat {
     /// The header of a message for a member.
     pub fn receiver(&self, id: NodeId, directory: Option<Uuid>) -> Option<Receiver> {
         let (directory_id, generation) = (convert::directory_to_proto(directory?), self.generation().unwrap_or(0));
-        Some(Receiver { node_id: id, directory_id, generation })
+        Some(Receiver { node_id: id, directory_id, generation, ..Receiver::default() })
     }
 
     /// Refuses a controller of another generation.
@@ -148,14 +148,20 @@ impl QuorumSeat {
         if !self.is_unconfirmed() {
             return Ok(());
         }
-        let (world, dir) = (self.world.clone(), self.dir.clone());
-        let directory = self.world.on_disk(move || write_new_id(&world, &dir)).await?;
-        *self.directory.lock().unwrap_or_else(PoisonError::into_inner) = directory;
+        let directory = self.renew().await?;
         tracing::warn!(
             event = "quorum.formatted_late", dir = %self.dir.display(), %directory,
             "this directory was formatted for a new quorum, but one exists; the controller joins it with a new directory id"
         );
         Ok(self.update(|properties| properties.initial_controllers = Some(Vec::new())).await?)
+    }
+
+    /// Gives the directory a new id.
+    pub(super) async fn renew(&self) -> anyhow::Result<Uuid> {
+        let (world, dir) = (self.world.clone(), self.dir.clone());
+        let directory = self.world.on_disk(move || write_new_id(&world, &dir)).await?;
+        *self.directory.lock().unwrap_or_else(PoisonError::into_inner) = directory;
+        Ok(directory)
     }
 
     /// Stores that a committed membership names this directory.

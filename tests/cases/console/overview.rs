@@ -43,7 +43,7 @@ fn commit(client: &mut Client, address: &str, group: &str, offset: i64) -> Resul
 }
 
 /// The highest value of a chart, from its description for screen readers.
-fn highest(page: &WebPage, title: &str) -> Option<f64> {
+pub fn highest(page: &WebPage, title: &str) -> Option<f64> {
     let description = page.body.split_once(&format!("aria-label=\"{title}: "))?.1.split_once('"')?.0;
     description.split_once(" to ")?.1.split([' ', '/']).next()?.replace(',', "").parse().ok()
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, NewTopic};
-use odradek_tests::cluster::{Permit, free_port_range, program, released_bin_dir};
+use odradek_tests::cluster::{Permit, first_release_bin_dir, free_port_range, program};
 use odradek_tests::process::{run, run_ok};
 use serde_json::Value;
 
@@ -90,8 +90,8 @@ fn a_running_cluster_grows_and_outlives_its_first_controller() -> anyhow::Result
 }
 
 #[test]
-fn a_cluster_of_the_last_release_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
-    let Some(released) = released_bin_dir("the growth of a released cluster") else { return Ok(()) };
+fn a_cluster_of_the_first_release_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
+    let Some(released) = first_release_bin_dir("the growth of a released cluster") else { return Ok(()) };
     let (_permit, dir) = (Permit::take(), tempfile::tempdir()?);
     let cluster = Deployment { dir: dir.path().to_owned(), port: free_port_range(3) };
     let _down = ClusterGuard(&cluster.dir);

@@ -262,7 +262,16 @@ impl QuorumWorld {
         let (leader, request) = match step {
             QuorumStep::Announce { leader, id } => {
                 let directory = self.controllers[&id].directory;
-                (leader, QuorumRequest::Announce(Announcement { id, directory, address: address(), wants_vote: false }))
+                (
+                    leader,
+                    QuorumRequest::Announce(Announcement {
+                        id,
+                        directory,
+                        address: address(),
+                        wants_vote: false,
+                        is_copy: false,
+                    }),
+                )
             }
             QuorumStep::Add { leader, id } => (leader, QuorumRequest::AddVoter { id, directory: None }),
             QuorumStep::Remove { leader, id } => (leader, QuorumRequest::RemoveVoter { id, directory: None }),

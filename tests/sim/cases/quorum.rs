@@ -1,4 +1,4 @@
-//! A quorum that changes, and one that is recovered. The stories are in `src/scripts/{membership,leadership,recoveries}.rs`.
+//! A quorum that changes, and one that is recovered. The stories are in `src/scripts/{membership,twins,leadership,recoveries}.rs`.
 
 use crate::play;
 
@@ -25,6 +25,21 @@ fn a_new_disk_does_not_campaign_with_a_former_membership() {
 #[test]
 fn a_removed_controller_does_not_count_at_the_address_of_a_voter() {
     play("taken-address");
+}
+
+#[test]
+fn the_old_machine_of_a_moved_controller_does_not_vote() {
+    play("twin-controllers");
+}
+
+#[test]
+fn a_controller_that_is_put_back_elects_no_controller_that_lags() {
+    play("outdated-voter");
+}
+
+#[test]
+fn an_unreachable_address_is_not_registered() {
+    play("unreachable-address");
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::slow_disk::SlowDisk;
 use crate::workload::History;
 use crate::world::NodeWorld;
 
+mod copies;
 mod hands;
 mod quorum;
 pub mod security;

@@ -6,6 +6,7 @@
 //! overlap, and one that takes those of all replicas needs a topic that is flushed.
 
 mod clock;
+mod copies;
 mod crash;
 mod damage;
 mod disk;
@@ -114,6 +115,8 @@ faults! {
     ReplaceByDuplicate = "duplicate broker takes over",
     WipeBroker = "wipe broker",
     WipeController = "wipe controller",
+    TwinController = "controller's directory copied and started twice",
+    OutdatedController = "one controller put back from a copy",
     OlderFiles = "files of an older version",
     NewerFiles = "files of a newer version",
     CopiedDirectory = "partition directory copied",
@@ -149,13 +152,15 @@ impl Fault {
     ];
 
     /// Faults that disturb the controllers most.
-    pub const OF_QUORUM: [Fault; 14] = [
+    pub const OF_QUORUM: [Fault; 16] = [
         KillController,
         PowerOffController,
         LoseUnsyncedOfController,
         LoseMinorityOfControllers,
         LoseMajorityOfControllers,
         WipeController,
+        TwinController,
+        OutdatedController,
         PauseController,
         PartControllers,
         LonelyController,
@@ -298,6 +303,7 @@ pub fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str>) -> O
         DuplicateBroker | ReplaceByDuplicate | WipeBroker | WipeController | OlderFiles | NewerFiles => {
             identity::start(cluster, fault, victim)
         }
+        TwinController | OutdatedController => copies::start(cluster, fault, victim),
         CopiedDirectory | OldCopy | MovedDirectory | MissingDirectory | EmptiedDirectory | MissingSegment
         | MissingIndexes | OldCheckpoints | EditedFile | FullAtStart => hands::start(cluster, fault, victim),
     }?;

@@ -4,7 +4,8 @@
 //! - `entropy` replaces the kernel's randomness, so that hash tables and libraries draw from the seed too.
 //! - `world` implements `odradek_node::World` for simulated nodes.
 //! - `cluster` starts controllers and brokers as hosts, crashes and restarts them, and cuts and heals their links.
-//!   `cluster/hands` changes their files as operators do, `cluster/quorum` adds, moves and recovers controllers, and
+//!   `cluster/hands` changes their files as operators do, `cluster/quorum` adds, moves and recovers controllers,
+//!   `cluster/copies` puts one back from a copy, and
 //!   `cluster/security` secures them. `addresses` tracks the controllers' ports, `linux_fs` returns the errors of Linux,
 //!   `slow_disk` delays file system calls, and `stall` fills sockets.
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with

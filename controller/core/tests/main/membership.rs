@@ -25,7 +25,11 @@ fn survey(voters: &[u64], observers: &[u64], silent: &[u64]) -> QuorumSurvey {
 }
 
 fn announce(id: u64, disk: u64, port: u64) -> QuorumRequest {
-    QuorumRequest::Announce(Announcement { id, directory: directory(disk), address: address(port), wants_vote: false })
+    QuorumRequest::Announce(announcement(id, disk, port))
+}
+
+fn announcement(id: u64, disk: u64, port: u64) -> Announcement {
+    Announcement { id, directory: directory(disk), address: address(port), wants_vote: false, is_copy: false }
 }
 
 fn add(id: u64) -> QuorumRequest {
@@ -97,7 +101,7 @@ fn requests_of_operators_keep_the_majority() {
 fn a_new_controller_observes_until_it_is_added_or_joins_by_itself() {
     let mut state = survey(&[1], &[], &[]);
     assert_eq!(run(&mut state, &announce(2, 2, 2)), "register 2, done");
-    let joining = Announcement { id: 2, directory: directory(2), address: address(2), wants_vote: true };
+    let joining = Announcement { wants_vote: true, ..announcement(2, 2, 2) };
     assert!(!joining.is_reflected_in(&state.membership));
     assert_eq!(run(&mut state, &QuorumRequest::Announce(joining.clone())), "wait REQUEST_TIMED_OUT");
     state = survey(&[1], &[2], &[]);
@@ -123,6 +127,15 @@ fn a_new_disk_votes_only_after_the_lost_one_has_left_and_it_has_caught_up() {
 
     assert_eq!(run(&mut withdrawn, &QuorumRequest::Unregister { id: 3, keeps_running: true }), "register 3");
     assert_eq!(run(&mut withdrawn, &announce(3, 9, 3)), "done", "an operator has removed it meanwhile");
+}
+
+#[test]
+fn a_copy_replaces_a_silent_member_only_at_its_address() {
+    let copy = |port| QuorumRequest::Announce(Announcement { is_copy: true, ..announcement(3, 9, port) });
+    assert_eq!(run(&mut survey(&[1, 2, 3], &[], &[3]), &copy(7)), "DUPLICATE_VOTER");
+    assert_eq!(run(&mut survey(&[1, 2, 3], &[], &[]), &copy(3)), "DUPLICATE_VOTER");
+    let steps = run(&mut survey(&[1, 2, 3], &[], &[3]), &copy(3));
+    assert_eq!(steps, "register 3 joining, demote(3), register 3 joining, wait REQUEST_TIMED_OUT");
 }
 
 #[test]

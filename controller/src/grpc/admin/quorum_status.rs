@@ -84,6 +84,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         controllers: controllers.collect(),
         observers: observers.collect(),
         diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
+        refused: api.steward.refusals.recent(world.instant()),
         metadata_offset: known.committed,
     }
 }

@@ -115,7 +115,8 @@ impl Cluster<'_> {
             let membership = disk.membership()?;
             let own = membership.get_node(&self.member_id(&name))?;
             let is_current = own.directory == disk.directory() && own.address.port == port && !own.is_joining;
-            if !is_current || *agreed.get_or_insert_with(|| membership.clone()) != membership {
+            let is_outdated = self.quorum.outdated.get(&name).copied() == disk.directory();
+            if !is_current || is_outdated || *agreed.get_or_insert_with(|| membership.clone()) != membership {
                 return None;
             }
         }

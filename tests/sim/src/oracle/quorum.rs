@@ -1,5 +1,6 @@
 //! Checks rule 11 on the controllers' disks, in every run: a term has one leader, a term and an offset name one entry, and a
 //! committed entry is never replaced. A lost entry shows as a replaced one, because the next leader fills its offset.
+//! Only a directory that was put back is taken for a copy.
 //!
 //! A recovered quorum continues far above the terms and offsets of the old one, so the rules hold across a recovery too.
 
@@ -12,6 +13,7 @@ use odradek_common::meta_properties::MetaProperties;
 use odradek_controller::raft::log_store::{LogStore, Recovered};
 use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::snapshot;
+use odradek_controller::raft::starts_file::StartsFile;
 use odradek_controller::raft::types::{Entry, Membership, NodeId, Payload};
 use odradek_test_disks::MemFs;
 
@@ -44,6 +46,10 @@ impl ControllerDisk {
         MetaProperties::read(&self.copy, Path::new("/data")).ok()??.directory_id
     }
 
+    pub fn starts(&self) -> Option<StartsFile> {
+        StartsFile::read(&self.copy, Path::new("/data")).ok()
+    }
+
     /// The newest membership in the log or the snapshot, committed or not.
     pub fn membership(&self) -> Option<Membership> {
         let logged = self.entries.iter().rev().find_map(|entry| match &entry.payload {
@@ -60,6 +66,8 @@ impl ControllerDisk {
 /// All that the disks have shown so far.
 #[derive(Default)]
 pub struct QuorumOracle {
+    /// The controllers that were put back from an outdated copy, each with the id of the last such directory.
+    pub outdated: BTreeMap<String, Uuid>,
     leaders: BTreeMap<u64, NodeId>,
     /// By offset and term.
     entries: BTreeMap<(u64, u64), Payload>,
@@ -76,6 +84,9 @@ impl QuorumOracle {
             return Ok(());
         }
         let Some(disk) = ControllerDisk::read(disk) else { return Ok(()) };
+        if disk.starts().is_some_and(|starts| starts.is_copy) && !self.outdated.contains_key(name) {
+            return Err(format!("rule 11: {name} has its own directory, and was taken for a copy"));
+        }
         if let Some((term, leader)) = disk.elected() {
             let first = *self.leaders.entry(term).or_insert(leader);
             if first != leader {

@@ -34,6 +34,7 @@ mod quorums;
 mod recoveries;
 mod replication;
 mod transactions;
+mod twins;
 
 /// A scripted run.
 pub struct Script {
@@ -58,7 +59,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         quorums::SCRIPTS,
         liveness::SCRIPTS,
     ];
-    let quorum = [membership::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
+    let quorum = [membership::SCRIPTS, twins::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
     known.into_iter().chain(people).chain(quorum).flatten()
 }
 

@@ -1,0 +1,125 @@
+//! Tells a controller from a copy of its directory.
+//!
+//! A copy has the directory's id, and lacks the votes and entries that came after it was made. Raft is safe only if it takes no part.
+//! Each start therefore adds a random id to its directory, and the other controllers remember the last start that they have met. A
+//! process continues a member only if that start is one of its own, and if it found on its disk all that the member had promised.
+
+use odradek_common::Uuid;
+use odradek_common::seeded_bugs::{Bug, active};
+
+/// A directory keeps the ids of this many starts. A controller that has missed more of them accepts any process.
+pub const START_IDS_MAX: usize = 32;
+
+/// What a directory holds durably: a vote or an entry of `term`, and that term's entries before the offset `end`.
+///
+/// Invariant: it never falls, because only a leader of a later term removes an entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct LogPromise {
+    pub term: u64,
+    /// 0 without an entry of this term.
+    pub end: u64,
+}
+
+/// The starts of one directory.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DirectoryStarts {
+    pub count: u64,
+    /// The newest first.
+    pub ids: Vec<u64>,
+}
+
+impl DirectoryStarts {
+    pub fn add(&mut self, id: u64) {
+        self.count = self.count.saturating_add(1);
+        self.ids.insert(0, id);
+        self.ids.truncate(START_IDS_MAX);
+    }
+}
+
+/// A running controller, as it describes itself in each message.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ControllerProcess {
+    pub directory: Uuid,
+    /// The newest is that of this process.
+    pub starts: DirectoryStarts,
+    /// The state of the directory at this start.
+    pub opened: LogPromise,
+    /// What this process has written.
+    pub promised: LogPromise,
+}
+
+/// The last start of a directory that another controller has met.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct KnownStart {
+    pub number: u64,
+    pub id: u64,
+    /// The highest promise of that start and of those before it.
+    pub promised: LogPromise,
+}
+
+/// The proof that a process runs on a copy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CopyEvidence {
+    #[error("the controller has been started on another copy of this directory")]
+    OtherStart,
+    #[error(
+        "the controller had reached epoch {} and log end {}, and this directory has epoch {} and log end {}",
+        .promised.term, .promised.end, .opened.term, .opened.end
+    )]
+    Forgotten { promised: LogPromise, opened: LogPromise },
+}
+
+impl ControllerProcess {
+    /// Compares this process with what is known of its directory, and returns what is known afterwards.
+    ///
+    /// # Errors
+    /// The process runs on a copy, or has been followed by a process on a copy.
+    pub fn follow(&self, known: Option<KnownStart>) -> Result<KnownStart, CopyEvidence> {
+        let id = self.starts.ids.first().copied().unwrap_or_default();
+        let own = KnownStart { number: self.starts.count, id, promised: self.promised };
+        let Some(known) = known.filter(|_| !active(Bug::CopyVotes)) else { return Ok(own) };
+        let since = own.number.checked_sub(known.number).ok_or(CopyEvidence::OtherStart)?;
+        let ancestor = usize::try_from(since).ok().and_then(|since| self.starts.ids.get(since));
+        if ancestor.is_some_and(|id| *id != known.id) {
+            return Err(CopyEvidence::OtherStart);
+        }
+        if since > 0 && self.opened < known.promised {
+            return Err(CopyEvidence::Forgotten { promised: known.promised, opened: self.opened });
+        }
+        Ok(KnownStart { promised: own.promised.max(known.promised), ..own })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn process(ids: impl IntoIterator<Item = u64>, opened: (u64, u64), promised: (u64, u64)) -> ControllerProcess {
+        let mut starts = DirectoryStarts::default();
+        ids.into_iter().for_each(|id| starts.add(id));
+        let promise = |(term, end)| LogPromise { term, end };
+        ControllerProcess { directory: Uuid([1; 16]), starts, opened: promise(opened), promised: promise(promised) }
+    }
+
+    #[test]
+    fn only_a_process_with_the_known_start_and_its_promises_continues_a_member() {
+        let known = process([1, 2], (3, 10), (4, 20)).follow(None).expect("nothing is known");
+        let forgotten =
+            |term, end| Err(CopyEvidence::Forgotten { promised: known.promised, opened: LogPromise { term, end } });
+        for (name, process, expected) in [
+            ("a late message", process([1, 2], (3, 10), (4, 15)), Ok((2, 20))),
+            ("a later message", process([1, 2], (3, 10), (4, 25)), Ok((2, 25))),
+            ("a restart", process([1, 2, 3], (4, 20), (0, 0)), Ok((3, 20))),
+            ("a restart after a truncation", process([1, 2, 3], (5, 0), (0, 0)), Ok((3, 20))),
+            ("more starts than ids", process(1..=99, (4, 20), (0, 0)), Ok((99, 20))),
+            ("the process before", process([1], (3, 10), (9, 99)), Err(CopyEvidence::OtherStart)),
+            ("a twin", process([1, 7], (4, 20), (0, 0)), Err(CopyEvidence::OtherStart)),
+            ("a twin with more starts", process([1, 7, 8, 9], (9, 99), (0, 0)), Err(CopyEvidence::OtherStart)),
+            ("a copy without an entry", process([1, 2, 3], (4, 19), (0, 0)), forgotten(4, 19)),
+            ("a copy without a vote", process([1, 2, 3], (3, 30), (0, 0)), forgotten(3, 30)),
+        ] {
+            let after = process.follow(Some(known)).map(|after| (after.number, after.promised.end));
+            assert_eq!(after, expected, "{name}");
+        }
+    }
+}
