@@ -129,10 +129,9 @@ fn a_topic_that_came_and_went_was_never_there() {
 
 #[test]
 fn a_snapshot_in_between_is_published_as_a_difference() {
-    let mut tracker = DeltaTracker::new(image());
     let mut other = image();
     other.apply_records(&[topic(2), partition(2, 0, &[1])], 20).expect("valid");
-    let delta = tracker.reset(other.clone());
+    let delta = Delta::between(&image(), &other);
     assert_eq!(delta.topics.keys().copied().collect::<Vec<_>>(), [uuid(2)]);
     assert_eq!(Delta::between(&other, &other), Delta { before: other.clone(), after: other, ..Delta::default() });
 }
