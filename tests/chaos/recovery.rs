@@ -27,19 +27,17 @@ pub fn kill_controllers(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.controllers().filter(|node| node.is_running()).try_for_each(Node::kill)
 }
 
-/// Copies the directory of each controller, while that one is stopped.
+/// Copies the directories of all controllers, while they are stopped.
 pub fn copy_controllers(cluster: &Cluster) -> anyhow::Result<()> {
-    cluster.controllers().try_for_each(|node| {
-        node.kill()?;
-        copy(&node.data(), &node.dir.join("data-copy"))?;
-        node.start()
-    })
+    kill_controllers(cluster)?;
+    cluster.controllers().try_for_each(|node| copy(&node.data(), &node.dir.join("data-of-all")))?;
+    cluster.controllers().try_for_each(Node::start)
 }
 
 /// Starts all controllers from their copies.
 pub fn put_back(cluster: &Cluster) -> anyhow::Result<()> {
     kill_controllers(cluster)?;
-    cluster.controllers().try_for_each(|node| copy(&node.dir.join("data-copy"), &node.data()))?;
+    cluster.controllers().try_for_each(|node| copy(&node.dir.join("data-of-all"), &node.data()))?;
     cluster.controllers().try_for_each(Node::start)
 }
 

@@ -24,6 +24,7 @@ use openraft::storage::RaftStateMachine;
 use super::directory::{ControllerOptions, open_directory};
 use super::log_store::{LogChange, LogStore};
 use super::seat::QuorumSeat;
+use super::starts_file::StartsFile;
 use super::state_machine::StateMachine;
 use super::types::{SnapshotMeta, StoredMembership, Vote, log_id};
 use super::{RaftOptions, convert, open_store, snapshot};
@@ -183,6 +184,8 @@ impl SurvivingLog {
         let fs = world.fs.clone();
         let written = world.on_disk(move || {
             properties.write(&*fs, &options.dir)?;
+            // A directory that was taken for a copy is the original of the new quorum.
+            StartsFile { is_copy: false, ..StartsFile::read(&*fs, &options.dir)? }.write(&*fs, &options.dir)?;
             store.write(&[LogChange::Vote(Vote::new(term, id))])?;
             snapshot::write(&*fs, &options.dir.join("snapshots"), &meta, &image, &history, now)?;
             store.write(&[LogChange::Purge { upto: last }, LogChange::Committed(last)])

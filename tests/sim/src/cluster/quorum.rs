@@ -20,7 +20,7 @@ use super::{CLUSTER_ID, CONTROLLER_PORT, Cluster, voters};
 use crate::addresses;
 use crate::client::Client;
 use crate::faults::HEALING_MAX;
-use crate::oracle::quorum::{ControllerDisk, QuorumOracle};
+use crate::oracle::quorum::ControllerDisk;
 use crate::scripts::ask;
 
 /// The interval at which the controllers' disks are read.
@@ -163,7 +163,7 @@ impl Cluster<'_> {
 
     /// Tells the oracles that the disks of all controllers are about to be replaced.
     pub fn begin_other_history(&mut self) {
-        self.quorum = QuorumOracle::default();
+        self.quorum.forget_entries();
         self.history.has_other_history.store(true, Ordering::Relaxed);
     }
 

@@ -110,6 +110,11 @@ impl QuorumOracle {
         Ok(())
     }
 
+    /// Starts over with another history.
+    pub fn forget_entries(&mut self) {
+        *self = Self { outdated: std::mem::take(&mut self.outdated), ..Self::default() };
+    }
+
     /// The number of committed entries that were compared.
     pub fn committed_count(&self) -> usize {
         self.committed.len()
