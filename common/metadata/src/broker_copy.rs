@@ -15,14 +15,36 @@ use std::path::Path;
 use odradek_common::fs::{FileCursor, Fs, OpenMode};
 use odradek_proto::broker::MetadataUpdate;
 use odradek_proto::broker::metadata_update::Kind;
-use odradek_proto::metadata::{History, record};
+use odradek_proto::metadata::{self as proto, History, Record, record};
 use prost::Message;
 
 use crate::snapshot::{self, FrameReader, Position, SnapshotError};
-use crate::{Lineage, LogPosition, MetadataCopy, batch};
+use crate::{Lineage, LogPosition, MetadataCopy};
 
 /// The file's name in a log directory.
 pub const FILE_NAME: &str = "metadata.image";
+
+/// A `Batch` whose records stay encoded. A broker's start decodes none but the first.
+#[derive(Message)]
+struct EncodedBatch {
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    records: Vec<Vec<u8>>,
+}
+
+/// A `MetadataUpdate` without its records.
+#[derive(Message)]
+struct EntryHead {
+    #[prost(message, optional, tag = "2")]
+    delta: Option<DeltaHead>,
+    #[prost(message, optional, tag = "4")]
+    position: Option<proto::LogPosition>,
+}
+
+#[derive(Message)]
+struct DeltaHead {
+    #[prost(int64, tag = "1")]
+    offset: i64,
+}
 
 /// Writes the start of a file.
 ///
@@ -68,7 +90,7 @@ pub fn read(input: &mut impl Read) -> Result<MetadataCopy, SnapshotError> {
     let (position, mut image, history) = reader.snapshot()?;
     let stored = history.and_then(|history| history.lineage);
     let mut lineage = Lineage::of_image(stored, position.last_offset, position.last_term.cast_unsigned());
-    while let Some(entry) = next_entry(&mut reader)
+    while let Some(entry) = next_entry::<MetadataUpdate>(&mut reader)
         && let Some(Kind::Delta(delta)) = &entry.kind
         && image.offset().checked_add(1) == Some(delta.offset)
         && image.apply_records(&delta.records, delta.offset).is_ok()
@@ -85,22 +107,21 @@ pub fn read(input: &mut impl Read) -> Result<MetadataCopy, SnapshotError> {
 pub fn read_position(input: &mut impl Read, cluster_id: &str) -> Result<Option<LogPosition>, SnapshotError> {
     let mut reader = FrameReader::new(input);
     let header = reader.header()?;
-    let first = batch::decode(&reader.frame()?.1).ok().and_then(|batch| batch.records.into_iter().next()?.kind);
+    let batch = EncodedBatch::decode(&*reader.frame()?.1).unwrap_or_default();
+    let first = batch.records.first().and_then(|record| Record::decode(&**record).ok()?.kind);
     if !matches!(first, Some(record::Kind::Cluster(cluster)) if cluster.cluster_id == cluster_id) {
         return Ok(None);
     }
     while reader.frame()?.0 != snapshot::END {}
     let stored = header.history.and_then(|history| history.lineage);
     let mut lineage = Lineage::of_image(stored, header.last_offset, header.last_term.cast_unsigned());
-    while let Some(entry) = next_entry(&mut reader)
-        && let Some(Kind::Delta(delta)) = &entry.kind
-    {
-        lineage.follow(position_after(&entry, delta.offset));
+    while let Some(EntryHead { delta: Some(delta), position }) = next_entry(&mut reader) {
+        lineage.follow(position.map_or(LogPosition::unknown(delta.offset), Into::into));
     }
     Ok(Some(lineage.position()))
 }
 
-fn next_entry(reader: &mut FrameReader<'_, impl Read>) -> Option<MetadataUpdate> {
+fn next_entry<M: Message + Default>(reader: &mut FrameReader<'_, impl Read>) -> Option<M> {
     let (_, payload) = reader.frame().ok().filter(|(kind, _)| *kind == snapshot::ENTRY)?;
-    MetadataUpdate::decode(&*payload).ok()
+    M::decode(&*payload).ok()
 }
