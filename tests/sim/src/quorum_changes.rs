@@ -176,6 +176,8 @@ pub(crate) fn recover(cluster: &mut Cluster<'_>, admissible: &[Fault]) {
     restart_from(cluster, &survivor);
     cluster.history.count_work("quorum recovered");
     if cluster.rng.below(2) == 0 {
+        // The survivor would leave a majority alone that is there at its start.
+        cluster.run_for(Duration::from_secs(3));
         return_in_vain(cluster, &lost);
     }
     // A fault may cost one replica, so the brokers must have found the new quorum, and be in sync.
