@@ -360,7 +360,8 @@ fn formats(cluster: &Cluster) -> anyhow::Result<BTreeSet<String>> {
 /// Files that an archive may lack although its release knows them, or that the release passes over.
 fn is_skipped_by_release(format: &str) -> bool {
     let kind = format.split(' ').nth(1).unwrap_or_default();
-    ["copied-to", "quorum.properties", "quorum.starts", ".kafka_cleanshutdown", "snap"].contains(&kind)
+    ["copied-to", "metadata.image", "quorum.properties", "quorum.starts", ".kafka_cleanshutdown", "snap"]
+        .contains(&kind)
         || kind.ends_with(".deleted")
 }
 

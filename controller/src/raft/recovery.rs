@@ -185,7 +185,10 @@ impl SurvivingLog {
         let written = world.on_disk(move || {
             properties.write(&*fs, &options.dir)?;
             // A directory that was taken for a copy is the original of the new quorum.
-            StartsFile { is_copy: false, ..StartsFile::read(&*fs, &options.dir)? }.write(&*fs, &options.dir)?;
+            let starts = StartsFile::read(&*fs, &options.dir)?;
+            if starts.is_copy {
+                StartsFile { is_copy: false, ..starts }.write(&*fs, &options.dir)?;
+            }
             store.write(&[LogChange::Vote(Vote::new(term, id))])?;
             snapshot::write(&*fs, &options.dir.join("snapshots"), &meta, &image, &history, now)?;
             store.write(&[LogChange::Purge { upto: last }, LogChange::Committed(last)])
