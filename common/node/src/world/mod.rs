@@ -102,6 +102,15 @@ pub trait Spawn: Send + Sync {
     /// Runs a task on an OS thread with a runtime of its own, so that no load elsewhere delays it. Tasks that it spawns
     /// through `tokio` run there, too. The simulation runs it as an ordinary task.
     fn spawn_isolated(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle;
+    /// Runs a task through which requests pass. Such tasks share as few threads as their load needs, so that one wakes another
+    /// without a system call. A task may continue on another thread after each wait.
+    fn spawn_serving(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
+        self.spawn(name, task)
+    }
+    /// The number of cores that the process may use; at least 1. Defaults that grow with the machine follow it.
+    fn cores(&self) -> usize {
+        1
+    }
 }
 
 /// Threads for work that may wait for a disk. [`DiskWork`] lists the kinds of work, each with lanes of its own.
@@ -219,6 +228,14 @@ impl World {
 
     pub fn spawn_isolated(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
         self.tasks.spawn_isolated(name, Box::pin(task))
+    }
+
+    pub fn spawn_serving(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskHandle {
+        self.tasks.spawn_serving(name, Box::pin(task))
+    }
+
+    pub fn cores(&self) -> usize {
+        self.tasks.cores()
     }
 
     /// Runs blocking work that a request waits for, without naming a disk ([`DiskWork::Request`]).

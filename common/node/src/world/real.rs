@@ -260,6 +260,10 @@ impl Spawn for RealSpawn {
         thread.expect("the kernel gives a thread at start");
         TaskHandle::new(move || stop.notify_one())
     }
+
+    fn cores(&self) -> usize {
+        crate::runtime::cores()
+    }
 }
 
 #[cfg(test)]
