@@ -25,5 +25,5 @@ pub use server::{BrokerOptions, LOGGERS, ServingBroker, load, run, run_with, sha
 pub fn serve(mut config: BrokerConfig) -> anyhow::Result<()> {
     log::declare_loggers(&[LOGGERS]);
     let threads = share_process(std::slice::from_mut(&mut config));
-    NodeRuntime::with_workers("broker", config.network.threads, threads)?.serve(|world, stop| run(world, config, stop))
+    NodeRuntime::start_for_brokers("broker", threads)?.serve(|world, stop| run(world, config, stop))
 }

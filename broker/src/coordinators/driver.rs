@@ -168,7 +168,7 @@ impl<S: DrivenShard> Driver<S> {
             sooner: Notify::new(),
             task: Mutex::new(None),
         });
-        let task = world.spawn("coordinator", driver.clone().run(make));
+        let task = world.spawn_serving("coordinator", driver.clone().run(make));
         *driver.task.lock() = Some(task);
         driver
     }

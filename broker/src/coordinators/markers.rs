@@ -105,7 +105,7 @@ impl MarkerSender {
 
     fn run(&self, task: impl Future<Output = ()> + Send + 'static) {
         let mut has_stopped = self.has_stopped.subscribe();
-        self.world.spawn("transaction markers", async move {
+        self.world.spawn_serving("transaction markers", async move {
             tokio::select! {
                 biased;
                 _ = has_stopped.wait_for(|has_stopped| *has_stopped) => {}

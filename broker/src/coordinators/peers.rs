@@ -100,7 +100,7 @@ impl Peers {
         let (requests, responses) = connection.split();
         let (waiting, receivers) = mpsc::unbounded_channel();
         let has_ended = Arc::new(AtomicBool::new(false));
-        self.world.spawn("answers of a broker", receive(responses, receivers, has_ended.clone()));
+        self.world.spawn_serving("answers of a broker", receive(responses, receivers, has_ended.clone()));
         Ok(Link { endpoint, requests, waiting, has_ended })
     }
 }

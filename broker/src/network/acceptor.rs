@@ -80,14 +80,14 @@ impl Acceptor {
                 let admitted =
                     AdmittedClient { socket, client: Client::new(listener.clone(), peer), session: None, lease: None };
                 let mut connection = Connection::new(api, memory, slot.activity.clone(), admitted);
-                world.spawn("connection", async move {
+                world.spawn_serving("connection", async move {
                     let _held = (slot, counted);
                     let ended = connection.run().await;
                     drop(connection);
                     log_end(&listener, peer, ended);
                 })
             }
-            Some(gate) => world.spawn("connection", async move {
+            Some(gate) => world.spawn_serving("connection", async move {
                 let _counted = counted;
                 let Some(mut admitted) = Box::pin(gate.admit(&api, socket)).await else { return };
                 // The task is aborted, so that it need not look at the lease between requests.

@@ -18,7 +18,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use odradek_common::config::{BrokerConfig, IpOverride, ListenerLimits};
 use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::TaskHandle;
+use odradek_node::world::{ServingThreadCount, TaskHandle};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -137,7 +137,7 @@ impl Connections {
         Arc::new(Self { world, limits, protected, open: Mutex::default(), closed: Notify::new() })
     }
 
-    /// Applies changed limits: resolves the names of overrides, and closes excess connections. Never returns.
+    /// Applies changed limits: resolves the names of overrides, closes excess connections, and sets their threads. Never returns.
     pub async fn follow(self: Arc<Self>) {
         let mut limits = self.limits.subscribe();
         let mut known = HashMap::new();
@@ -147,6 +147,7 @@ impl Connections {
             known.retain(|host, _| overrides.iter().any(|limit| limit.host == *host));
             self.apply_overrides(overrides, &known);
             self.end_excess(&config);
+            self.world.tasks.set_serving_threads(ServingThreadCount::of(&config.network, self.world.cores()));
             tokio::select! {
                 biased;
                 changed = limits.changed() => if changed.is_err() { return },

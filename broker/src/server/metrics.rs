@@ -12,8 +12,8 @@ use odradek_common::time::Instant;
 use odradek_metadata::features::METADATA_VERSION;
 use odradek_node::World;
 use odradek_node::metrics::{Metric, Metrics};
+use odradek_node::world::ServingLoad;
 use parking_lot::Mutex;
-use tokio::runtime::{Handle, RuntimeMetrics};
 
 use super::running::RunningBroker;
 use super::security::BrokerSecurity;
@@ -59,10 +59,10 @@ pub fn register_running(metrics: &Metrics, broker: &RunningBroker) {
         let coordinators = api.groups.metrics(api.world.instant()).into_iter().chain(api.transactions.metrics());
         api.metrics().into_iter().chain(coordinators).chain(metadata_metrics(api)).collect()
     });
-    if let Ok(runtime) = Handle::try_current() {
-        let threads = ThreadLoad::new(runtime.metrics(), broker.world.instant());
-        let clock = broker.world.clone();
-        metrics.register(move || threads.metrics(clock.instant()));
+    if let Some(load) = broker.world.tasks.serving_load() {
+        let threads = ThreadLoad { windows: Mutex::new([(broker.world.instant(), load.busy); 2]) };
+        let world = broker.world.clone();
+        metrics.register(move || threads.metrics(world.instant(), world.tasks.serving_load().unwrap_or(load)));
     }
     if broker.config.has_client_telemetry() {
         let telemetry = broker.api.telemetry.clone();
@@ -93,32 +93,26 @@ fn metadata_metrics(api: &Api) -> [Metric; 4] {
 
 /// The load of the threads that serve connections. They run the handlers too, so both of Kafka's metrics have this value.
 struct ThreadLoad {
-    runtime: RuntimeMetrics,
     /// The start of the last window and of the current one, each with the busy time of all threads until then.
     windows: Mutex<[(Instant, Duration); 2]>,
 }
 
-fn busy_time(runtime: &RuntimeMetrics) -> Duration {
-    (0..runtime.num_workers()).map(|worker| runtime.worker_total_busy_duration(worker)).sum()
-}
-
 impl ThreadLoad {
-    fn new(runtime: RuntimeMetrics, now: Instant) -> Self {
-        Self { windows: Mutex::new([(now, busy_time(&runtime)); 2]), runtime }
-    }
-
-    fn metrics(&self, now: Instant) -> Vec<Metric> {
+    fn metrics(&self, now: Instant, load: ServingLoad) -> Vec<Metric> {
         let [last, current] = &mut *self.windows.lock();
-        let busy = busy_time(&self.runtime);
+        let busy = load.busy;
         if now.saturating_since(current.0) >= IDLE_WINDOW {
             *last = std::mem::replace(current, (now, busy));
         }
-        let available = now.saturating_since(last.0).as_secs_f64().max(1e-3) * self.runtime.num_workers() as f64;
+        let available = now.saturating_since(last.0).as_secs_f64().max(1e-3) * load.capacity as f64;
         let idle = (1.0 - busy.saturating_sub(last.1).as_secs_f64() / available).max(0.0);
         let help = "The recent share of time, from 0 to 1, in which the threads that serve requests were idle.";
         vec![
             Metric::gauge("kafka_network_socketserver_networkprocessoravgidlepercent", help).of(idle),
             Metric::gauge("kafka_server_kafkarequesthandlerpool_requesthandleravgidle_percent", help).of(idle),
+            Metric::gauge("odradek_serving_threads", "The threads onto which connections and fetchers are packed now.")
+                .of(load.in_use as f64),
+            Metric::gauge("odradek_serving_threads_max", "The most that the load can take.").of(load.capacity as f64),
         ]
     }
 }

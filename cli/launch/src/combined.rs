@@ -44,8 +44,7 @@ fn serve((controller, mut broker): (ControllerConfig, BrokerConfig)) -> anyhow::
     // The Raft log and the snapshots hold credentials.
     RealFs::keep_new_files_private();
     let threads = odradek_broker::share_process(std::slice::from_mut(&mut broker));
-    // The controller needs a worker while the broker's waits for a write.
-    NodeRuntime::with_workers("node", broker.network.threads.max(2), threads)?
+    NodeRuntime::start_for_brokers("node", threads)?
         .serve(|world, stop| Box::pin(run_both(world, controller, broker, stop)))
 }
 

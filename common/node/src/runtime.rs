@@ -1,20 +1,20 @@
 //! The threads and descriptors of a process that runs nodes: one broker, one controller, or several of them.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use anyhow::Context as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::world::{BoxFuture, DiskThreads};
+use crate::world::{BoxFuture, DiskThreads, ServingThreads};
 use crate::{Shutdown, World, program};
 
-/// A controller's workers run the decider and the Raft log's writer. A broker's config sets their number.
+/// The workers run a controller's decider and the Raft log's writer, and those tasks of a broker through which no request passes.
 const WORKERS: usize = 2;
 
 /// The largest object on a broker's stack is a receive buffer of 16 KiB. A controller's deepest stack, a decision's, fits several
 /// times.
-const STACK_BYTES: usize = 512 * 1024;
+pub(crate) const STACK_BYTES: usize = 512 * 1024;
 
 /// Logs may use one part in this many of the process's file descriptors; the others are for connections.
 const LOGS_SHARE: usize = 2;
@@ -27,13 +27,18 @@ pub struct NodeRuntime {
 
 impl NodeRuntime {
     pub fn start(thread_name: &str, threads: DiskThreads) -> anyhow::Result<Self> {
-        Self::with_workers(thread_name, WORKERS, threads)
+        Self::with(thread_name, threads, None)
     }
 
-    /// As [`NodeRuntime::start`], with at least one worker.
-    pub fn with_workers(thread_name: &str, workers: usize, threads: DiskThreads) -> anyhow::Result<Self> {
+    /// As [`NodeRuntime::start`], with serving threads for connections.
+    pub fn start_for_brokers(thread_name: &str, threads: DiskThreads) -> anyhow::Result<Self> {
+        let serving = ServingThreads::start(cores()).context("the threads for requests could not be started")?;
+        Self::with(thread_name, threads, Some(serving))
+    }
+
+    fn with(thread_name: &str, threads: DiskThreads, serving: Option<Arc<ServingThreads>>) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread()
-            .worker_threads(workers.max(1))
+            .worker_threads(WORKERS)
             .max_blocking_threads(threads.max())
             .thread_stack_size(STACK_BYTES)
             .thread_name(thread_name)
@@ -42,7 +47,7 @@ impl NodeRuntime {
             .context("the runtime could not be started")?;
         let world = {
             let _entered = runtime.enter();
-            World::real_with(threads)
+            World::real_with(threads, serving)
         };
         Ok(Self { runtime, world })
     }

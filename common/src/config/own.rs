@@ -284,9 +284,10 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
     own(
         "odradek.network.threads",
         ConfigType::Int,
-        "2",
-        "[1,...,256]",
-        "The threads of a broker that serve connections and handle their requests.",
+        "0",
+        "[0,...,256]",
+        "The threads of a broker that serve connections and handle their requests. 0 follows the cores that the process may \
+         use, and num.network.threads.",
     ),
     own(
         "odradek.node.certificates",

@@ -25,8 +25,10 @@ settings! {
         listen_backlog: u32 = "socket.listen.backlog.size",
         /// Memory for the bodies of all requests in progress. A request larger than this is read while no other is.
         request_memory_bytes: u64 = "odradek.memory.request.bytes",
-        /// Threads that serve sockets, and handle requests where they read them.
+        /// Threads that serve sockets, and handle requests where they read them. 0: they follow the cores.
         threads: usize = "odradek.network.threads",
+        /// The fewest of them while they follow the cores.
+        threads_min: usize = "num.network.threads",
         /// Upper bound of a Fetch response, whatever the client asks for.
         fetch_bytes_max: u32 = "fetch.max.bytes",
         /// KIP-227.

@@ -98,8 +98,8 @@ const BROKER: &[SupportRow] = &[
     // Network.
     (
         "num.network.threads",
-        WithoutEffect("odradek.network.threads sets the threads that serve sockets and handle requests"),
-        "",
+        Honoured,
+        "The fewest threads that serve connections, unless odradek.network.threads is set. The cores may allow more.",
     ),
     (
         "num.io.threads",

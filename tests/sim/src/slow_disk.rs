@@ -18,7 +18,7 @@ use odradek_common::Uuid;
 use odradek_common::fs::{self, File};
 use parking_lot::Mutex;
 
-/// Worker threads of a broker's runtime.
+/// The threads of a small broker. A larger one, too, counts as stalled when two are blocked.
 const THREADS: usize = 2;
 
 thread_local! {

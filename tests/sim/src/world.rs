@@ -127,7 +127,8 @@ impl NodeWorld {
         let rng = SplitMix64::new(self.seed ^ (boot + 1).wrapping_mul(0xd134_2543_de82_ef95));
         let disk_rng = SplitMix64::new(self.seed ^ (boot + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let gate = self.gate.clone();
-        let tasks = || SimSpawn { failure: self.failure.clone(), gate: gate.clone(), disk: self.disk.clone() };
+        let cores = CORES[(self.seed % CORES.len() as u64) as usize];
+        let tasks = || SimSpawn { failure: self.failure.clone(), gate: gate.clone(), disk: self.disk.clone(), cores };
         let drift_ppm = self.drift_ppm.load(Ordering::Relaxed);
         World {
             net: Arc::new(SimNet { gate: gate.clone() }),
@@ -298,7 +299,11 @@ impl Entropy for SimEntropy {
     }
 }
 
+/// The machines differ in their number of cores, which some defaults follow.
+const CORES: [usize; 4] = [1, 2, 4, 16];
+
 struct SimSpawn {
+    cores: usize,
     failure: Arc<Mutex<Option<String>>>,
     gate: Arc<Gate>,
     disk: Arc<SlowDisk>,
@@ -333,6 +338,10 @@ impl Spawn for SimSpawn {
 
     fn spawn_isolated(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
         self.start(name, false, task)
+    }
+
+    fn cores(&self) -> usize {
+        self.cores
     }
 }
 

@@ -60,7 +60,7 @@ impl WorkerProbe {
         Self { world: world.clone(), started: 0, completed: Arc::default(), watcher: WorkWatcher::default() }
     }
 
-    /// Returns whether a task has waited too long for a worker. The caller repeats this regularly.
+    /// Returns whether a task has waited too long for a worker, or the serving threads are stuck. The caller repeats this regularly.
     pub fn stand_still(&mut self) -> bool {
         let under_way = (self.completed.load(Ordering::Acquire) != self.started).then_some(self.started);
         if under_way.is_none() {
@@ -70,6 +70,7 @@ impl WorkerProbe {
             self.world.spawn("sign of life", async move { completed.store(started, Ordering::Release) });
         }
         self.watcher.stands_still(self.world.instant(), under_way)
+            || self.world.tasks.serving_load().is_some_and(|load| load.stalled_for >= STANDSTILL)
     }
 }
 

@@ -6,13 +6,13 @@
 //! diagnostics are exempt: they belong to the process, and not to a node.
 
 mod backoff;
-mod cutter;
 mod lanes;
 mod names;
-mod pacing;
 mod ports;
 mod real;
+mod serving;
 mod socket;
+mod stream;
 
 use std::fmt;
 use std::future::Future;
@@ -30,10 +30,12 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use crate::security::sasl::{Dialer, Dialers};
 
 pub use backoff::Backoff;
-pub use cutter::SocketCutter;
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
 pub(crate) use ports::stop_waiting_for_ports;
+pub(crate) use serving::ServingThreads;
+pub use serving::{ServingLoad, ServingThreadCount};
 pub use socket::{Socket, SocketReader, SocketWriter, send_file, send_vectored};
+pub use stream::SocketCutter;
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -107,6 +109,12 @@ pub trait Spawn: Send + Sync {
     fn spawn_serving(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
         self.spawn(name, task)
     }
+    /// Sets the number of threads for such tasks, in a world that has them.
+    fn set_serving_threads(&self, _count: ServingThreadCount) {}
+    /// `None` in a world without such threads.
+    fn serving_load(&self) -> Option<ServingLoad> {
+        None
+    }
     /// The number of cores that the process may use; at least 1. Defaults that grow with the machine follow it.
     fn cores(&self) -> usize {
         1
@@ -158,12 +166,12 @@ impl From<Elapsed> for io::Error {
 impl World {
     /// The operating system's world. Call this inside a tokio runtime, whose workers then run the tasks.
     pub fn real() -> Self {
-        Self::real_with(DiskThreads::default())
+        Self::real_with(DiskThreads::default(), None)
     }
 
     /// As [`World::real`], for a process whose runtime allows [`DiskThreads::max`] blocking threads.
-    pub fn real_with(threads: DiskThreads) -> Self {
-        real::world(threads)
+    pub(crate) fn real_with(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) -> Self {
+        real::world(threads, serving)
     }
 
     /// The same world with these credentials.

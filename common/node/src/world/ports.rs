@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::{names, pacing};
+use super::names;
 
 /// Another program's closed connection holds its port for 60 s (TIME_WAIT).
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(70);
@@ -140,9 +140,6 @@ fn listen(address: SocketAddr, backlog: u32) -> io::Result<TcpListener> {
     if address.is_ipv6() {
         // The default is `net.ipv6.bindv6only`.
         rustix::net::sockopt::set_ipv6_v6only(&socket, false)?;
-    }
-    if address.ip().is_loopback() {
-        pacing::avoid(&socket);
     }
     socket.bind(address)?;
     socket.listen(backlog)

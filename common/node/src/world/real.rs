@@ -1,28 +1,24 @@
 //! The operating system's world: tokio's sockets and timers, the kernel's clocks and randomness, real files.
 
 use std::future::Future;
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsRawFd;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use odradek_common::fs::{File, RealFs};
+use odradek_common::fs::RealFs;
 use odradek_common::time::{Instant, Now, Timestamp};
-use tokio::io::{AsyncWrite, Interest};
-use tokio::net::tcp::OwnedWriteHalf;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
-use super::cutter::{CutterGuard, SocketCutter};
+use super::serving::{ServingLoad, ServingThreadCount, ServingThreads, ThreadMark};
+use super::stream::socket;
 use super::{
-    BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, SocketWriter, Spawn, TaskHandle, World,
-    names, pacing, ports,
+    BoxFuture, Clock, DiskThreads, Entropy, Lanes, Listener, Net, Socket, Spawn, TaskHandle, World, names, ports,
 };
 use crate::diagnostics::task_table;
 
-pub(super) fn world(threads: DiskThreads) -> World {
+pub(super) fn world(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) -> World {
     let runtime = tokio::runtime::Handle::current();
     let blocking = runtime.clone();
     // Jobs run on the runtime's blocking threads. The runtime must allow as many as all lanes have, or one lane would wait for
@@ -32,7 +28,7 @@ pub(super) fn world(threads: DiskThreads) -> World {
         net: Arc::new(RealNet),
         clock: Arc::new(RealClock { start: std::time::Instant::now() }),
         entropy: Arc::new(RealEntropy),
-        tasks: Arc::new(RealSpawn { runtime }),
+        tasks: Arc::new(RealSpawn { runtime, serving }),
         disk: Arc::new(disk),
         fs: Arc::new(RealFs),
         dialers: Default::default(),
@@ -79,112 +75,6 @@ impl Listener for RealListener {
     }
 }
 
-fn socket(stream: TcpStream) -> io::Result<Socket> {
-    stream.set_nodelay(true)?;
-    let peer = unmapped(stream.peer_addr()?);
-    let local = unmapped(stream.local_addr()?);
-    if peer.ip().is_loopback() || peer.ip() == local.ip() {
-        pacing::avoid(&stream);
-    }
-    let (reader, writer) = stream.into_split();
-    Ok(Socket { reader: Box::new(reader), writer: Box::new(RealWriter(writer, None)), peer, local })
-}
-
-/// A listener for both families reports IPv4 addresses as `::ffff:10.0.0.7`.
-fn unmapped(address: SocketAddr) -> SocketAddr {
-    match address.ip().to_canonical() {
-        IpAddr::V4(ip) => (ip, address.port()).into(),
-        IpAddr::V6(_) => address,
-    }
-}
-
-struct RealWriter(OwnedWriteHalf, Option<CutterGuard>);
-
-impl Drop for RealWriter {
-    /// The guard ends while this half still keeps the descriptor open.
-    fn drop(&mut self) {
-        self.1.take();
-    }
-}
-
-impl AsyncWrite for RealWriter {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(cx, buffer)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffers: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(cx, buffers)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_shutdown(cx)
-    }
-}
-
-impl SocketWriter for RealWriter {
-    fn cutter(&mut self) -> Option<SocketCutter> {
-        let stream: &TcpStream = self.0.as_ref();
-        Some(self.1.get_or_insert_with(|| CutterGuard::new(stream.as_raw_fd())).cutter())
-    }
-
-    fn send_last(&self, bytes: &[u8]) {
-        let _ = self.0.try_write(bytes);
-    }
-
-    fn poll_send_file(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        file: &dyn File,
-        offset: u64,
-        len: usize,
-    ) -> Poll<io::Result<usize>> {
-        let Some(source) = file.descriptor() else {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::Unsupported, "the file has no descriptor")));
-        };
-        let stream: &TcpStream = self.0.as_ref();
-        loop {
-            // `poll_write_ready` registers this task's waker with the socket. If the readiness was spurious, the call returns
-            // `WouldBlock`; `try_io` then clears the readiness, and the loop waits again.
-            ready!(stream.poll_write_ready(cx))?;
-            let sent = stream.try_io(Interest::WRITABLE, || {
-                let mut position = offset;
-                Ok(rustix::fs::sendfile(stream, source, Some(&mut position), len)?)
-            });
-            match sent {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                other => return Poll::Ready(other),
-            }
-        }
-    }
-
-    fn set_corked(&self, is_corked: bool) {
-        // An error is ignored: it only means more segments.
-        let stream: &TcpStream = self.0.as_ref();
-        let _ = rustix::net::sockopt::set_tcp_cork(stream, is_corked);
-    }
-
-    fn is_closed_by_peer(&self) -> bool {
-        let stream: &TcpStream = self.0.as_ref();
-        // The runtime keeps the readiness that the kernel reported; `Ready::READ_CLOSED` stays once it is set.
-        let ready = std::pin::pin!(stream.ready(Interest::READABLE));
-        let ready = ready.poll(&mut Context::from_waker(Waker::noop()));
-        matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
-    }
-}
-
 struct RealClock {
     start: std::time::Instant,
 }
@@ -203,7 +93,18 @@ impl Clock for RealClock {
         // A century stands for ever, and is within the timer's range.
         let nanos = deadline.0.min(100 * 365 * 86_400 * 1_000_000_000);
         let deadline = tokio::time::Instant::from_std(self.start + Duration::from_nanos(nanos));
-        Box::pin(tokio::time::sleep_until(deadline))
+        Box::pin(async move {
+            let mut thread = ThreadMark::current();
+            let mut timer = pin!(tokio::time::sleep_until(deadline));
+            let expired = std::future::poll_fn(|cx| {
+                // A timer belongs to the runtime of one thread, and would stall with it.
+                if thread.follow() {
+                    timer.set(tokio::time::sleep_until(deadline));
+                }
+                timer.as_mut().poll(cx)
+            });
+            expired.await;
+        })
     }
 }
 
@@ -217,6 +118,7 @@ impl Entropy for RealEntropy {
 
 struct RealSpawn {
     runtime: tokio::runtime::Handle,
+    serving: Option<Arc<ServingThreads>>,
 }
 
 /// Runs a task. If it panics, the process stops, and its supervisor can restart it: the node would otherwise respond without
@@ -259,6 +161,21 @@ impl Spawn for RealSpawn {
         });
         thread.expect("the kernel gives a thread at start");
         TaskHandle::new(move || stop.notify_one())
+    }
+
+    fn spawn_serving(&self, name: &'static str, task: BoxFuture<()>) -> TaskHandle {
+        match &self.serving {
+            Some(serving) => serving.spawn(Box::pin(or_abort(name, task))),
+            None => self.spawn(name, task),
+        }
+    }
+
+    fn set_serving_threads(&self, count: ServingThreadCount) {
+        self.serving.iter().for_each(|serving| serving.set_count(count));
+    }
+
+    fn serving_load(&self) -> Option<ServingLoad> {
+        self.serving.as_ref().map(|serving| serving.load())
     }
 
     fn cores(&self) -> usize {

@@ -1,0 +1,182 @@
+//! Looks at the serving threads again and again, starts further ones, and moves their tasks.
+
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use super::placement::{Placement, TaskMove, ThreadCondition, ThreadWindow};
+use super::task::ServingTask;
+use super::thread::ServingThread;
+use super::{ServingLoad, ServingThreadCount, ServingThreads};
+
+/// The time between two looks. Each is a wake-up, so they are rarer below [`IDLE_LOAD`].
+const WINDOW: Duration = Duration::from_millis(50);
+const IDLE_WINDOW: Duration = Duration::from_millis(250);
+const IDLE_LOAD: f32 = 0.01;
+
+/// A thread is stalled if one poll lasts for so long. Waiting for a core rarely does.
+const STALL: Duration = Duration::from_millis(15);
+
+/// A slow disk blocks its writers again within this time.
+const SUSPECT_FOR: Duration = Duration::from_secs(5);
+
+/// A stall moves the tasks that have run within so many times its length. A short one thus leaves idle connections alone.
+const RESCUE_FACTOR: u32 = 200;
+
+/// The pause after the kernel has refused a thread.
+const START_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) struct Balancer {
+    threads: Vec<WatchedThread>,
+    placement: Placement,
+    looked_at: Instant,
+    busy: Duration,
+    start_failed_at: Option<Instant>,
+}
+
+struct WatchedThread {
+    thread: Arc<ServingThread>,
+    /// The poll that was under way before the last pause.
+    under_way: Option<u64>,
+    /// For how long that poll has been seen. Only the balancer's own pauses count, as the whole process may have been stopped.
+    stalled_for: Duration,
+    /// The last look that found it stalled, and so moved its other tasks.
+    stalled_at: Option<Instant>,
+}
+
+impl WatchedThread {
+    fn new(thread: Arc<ServingThread>) -> Self {
+        Self { thread, under_way: None, stalled_for: Duration::ZERO, stalled_at: None }
+    }
+
+    fn condition(&self, now: Instant) -> ThreadCondition {
+        if !self.stalled_for.is_zero() {
+            ThreadCondition::Stalled
+        } else if self.stalled_at.is_some_and(|at| now.saturating_duration_since(at) < SUSPECT_FOR) {
+            ThreadCondition::Suspect
+        } else {
+            ThreadCondition::Well
+        }
+    }
+}
+
+impl Balancer {
+    pub fn new(first: Arc<ServingThread>) -> Self {
+        Self {
+            threads: vec![WatchedThread::new(first)],
+            placement: Placement::new(),
+            looked_at: Instant::now(),
+            busy: Duration::ZERO,
+            start_failed_at: None,
+        }
+    }
+
+    pub fn run(mut self, serving: &Weak<ServingThreads>) {
+        let mut window = WINDOW;
+        loop {
+            self.pause(window);
+            if self.threads.iter().any(|watched| watched.under_way.is_some()) {
+                self.pause(STALL);
+            }
+            let Some(serving) = serving.upgrade() else { return };
+            window = if self.look(&serving) { WINDOW } else { IDLE_WINDOW };
+        }
+    }
+
+    /// Sleeps, and notes which threads were in one poll all that time.
+    pub fn pause(&mut self, pause: Duration) {
+        std::thread::sleep(pause);
+        for watched in &mut self.threads {
+            let before = std::mem::replace(&mut watched.under_way, watched.thread.under_way());
+            if before.is_some() && before == watched.under_way {
+                watched.stalled_for += pause;
+            } else {
+                watched.stalled_for = Duration::ZERO;
+            }
+        }
+    }
+
+    /// Returns whether the threads have work.
+    pub fn look(&mut self, serving: &ServingThreads) -> bool {
+        let count = *serving.count.lock();
+        let capacity = serving.cores.min(count.most);
+        let now = Instant::now();
+        for watched in self.threads.iter_mut().filter(|watched| !watched.stalled_for.is_zero()) {
+            watched.stalled_at = Some(now);
+        }
+        let recent: Vec<Vec<Arc<ServingTask>>> = self.threads.iter().map(|one| one.thread.take_recent()).collect();
+        let mut windows = self.windows(&recent, count, now);
+        let wanted = self.placement.observe(&windows, capacity);
+        let unwell = windows.iter().filter(|window| window.condition != ThreadCondition::Well).count();
+        self.start_threads((wanted + unwell).max(count.least).min(count.most), now);
+        windows
+            .resize_with(self.threads.len(), || ThreadWindow { condition: ThreadCondition::Well, tasks: Vec::new() });
+
+        let moves = self.placement.plan(&windows);
+        let in_use: Vec<_> = self.placement.in_use().iter().map(|at| self.threads[*at].thread.clone()).collect();
+        serving.in_use.lock().clone_from(&in_use);
+        // The task that blocks a thread is among its recent ones, and has to stay.
+        let may_move = |step: &TaskMove| windows[step.from].condition != ThreadCondition::Stalled;
+        for TaskMove { from, task, to } in moves.into_iter().filter(may_move) {
+            recent[from][task].move_to(&self.threads[to].thread);
+        }
+        self.rescue(serving, &in_use, now);
+
+        let mut stalls: Vec<Duration> = self.threads.iter().map(|watched| watched.stalled_for).collect();
+        stalls.sort_unstable_by(|first, second| second.cmp(first));
+        let stalled_for = stalls.get(count.most.min(2) - 1).copied().unwrap_or_default();
+        *serving.load.lock() = ServingLoad { capacity, in_use: in_use.len(), busy: self.busy, stalled_for };
+        windows.iter().any(|window| window.load() >= IDLE_LOAD || window.condition == ThreadCondition::Stalled)
+    }
+
+    fn windows(
+        &mut self,
+        recent: &[Vec<Arc<ServingTask>>],
+        count: ServingThreadCount,
+        now: Instant,
+    ) -> Vec<ThreadWindow> {
+        let length = now.saturating_duration_since(std::mem::replace(&mut self.looked_at, now)).max(STALL);
+        let mut windows = Vec::new();
+        for (at, (watched, tasks)) in self.threads.iter().zip(recent).enumerate() {
+            let times = tasks.iter().map(|task| task.take_busy()).inspect(|busy| self.busy += *busy);
+            windows.push(ThreadWindow {
+                condition: if at < count.most { watched.condition(now) } else { ThreadCondition::Surplus },
+                tasks: times.map(|busy| busy.div_duration_f32(length).min(1.0)).collect(),
+            });
+        }
+        windows
+    }
+
+    fn start_threads(&mut self, count: usize, now: Instant) {
+        let is_due = self.start_failed_at.is_none_or(|at| now.saturating_duration_since(at) >= START_PAUSE);
+        while is_due && self.threads.len() < count {
+            match ServingThread::start(self.threads.len()) {
+                Ok(thread) => self.threads.push(WatchedThread::new(thread)),
+                Err(error) => {
+                    self.start_failed_at = Some(now);
+                    return tracing::warn!(
+                        event = "threads.refused", recurring = "", %error, threads = self.threads.len(),
+                        remedy = "raise the limits of threads and open files; `odradek doctor` names them",
+                        "a further thread for requests could not be started; the others serve all clients"
+                    );
+                }
+            }
+        }
+    }
+
+    /// Moves the tasks that wait on stalled threads.
+    fn rescue(&self, serving: &ServingThreads, in_use: &[Arc<ServingThread>], now: Instant) {
+        let is_left = |watched: &&WatchedThread| !in_use.iter().any(|thread| Arc::ptr_eq(thread, &watched.thread));
+        let is_stalled = |watched: &&WatchedThread| !watched.stalled_for.is_zero();
+        let stalled: Vec<&WatchedThread> = self.threads.iter().filter(is_stalled).filter(is_left).collect();
+        if stalled.is_empty() {
+            return;
+        }
+        let tasks: Vec<Arc<ServingTask>> = serving.tasks.lock().values().cloned().collect();
+        let is_held_up = |task: &&Arc<ServingTask>| {
+            stalled.iter().any(|watched| task.waits_on(&watched.thread, now, watched.stalled_for * RESCUE_FACTOR))
+        };
+        for (task, thread) in tasks.iter().filter(is_held_up).zip(in_use.iter().cycle()) {
+            task.move_to(thread);
+        }
+    }
+}

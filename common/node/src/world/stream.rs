@@ -1,0 +1,193 @@
+//! A TCP connection that follows its task from one serving thread to another.
+//!
+//! A socket is registered with the runtime of one thread, which wakes the task. Left behind, it would cost a hand-over for each
+//! event, and would stall with that thread.
+
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
+
+use odradek_common::fs::File;
+use parking_lot::Mutex;
+use rustix::net::{Shutdown, shutdown};
+use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
+use tokio::net::TcpStream;
+
+use super::serving::ThreadMark;
+use super::{Socket, SocketWriter};
+
+pub(super) fn socket(stream: TcpStream) -> io::Result<Socket> {
+    stream.set_nodelay(true)?;
+    let peer = unmapped(stream.peer_addr()?);
+    let local = unmapped(stream.local_addr()?);
+    let thread = ThreadMark::current();
+    let shared = Arc::new(Mutex::new(RegisteredStream { stream, thread, waiting: [None, None] }));
+    let reader = StreamHalf { shared: shared.clone(), thread, side: 0 };
+    let writer = RealWriter(StreamHalf { shared, thread, side: 1 });
+    Ok(Socket { reader: Box::new(reader), writer: Box::new(writer), peer, local })
+}
+
+/// A listener for both families reports IPv4 addresses as `::ffff:10.0.0.7`.
+fn unmapped(address: SocketAddr) -> SocketAddr {
+    match address.ip().to_canonical() {
+        IpAddr::V4(ip) => (ip, address.port()).into(),
+        IpAddr::V6(_) => address,
+    }
+}
+
+struct RegisteredStream {
+    stream: TcpStream,
+    thread: ThreadMark,
+    /// The task that last had to wait for each half. The end of a registration would not wake it.
+    waiting: [Option<Waker>; 2],
+}
+
+impl RegisteredStream {
+    /// Registers a copy of the descriptor, so that a failure leaves the connection as it was.
+    #[cold]
+    fn register_here(&mut self) -> io::Result<()> {
+        self.stream = TcpStream::from_std(self.stream.as_fd().try_clone_to_owned()?.into())?;
+        self.thread = ThreadMark::current();
+        self.waiting.iter_mut().filter_map(Option::take).for_each(Waker::wake);
+        Ok(())
+    }
+}
+
+struct StreamHalf {
+    shared: Arc<Mutex<RegisteredStream>>,
+    /// Where this half last ran. Only a change moves the socket, so halves in two tasks do not take it from each other.
+    thread: ThreadMark,
+    side: usize,
+}
+
+impl StreamHalf {
+    fn poll<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        call: impl FnOnce(Pin<&mut TcpStream>, &mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        let mut shared = self.shared.lock();
+        if self.thread.follow() && shared.thread != self.thread {
+            // Without a free descriptor, the former thread goes on to wake this task.
+            let _ = shared.register_here();
+        }
+        let polled = call(Pin::new(&mut shared.stream), cx);
+        if polled.is_pending() {
+            shared.waiting[self.side].get_or_insert_with(|| cx.waker().clone()).clone_from(cx.waker());
+        }
+        polled
+    }
+}
+
+impl AsyncRead for StreamHalf {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.poll(cx, |stream, cx| stream.poll_read(cx, buffer))
+    }
+}
+
+struct RealWriter(StreamHalf);
+
+impl Drop for RealWriter {
+    fn drop(&mut self) {
+        // It fails only for a connection that has ended already.
+        let _ = shutdown(&self.0.shared.lock().stream, Shutdown::Write);
+    }
+}
+
+impl AsyncWrite for RealWriter {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
+        self.0.poll(cx, |stream, cx| stream.poll_write(cx, buffer))
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.poll(cx, |stream, cx| stream.poll_write_vectored(cx, buffers))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.poll(cx, |stream, cx| stream.poll_shutdown(cx))
+    }
+}
+
+impl SocketWriter for RealWriter {
+    fn cutter(&mut self) -> Option<SocketCutter> {
+        Some(SocketCutter(Arc::downgrade(&self.0.shared)))
+    }
+
+    fn send_last(&self, bytes: &[u8]) {
+        let _ = self.0.shared.lock().stream.try_write(bytes);
+    }
+
+    fn poll_send_file(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        file: &dyn File,
+        offset: u64,
+        len: usize,
+    ) -> Poll<io::Result<usize>> {
+        let Some(source) = file.descriptor() else {
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::Unsupported, "the file has no descriptor")));
+        };
+        self.0.poll(cx, |stream, cx| {
+            loop {
+                // `poll_write_ready` registers this task's waker with the socket. If the readiness was spurious, the call returns
+                // `WouldBlock`; `try_io` then clears the readiness, and the loop waits again.
+                ready!(stream.poll_write_ready(cx))?;
+                let sent = stream.try_io(Interest::WRITABLE, || {
+                    let mut position = offset;
+                    Ok(rustix::fs::sendfile(&*stream, source, Some(&mut position), len)?)
+                });
+                match sent {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                    Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                    other => return Poll::Ready(other),
+                }
+            }
+        })
+    }
+
+    fn set_corked(&self, is_corked: bool) {
+        // An error is ignored: it only means more segments.
+        let _ = rustix::net::sockopt::set_tcp_cork(&self.0.shared.lock().stream, is_corked);
+    }
+
+    fn is_closed_by_peer(&self) -> bool {
+        let shared = self.0.shared.lock();
+        // The runtime keeps the readiness that the kernel reported; `Ready::READ_CLOSED` stays once it is set.
+        let ready = pin!(shared.stream.ready(Interest::READABLE));
+        let ready = ready.poll(&mut Context::from_waker(Waker::noop()));
+        matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
+    }
+}
+
+/// Ends a connection from outside the task that owns its socket. It does not keep the connection open.
+#[derive(Clone)]
+pub struct SocketCutter(Weak<Mutex<RegisteredStream>>);
+
+impl SocketCutter {
+    /// The kernel shuts the socket down, which wakes its reader and its writer.
+    pub fn cut(&self) {
+        if let Some(shared) = self.0.upgrade() {
+            // It fails only for a connection that has ended already.
+            let _ = shutdown(&shared.lock().stream, Shutdown::Both);
+        }
+    }
+
+    pub fn is_open(&self) -> bool {
+        self.0.strong_count() > 0
+    }
+}
