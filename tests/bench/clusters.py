@@ -15,10 +15,14 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from network import Network, entering
+
 ROOT = Path(__file__).resolve().parents[2]
 MIB = 1 << 20
-# The class Side of `compare`, which is a script and cannot be imported.
-Side = Any
+KAFKA = ROOT / "tests/bench/kafka"
+LOOPBACK = Network()
+NODE_PROGRAMS = ("odradek", "odradek-broker", "odradek-controller")
+ENDING_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 Figures = dict[str, float]
 
 
@@ -44,13 +48,50 @@ def started(*words: Any) -> Iterator["subprocess.Popen[str]"]:
             process.kill()
 
 
+def stop_at_signals() -> None:
+    """Lets each signal that ends the script run its `finally` blocks, which stop the clusters."""
+    for number in ENDING_SIGNALS:
+        signal.signal(number, signal.default_int_handler)
+
+
+@contextlib.contextmanager
+def uninterrupted() -> Iterator[None]:
+    """A second Ctrl-C would leave nodes and their data behind."""
+    handlers = {number: signal.signal(number, signal.SIG_IGN) for number in ENDING_SIGNALS}
+    try:
+        yield
+    finally:
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+
+
+def programs(named: Path | None, names: list[str]) -> Path:
+    """The directory of these programs: the one named, that of ODRADEK_BIN_DIR, or the one that cargo now builds them in."""
+    place = named or os.environ.get("ODRADEK_BIN_DIR")
+    if not place:
+        if not shutil.which("cargo"):
+            sys.exit("cargo is missing: install Rust (https://rustup.rs), or set ODRADEK_BIN_DIR")
+        build = ["cargo", "build", "--release", "--workspace", *(f"--bin={name}" for name in names)]
+        if subprocess.run(build, cwd=ROOT, check=False).returncode != 0:
+            sys.exit("the build failed")
+        place = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "release"
+    for name in names:
+        if not os.access(Path(place, name), os.X_OK):
+            sys.exit(f"{Path(place, name)} is missing: `cargo build --release --workspace` makes it")
+    return Path(place).resolve()
+
+
 class Cluster:
     """Odradek, by `deploy/cluster`."""
 
     can_restart = True
 
-    def __init__(self, options):
+    def __init__(self, options, network=LOOPBACK):
         self.options = options
+        self.network = network
+        # The words before each command that starts nodes, and those of the nodes that have other ones.
+        self.prefix = entering(network.servers)
+        self.prefixes = {}
         self.dir = Path(options.dir or tempfile.mkdtemp(prefix="odradek-bench-"))
         self.own_dir = not options.dir
         self.bin = Path(options.bin_dir)
@@ -58,15 +99,37 @@ class Cluster:
         self.ended = {}
 
     def script(self, *words):
-        return run([ROOT / "deploy/cluster", *words, "--dir", self.dir], env=self.env)
+        return run([*self.prefix, ROOT / "deploy/cluster", *words, "--dir", self.dir], env=self.env)
 
-    def up(self, controllers=3, brokers=3, settings=()):
+    def up(self, controllers=3, brokers=3, settings=(), with_console=False):
         more = [word for item in [*settings, *self.options.set] for word in ("--set", item)]
-        more.append("--no-console")
+        if not with_console:
+            more.append("--no-console")
+        if self.network.servers:
+            self.write_properties(controllers, brokers)
         self.script("up", "--controllers", controllers, "--brokers", brokers, "--port", self.options.port, *more)
         lines = (self.dir / "env").read_text().splitlines()
         self.places = dict(line.split("=", 1) for line in lines if "=" in line)
         self.bootstrap = self.places["BOOTSTRAP"]
+
+    def write_properties(self, controllers, brokers):
+        """`deploy/cluster` keeps the files that exist. Its own have the same settings, with the loopback address."""
+        host, port, replicas = self.network.host, self.options.port, min(brokers, 3)
+        voters = {100 + number: port + 99 + number for number in range(1, controllers + 1)}
+        common = [
+            f"controller.quorum.voters={','.join(f'{id}@{host}:{at}' for id, at in voters.items())}",
+            "controller.listener.names=CONTROLLER",
+            *(f"{name}.replication.factor={replicas}" for name in ("default", "offsets.topic", "transaction.state.log")),
+            *(f"{name}={max(replicas - 1, 1)}" for name in ("min.insync.replicas", "transaction.state.log.min.isr")),
+        ]
+        nodes = [("controller", id, at, "CONTROLLER", "metadata.log.dir") for id, at in voters.items()]
+        nodes += [("broker", 1 + number, port + number, "PLAINTEXT", "log.dirs") for number in range(brokers)]
+        for role, id, at, listener, data in nodes:
+            home = self.dir.resolve() / f"{role}-{id % 100}"
+            home.mkdir(parents=True, exist_ok=True)
+            own = [f"process.roles={role}", f"node.id={id}", f"listeners={listener}://{host}:{at}", f"{data}={home}/data",
+                   f"odradek.metrics.listener={host}:{at + 200}"]
+            (home / "server.properties").write_text("\n".join([*own, *common, ""]))
 
     def down(self):
         self.script("down", "--wipe")
@@ -96,7 +159,16 @@ class Cluster:
         words, cwd = self.ended.pop(node)
         script = 'exec 3>"$1/pid"; shift; (exec "$@" >>"$OUT" 2>&1 </dev/null 3>&-) & echo $! >&3'
         env = dict(os.environ, OUT=str(self.dir / node / "log"))
-        subprocess.run(["bash", "-c", script, "again", str(self.dir / node), *words], cwd=cwd, env=env, check=True)
+        prefix = self.prefixes.get(node, self.prefix)
+        subprocess.run([*prefix, "bash", "-c", script, "again", str(self.dir / node), *words], cwd=cwd, env=env, check=True)
+
+    def reconfigure(self, node, settings):
+        """Restarts a node with these settings in its file. It does not wait until the node serves."""
+        self.end(node)
+        path = self.dir / node / "server.properties"
+        kept = [line for line in path.read_text().splitlines() if line.split("=", 1)[0] not in settings]
+        path.write_text("\n".join([*kept, *(f"{name}={value}" for name, value in settings.items()), ""]))
+        self.again(node)
 
     def pids(self):
         return {path.parent.name: int(path.read_text()) for path in sorted(self.dir.glob("*/pid"))}
@@ -122,16 +194,28 @@ class Peer(Cluster):
 
     can_restart = False
 
+    def __init__(self, options, network=LOOPBACK):
+        super().__init__(options, network)
+        self.scratch = self.dir if self.own_dir else None
+        # Another script may keep its installation in its home, so only the own one gets a new directory.
+        is_own = Path(options.peer).resolve() == KAFKA
+        home = Path(os.environ.get("PEER_HOME") or (self.dir if is_own else Path(tempfile.gettempdir(), "peer-kafka"))).resolve()
+        self.dir = home / "run"
+        self.env = dict(os.environ, PEER_HOME=str(home), PEER_HOST=network.host)
+        if self.dir.exists():
+            sys.exit(f"the peer runs already, or was not stopped: `PEER_HOME={home} {options.peer} stop` deletes it")
+
     def up(self, controllers=3, brokers=3, settings=()):
-        os.environ["PEER_PROPS"] = " ".join(settings)
-        self.bootstrap = run([self.options.peer, "start", brokers, controllers]).strip().splitlines()[-1]
-        self.dir = Path(os.environ.get("PEER_HOME", tempfile.gettempdir() + "/peer-kafka")) / "run"
+        env = dict(self.env, PEER_PROPS=" ".join(settings))
+        self.bootstrap = run([*self.prefix, self.options.peer, "start", brokers, controllers], env=env).strip().splitlines()[-1]
 
     def down(self):
-        run([self.options.peer, "stop"])
+        run([self.options.peer, "stop"], env=self.env)
 
     def close(self):
         self.down()
+        if self.scratch:
+            shutil.rmtree(self.scratch, ignore_errors=True)
 
     def active_controller(self):
         text = run([self.options.peer, "quorum", "--bootstrap-server", self.bootstrap, "describe", "--status"])
@@ -150,12 +234,13 @@ def usage(pids):
     return out
 
 
-def machine():
+def machine(with_congestion=True):
     found = re.search(r"model name\s*:\s*(.+)", Path("/proc/cpuinfo").read_text())
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30)
     control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
+    ending = f", congestion control {control}" if with_congestion else ""
     processor = found[1].strip() if found else platform.machine()
-    return f"{os.cpu_count()} cores ({processor}), {memory:.0f} GiB, Linux {platform.release()}, congestion control {control}"
+    return f"{os.cpu_count()} cores ({processor}), {memory:.0f} GiB, Linux {platform.release()}{ending}"
 
 
 def commit():

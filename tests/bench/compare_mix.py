@@ -13,7 +13,8 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from clusters import MIB, ROOT, Failed, Figures, Side, run, started, usage
+from clusters import MIB, ROOT, Failed, Figures, started, usage
+from compare_side import Side
 
 TOPICS = [f"mix-{number}" for number in range(10)]
 # Segments close during the run, so that the cleaner works.
@@ -23,9 +24,11 @@ PRODUCERS_OF_EACH_KIND, GROUPS = 250, 20
 BACKLOG_BYTES, BACKLOG_KEYS = 64 * MIB, 100_000_000
 # Records a second of all producers; 0: as many as are acknowledged.
 RATES = {"mix/steady": 500, "mix/full": 0}
-RUN_SECONDS, WARM_UP_SECONDS, ANSWER_SECONDS = 6, 12, 180
-# Of the planning: clients, topics and the warm-up of one side, and one run with the wait for its last records.
-START_SECONDS, RUN_OVERHEAD = 45.0, RUN_SECONDS + 2.0
+RUN_SECONDS, WARM_UP_SECONDS, ANSWER_SECONDS = 10, 30, 180
+# The fixed rate is not carried if the median record is later than this.
+MEDIAN_US_MAX = 100_000
+# For the plan: one run with the wait for its last records, and its share of the clients' start and of the warm-up.
+RUN_OVERHEAD = RUN_SECONDS + 10.0
 
 
 @dataclass
@@ -107,13 +110,15 @@ class MixClients:
             "peak_mib": self.side.take_peak(),
             **{name: read[name] for name in ("p50_us", "p99_us", "p999_us")},
         }
-        return figures if rate else figures | {"records_s": records / (read["last_at_us"] / 1e6 - begun)}
+        if rate:
+            return figures | {"is_rate_carried": read["p50_us"] <= MEDIAN_US_MAX}
+        return figures | {"records_s": records / (read["last_at_us"] / 1e6 - begun)}
 
 
 def series(sides: list[Side], names: list[str], rounds: int) -> Iterator[tuple[str, Side, int, Figures]]:
-    """Makes all rounds on one side, then on the other: the cleaner of a waiting side would take processor time."""
-    run([ROOT / "tests/interop/install", "java"])
+    """Makes all rounds on one side, then on the other: the clients of a frozen side would lose their groups."""
     for side in sides:
+        side.wake()
         with contextlib.ExitStack() as stack:
             clients = MixClients(side, stack)
             clients.run(0, WARM_UP_SECONDS)

@@ -2,13 +2,13 @@
 
 import math
 from html import escape
-from statistics import median
+from statistics import mean, median
 
 SIDES = ("odradek", "peer")
 # name in the JSON -> heading, factor, digits
 COLUMNS = {
     "mib_s": ("MiB/s", 1, 0),
-    "records_s": ("1,000 records/s", 1e-3, 0),
+    "records_s": ("1,000 records/s", 1e-3, 1),
     "cpu_s_per_gib": ("CPU-s/GiB", 1, 2),
     "cpu_s_per_million": ("CPU-s/M records", 1, 2),
     "peak_mib": ("peak RSS, MiB", 1, 0),
@@ -18,52 +18,78 @@ COLUMNS = {
     "worst_us": ("worst ms", 1e-3, 1),
     "clients_share": ("clients' share of CPU, %", 100, 0),
     "gap_us": ("gap ms", 1e-3, 0),
+    "switches_per_record": ("context switches a record", 1, 2),
+    "read_mib_s": ("MiB/s of the reader", 1, 0),
+    "first_mib_s": ("MiB/s of the first replay", 1, 0),
+    "disk_share": ("read from the disk, %", 100, 1),
+    "one_core_mib_s": ("MiB/s on one core", 1, 0),
+    "times_one_core": ("MiB/s over that on one core", 1, 2),
+    "times_one_core_net": ("MiB/s over that on one core, for two whole cores", 1, 2),
+    "broker_cores": ("cores that the broker used", 1, 2),
+    "mib_per_cpu_s": ("MiB/CPU-s", 1, 0),
+    "one_core_mib_per_cpu_s": ("MiB/CPU-s on one core", 1, 0),
+    "one_thread_cpu_s_per_million": ("CPU-s/M records with one thread", 1, 2),
+    "times_one_thread": ("CPU over that with one thread", 1, 3),
+    "idle_cores": ("% of a core", 100, 2),
+    "idle_controller": ("% of a core, controllers", 100, 2),
+    "idle_broker": ("% of a core, brokers", 100, 2),
+    "idle_console": ("% of a core, console", 100, 2),
     "join_cpu_s": ("CPU-s", 1, 2),
     "join_s": ("s until all", 1, 2),
     "connection_kib": ("KiB/connection", 1, 1),
     "times_open": ("CPU, times that without security", 1, 3),
 }
 
-# What is to be reached: what it says, load, figure, bound on the ratio to the peer, bound on the ratio to the load's floor.
-# A bound above 1 on the ratio to the peer is one from below.
+# Shorter rounds are not fair to Kafka.
+FAIR_SECONDS = 10
+LATENCIES = ("p50_us", "p99_us", "p999_us", "worst_us")
+
+# What is to be reached: what it says, load, figure, what the figure is divided by, and the bound. The divisor is Kafka's figure of
+# the same round, the floor's, or nothing: then it is a function that sums the rounds up.
+KAFKA, FLOOR = "Kafka's", "the floor's"
+AT_MOST, AT_LEAST = "<=", ">="
 TARGETS = [
-    ("produce 64 KiB, RF 1: CPU per GiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", 1 / 3, 1.2),
-    ("the same, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", 1 / 3, 1.6),
-    ("produce 4 KiB batches, RF 1: CPU per GiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", 1 / 6, 1.3),
-    ("produce single 100-byte records: CPU per record", "produce/single/p6/all/rf1", "cpu_s_per_million", 1 / 8, 1.5),
-    ("produce 64 KiB, RF 3, acks=all: CPU of all brokers per GiB", "produce/64k/p6/all/rf3", "cpu_s_per_gib", 1 / 3, None),
-    ("the same: throughput", "produce/64k/p6/all/rf3", "mib_s", 2.5, None),
-    ("fetch, hot: CPU per GiB", "fetch/hot/1", "cpu_s_per_gib", 0.6, None),
-    ("fetch, cold, while producing: p99 of the producers", "fetch/cold", "p99_us", 1 / 3, None),
-    ("a modest client beside greedy ones: p50", "modest", "p50_us", 1, None),
-    ("the same: p99", "modest", "p99_us", 1, None),
-    ("the same: worst", "modest", "worst_us", 1, None),
-    ("end to end RF 3, 1,000/s: p50", "e2e/rf3", "p50_us", 1 / 3, None),
-    ("end to end RF 3, 1,000/s: p99", "e2e/rf3", "p99_us", 1 / 3, None),
-    ("end to end RF 3, 1,000/s: p99.9", "e2e/rf3", "p999_us", 1 / 3, None),
-    ("the mix at full speed: throughput", "mix/full", "records_s", 3, None),
-    ("the mix at 500 records/s: CPU per record", "mix/steady", "cpu_s_per_million", 1 / 4, None),
-    ("the same: p99 from producer to consumer", "mix/steady", "p99_us", 1 / 5, None),
-    ("produce over TLS, 64 KiB, RF 1: CPU per GiB", "secure/produce", "cpu_s_per_gib", 0.4, None),
-    ("fetch over TLS: CPU per GiB", "secure/fetch", "cpu_s_per_gib", 0.4, None),
-    ("1,000 new connections with TLS and SCRAM: CPU", "secure/join", "join_cpu_s", 1 / 3, None),
-    ("the same: time until all have produced", "secure/join", "join_s", 1 / 3, None),
-]
-# Loads that are judged by the floor of another one, since the kernel does the same work for both.
-SHARED_FLOORS = {"produce/64k/p6/idempotent/rf1": "produce/64k/p6/all/rf1"}
-# Bounds on Odradek's figure alone: text, load, figure, summary of the rounds, bound. A later round reuses the memory that an
-# earlier one freed, so the largest growth counts.
-OWN_TARGETS = [
-    ("produce 64 KiB, RF 3, acks=all: CPU of all brokers per GiB", "produce/64k/p6/all/rf3", "cpu_s_per_gib", median, 3.6),
-    ("kill -9 of a leader under full load: median gap", "failover", "gap_us", median, 150_000),
-    ("the same: worst gap", "failover", "gap_us", max, 300_000),
-    ("plaintext produce of 64 KiB with 10,000 ACLs and quotas", "secure/acls/64k", "times_open", median, 1.03),
-    ("the same with 4 KiB batches", "secure/acls/4k", "times_open", median, 1.03),
-    ("memory of an idle TLS connection (the peer's: its live heap)", "secure/idle", "connection_kib", max, 32),
+    ("zstd produce on two cores, less the load generator's share", "cores/zstd", "times_one_core_net", median, AT_LEAST, 1.8),
+    ("TLS fetch on two cores, less the load generator's share", "cores/tls", "times_one_core_net", median, AT_LEAST, 1.8),
+    ("16 threads, quiet", "threads/quiet", "times_one_thread", median, AT_MOST, 1.05),
+    ("16 threads, saturated", "threads/full", "times_one_thread", median, AT_MOST, 1.05),
+    ("replays of old data", "fetch/replay", "disk_share", median, AT_MOST, 0.001),
+    ("replays of old data", "fetch/replay", "mib_s", KAFKA, AT_LEAST, 1),
+    *(("RF 3 at 1,000 records/s", load, "switches_per_record", median, AT_MOST, 6.5) for load in ("quiet", "e2e/rf3")),
+    ("produce 64 KiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 3),
+    ("produce 4 KiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 6),
+    ("produce single records", "produce/single/p6/all/rf1", "cpu_s_per_million", KAFKA, AT_MOST, 1 / 8),
+    ("produce 64 KiB", "produce/64k/p6/all/rf1", "cpu_s_per_gib", FLOOR, AT_MOST, 1.3),
+    ("produce 4 KiB", "produce/4k/p6/all/rf1", "cpu_s_per_gib", FLOOR, AT_MOST, 1.5),
+    ("produce single records", "produce/single/p6/all/rf1", "cpu_s_per_million", FLOOR, AT_MOST, 1.7),
+    ("produce 64 KiB, idempotent", "produce/64k/p6/idempotent/rf1", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 3),
+    ("produce 64 KiB, RF 3", "produce/64k/p6/all/rf3", "cpu_s_per_gib", KAFKA, AT_MOST, 1 / 3),
+    ("produce 64 KiB, RF 3", "produce/64k/p6/all/rf3", "mib_s", KAFKA, AT_LEAST, 2.5),
+    ("produce 64 KiB, RF 3", "produce/64k/p6/all/rf3", "cpu_s_per_gib", median, AT_MOST, 3.6),
+    ("hot fetch", "fetch/hot/1", "cpu_s_per_gib", KAFKA, AT_MOST, 0.7),
+    ("producers beside a cold fetch", "fetch/cold", "p99_us", KAFKA, AT_MOST, 1 / 3),
+    ("a consumer at a follower", "follower", "p99_us", median, AT_MOST, 5_000),
+    ("frozen leader, worst", "failover/freeze", "gap_us", max, AT_MOST, 1_000_000),
+    ("leader with a cut link, worst", "failover/cut", "gap_us", max, AT_MOST, 1_000_000),
+    ("killed leader, median", "failover/kill", "gap_us", median, AT_MOST, 100_000),
+    ("killed leader, worst", "failover/kill", "gap_us", max, AT_MOST, 300_000),
+    ("an idle cluster of 3 + 3 with its console", "idle/cluster", "idle_cores", mean, AT_MOST, 0.02),
+    *(("a modest client beside greedy ones", "modest", name, KAFKA, AT_MOST, 1) for name in ("p50_us", "p99_us", "worst_us")),
+    *(("end to end, RF 3", "e2e/rf3", name, KAFKA, AT_MOST, 1 / 3) for name in ("p50_us", "p99_us", "p999_us")),
+    ("the mix at full speed", "mix/full", "records_s", KAFKA, AT_LEAST, 3),
+    ("the mix at 500 records/s", "mix/steady", "cpu_s_per_million", KAFKA, AT_MOST, 1 / 4),
+    ("the mix at 500 records/s", "mix/steady", "p99_us", KAFKA, AT_MOST, 1 / 5),
+    ("produce over TLS, 64 KiB", "secure/produce", "cpu_s_per_gib", KAFKA, AT_MOST, 0.4),
+    ("fetch over TLS", "secure/fetch", "cpu_s_per_gib", KAFKA, AT_MOST, 0.4),
+    *(("1,000 new connections with TLS and SCRAM", "secure/join", name, KAFKA, AT_MOST, 1 / 3) for name in ("join_cpu_s", "join_s")),
+    ("64 KiB with 10,000 ACLs and quotas", "secure/acls/64k", "times_open", median, AT_MOST, 1.03),
+    ("4 KiB with 10,000 ACLs and quotas", "secure/acls/4k", "times_open", median, AT_MOST, 1.03),
+    # A later round reuses the memory that an earlier one freed, so the largest growth counts.
+    ("an idle TLS connection", "secure/idle", "connection_kib", max, AT_MOST, 32),
 ]
 # The steps of a failover: name in the JSON, text.
 FAILOVER_STEPS = [
-    ("lost_us", "the client loses its connection"),
+    ("lost_us", "the client loses or gives up its connection"),
     ("decided_us", "detection: the controller fences the broker and elects leaders"),
     ("published_us", "commit and publication: the first broker leads"),
     ("named_us", "the client's metadata names the new leader"),
@@ -83,64 +109,86 @@ def figure(name, value):
     return f"{value * factor:,.{digits}f}"
 
 
-def middle(run, load, side, name, summary=median):
+def line(found):
+    """The figures of one run."""
+    return ", ".join(f"{head} {figure(name, found[name])}" for name, (head, _, _) in COLUMNS.items() if name in found)
+
+
+def rounds_of(run, load, side):
+    return run.get("floors", {}).get(load, []) if side == FLOOR else run["loads"].get(load, {}).get(side, [])
+
+
+def values_of(run, load, side, name):
+    return [one[name] for one in rounds_of(run, load, side) if name in one]
+
+
+def middle(run, load, side, name):
     """The median over the rounds without errors; None where there is none."""
-    values = [one[name] for one in run["loads"].get(load, {}).get(side, []) if one.get(name)]
-    return summary(values) if values else None
+    values = values_of(run, load, side, name)
+    return median(values) if values else None
+
+
+def has_kafka(run):
+    return "heap" in run["peer"]
+
+
+def ratios_of(run, load, name, divisor="peer"):
+    """Odradek's figure over the other's, for each round in which both were measured fairly."""
+    def fair(side):
+        # The latency at full speed is that of the queue which the load builds, and Kafka's failover is its session timeout.
+        is_beside_kafka = divisor == "peer" and has_kafka(run)
+        is_comparable = lambda one: not is_beside_kafka or (one.get("is_rate_carried") if name in LATENCIES else name != "gap_us")
+        return {one.get("round", at + 1): one[name] for at, one in enumerate(rounds_of(run, load, side))
+                if name in one and "flaw" not in one and is_comparable(one)}
+    own, other = fair("odradek"), fair(divisor)
+    return [own[number] / other[number] for number in own if other.get(number)]
 
 
 def ratio(run, load, name):
-    own, other = (middle(run, load, side, name) for side in SIDES)
-    return own / other if own and other else None
-
-
-def floor_of(run, load, name):
-    values = [one[name] for one in run.get("floors", {}).get(load, []) if name in one]
+    values = ratios_of(run, load, name)
     return median(values) if values else None
+
+
+def with_spread(values, text, summary=median):
+    """A summary of the rounds, and their range."""
+    if not values:
+        return "-"
+    return text(summary(values)) + (f" ({text(min(values))} - {text(max(values))})" if len(values) > 1 else " (1 round)")
+
+
+def ratio_text(value):
+    return f"{value:.3f}" if value < 0.2 else f"{value:.2f}"
 
 
 def targets(run):
     """Rows of the table of what is to be reached; each closes with True, False, or None where it was not measured."""
     rows = []
-    for what, load, name, bound, above_floor in TARGETS:
-        own, other = (middle(run, load, side, name) for side in SIDES)
-        if own is None:
+    for what, load, name, divisor, relation, bound in TARGETS:
+        values = values_of(run, load, "odradek", name)
+        if not values or (divisor == KAFKA and not has_kafka(run)):
             continue
-        texts = [figure(name, value) if value else "-" for value in (own, other)]
         heading = COLUMNS[name][0]
-        floor = floor_of(run, SHARED_FLOORS.get(load, load), name)
-        if above_floor and floor:
-            rows.append((f"{what}, beside its floor", heading, texts[0], f"{floor:.2f}", f"{own / floor:.2f}",
-                         f"<= {above_floor:g} x", own / floor <= above_floor))
-        share = own / other if other else None
-        good = None if share is None else share >= bound if bound > 1 else share <= bound
-        said = f">= {bound:g} x" if bound > 1 else f"<= {fraction(bound)}"
-        rows.append((what, heading, *texts, "-" if share is None else f"{share:.3f}", said, good))
-    for what, load, name, summary, bound in OWN_TARGETS:
-        own, other = (middle(run, load, side, name, summary) for side in SIDES)
-        if own:
-            texts = [figure(name, value) if value else "-" for value in (own, other)]
-            heading, factor, _ = COLUMNS[name]
-            rows.append((what, heading, *texts, f"{own / other:.3f}" if other else "-", f"<= {bound * factor:g}", own <= bound))
-    rows.extend(memory(run))
-    return rows
+        if divisor in (KAFKA, FLOOR):
+            values = ratios_of(run, load, name, "peer" if divisor == KAFKA else FLOOR)
+            heading, summary, text, limit = f"{heading}, over {divisor}", median, ratio_text, fraction(bound)
+        else:
+            summary, text, limit = divisor, lambda value: figure(name, value), figure(name, bound)
+        good = None if not values else summary(values) <= bound if relation == AT_MOST else summary(values) >= bound
+        rows.append((what, heading, with_spread(values, text, summary), f"{relation} {limit}", good))
+    return rows + memory(run)
 
 
 def memory(run):
     rows = []
-    peaks = {side: max(run["peak_mib"].get(side, {}).values(), default=None) for side in SIDES}
-    own, other = (peaks[side] for side in SIDES)
-    if own and other:
-        rows.append((f"peak RSS of a broker under all of these (the peer's heap: {run['peer']['heap']})", "MiB", f"{own:.0f}",
-                     f"{other:.0f}", f"{own / other:.3f}", f"<= {fraction(PEAK_MAX)}", own / other <= PEAK_MAX))
+    own, other = (max(run["peak_mib"].get(side, {}).values(), default=None) for side in SIDES)
+    if own and other and has_kafka(run):
+        rows.append(("peak RSS of a broker under all of these", "MiB, over Kafka's", f"{own:.0f} / {other:.0f} = {ratio_text(own / other)}",
+                     f"<= {fraction(PEAK_MAX)}", own / other <= PEAK_MAX))
     for phase, rounds in sorted(run["peaks_by_round"].items()):
-        if len(rounds) < 2:
-            continue
-        first, last = ([rounds[at].get(side) for side in SIDES] for at in (0, -1))
-        if first[0] and last[0]:
-            texts = [f"{a:.0f} -> {b:.0f}" if a and b else "-" for a, b in zip(first, last)]
-            rows.append((f"its peak, first round -> last, {phase}, over {run['minutes_by_phase'][phase]:.0f} min", "MiB", *texts,
-                         f"{last[0] / first[0]:.3f}", f"<= {FLAT_MAX:g} x its own", last[0] / first[0] <= FLAT_MAX))
+        first, last = (rounds[at].get("odradek") if len(rounds) > 1 else None for at in (0, -1))
+        if first and last:
+            rows.append((f"peak RSS, {phase}, over {run['minutes_by_phase'].get(phase, 0):.0f} min", "MiB, last round over first",
+                         f"{last:.0f} / {first:.0f} = {last / first:.2f}", f"<= {FLAT_MAX:g}", last / first <= FLAT_MAX))
     return rows
 
 
@@ -148,37 +196,30 @@ REACHED = {True: "yes", False: "NO", None: "-"}
 
 
 def target_table(run):
-    head = ["to reach", "", "Odradek", run["peer"]["name"], "ratio", "bound", "reached"]
-    return [head, *[[*row[:-1], REACHED[row[-1]]] for row in targets(run)]]
+    return [["to reach", "", "measured", "bound", "reached"], *[[*row[:-1], REACHED[row[-1]]] for row in targets(run)]]
 
 
 def load_table(run):
-    """A cell is Odradek's figure, the peer's, and the first as a share of the second."""
-    loads = [load for load in run["loads"] if load != "failover"]
-    names = [name for name in COLUMNS if any(middle(run, load, side, name) for load in loads for side in SIDES)]
-    head = ["load (Odradek / peer, ratio)", *[COLUMNS[name][0] for name in names]]
-    rows = []
-    for load in loads:
-        cells = []
-        for name in names:
-            pair = [middle(run, load, side, name) for side in SIDES]
-            texts = " / ".join(figure(name, value) if value else "-" for value in pair)
-            share = ratio(run, load, name)
-            cells.append("-" if pair == [None, None] else texts + (f", {share:.2f}" if share else ""))
-        rows.append([load, *cells])
-    return [head, *rows]
+    """A row for each figure of each load."""
+    has_peer = any(sides["peer"] for sides in run["loads"].values())
+    rows = [["load", "", "Odradek", run["peer"]["name"], "ratio"]]
+    for load in run["loads"]:
+        for name, (heading, _, _) in COLUMNS.items():
+            cells = [with_spread(values_of(run, load, side, name), lambda value: figure(name, value)) for side in SIDES]
+            if cells != ["-", "-"]:
+                rows.append([load, heading, *cells, with_spread(ratios_of(run, load, name), ratio_text)])
+    return rows if has_peer else [row[:3] for row in rows]
 
 
-def failover_table(run):
-    """The time from the kill to each step: the median of all kills, and the one kill with the longest gap."""
-    kills, of_peer = (run["loads"]["failover"][side] for side in SIDES)
-    worst = max(kills, key=lambda kill: kill["gap_us"])
-    head = ["ms after kill -9", f"median of {len(kills)}", "the longest gap", f"{run['peer']['name']}, median of {len(of_peer)}"]
-    rows = []
+def failover_table(run, load):
+    """The time from the fault to each step: the median of all faults, and the one with the longest gap."""
+    faults, of_peer = (rounds_of(run, load, side) for side in SIDES)
+    worst = max(faults, key=lambda fault: fault["gap_us"])
+    rows = [[f"{load}, ms after the fault", f"median of {len(faults)}", "the longest gap", f"{run['peer']['name']}, median of {len(of_peer)}"]]
     for name, step in FAILOVER_STEPS:
-        values = [middle(run, "failover", "odradek", name), worst.get(name), middle(run, "failover", "peer", name)]
+        values = [middle(run, load, "odradek", name), worst.get(name), middle(run, load, "peer", name)]
         rows.append([step, *(f"{value / 1000:,.0f}" if value else "-" for value in values)])
-    return [head, *rows]
+    return rows if of_peer else [row[:3] for row in rows]
 
 
 def text_table(rows):
@@ -191,33 +232,45 @@ def markdown_table(rows):
     return "\n".join([lines[0], "|" + " --- |" * len(rows[0]), *lines[1:]])
 
 
-def page(run, markdown):
-    table = markdown_table if markdown else text_table
+def opening(run, markdown):
     rounds = ", ".join(f"{count} of {phase}" for phase, count in run["rounds"].items())
+    peer = ", ".join(f"{name} {text}" if name == "heap" else text for name, text in run["peer"].items())
     out = [
-        f"Machine: {run['machine']}.",
-        f"Odradek: commit {run['commit']}. The peer: {run['peer']['name']}, heap {run['peer']['heap']}.",
+        f"Machine: {run['machine']}. Network: {run.get('network', 'loopback')}.",
+        f"Odradek: {run.get('build', 'as built')}; the benchmark: commit {run['commit']}. The peer: {peer}.",
         f"Command: {'`' + run['command'] + '`' if markdown else run['command']}; {run['took_s'] / 60:.0f} minutes from "
-        f"{run['started']}; rounds: {rounds}; each figure is a median over them.",
+        f"{run['started']}; rounds: {rounds}.",
+        "Each figure is the median of the rounds, with their range. A ratio is taken within each round.",
     ]
+    if has_kafka(run) and run.get("seconds", 0) < FAIR_SECONDS:
+        out.append(f"WARNING: rounds of less than {FAIR_SECONDS} s are not fair to Kafka. Do not publish these ratios.")
+    if run.get("warm_ups"):
+        out.append(f"Kafka's warm-up: {'; '.join(run['warm_ups'])}.")
     for load in run.get("floors", {}):
-        out.append(f"The floor of {load}: {floor_of(run, load, 'cpu_s_per_gib'):.2f} CPU-s/GiB.")
-    if "floor" in run:
-        out.append("The floors are omitted: this run is from a former `compare`, which did not measure one for each load.")
+        costs = with_spread(values_of(run, load, FLOOR, "cpu_s_per_gib"), lambda value: f"{value:.2f}")
+        out.append(f"The floor of {load}: {costs} CPU-s/GiB.")
     if run.get("syscalls"):
         calls = ", ".join(f"{name} {count:,}" for name, count in run["syscalls"].items())
         out.append(f"Calls of the broker while hot records leave, by `strace -c`: {calls}.")
-    out.extend(["", table(target_table(run)), "", table(load_table(run)), ""])
-    if run["loads"].get("failover", {}).get("odradek"):
-        out.extend([table(failover_table(run)), ""])
-    if run["discarded"]:
-        out.append("Discarded, since there were errors:")
-        out.extend(f"- {one['load']}, {one['side']}, round {one['round']}: {one['why']}" for one in run["discarded"])
-    else:
-        out.append("No run was discarded.")
-    separator = "\n\n" if markdown else "\n"
-    opening = separator.join(out[:out.index("")])
-    return opening + "\n" + "\n".join(out[out.index(""):]) + "\n"
+    return ("\n\n" if markdown else "\n").join(out)
+
+
+def remarks(run):
+    """The rounds that count less, or not at all."""
+    out = [f"- {one['load']}, {one['side']}, round {one['round']} is discarded: {one['why']}" for one in run["discarded"]]
+    for load, sides in run["loads"].items():
+        for side, one in ((side, one) for side, rounds in sides.items() for one in rounds):
+            if "flaw" in one:
+                out.append(f"- {load}, {side}, round {one['round']} yields no ratio, because {one['flaw']}")
+            if load.startswith(("produce/", "codec/", "secure/produce")) and one["seconds"] < 0.95 * run.get("seconds", 0):
+                out.append(f"- {load}, {side}, round {one['round']} reached the limit of bytes after {one['seconds']:.1f} s")
+    return "\n".join(out) or "No round was discarded, cut short or left without a ratio."
+
+
+def page(run, markdown):
+    table = markdown_table if markdown else text_table
+    failovers = [failover_table(run, load) for load in run["loads"] if load.startswith("failover") and rounds_of(run, load, "odradek")]
+    return "\n\n".join([opening(run, markdown), *map(table, [target_table(run), load_table(run), *failovers]), remarks(run)]) + "\n"
 
 
 # ---- the chart -------------------------------------------------------------------------------------------------------

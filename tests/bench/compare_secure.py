@@ -5,7 +5,6 @@ listener with TLS 1.3 and SCRAM-SHA-512, where the meter is a super user without
 key exchange is X25519, to which Odradek adds ML-KEM.
 """
 
-import argparse
 import contextlib
 import re
 import secrets
@@ -16,19 +15,20 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from statistics import median
 
-from clusters import MIB, Figures, Side, run
+from clusters import MIB, Figures, run
+from compare_side import BYTES_MAX, Load, Phase, Side, Variant
 
 USER = "bench"
 # Every topic of these loads begins with it.
 PREFIX = "secure-"
 # The nodes are User:ANONYMOUS, too. They only use the cluster's resource, which has no ACL.
-SETTINGS = [
+SETTINGS = (
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "allow.everyone.if.no.acl.found=true",
     f"super.users=User:{USER}",
-]
+)
 MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule required"
-TLS_PORT_OFFSET, TWIN_PORT_OFFSET = 10, 400
+TLS_PORT_OFFSET = 10
 IDLE_CONNECTIONS, JOINING_CONNECTIONS = 2_000, 1_000
 # Each block runs on one cluster, twice on the other, and on the first again, so that a steady drift cancels out.
 BLOCKS = 15
@@ -49,17 +49,16 @@ def over_tls(side: Side) -> list[object]:
     return ["--bootstrap", tls_address(side), "--command-config", home_of(side) / "bench.properties"]
 
 
-def options_of_twin(options: argparse.Namespace) -> argparse.Namespace:
-    changes = {"port": options.port + TWIN_PORT_OFFSET, "dir": options.dir and f"{Path(options.dir)}-open"}
-    return argparse.Namespace(**(vars(options) | changes))
-
-
 def prepare(side: Side) -> None:
-    """Creates the user and the rules, and restarts the broker with the second listener."""
-    home, sat, password = home_of(side), side.options.tools / "sat", secrets.token_hex(16)
-    run([sat, "certify", "--dir", home])
-    run([sat, "user", "--bootstrap", side.cluster.bootstrap, "--user", USER], input=password)
     side.sat("rules", "--topic", PREFIX, "--acls", 10_000)
+    add_tls(side)
+
+
+def add_tls(side: Side) -> None:
+    """Creates the user, and restarts the broker with the second listener."""
+    home, sat, password = home_of(side), side.options.tools / "sat", secrets.token_hex(16)
+    run([sat, "certify", "--dir", home, "--host", side.cluster.network.host])
+    run([sat, "user", "--bootstrap", side.cluster.bootstrap, "--user", USER], input=password)
     client = [
         "security.protocol=SASL_SSL",
         "sasl.mechanism=SCRAM-SHA-512",
@@ -79,11 +78,7 @@ def prepare(side: Side) -> None:
         "ssl.keystore.type": "PEM",
         "ssl.keystore.location": home / "server.pem",
     }
-    side.cluster.end("broker-1")
-    path = home / "server.properties"
-    kept = [line for line in path.read_text().splitlines() if line.split("=", 1)[0] not in broker]
-    path.write_text("\n".join([*kept, *(f"{name}={value}" for name, value in broker.items())]) + "\n")
-    side.cluster.again("broker-1")
+    side.cluster.reconfigure("broker-1", broker)
     wait_until_served(side)
 
 
@@ -100,8 +95,8 @@ def wait_until_served(side: Side) -> None:
 
 def warm_up(side: Side, until_steady: Callable[..., None]) -> None:
     topic = ["--topic", f"{PREFIX}warm"]
-    until_steady(side, "produce", *over_tls(side), *topic, "--bytes", 1024 * MIB)
-    until_steady(side, "fetch", *over_tls(side), *topic)
+    until_steady(side, "produce", "produce", *over_tls(side), *topic, "--bytes", 1024 * MIB)
+    until_steady(side, "fetch", "fetch", *over_tls(side), *topic)
     for each in filter(None, [side, side.twin]):
         each.sat("produce", *topic, "--batch-bytes", 4_096, "--bytes", 512 * MIB, "--seconds", 5)
     # The JVM compiles the handshake after some thousand. Odradek stays fresh for the measurement of memory.
@@ -119,7 +114,7 @@ def cpu_seconds(side: Side) -> float:
 
 
 def produce(side: Side, topic: str, seconds: float) -> Figures:
-    return side.measured("produce", *over_tls(side), "--topic", topic, "--bytes", 4096 * MIB, seconds=seconds)
+    return side.measured("produce", *over_tls(side), "--topic", topic, "--bytes", BYTES_MAX, seconds=seconds)
 
 
 def fetch(side: Side, topic: str, seconds: float) -> Figures:
@@ -146,6 +141,7 @@ def with_rules(batch_bytes: int, mib: int) -> Callable[[Side, str, float], Figur
     """Odradek alternates with its twin, which has no authorizer and no quota."""
 
     def load(side: Side, topic: str, _: float) -> Figures:
+        side.wake(with_twin=True)
         order = [side, side.twin, side.twin, side] if side.twin else [side]
         try:
             for each in order[:2]:
@@ -200,12 +196,15 @@ def idle(side: Side, _topic: str, _seconds: float) -> Figures:
     return {"connection_kib": max(after - before, 0) / IDLE_CONNECTIONS} if before and after else {}
 
 
-# Name, description, function, share of a run's seconds, further seconds.
-LOADS: list[tuple[str, str, Callable[[Side, str, float], Figures], float, float]] = [
-    ("secure/idle", f"memory of {IDLE_CONNECTIONS:,} idle connections with TLS and SCRAM", idle, 0, 6),
-    ("secure/produce", "64k batches to 6 partitions over TLS, acks=all, replication factor 1", produce, 1, 3),
-    ("secure/fetch", "one consumer over TLS, from the page cache", fetch, 1, 5),
-    ("secure/join", f"{JOINING_CONNECTIONS:,} new connections with TLS and SCRAM, one record each", join, 0, 4),
-    ("secure/acls/64k", "64k batches in plaintext with 10,000 ACLs and quotas", with_rules(65_536, 96), 0, 7),
-    ("secure/acls/4k", "the same with 4k batches", with_rules(4_096, 48), 0, 7),
+PHASE = Phase("secure", 1, Variant(SETTINGS, prepare=prepare), twin=Variant())
+LOADS = [
+    Load(name, about, PHASE, load, weight=weight, overhead=overhead)
+    for name, about, load, weight, overhead in [
+        ("secure/idle", f"memory of {IDLE_CONNECTIONS:,} idle connections with TLS and SCRAM", idle, 0, 6),
+        ("secure/produce", "64k batches to 6 partitions over TLS, acks=all, replication factor 1", produce, 1, 3),
+        ("secure/fetch", "one consumer over TLS, from the page cache", fetch, 1, 5),
+        ("secure/join", f"{JOINING_CONNECTIONS:,} new connections with TLS and SCRAM, one record each", join, 0, 4),
+        ("secure/acls/64k", "64k batches in plaintext with 10,000 ACLs and quotas", with_rules(65_536, 96), 0, 7),
+        ("secure/acls/4k", "the same with 4k batches", with_rules(4_096, 48), 0, 7),
+    ]
 ]

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use crate::{
-    Args, Conn, Histogram, Res, batches, create, fetch_answer, fetch_frame, filler, leaders, log_ends, produce_frame,
-    record_batch, report, usage,
+    Args, Conn, Histogram, Res, batches, broker_addresses, create, fetch_answer, fetch_frame, filler, leaders,
+    log_ends, produce_frame, record_batch, report, usage,
 };
 
 pub fn fetch(a: &Args) -> Res<()> {
@@ -16,6 +16,7 @@ pub fn fetch(a: &Args) -> Res<()> {
     let connections = a.num("connections", 4) as usize;
     let max_bytes = a.num("max-bytes", 1 << 20) as i32;
     let once = a.num("once", 0) == 1;
+    let duration = a.duration(10)?;
     let pids = a.pids();
     let stop = Arc::new(AtomicBool::new(false));
     let cpu0 = usage(&pids).0;
@@ -39,16 +40,17 @@ pub fn fetch(a: &Args) -> Res<()> {
                 let mut at: Vec<(i32, i64)> = mine.iter().map(|p| (*p, 0)).collect();
                 while !stop.load(Relaxed) {
                     let started = Instant::now();
-                    conn.send(&fetch_frame(&topic, &at, max_bytes, 1, 100))?;
+                    // A wait at the end of the log would count against the throughput.
+                    conn.send(&fetch_frame(&topic, &at, max_bytes, 0, ""))?;
                     let mut got = 0u64;
                     let body = conn.recv()?;
                     let mut next = at.clone();
-                    let whole = fetch_answer(body, |p, error, data| {
-                        errors += u64::from(error != 0);
-                        batches(data, |base, count, batch| {
+                    let whole = fetch_answer(body, |fetched| {
+                        errors += u64::from(fetched.error != 0);
+                        batches(fetched.batches, |base, count, batch| {
                             got += batch.len() as u64;
                             records += count as u64;
-                            if let Some(slot) = next.iter_mut().find(|(q, _)| *q == p) {
+                            if let Some(slot) = next.iter_mut().find(|(q, _)| *q == fetched.index) {
                                 slot.1 = base + i64::from(count);
                             }
                         });
@@ -69,7 +71,7 @@ pub fn fetch(a: &Args) -> Res<()> {
             })
         })
         .collect();
-    let until = t0 + Duration::from_secs(a.num("seconds", 10) as u64);
+    let until = t0 + duration;
     while Instant::now() < until && !threads.iter().all(std::thread::JoinHandle::is_finished) {
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -90,14 +92,36 @@ pub fn fetch(a: &Args) -> Res<()> {
     report("fetch", bytes, records, took, &h, &pids, cpu, errors)
 }
 
+/// Connects to the follower that the leader names for one of the racks, as a client with `client.rack` does.
+fn follower(leader: &mut Conn, topic: &str, at: &[(i32, i64)], racks: &str) -> Res<(Conn, String)> {
+    let addresses = broker_addresses(leader)?;
+    // The leader names a follower only after that has fetched.
+    let until = Instant::now() + Duration::from_secs(10);
+    while Instant::now() < until {
+        for rack in racks.split(',') {
+            let mut named = Vec::new();
+            let answer = leader.call(fetch_frame(topic, at, 1 << 20, 0, rack))?;
+            fetch_answer(answer, |fetched| named.push(fetched.preferred_replica));
+            named.dedup();
+            if let [id] = named[..]
+                && let Some(address) = addresses.get(&id)
+            {
+                return Ok((Conn::open(address)?, rack.to_owned()));
+            }
+        }
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Err(format!("the leader names no follower in {racks}; the brokers need broker.rack and replica.selector.class")
+        .into())
+}
+
 pub fn e2e(a: &Args) -> Res<()> {
     let topic = a.str("topic", "sat-e2e");
     let homes = create(a, &topic)?;
     let rate = a.num("rate", 1000) as u64;
     let record_bytes = a.num("record-bytes", 1024).max(24) as usize;
-    let seconds = a.num("seconds", 10) as u64;
     let pids = a.pids();
-    let total = rate * seconds;
+    let total = (rate as f64 * a.duration(10)?.as_secs_f64()).ceil() as u64;
     let run = u64::from(std::process::id()).to_be_bytes(); // records of earlier runs do not count
     let epoch = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
@@ -109,22 +133,27 @@ pub fn e2e(a: &Args) -> Res<()> {
         .iter()
         .map(|home| {
             let mine: Vec<i32> = homes.iter().enumerate().filter(|(_, h)| *h == home).map(|(p, _)| p as i32).collect();
-            let home = home.clone();
+            let mut conn = Conn::open(home)?;
+            let mut at = log_ends(&mut conn, &topic, &mine)?;
+            let mut rack = String::new();
+            if let Some(racks) = a.0.get("rack") {
+                (conn, rack) = follower(&mut conn, &topic, &at, racks)?;
+            }
             let topic = topic.clone();
             let stop = stop.clone();
             let received = received.clone();
-            std::thread::spawn(move || -> Res<Histogram> {
-                let mut conn = Conn::open(&home)?;
+            Ok(std::thread::spawn(move || -> Res<Histogram> {
                 let mut h = Histogram::new();
-                let mut at = log_ends(&mut conn, &topic, &mine)?;
                 while !stop.load(Relaxed) {
-                    conn.send(&fetch_frame(&topic, &at, 1 << 20, 1, 500))?;
+                    conn.send(&fetch_frame(&topic, &at, 1 << 20, 500, &rack))?;
                     let body = conn.recv()?;
                     let now = epoch.elapsed().as_micros() as u64;
                     let mut next = at.clone();
-                    fetch_answer(body, |p, _, data| {
-                        batches(data, |base, count, batch| {
-                            next.iter_mut().filter(|(q, _)| *q == p).for_each(|s| s.1 = base + i64::from(count));
+                    fetch_answer(body, |fetched| {
+                        batches(fetched.batches, |base, count, batch| {
+                            next.iter_mut()
+                                .filter(|(q, _)| *q == fetched.index)
+                                .for_each(|s| s.1 = base + i64::from(count));
                             // The value starts with a magic word, the run, and the time that it was due.
                             if let Some(i) = batch.windows(16).position(|w| w[..8] == *b"sat-due:" && w[8..] == run) {
                                 let due = u64::from_be_bytes(batch[i + 16..i + 24].try_into().unwrap());
@@ -138,9 +167,9 @@ pub fn e2e(a: &Args) -> Res<()> {
                     at = next;
                 }
                 Ok(h)
-            })
+            }))
         })
-        .collect();
+        .collect::<Res<_>>()?;
     std::thread::sleep(Duration::from_millis(300));
     let cpu0 = usage(&pids).0;
     let mut producers: HashMap<String, Conn> = HashMap::new();

@@ -2,9 +2,13 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
 use crate::{Args, Conn, Res, create, filler, leaders_anywhere, produce_answer, produce_frame, record_batch, say};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(5);
+/// While an answer is late, the other brokers are asked for the leader at this interval.
+const LOOKUP_INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 /// With `--once`, the run ends when the new leader has acknowledged records for this long.
 const AFTERMATH: Duration = Duration::from_millis(200);
 
@@ -20,6 +24,33 @@ fn note(moment: &mut u128) {
     if *moment == 0 {
         *moment = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros();
     }
+}
+
+/// The connection to a leader.
+struct ProbeLink {
+    conn: Conn,
+    leader: String,
+}
+
+impl ProbeLink {
+    /// Returns the error code of the answer. A frozen leader closes no connection, so only the others tell that it is replaced.
+    fn produce(&mut self, frame: &[u8], bootstrap: &str, topic: &str, until: Instant) -> Res<i16> {
+        self.conn.send(frame)?;
+        while poll(&mut [PollFd::new(&self.conn.stream, PollFlags::IN)], Some(&LOOKUP_INTERVAL))? == 0 {
+            let is_replaced =
+                leader_by_others(bootstrap, topic, &self.leader).is_some_and(|named| named != self.leader);
+            if is_replaced || Instant::now() > until {
+                return Err("the leader is silent".into());
+            }
+        }
+        Ok(produce_answer(self.conn.recv()?).0)
+    }
+}
+
+/// Asks the suspect only if there is no other broker: it may not answer.
+fn leader_by_others(bootstrap: &str, topic: &str, suspect: &str) -> Option<String> {
+    let others = bootstrap.split(',').filter(|broker| *broker != suspect).collect::<Vec<_>>().join(",");
+    leaders_anywhere(if others.is_empty() { bootstrap } else { &others }, topic).into_iter().next().flatten()
 }
 
 pub fn gap(a: &Args) -> Res<()> {
@@ -39,20 +70,17 @@ pub fn gap(a: &Args) -> Res<()> {
     let mut last = Instant::now();
     let mut timeline = ClientTimeline::default();
     let mut failover = Duration::ZERO;
-    let mut conn: Option<Conn> = None;
+    let mut link: Option<ProbeLink> = None;
     while Instant::now() < until {
-        if conn.is_none()
-            && let Some(Some(leader)) = leaders_anywhere(&bootstrap, &topic).first()
+        if link.is_none()
+            && let Some(leader) = leader_by_others(&bootstrap, &topic, &first_leader)
         {
-            if *leader != first_leader {
+            if leader != first_leader {
                 note(&mut timeline.named);
             }
-            conn = Conn::open(leader).ok();
-            if let Some(c) = &conn {
-                c.stream.set_read_timeout(Some(Duration::from_millis(1000)))?;
-            }
+            link = Conn::open(&leader).ok().map(|conn| ProbeLink { conn, leader });
         }
-        let answer = conn.as_mut().map(|c| c.send(&frame).and_then(|()| Ok(produce_answer(c.recv()?).0)));
+        let answer = link.as_mut().map(|link| link.produce(&frame, &bootstrap, &topic, until));
         if let Some(Ok(0)) = answer {
             acked += 1;
             longest = longest.max(last.elapsed());
@@ -69,7 +97,7 @@ pub fn gap(a: &Args) -> Res<()> {
         } else {
             note(&mut timeline.lost);
             errors += 1;
-            conn = None;
+            link = None;
             std::thread::sleep(RETRY_PAUSE);
         }
     }

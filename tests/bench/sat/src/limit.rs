@@ -7,10 +7,12 @@
 use std::fs::File;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::os::fd::AsFd;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::produce::{ProduceLoad, ProduceTally};
 use crate::{Args, Buf, Res, produce_frame, say};
@@ -35,7 +37,7 @@ pub fn limit(a: &Args) -> Res<()> {
         produce_floor(a, &dir)?;
     }
     if only != "produce" {
-        fetch_floor(&dir, Duration::from_secs(a.num("seconds", 10) as u64))?;
+        fetch_floor(listen(a)?, &dir, a.duration(10)?)?;
     }
     Ok(())
 }
@@ -46,11 +48,18 @@ fn thread_cpu() -> f64 {
     time.tv_sec as f64 + time.tv_nsec as f64 / 1e9
 }
 
-/// Without the timers of `bbr`, as a broker's listener on the loopback interface.
-fn listen() -> Res<TcpListener> {
-    let listener = TcpListener::bind("127.0.0.1:0")?;
-    rustix::net::sockopt::set_tcp_congestion(&listener, "reno")?;
-    Ok(listener)
+/// A socket stays in the namespace of the thread that created it, so only a thread of its own moves there.
+fn listen(a: &Args) -> Res<TcpListener> {
+    let host = a.str("host", "127.0.0.1");
+    let namespace = a.0.get("namespace").cloned();
+    let binding = std::thread::spawn(move || -> Res<TcpListener> {
+        if let Some(path) = namespace {
+            let enter = |file: File| Ok(move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network))?);
+            File::open(&path).and_then(enter).map_err(|error| format!("--namespace {path}: {error}"))?;
+        }
+        Ok(TcpListener::bind((host.as_str(), 0)).map_err(|error| format!("--host {host}: {error}"))?)
+    });
+    binding.join().map_err(|_| "the listener's thread panicked")?
 }
 
 /// A file without a name, which disappears when it is closed.
@@ -72,8 +81,7 @@ struct FloorRun {
     server: FloorServer,
 }
 
-fn run_against_floor(load: &ProduceLoad, dir: &str, partitions: usize) -> Res<FloorRun> {
-    let listener = listen()?;
+fn run_against_floor(listener: TcpListener, load: &ProduceLoad, dir: &str, partitions: usize) -> Res<FloorRun> {
     let homes = vec![listener.local_addr()?.to_string(); partitions];
     let mut server = FloorServer::new(load, dir, partitions)?;
     let connections = load.connections;
@@ -93,7 +101,7 @@ fn run_against_floor(load: &ProduceLoad, dir: &str, partitions: usize) -> Res<Fl
 fn produce_floor(a: &Args, dir: &str) -> Res<()> {
     let load = ProduceLoad::new(a)?;
     let FloorRun { tally, seconds: took, server_cpu_seconds: cpu, .. } =
-        run_against_floor(&load, dir, a.num("partitions", 6).max(1) as usize)?;
+        run_against_floor(listen(a)?, &load, dir, a.num("partitions", 6).max(1) as usize)?;
     let gib = (tally.batches * load.batch.len() as u64) as f64 / f64::from(1 << 30);
     let records = (tally.batches * load.batch_records as u64) as f64;
     say(&format!(
@@ -202,13 +210,12 @@ impl FloorServer {
     }
 }
 
-fn fetch_floor(dir: &str, duration: Duration) -> Res<()> {
+fn fetch_floor(listener: TcpListener, dir: &str, duration: Duration) -> Res<()> {
     let file = scratch_file(dir)?;
     let batch = vec![7; 64 << 10];
     for at in (0..FETCHED_FILE_BYTES).step_by(batch.len()) {
         file.write_all_at(&batch, at)?;
     }
-    let listener = listen()?;
     let mut client = TcpStream::connect(listener.local_addr()?)?;
     let reading = std::thread::spawn(move || {
         let mut buffer = vec![0; FETCH_BYTES];
@@ -249,7 +256,8 @@ mod tests {
             };
             let batch = ProduceLoad::new(&args(0)).unwrap().batch;
             let load = ProduceLoad::new(&args(BATCHES * batch.len() as u64)).unwrap();
-            let FloorRun { tally, server, .. } = run_against_floor(&load, dir.to_str().unwrap(), 3).unwrap();
+            let FloorRun { tally, server, .. } =
+                run_against_floor(listen(&args(0)).unwrap(), &load, dir.to_str().unwrap(), 3).unwrap();
             assert_eq!((tally.batches, tally.errors), (BATCHES, 0));
             let mut written = Vec::new();
             for (file, _) in &server.logs {

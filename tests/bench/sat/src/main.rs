@@ -19,6 +19,7 @@
 //!   sat e2e     --bootstrap HOST:PORT --topic T [--partitions 6 --rf 1] [--rate 1000] [--record-bytes 1024]
 //!               [--seconds 10]    open loop: RATE one-record batches a second, acks=all; latency from the time that
 //!                                 each was due to the time that a consumer has it
+//!               [--rack A,B,…]     consumers read from a follower, in the first of these racks for which the leader names one
 //!   sat idle    --bootstrap HOST:PORT,… [--connections 1000]   opens so many connections, prints READY, and holds them until
 //!               standard input ends; then each of them must answer
 //!               [--rate N --topic T --seconds 10 --pids …]   before that, they take turns to produce N records a second
@@ -30,7 +31,8 @@
 //!               waits until all N partitions of each topic are led and answer
 //!   sat gap     --bootstrap H:P,H:P,… --topic T [--rf 3 --min-isr 2] [--seconds 20]
 //!               one record at a time, acks=all, to one partition; prints `LEADER host:port` first, so that a script can
-//!               kill it; then the longest time without an acknowledged record, and the moments of the leader's change
+//!               kill it; then the longest time without an acknowledged record, and the moments of the leader's change.
+//!               While an answer is late, it asks the other brokers for a new leader
 //!               [--once 1]         ends soon after that change
 //!   sat settle  --bootstrap HOST:PORT --topic T[,T…] [--seconds 60]
 //!               waits until every partition of T has a leader and all its replicas in the ISR
@@ -39,13 +41,16 @@
 //!               AddPartitionsToTxn first and keeps its epoch, as clients did before KIP-890
 //!   sat limit   [--dir /tmp] [--only produce|fetch] [--seconds 10], and the sizes and counts of `produce`
 //!               the least that a server costs here: receive + CRC-32C + write to a file + answer (the floor for produce with
-//!               one replica), and file to loopback by sendfile (the floor for fetch)
+//!               one replica), and file to socket by sendfile (the floor for fetch)
+//!               [--host 127.0.0.1 --namespace FILE]   the server's address, and its network namespace
 //!   sat join    --bootstrap HOST:PORT --topic T [--connections 1000] [--parallel 32] [--pids …]
 //!               opens so many connections; the time until each has an acknowledged record
-//!   sat certify --dir DIR     writes ca.pem, and server.pem with the key and certificate of 127.0.0.1
+//!   sat certify --dir DIR [--host 127.0.0.1]   writes ca.pem, and server.pem with the key and certificate of the host
 //!   sat user    --bootstrap HOST:PORT --user NAME   creates a user of SCRAM-SHA-512; standard input has the password
 //!   sat rules   --bootstrap HOST:PORT --topic PREFIX [--acls 10000]   creates so many ACLs, and a tenth as many quotas. Some apply
 //!               to this program on a PLAINTEXT listener, and allow it all on topics with the prefix
+//!
+//! `produce`, `fetch`, `e2e` and `limit` take fractions of `--seconds`.
 //!
 //! A new topic gets the configs of `--config NAME=VALUE[,NAME=VALUE…]`.
 //!
@@ -69,6 +74,7 @@ mod transactions;
 mod wire;
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use measure::{Histogram, report, say, usage};
 use records::*;
@@ -95,6 +101,12 @@ impl Args {
     }
     fn num(&self, k: &str, default: i64) -> i64 {
         self.0.get(k).map_or(default, |v| v.parse().unwrap_or_else(|_| panic!("--{k} takes a number, not {v}")))
+    }
+    /// `--seconds`, which may have a fraction.
+    fn duration(&self, default_seconds: u64) -> Res<Duration> {
+        let Some(text) = self.0.get("seconds") else { return Ok(Duration::from_secs(default_seconds)) };
+        let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+        Ok(duration.ok_or_else(|| format!("--seconds takes a number from 0 up, not {text}"))?)
     }
     fn pids(&self) -> Vec<u32> {
         self.str("pids", "").split(',').filter_map(|p| p.trim().parse().ok()).collect()

@@ -92,7 +92,7 @@ impl ProduceLoad {
             keys: (keys, keys_at),
             is_idempotent,
             follows: a.num("follow", 0) == 1 && !is_idempotent,
-            duration: Duration::from_secs(a.num("seconds", 10) as u64),
+            duration: a.duration(10)?,
             is_stopped: AtomicBool::new(false),
         })
     }

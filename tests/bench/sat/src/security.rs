@@ -89,7 +89,8 @@ pub fn certify(a: &Args) -> Res<()> {
     let dir = Path::new(a.0.get("dir").ok_or("--dir is missing")?);
     let validity = Validity::days(Timestamp(now_ms()), 365);
     let authority = Authority::create("sat", KeyKind::EcdsaP256, validity)?;
-    let server = authority.issue(&Holder::server("server", &["127.0.0.1", "localhost"]), validity)?;
+    let host = a.str("host", "127.0.0.1");
+    let server = authority.issue(&Holder::server("server", &[host.as_str(), "localhost"]), validity)?;
     write_file_atomically(&RealFs, &dir.join("ca.pem"), authority.certificate_pem().as_bytes())?;
     Ok(write_private_file_atomically(&RealFs, &dir.join("server.pem"), server.store_pem().expose().as_bytes())?)
 }

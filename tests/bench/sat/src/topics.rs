@@ -30,13 +30,15 @@ pub fn leaders_anywhere(bootstrap: &str, topic: &str) -> Vec<Option<String>> {
     bootstrap.split(',').find_map(|broker| leaders(broker, topic).ok()).unwrap_or_default()
 }
 
-fn partitions(bootstrap: &str, topic: &str) -> Res<Vec<Partition>> {
-    let mut conn = Conn::open(bootstrap.split(',').next().unwrap())?;
-    // A broker that is silent must not hold up who can ask another.
-    conn.stream.set_read_timeout(Some(METADATA_TIMEOUT))?;
-    let mut b = Buf::request(3, 1, 0);
-    b.i32(1).string(topic);
-    let mut c = Cur(conn.call(b.frame())?);
+/// The address of each broker by its id.
+pub fn broker_addresses(conn: &mut Conn) -> Res<HashMap<i32, String>> {
+    let mut no_topic = Buf::request(3, 1, 0);
+    no_topic.i32(0);
+    Ok(read_brokers(&mut Cur(conn.call(no_topic.frame())?)))
+}
+
+/// Reads the beginning of a Metadata v1 answer.
+fn read_brokers(c: &mut Cur<'_>) -> HashMap<i32, String> {
     let mut brokers = HashMap::new();
     for _ in 0..c.i32() {
         let id = c.i32();
@@ -45,6 +47,17 @@ fn partitions(bootstrap: &str, topic: &str) -> Res<Vec<Partition>> {
         c.string();
         brokers.insert(id, format!("{host}:{port}"));
     }
+    brokers
+}
+
+fn partitions(bootstrap: &str, topic: &str) -> Res<Vec<Partition>> {
+    let mut conn = Conn::open(bootstrap.split(',').next().unwrap())?;
+    // A broker that is silent must not hold up who can ask another.
+    conn.stream.set_read_timeout(Some(METADATA_TIMEOUT))?;
+    let mut b = Buf::request(3, 1, 0);
+    b.i32(1).string(topic);
+    let mut c = Cur(conn.call(b.frame())?);
+    let brokers = read_brokers(&mut c);
     c.i32();
     let mut out = Vec::new();
     for _ in 0..c.i32() {
@@ -256,8 +269,8 @@ pub fn first(a: &Args) -> Res<()> {
     touch(&homes, &topic)?;
     let mut conn = Conn::open(&homes[0])?;
     let mut got = 0;
-    fetch_answer(conn.call(fetch_frame(&topic, &[(0, 0)], 1 << 20, 1, 5000))?, |_, _, data| {
-        batches(data, |_, n, _| got += n)
+    fetch_answer(conn.call(fetch_frame(&topic, &[(0, 0)], 1 << 20, 5000, ""))?, |fetched| {
+        batches(fetched.batches, |_, n, _| got += n)
     });
     if got == 0 { Err("the record was not there".into()) } else { Ok(()) }
 }

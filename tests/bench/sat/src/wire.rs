@@ -136,19 +136,29 @@ pub fn produce_answer(body: &[u8]) -> (i16, i64) {
     (c.i16(), c.i64())
 }
 
-pub fn fetch_frame(topic: &str, at: &[(i32, i64)], max_bytes: i32, min_bytes: i32, wait_ms: i32) -> Vec<u8> {
+/// Fetch v11, which is answered with the first byte. `rack` is empty for a client without one.
+pub fn fetch_frame(topic: &str, at: &[(i32, i64)], max_bytes: i32, wait_ms: i32, rack: &str) -> Vec<u8> {
     let mut b = Buf::request(1, 11, 0);
-    b.i32(-1).i32(wait_ms).i32(min_bytes).i32(max_bytes.saturating_mul(at.len() as i32)).i8(0).i32(0).i32(-1);
+    b.i32(-1).i32(wait_ms).i32(1).i32(max_bytes.saturating_mul(at.len() as i32)).i8(0).i32(0).i32(-1);
     b.i32(1).string(topic).i32(at.len() as i32);
     for (partition, offset) in at {
         b.i32(*partition).i32(-1).i64(*offset).i64(-1).i32(max_bytes);
     }
-    b.i32(0).string("");
+    b.i32(0).string(rack);
     b.frame()
 }
 
-/// Calls `each(partition, error, batches)` for each partition of a Fetch v11 answer.
-pub fn fetch_answer(body: &[u8], mut each: impl FnMut(i32, i16, &[u8])) -> i16 {
+/// One partition of a Fetch answer.
+pub struct FetchedPartition<'a> {
+    pub index: i32,
+    pub error: i16,
+    /// The id of the broker that the client is to read from, or -1.
+    pub preferred_replica: i32,
+    pub batches: &'a [u8],
+}
+
+/// Calls `each` for each partition of a Fetch v11 answer, and returns the error of the whole.
+pub fn fetch_answer(body: &[u8], mut each: impl FnMut(FetchedPartition<'_>)) -> i16 {
     let mut c = Cur(body);
     c.i32();
     let error = c.i16();
@@ -156,7 +166,7 @@ pub fn fetch_answer(body: &[u8], mut each: impl FnMut(i32, i16, &[u8])) -> i16 {
     for _ in 0..c.i32() {
         c.string();
         for _ in 0..c.i32() {
-            let partition = c.i32();
+            let index = c.i32();
             let error = c.i16();
             c.i64();
             c.i64();
@@ -165,8 +175,8 @@ pub fn fetch_answer(body: &[u8], mut each: impl FnMut(i32, i16, &[u8])) -> i16 {
                 c.i64();
                 c.i64();
             }
-            c.i32();
-            each(partition, error, c.bytes());
+            let preferred_replica = c.i32();
+            each(FetchedPartition { index, error, preferred_replica, batches: c.bytes() });
         }
     }
     error
