@@ -196,7 +196,7 @@ class Peer(Cluster):
 
     def __init__(self, options, network=LOOPBACK):
         super().__init__(options, network)
-        self.scratch = self.dir if self.own_dir else None
+        self.own_home = self.dir
         # Another script may keep its installation in its home, so only the own one gets a new directory.
         is_own = Path(options.peer).resolve() == KAFKA
         home = Path(os.environ.get("PEER_HOME") or (self.dir if is_own else Path(tempfile.gettempdir(), "peer-kafka"))).resolve()
@@ -214,8 +214,8 @@ class Peer(Cluster):
 
     def close(self):
         self.down()
-        if self.scratch:
-            shutil.rmtree(self.scratch, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            self.own_home.rmdir()
 
     def active_controller(self):
         text = run([self.options.peer, "quorum", "--bootstrap-server", self.bootstrap, "describe", "--status"])
@@ -226,11 +226,10 @@ class Peer(Cluster):
 def usage(pids):
     """CPU-seconds so far and resident MiB of each process."""
     out = {}
-    tick = os.sysconf("SC_CLK_TCK")
     for node, pid in pids.items():
-        fields = Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()
         status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-        out[node] = ((int(fields[11]) + int(fields[12])) / tick, int(status["VmRSS"].split()[0]) / 1024)
+        # The id that clock_getcpuclockid(3) returns on Linux. /proc counts 10 ms, which is too coarse for idle nodes and short runs.
+        out[node] = (time.clock_gettime((~pid << 3) | 2), int(status["VmRSS"].split()[0]) / 1024)
     return out
 
 

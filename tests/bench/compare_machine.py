@@ -40,7 +40,7 @@ def end_to_end(side: Side, topic: str, seconds: float) -> Figures:
 
 
 def replay(side: Side, _topic: str, seconds: float) -> Figures:
-    """Reads a topic once from the disk, and measures the replays that follow."""
+    """Reads a topic once from the disk, and counts what the second replay reads there. Further ones give the throughput."""
     if not side.files(REPLAY_TOPIC):
         side.fill(REPLAY_TOPIC, REPLAY_BYTES)
     side.evict(REPLAY_TOPIC)
@@ -50,9 +50,10 @@ def replay(side: Side, _topic: str, seconds: float) -> Figures:
     before = side.disk_bytes_read()
     if before - evicted < REPLAY_BYTES / 2:
         raise Failed("the first replay did not come from a disk; --dir takes a directory on one")
+    second = side.measured("fetch", *words, "--once", 1, seconds=120)
+    share = (side.disk_bytes_read() - before) / REPLAY_BYTES
     found = side.measured("fetch", *words, seconds=seconds)
-    share = (side.disk_bytes_read() - before) / (found["mib_s"] * found["seconds"] * GIB / 1024)
-    return found | {"first_mib_s": first["mib_s"], "disk_share": share}
+    return found | {"first_mib_s": first["mib_s"], "second_mib_s": second["mib_s"], "disk_share": share}
 
 
 # ---- a cluster beside its twin

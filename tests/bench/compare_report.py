@@ -21,7 +21,8 @@ COLUMNS = {
     "switches_per_record": ("context switches a record", 1, 2),
     "read_mib_s": ("MiB/s of the reader", 1, 0),
     "first_mib_s": ("MiB/s of the first replay", 1, 0),
-    "disk_share": ("read from the disk, %", 100, 1),
+    "second_mib_s": ("MiB/s of the second replay", 1, 0),
+    "disk_share": ("% of the second replay from the disk", 100, 1),
     "one_core_mib_s": ("MiB/s on one core", 1, 0),
     "times_one_core": ("MiB/s over that on one core", 1, 2),
     "times_one_core_net": ("MiB/s over that on one core, for two whole cores", 1, 2),
@@ -153,7 +154,7 @@ def with_spread(values, text, summary=median):
     """A summary of the rounds, and their range."""
     if not values:
         return "-"
-    return text(summary(values)) + (f" ({text(min(values))} - {text(max(values))})" if len(values) > 1 else " (1 round)")
+    return text(summary(values)) + (f" ({text(min(values))} - {text(max(values))})" if len(values) > 1 else " (once)")
 
 
 def ratio_text(value):
@@ -172,6 +173,7 @@ def targets(run):
             values = ratios_of(run, load, name, "peer" if divisor == KAFKA else FLOOR)
             heading, summary, text, limit = f"{heading}, over {divisor}", median, ratio_text, fraction(bound)
         else:
+            values = [one[name] for one in rounds_of(run, load, "odradek") if name in one and "flaw" not in one]
             summary, text, limit = divisor, lambda value: figure(name, value), figure(name, bound)
         good = None if not values else summary(values) <= bound if relation == AT_MOST else summary(values) >= bound
         rows.append((what, heading, with_spread(values, text, summary), f"{relation} {limit}", good))
@@ -261,7 +263,7 @@ def remarks(run):
     for load, sides in run["loads"].items():
         for side, one in ((side, one) for side, rounds in sides.items() for one in rounds):
             if "flaw" in one:
-                out.append(f"- {load}, {side}, round {one['round']} yields no ratio, because {one['flaw']}")
+                out.append(f"- {load}, {side}, round {one['round']} yields no ratio and no verdict, because {one['flaw']}")
             if load.startswith(("produce/", "codec/", "secure/produce")) and one["seconds"] < 0.95 * run.get("seconds", 0):
                 out.append(f"- {load}, {side}, round {one['round']} reached the limit of bytes after {one['seconds']:.1f} s")
     return "\n".join(out) or "No round was discarded, cut short or left without a ratio."

@@ -38,7 +38,7 @@ from network import Network
 SETTINGS = ["log.segment.delete.delay.ms=100", "odradek.topic.undelete.ms=0", "auto.create.topics.enable=false"]
 TWIN_PORT_ABOVE, OTHER_BUILD_PORT_ABOVE = 400, 1_000
 # For the plan: the start of a phase's clusters, and what Kafka adds for each broker and for its warm-up.
-START_SECONDS, KAFKA_START_SECONDS, WARM_UP_SECONDS = 3, 8, 75
+START_SECONDS, KAFKA_START_SECONDS, WARM_UP_SECONDS = 3, 8, 90
 # Kafka is warm when a run costs at least this share of the one before, and its compilers take at most that share of its CPU.
 WARM_COST_MIN, WARM_COMPILER_MAX = 0.95, 0.1
 WARM_UP_RUNS_MAX, WARM_UP_RUN_SECONDS = 10, 3
@@ -156,8 +156,8 @@ class Comparison:
             with uninterrupted():
                 running, self.running = self.running, []
                 for side in running:
-                    # Their data is deleted, so a clean stop would flush it for nothing.
-                    side.send(signal.SIGKILL)
+                    # Their data is deleted, so a clean stop would flush it for nothing. The peer's script ends its own.
+                    side.send(signal.SIGCONT if side.is_kafka else signal.SIGKILL)
                 for side in running:
                     try:
                         side.cluster.close()
@@ -168,7 +168,13 @@ class Comparison:
         is_peer = name == "peer"
         options = self.options
         if is_peer:
-            options = changed(options, OTHER_BUILD_PORT_ABOVE, "peer", bin_dir=options.against, set=options.peer_set)
+            options = changed(
+                options,
+                OTHER_BUILD_PORT_ABOVE,
+                "peer",
+                bin_dir=options.against or options.bin_dir,
+                set=options.peer_set,
+            )
         if is_peer and not options.against:
             side = self.launch(Side(name, Peer(options, self.network), options, phase), phase.main)
             self.run["peer"] = identity(side)
@@ -217,6 +223,8 @@ class Comparison:
                 topic = ["--topic", f"warm-{name}", "--rf", rf, "--bytes", GIB // 2 // rf]
                 self.until_steady(side, name, "produce", *topic, "--batch-bytes", *words)
             self.until_steady(side, "fetch", "fetch", "--topic", "warm-4k", "--max-bytes", 1 << 15)
+            # Only a consumer that has caught up makes fetches wait.
+            self.until_steady(side, "e2e", "e2e", "--topic", "warm-single", "--rate", 3_000 // rf)
             side.delete(*(f"warm-{name}" for name in batches))
 
     def until_steady(self, side: Side, name: str, *words: Any) -> None:
@@ -225,11 +233,11 @@ class Comparison:
         begun = time.monotonic()
         for _ in range(WARM_UP_RUNS_MAX):
             watch = RoundWatch(side)
-            cost = side.measured(*words, seconds=min(WARM_UP_RUN_SECONDS, self.seconds)).get("cpu_s_per_gib", 0)
+            cost = side.measured(*words, seconds=min(WARM_UP_RUN_SECONDS, self.seconds)).get("cpu_s_per_million", 0)
             if not side.is_kafka:
                 return
             is_steady = cost >= WARM_COST_MIN * before and watch.compiler_share() <= WARM_COMPILER_MAX
-            if is_steady:
+            if is_steady or time.monotonic() - begun > WARM_UP_RUNS_MAX * WARM_UP_RUN_SECONDS:
                 break
             before = cost
         warm_up = f"{side.phase.name}, {name}: {'steady' if is_steady else 'NOT steady'} after {time.monotonic() - begun:.0f} s"

@@ -107,12 +107,6 @@ def warm_up(side: Side, until_steady: Callable[..., None]) -> None:
     side.take_peak()
 
 
-def cpu_seconds(side: Side) -> float:
-    """The brokers' CPU time in nanosecond resolution. /proc counts 10 ms, which is too coarse for 3 % of a short run."""
-    # The id that clock_getcpuclockid(3) returns on Linux.
-    return sum(time.clock_gettime((~pid << 3) | 2) for pid in side.brokers().values())
-
-
 def produce(side: Side, topic: str, seconds: float) -> Figures:
     return side.measured("produce", *over_tls(side), "--topic", topic, "--bytes", BYTES_MAX, seconds=seconds)
 
@@ -125,16 +119,16 @@ def fetch(side: Side, topic: str, seconds: float) -> Figures:
 def join(side: Side, topic: str, _: float) -> Figures:
     """The CPU time includes closing the connections."""
     side.sat("create", "--topic", topic)
-    before = cpu_seconds(side)
+    before = side.cpu()
     found = side.sat("join", *over_tls(side), "--topic", topic, "--connections", JOINING_CONNECTIONS)
     time.sleep(0.3)
-    return {"join_s": found["seconds"], "join_cpu_s": cpu_seconds(side) - before}
+    return {"join_s": found["seconds"], "join_cpu_s": side.cpu() - before}
 
 
 def cost_per_gib(side: Side, topic: str, batch_bytes: int, mib: int) -> float:
-    before = cpu_seconds(side)
+    before = side.cpu()
     side.sat("produce", "--topic", topic, "--batch-bytes", batch_bytes, "--bytes", mib * MIB, "--seconds", 60)
-    return (cpu_seconds(side) - before) / (mib / 1024)
+    return (side.cpu() - before) / (mib / 1024)
 
 
 def with_rules(batch_bytes: int, mib: int) -> Callable[[Side, str, float], Figures]:
