@@ -38,10 +38,10 @@ from network import Network
 SETTINGS = ["log.segment.delete.delay.ms=100", "odradek.topic.undelete.ms=0", "auto.create.topics.enable=false"]
 TWIN_PORT_ABOVE, OTHER_BUILD_PORT_ABOVE = 400, 1_000
 # For the plan: the start of a phase's clusters, and what Kafka adds for each broker and for its warm-up.
-START_SECONDS, KAFKA_START_SECONDS, WARM_UP_SECONDS = 3, 8, 90
+START_SECONDS, KAFKA_START_SECONDS, WARM_UP_SECONDS = 3, 8, 100
 # Kafka is warm when a run costs at least this share of the one before, and its compilers take at most that share of its CPU.
 WARM_COST_MIN, WARM_COMPILER_MAX = 0.95, 0.1
-WARM_UP_RUNS_MAX, WARM_UP_RUN_SECONDS = 10, 3
+WARM_UP_RUNS_MAX, WARM_UP_RUN_SECONDS = 8, 3
 # A round yields no ratio above this share of compilers, or if other programs take this share of the machine and less stays idle.
 COMPILER_SHARE_MAX, FOREIGN_SHARE_MAX = 0.25, 0.2
 RUN_ERRORS = (Failed, OSError, ValueError, KeyError, subprocess.TimeoutExpired)
