@@ -1,11 +1,12 @@
 //! The threads and descriptors of a process that runs nodes: one broker, one controller, or several of them.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use anyhow::Context as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 
+pub use crate::world::cores;
 use crate::world::{BoxFuture, DiskThreads, ServingThreads};
 use crate::{Shutdown, World, program};
 
@@ -69,12 +70,6 @@ impl NodeRuntime {
         std::mem::forget(self.runtime);
         self.world
     }
-}
-
-/// The cores that the process's affinity and control groups allowed when it first asked. Shells call [`World::cores`].
-pub fn cores() -> usize {
-    static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
-    *CORES
 }
 
 /// Raises the limit of file descriptors to what the system allows, because each connection and each open file needs one.

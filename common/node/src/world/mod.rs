@@ -32,6 +32,7 @@ use crate::security::sasl::{Dialer, Dialers};
 pub use backoff::Backoff;
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
 pub(crate) use ports::stop_waiting_for_ports;
+pub use real::cores;
 pub(crate) use serving::ServingThreads;
 pub use serving::{ServingLoad, ServingThreadCount};
 pub use socket::{Socket, SocketReader, SocketWriter, send_file, send_vectored};

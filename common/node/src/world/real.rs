@@ -4,7 +4,7 @@ use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::{Pin, pin};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use odradek_common::fs::RealFs;
@@ -33,6 +33,12 @@ pub(super) fn world(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) 
         fs: Arc::new(RealFs),
         dialers: Default::default(),
     }
+}
+
+/// The cores that the process's affinity and control groups allowed when it first asked. Shells call [`World::cores`].
+pub fn cores() -> usize {
+    static CORES: LazyLock<usize> = LazyLock::new(|| std::thread::available_parallelism().map_or(1, usize::from));
+    *CORES
 }
 
 /// Connections that the system keeps until they are accepted.
@@ -179,7 +185,7 @@ impl Spawn for RealSpawn {
     }
 
     fn cores(&self) -> usize {
-        crate::runtime::cores()
+        cores()
     }
 }
 
