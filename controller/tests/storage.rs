@@ -120,6 +120,28 @@ fn sleds_file_shrinks_when_most_of_it_is_purged() {
     assert_eq!(store.read(200..201).expect("read"), [entry(2, 200, 5)]);
 }
 
+/// A sync needs the file system's journal if the file has grown.
+#[test]
+fn sled_overwrites_blocks_that_were_written_in_advance() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("log/db");
+    let status = || std::fs::metadata(&path).expect("there");
+    let entries: Vec<Entry> = (0..300).map(|index| entry(1, index, 2_000)).collect();
+    let mut growths = 0;
+    for some in entries.chunks(100) {
+        let (store, _) = open(dir.path(), true);
+        for entry in some {
+            let before = status().len();
+            store.write(&[LogChange::Append(vec![entry.clone()])]).expect("written");
+            growths += u64::from(status().len() > before);
+        }
+        drop(store);
+        drop(RealFs.lock_when_free(&path).expect("closed"));
+    }
+    assert!(growths <= 20, "the file grew with {growths} of 300 groups");
+    assert_eq!(open(dir.path(), true).0.read(0..300).expect("read"), entries);
+}
+
 #[test]
 fn segments_are_dropped_when_all_in_them_is_purged() {
     let dir = tempfile::tempdir().expect("a directory");

@@ -13,17 +13,21 @@
 //! own. sled writes leaves of up to some twenty values as one message, and moves a message of more than 128 KiB to `blobs/`, which
 //! it never syncs. The pieces are small for that reason, and `blobs/` is checked to be empty.
 //!
+//! The sync of a file that has grown waits for a commit of the file system's journal, which all writers of that disk share. The
+//! file therefore ends with an unused segment of written zeros ([`Database::write_spare_segment`]), and sled overwrites blocks that
+//! exist. To sled such a segment is a free one, so the format is unchanged.
+//!
 //! sled reuses the space of purged entries but rarely returns it to the file system. A file with little in it is therefore
 //! rewritten ([`SledStore::shrink`]).
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::io;
+use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use odradek_common::fs::{File, Fs, OpenMode};
+use odradek_common::fs::{File, Fs, OpenMode, is_full};
 use odradek_proto::raft as proto;
 use parking_lot::RwLock;
 use prost::Message;
@@ -42,6 +46,10 @@ const HEAD_BYTES: usize = 6;
 const SHRINK_ABOVE_BYTES: u64 = 32 * 1024 * 1024;
 /// The file is rewritten when it is this many times larger than its contents.
 const SHRINK_FACTOR: u64 = 4;
+/// sled's default, which its `conf` stores. sled fills its file in segments of this size.
+const SEGMENT_BYTES: u64 = 512 * 1024;
+/// The head of a segment. It has a checksum, and is never all zeros once sled has used the segment.
+const SEGMENT_HEAD_BYTES: usize = 20;
 /// Values in one batch of the copy.
 const COPIED_AT_ONCE: usize = 256;
 /// The suffix of the new database, which is written beside the old one.
@@ -133,7 +141,8 @@ impl SledStore {
             let opened = self.database.read();
             let opened = opened.as_ref().ok_or_else(closed)?;
             let length = opened.file.len()?;
-            if length <= self.shrink_above || !opened.holds_at_most(length / SHRINK_FACTOR)? {
+            let used = length.saturating_sub(SEGMENT_BYTES);
+            if length <= self.shrink_above || !opened.holds_at_most(used / SHRINK_FACTOR)? {
                 return Ok(());
             }
             let written = opened.copy_to(&beside(&self.dir), self.cache_bytes);
@@ -289,6 +298,30 @@ impl Database {
         Ok(())
     }
 
+    /// The missing zeros up to the end of an unused segment at the file's end.
+    fn missing_spare(&self) -> io::Result<Range<u64>> {
+        let length = self.file.len()?;
+        let end = length.next_multiple_of(SEGMENT_BYTES);
+        let mut head = [0; SEGMENT_HEAD_BYTES];
+        // sled may cut free segments off meanwhile. A short read leaves zeros, and the next group looks again.
+        self.file.read_at(&mut head, end.saturating_sub(SEGMENT_BYTES))?;
+        Ok(length..if head == [0; SEGMENT_HEAD_BYTES] { end } else { end + SEGMENT_BYTES })
+    }
+
+    /// Appends the missing zeros. `fallocate` would not do: the first write to each of its blocks changes the journal too.
+    ///
+    /// sled must not write meanwhile, or the zeros could replace its bytes. Even a read can make it write, hence `&mut self`.
+    fn write_spare_segment(&mut self) -> io::Result<()> {
+        self.db.flush()?;
+        let missing = self.missing_spare()?;
+        let zeros = vec![0; (missing.end - missing.start) as usize];
+        match self.file.write_all_at(&[IoSlice::new(&zeros)], missing.start) {
+            // The log itself may still fit.
+            Err(error) if is_full(&error) => Ok(()),
+            result => result,
+        }
+    }
+
     fn remove(&self, batch: &mut sled::Batch, from: u64, to: Option<u64>) -> io::Result<()> {
         let start = entry_key(from, 0);
         let keys = match to {
@@ -341,6 +374,7 @@ impl Database {
 }
 
 impl Database {
+    /// Hands the changes to the file, without a sync.
     fn write(&self, changes: &[LogChange]) -> io::Result<()> {
         let mut batch = sled::Batch::default();
         for change in changes {
@@ -367,7 +401,8 @@ impl Database {
             }
         }
         self.db.apply_batch(batch)?;
-        self.make_durable()
+        self.db.flush()?;
+        Ok(())
     }
 
     fn read(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
@@ -378,6 +413,10 @@ impl Database {
 impl LogStore for SledStore {
     fn write(&self, changes: &[LogChange]) -> io::Result<()> {
         self.database.read().as_ref().ok_or_else(closed)?.write(changes)?;
+        if !self.database.read().as_ref().ok_or_else(closed)?.missing_spare()?.is_empty() {
+            self.database.write().as_mut().ok_or_else(closed)?.write_spare_segment()?;
+        }
+        self.database.read().as_ref().ok_or_else(closed)?.make_durable()?;
         if changes.iter().any(|change| matches!(change, LogChange::Purge { .. })) {
             self.shrink()?;
         }

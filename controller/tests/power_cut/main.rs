@@ -10,6 +10,7 @@
 
 mod disk;
 mod interpose;
+mod libc_fs;
 mod recording_fs;
 mod workload;
 
@@ -22,6 +23,7 @@ use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::sled_store::SledStore;
 
 use disk::{Crash, Recorder};
+use libc_fs::LibcFs;
 use workload::{Model, Step};
 
 /// Prefixes that are tried, spread evenly when there are more.
@@ -35,13 +37,13 @@ fn seed() -> u64 {
 type Open = fn(&Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)>;
 
 fn open_sled(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
-    let (store, recovered) = SledStore::open(Arc::new(RealFs), &dir.join("log"), 1 << 20)?;
+    let (store, recovered) = SledStore::open(Arc::new(LibcFs), &dir.join("log"), 1 << 20)?;
     Ok((Arc::new(store), recovered))
 }
 
 /// As `open_sled`, with the file written anew whenever it holds little.
 fn open_shrinking_sled(dir: &Path) -> std::io::Result<(Arc<dyn LogStore>, Recovered)> {
-    let (store, recovered) = SledStore::open_to_shrink(Arc::new(RealFs), &dir.join("log"), 1 << 20, 0)?;
+    let (store, recovered) = SledStore::open_to_shrink(Arc::new(LibcFs), &dir.join("log"), 1 << 20, 0)?;
     Ok((Arc::new(store), recovered))
 }
 
