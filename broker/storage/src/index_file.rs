@@ -7,7 +7,9 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use odradek_common::fs::{File, OpenMode, is_full};
 
@@ -17,8 +19,18 @@ use crate::read_mode::{FileRole, ReadMode};
 
 /// Buffered entries: 64 of 12 bytes are 768 bytes per active segment.
 const PENDING_ENTRIES_MAX: usize = 64;
-/// A binary search ends with one read of this many entries.
-const BLOCK_ENTRIES: usize = 128;
+/// A search begins and ends with one read of this many entries. They cover more than a usual fetch of 1 MiB.
+const BLOCK_ENTRIES: usize = 320;
+
+/// The number of the entry that the last search has found. A reader in order asks for one shortly behind it next.
+#[derive(Debug, Default)]
+struct SearchHint(AtomicU32);
+
+impl Clone for SearchHint {
+    fn clone(&self) -> Self {
+        Self(AtomicU32::new(self.0.load(Ordering::Relaxed)))
+    }
+}
 
 /// An index with entries of `N` bytes.
 #[derive(Clone, Debug)]
@@ -32,6 +44,7 @@ pub(crate) struct IndexFile<const N: usize> {
     dirty: bool,
     /// The file was not created yet.
     is_missing: bool,
+    hint: SearchHint,
 }
 
 impl<const N: usize> IndexFile<N> {
@@ -43,7 +56,16 @@ impl<const N: usize> IndexFile<N> {
 
     /// The index of a new segment. Its file is created with the first entry.
     pub fn new(base: i64, suffix: &'static str) -> Self {
-        Self { base, suffix, file: LazyFile::default(), stored: 0, pending: Vec::new(), dirty: true, is_missing: true }
+        Self {
+            base,
+            suffix,
+            file: LazyFile::default(),
+            stored: 0,
+            pending: Vec::new(),
+            dirty: true,
+            is_missing: true,
+            hint: SearchHint::default(),
+        }
     }
 
     /// Whether a file of this length has only complete entries.
@@ -205,9 +227,26 @@ impl<const N: usize> IndexFile<N> {
         }
         let file = self.open(dir, OpenMode::ReadWrite)?;
         let file = mode.reader(&file, FileRole::Index);
+        let last_in = |entries: Range<usize>| -> io::Result<Option<(usize, [u8; N])>> {
+            let mut block = [[0; N]; BLOCK_ENTRIES + 1];
+            let (block, _) = block.split_at_mut(entries.len());
+            file.read_exact_at(block.as_flattened_mut(), (entries.start * N) as u64)?;
+            let within = block.partition_point(&holds).checked_sub(1);
+            let found = within.and_then(|within| block.get(within).map(|entry| (entries.start + within, *entry)));
+            Ok(found.inspect(|(number, _)| self.hint.0.store(*number as u32, Ordering::Relaxed)))
+        };
         // Invariant: `holds` is true below `low` and false from `high` on.
         let mut low = 0;
         let mut high = stored;
+        if stored > BLOCK_ENTRIES {
+            let start = (self.hint.0.load(Ordering::Relaxed) as usize).min(stored - BLOCK_ENTRIES);
+            let end = start + BLOCK_ENTRIES;
+            match last_in(start..end)? {
+                None => high = start,
+                Some((number, _)) if number + 1 == end && end < stored => low = end,
+                found => return Ok(found),
+            }
+        }
         let mut entry = [0; N];
         while high - low > BLOCK_ENTRIES {
             let middle = low + (high - low) / 2;
@@ -215,11 +254,6 @@ impl<const N: usize> IndexFile<N> {
             if holds(&entry) { low = middle + 1 } else { high = middle }
         }
         // Starts one entry earlier, because the result may be the last one that was compared.
-        let start = low.saturating_sub(1);
-        let mut block = [[0; N]; BLOCK_ENTRIES + 1];
-        let (block, _) = block.split_at_mut(high - start);
-        file.read_exact_at(block.as_flattened_mut(), (start * N) as u64)?;
-        let within = block.partition_point(&holds);
-        Ok(within.checked_sub(1).and_then(|within| block.get(within).map(|entry| (start + within, *entry))))
+        last_in(low.saturating_sub(1)..high)
     }
 }

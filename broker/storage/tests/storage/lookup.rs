@@ -1,9 +1,13 @@
 //! Reads up to a bound, and lookups of offsets by timestamp.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use odradek_broker_storage::{LogConfig, LogError, Recovery};
 use odradek_common::Offset;
 use odradek_common::time::Timestamp;
 use odradek_records::{Batches, Codec, RecordBatchBuilder};
+use odradek_test_disks::{MemFs, Operation};
 
 use crate::support::{Home, NOW, append, batch, fill};
 
@@ -43,6 +47,33 @@ fn reads_stay_within_their_bounds() {
     for from in [-1, 251] {
         assert!(matches!(log.read(Offset(from), 1, end, true), Err(LogError::OffsetOutOfRange { .. })));
     }
+}
+
+#[test]
+fn a_reader_in_order_reads_the_index_once_for_each_fetch() {
+    const BATCHES: i64 = 4_000;
+    let fs = MemFs::new();
+    let mut log = Home::memory(&fs).open(&LogConfig { index_interval_bytes: 1, ..LogConfig::default() }, Recovery::NEW);
+    let batch = batch(1, 10, NOW);
+    for _ in 0..BATCHES {
+        append(&mut log, &batch).expect("appended");
+    }
+    let reads = Arc::new(AtomicUsize::new(0));
+    let counted = reads.clone();
+    fs.set_fault(Some(Box::new(move |operation, path| {
+        let is_index = path.extension().is_some_and(|extension| extension == "index");
+        counted.fetch_add(usize::from(is_index && matches!(operation, Operation::Read)), Ordering::Relaxed);
+        None
+    })));
+    let find = |offset| {
+        let slice = log.read(Offset(offset), 1, log.log_end(), true).expect("readable");
+        assert_eq!(slice.position, offset as u64 * batch.len() as u64);
+    };
+    (0..10).for_each(|fetch| find(fetch * 256));
+    assert_eq!(reads.load(Ordering::Relaxed), 10);
+    // Jumps of all distances and in both directions. A wrong entry would cause a scan from the segment's start.
+    (0..BATCHES).for_each(|step| find(step * step % BATCHES));
+    assert!(reads.load(Ordering::Relaxed) > BATCHES as usize, "the index is still trusted");
 }
 
 #[test]
