@@ -1,7 +1,8 @@
-//! Consumers that read far behind a log's end: no thread that serves others waits for the disk, pages are dropped behind them,
-//! and pages that others have brought into memory stay.
+//! Consumers that read far behind a log's end: no thread that serves others waits for the disk, pages are dropped behind them
+//! if memory is short, and pages that others have brought into memory stay. Written pages go to the disk at a steady pace.
 
 use bytes::Bytes;
+use odradek_common::fs::WRITE_BACK_BYTES;
 use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, Uuid};
 use odradek_node::{Connection, World};
@@ -29,10 +30,14 @@ struct Filled {
 
 /// One partition with 60 MB in four segments.
 async fn filled() -> Filled {
+    filled_with("log.segment.bytes=16000000").await
+}
+
+async fn filled_with(settings: &str) -> Filled {
     let cache = PageCache::default();
     let world = cache.world();
     let solo = Solo::start(&world, CLUSTER).await;
-    let node = Node::start(&world, &solo, 1, "log.segment.bytes=16000000").await;
+    let node = Node::start(&world, &solo, 1, settings).await;
     let mut connection = node.connect().await;
     let topic = create_topic(&mut connection, "t", 1, 1).await;
     for n in 0..BATCHES {
@@ -84,6 +89,34 @@ async fn a_cold_reader_passes_through_the_page_cache_and_nobody_waits_for_its_di
         }
     };
     assert!(world.timeout(TIMEOUT, settled).await.is_ok(), "{} bytes stay", cache.cached_bytes(".log"));
+    drop((node, solo));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_second_replay_needs_neither_the_disk_nor_its_pool_while_memory_is_not_short() {
+    let Filled { cache, node, topic, .. } = filled().await;
+    cache.drop_all();
+    cache.have_room();
+    let mut connection = node.connect().await;
+    read_all(&mut connection, topic).await;
+    let after_first = (cache.fetched_bytes(), cache.request_jobs());
+    read_all(&mut connection, topic).await;
+    assert_eq!((cache.fetched_bytes(), cache.request_jobs()), after_first);
+    assert_eq!(cache.dropped_bytes(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_full_piece_is_written_back_once_and_the_disks_cache_is_flushed_after_it() {
+    let Filled { cache, world, solo, node, .. } = filled_with("").await;
+    let pieces = BATCHES as u64 * BATCH_BYTES as u64 / WRITE_BACK_BYTES;
+    let expected: Vec<_> = (0..pieces).flat_map(|number| [Some(number * WRITE_BACK_BYTES), None]).collect();
+    let written = async {
+        while cache.write_backs().len() < expected.len() {
+            world.sleep(std::time::Duration::from_millis(5)).await;
+        }
+    };
+    let _ = world.timeout(TIMEOUT, written).await;
+    assert_eq!(cache.write_backs(), expected);
     drop((node, solo));
 }
 

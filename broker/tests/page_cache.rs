@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use odradek_common::fs::{self, Advice, File, Fs, OpenMode, RealFs};
 use odradek_node::World;
-use odradek_node::world::{DiskJob, DiskPool, Lane};
+use odradek_node::world::{DiskJob, DiskPool, DiskWork, Lane};
 use parking_lot::{Mutex, MutexGuard};
 
 pub const PAGE_BYTES: u64 = 4096;
@@ -28,8 +28,13 @@ struct CacheState {
     /// Reads that waited for the disk on a thread that serves others: file and offset.
     waits: Vec<(PathBuf, u64)>,
     dropped: u64,
+    request_jobs: u64,
     /// Nothing is read because of advice.
     is_deaf: bool,
+    /// Passed ranges stay.
+    has_room: bool,
+    /// The offsets of the pieces that were written back, and `None` for each sync of `meta.properties`.
+    write_backs: Vec<Option<u64>>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -39,7 +44,7 @@ impl PageCache {
     /// The operating system's world with this cache.
     pub fn world(&self) -> World {
         let real = World::real();
-        World { fs: Arc::new(self.clone()), disk: Arc::new(Pool(real.disk.clone())), ..real }
+        World { fs: Arc::new(self.clone()), disk: Arc::new(Pool(real.disk.clone(), self.clone())), ..real }
     }
 
     fn lock(&self) -> MutexGuard<'_, CacheState> {
@@ -56,6 +61,20 @@ impl PageCache {
     /// From now on nothing is read ahead when that is advised, as a kernel may choose.
     pub fn be_deaf(&self) {
         self.lock().is_deaf = true;
+    }
+
+    /// From now on memory is not short.
+    pub fn have_room(&self) {
+        self.lock().has_room = true;
+    }
+
+    pub fn write_backs(&self) -> Vec<Option<u64>> {
+        self.lock().write_backs.clone()
+    }
+
+    /// Jobs that the disk pool has run for requests.
+    pub fn request_jobs(&self) -> u64 {
+        self.lock().request_jobs
     }
 
     pub fn fetched_bytes(&self) -> u64 {
@@ -79,10 +98,11 @@ impl PageCache {
     }
 }
 
-struct Pool(Arc<dyn DiskPool>);
+struct Pool(Arc<dyn DiskPool>, PageCache);
 
 impl DiskPool for Pool {
     fn execute(&self, lane: Lane, work: DiskJob) {
+        self.1.lock().request_jobs += u64::from(lane.work == DiskWork::Request && lane.disk.is_some());
         let work = || {
             MAY_WAIT.set(true);
             work();
@@ -163,12 +183,26 @@ impl fs::FileLayer for CachedFile {
         Ok(())
     }
 
+    fn write_back(&self, offset: u64) -> io::Result<bool> {
+        assert!(MAY_WAIT.get(), "a write-back waits for the disk");
+        self.cache.lock().write_backs.push(Some(offset));
+        Ok(true)
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        if self.path.ends_with("meta.properties") {
+            self.cache.lock().write_backs.push(None);
+        }
+        self.inner.sync_data()
+    }
+
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
         assert!(MAY_WAIT.get(), "advice may take long");
         match advice {
             Advice::WillNeed if self.cache.lock().is_deaf => {}
             Advice::WillNeed => self.fetch(self.missing(self.within(offset, len)?)),
-            Advice::DontNeed => {
+            Advice::Passed if self.cache.lock().has_room => {}
+            Advice::DontNeed | Advice::Passed => {
                 let state = &mut *self.cache.lock();
                 let known = state.pages.entry(self.path.clone()).or_default();
                 // Whole pages only.

@@ -5,6 +5,39 @@ use std::path::{Path, PathBuf};
 
 /// Version 1 shows no limit as a number near the largest.
 const LIMIT_MAX: u64 = 1 << 60;
+const MEMORY_LIMITS: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
+
+/// The memory that the page cache can use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct CacheRoom {
+    /// Free memory and cached files, without the files of tmpfs, which cannot be evicted.
+    pub total_bytes: u64,
+    pub free_bytes: u64,
+}
+
+impl CacheRoom {
+    pub const NONE: Self = Self { total_bytes: 0, free_bytes: 0 };
+
+    /// Parses `/proc/meminfo`.
+    pub fn of_machine(text: &str) -> Option<Self> {
+        let bytes = |name| field(text, name).map(|kib| kib << 10);
+        let free_bytes = bytes("MemFree:")?;
+        Some(Self { total_bytes: free_bytes + bytes("Active(file):")? + bytes("Inactive(file):")?, free_bytes })
+    }
+
+    /// `None`: the group has no limit.
+    fn of_group(dir: &Path) -> Option<Self> {
+        let limit =
+            MEMORY_LIMITS.iter().filter_map(|file| number(dir.join(file))).min().filter(|limit| *limit < LIMIT_MAX)?;
+        let used = number(dir.join("memory.current")).or_else(|| number(dir.join("memory.usage_in_bytes")));
+        let free_bytes = limit.saturating_sub(used.unwrap_or(limit));
+        let statistics = fs::read_to_string(dir.join("memory.stat")).unwrap_or_default();
+        // In version 1, only the totals include the groups below.
+        let bytes =
+            |name| field(&statistics, &format!("total_{name}")).or_else(|| field(&statistics, name)).unwrap_or(0);
+        Some(Self { total_bytes: limit.min(free_bytes + bytes("active_file") + bytes("inactive_file")), free_bytes })
+    }
+}
 
 #[derive(Default)]
 pub struct ControlGroups {
@@ -21,7 +54,15 @@ impl ControlGroups {
     }
 
     pub fn memory_bytes(&self) -> Option<u64> {
-        self.least("memory", &["memory.max", "memory.high", "memory.limit_in_bytes"])
+        self.least("memory", &MEMORY_LIMITS)
+    }
+
+    /// The part of the machine's room that the groups leave to the process.
+    pub(crate) fn cache_room(&self, machine: CacheRoom) -> CacheRoom {
+        self.dirs("memory").iter().filter_map(|dir| CacheRoom::of_group(dir)).fold(machine, |room, group| CacheRoom {
+            total_bytes: room.total_bytes.min(group.total_bytes),
+            free_bytes: room.free_bytes.min(group.free_bytes),
+        })
     }
 
     pub fn tasks(&self) -> Option<u64> {
@@ -61,6 +102,11 @@ fn cores(dir: &Path) -> Option<f64> {
     of_version_2().or_else(of_version_1).map(|(quota, period)| quota as f64 / period.max(1) as f64)
 }
 
+/// The number after `name` in a text with one name on each line.
+fn field(text: &str, name: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.split_whitespace().next()?.parse().ok())
+}
+
 /// `None` also for `max` and `-1`.
 fn number(path: PathBuf) -> Option<u64> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
@@ -69,6 +115,35 @@ fn number(path: PathBuf) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_room_of_the_page_cache_is_the_least_of_the_machine_and_the_groups() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, value) in [
+            ("a/memory.max", "max\n"),
+            ("a/memory.high", "1000\n"),
+            ("a/memory.current", "900\n"),
+            ("a/memory.stat", "anon 200\nfile 700\nshmem 100\ninactive_file 400\nactive_file 200\n"),
+            ("a/b/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/c/memory.limit_in_bytes", "500\n"),
+            ("memory/c/memory.usage_in_bytes", "510\n"),
+            ("memory/c/memory.stat", "inactive_file 1\nactive_file 2\ntotal_inactive_file 300\ntotal_active_file 20\n"),
+        ] {
+            let path = root.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, value).unwrap();
+        }
+        let machine = "MemTotal: 99 kB\nMemFree:   1 kB\nActive: 50 kB\nActive(file):  3 kB\nInactive(file):  4 kB\n";
+        let room = |memberships: &str| {
+            let groups = ControlGroups { memberships: memberships.to_owned(), root: root.path().to_owned() };
+            let room = groups.cache_room(CacheRoom::of_machine(machine).unwrap());
+            (room.total_bytes, room.free_bytes)
+        };
+        assert_eq!(room("0::/a/b"), (700, 100));
+        assert_eq!(room("4:memory:/c/d\n0::/"), (320, 0));
+        assert_eq!(room("4:memory:/\n0::/"), (8192, 1024));
+    }
 
     #[test]
     fn the_least_limit_of_a_group_and_its_ancestors_counts() {

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use crate::Uuid;
 use crate::time::Timestamp;
 
+mod cache_budget;
 mod cached_pages;
 mod kernel;
 mod layer;
@@ -23,9 +24,10 @@ pub mod pipes;
 mod real;
 mod writeback;
 
-pub use cached_pages::has_cachestat;
+pub use cached_pages::{FOLIO_BYTES, has_cachestat};
 pub use layer::{FileLayer, FsLayer};
 pub use real::RealFs;
+pub use writeback::WRITE_BACK_BYTES;
 
 /// How `Fs::open` treats existing and missing files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -58,8 +60,11 @@ pub struct DiskSpace {
 /// Intended use of a range of a file, as a hint for the page cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {
+    /// Starts to load the range. One aligned range of [`FOLIO_BYTES`] is loaded as a unit, which is cheaper to send.
     WillNeed,
     DontNeed,
+    /// Old data that was loaded for one reader, which has passed it. It is dropped if memory is short.
+    Passed,
     Sequential,
 }
 
@@ -152,6 +157,11 @@ pub trait File: Send + Sync + Debug {
     /// Makes the bytes and the length durable. After an error the file's state is unknown, and a retry may report success
     /// although bytes were lost.
     fn sync_data(&self) -> io::Result<()>;
+    /// Hands the [`WRITE_BACK_BYTES`] from `offset` on to the disk, and waits for that. This makes nothing durable. Returns
+    /// `false` if the file system does not support it. After an error every later sync of this handle fails.
+    fn write_back(&self, _offset: u64) -> io::Result<bool> {
+        Ok(false)
+    }
     fn advise(&self, _offset: u64, _len: u64, _advice: Advice) -> io::Result<()> {
         Ok(())
     }

@@ -3,14 +3,16 @@
 //!
 //! Without this, a consumer that reads a week of records would fill the page cache with them and push out the logs'
 //! ends, which all others read. A reader that goes through a log in order and finds records that are not in memory has
-//! the next ones read ahead. Ranges that were loaded for this reader alone are dropped behind it. Ranges that were in
-//! memory before stay, and so do those that another reader, a little behind, is about to read.
+//! the next ones read ahead. Ranges that were loaded for this reader alone are dropped behind it, if memory is short.
+//! Ranges that were in memory before stay, and so do those that another reader, a little behind, is about to read.
 //!
 //! Pure: the inputs are the ranges that are read and those that had to be loaded from the disk; the results are ranges
 //! of files.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
+
+use odradek_common::fs::FOLIO_BYTES;
 
 /// A range of a segment's file, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -40,6 +42,8 @@ const RUNS_MIN: u32 = 2;
 /// How far to read ahead. Twice a consumer's usual fetch from all partitions of a broker takes a disk a few
 /// milliseconds.
 const AHEAD_BYTES: u64 = 4 << 20;
+/// A reader that has found this much in memory is served like any other again. It is more than is ever read ahead.
+const WARM_AFTER_BYTES: u64 = 4 * AHEAD_BYTES;
 /// Loaded ranges are kept for other readers behind, up to this size; the oldest is dropped first.
 const KEPT_BYTES_MAX: u64 = 32 << 20;
 /// The number of ranges that are kept; adjacent ranges count as one.
@@ -50,7 +54,7 @@ const KEPT_SPANS_MAX: usize = 64;
 pub struct CachePlan {
     /// To be loaded; parts that were not in memory are reported to [`ColdReader::on_brought`].
     pub ahead: Option<SegmentRange>,
-    /// To be dropped.
+    /// To be dropped if memory is short.
     pub behind: Vec<SegmentRange>,
 }
 
@@ -66,8 +70,8 @@ pub struct ColdReader {
     last: Option<SegmentRange>,
     /// Consecutive ranges after the first.
     runs: u32,
-    /// Some of its records had to be loaded from the disk.
-    is_cold: bool,
+    /// What it still has to find in memory before it counts as warm.
+    cold_bytes: u64,
     /// The end of the range read ahead in its segment.
     ahead_to: u64,
     /// Ranges loaded for it and not dropped yet, in the order of the log.
@@ -93,12 +97,14 @@ impl ColdReader {
             return;
         }
         self.runs = self.runs.saturating_add(1);
+        // One large range does not end it, as its pages are not looked up yet.
+        self.cold_bytes = self.cold_bytes.saturating_sub(span.to.saturating_sub(span.from).min(AHEAD_BYTES));
         self.ahead_to = if is_next { span.to } else { self.ahead_to.max(span.to) };
     }
 
     /// `span` was not in memory, and has been loaded.
     pub fn on_brought(&mut self, span: SegmentRange) {
-        self.is_cold = true;
+        self.cold_bytes = WARM_AFTER_BYTES;
         // A range read ahead and one loaded by the reader itself may overlap.
         let at = self.brought.partition_point(|known| *known < span);
         self.brought.insert(at, span);
@@ -120,9 +126,9 @@ impl ColdReader {
         self.last.map(|last| (last.segment, last.from))
     }
 
-    /// Whether some records had to be loaded from the disk since it began to read in order.
+    /// Whether some of its last records had to be loaded from the disk.
     pub fn is_cold(&self) -> bool {
-        self.is_cold
+        self.cold_bytes > 0
     }
 
     /// Whether no range is left to be dropped.
@@ -133,10 +139,11 @@ impl ColdReader {
     /// What to load and drop now. `ahead_max` bounds the reading ahead in its segment; `others` are the positions of
     /// the log's other readers.
     pub fn plan(&mut self, ahead_max: u64, others: &[SegmentPosition]) -> CachePlan {
-        let Some(last) = self.last.filter(|_| self.is_cold && self.runs >= RUNS_MIN) else {
+        let Some(last) = self.last.filter(|_| self.runs >= RUNS_MIN) else {
             return CachePlan::default();
         };
-        CachePlan { ahead: self.ahead_of(last, ahead_max), behind: self.behind(last, others) }
+        let ahead = if self.is_cold() { self.ahead_of(last, ahead_max) } else { None };
+        CachePlan { ahead, behind: self.behind(last, others) }
     }
 
     fn ahead_of(&mut self, last: SegmentRange, ahead_max: u64) -> Option<SegmentRange> {
@@ -153,7 +160,7 @@ impl ColdReader {
         let place = (last.segment, last.from);
         // Of the readers that are behind, the one farthest behind.
         let wanted_from = others.iter().copied().filter(|other| *other < place).min().unwrap_or(place);
-        let mut kept_bytes: u64 = self.brought.iter().map(|span| span.to - span.from).sum();
+        let mut kept_bytes: u64 = self.brought.iter().map(|span| span.end_before(place) - span.from).sum();
         let mut dropped = Vec::new();
         while let Some(span) = self.brought.front_mut() {
             let mut to = span.end_before(wanted_from);
@@ -161,7 +168,11 @@ impl ColdReader {
                 let excess = kept_bytes.saturating_sub(KEPT_BYTES_MAX);
                 to = span.end_before(place).min(span.from + excess);
             }
-            if to == span.from {
+            // The kernel drops no part of a folio.
+            if to < span.to {
+                to -= to % FOLIO_BYTES;
+            }
+            if to <= span.from {
                 break;
             }
             dropped.push(SegmentRange { to, ..*span });
@@ -208,9 +219,9 @@ mod tests {
         );
         assert_eq!(plans[2], CachePlan { ahead: Some(span(0, 3, 7)), behind: vec![span(0, 0, 2)] });
         // Not again before half of it is used.
-        assert_eq!(plans[3], CachePlan { ahead: None, behind: vec![span(0, 2, 3)] });
-        assert_eq!(plans[4], CachePlan { ahead: Some(span(0, 7, 9)), behind: vec![span(0, 3, 4)] });
-        assert_eq!(plans[5].behind, [span(0, 4, 5)]);
+        assert_eq!(plans[3], CachePlan::default());
+        assert_eq!(plans[4], CachePlan { ahead: Some(span(0, 7, 9)), behind: vec![span(0, 2, 4)] });
+        assert_eq!(plans[5].behind, [], "half a folio");
     }
 
     #[test]
@@ -227,6 +238,19 @@ mod tests {
         reader.on_read(span(0, 11, 12));
         assert_eq!(reader.plan(100 * MIB, &[]).behind, [span(0, 10, 11)]);
         assert!(reader.is_done());
+    }
+
+    #[test]
+    fn a_reader_that_reaches_cached_records_is_warm_again() {
+        let mut reader = ColdReader::default();
+        read(&mut reader, 0, 6, &[]);
+        for at in 6..40 {
+            reader.on_read(span(0, at, at + 1));
+            let plan = reader.plan(100 * MIB, &[]);
+            assert_eq!(reader.is_cold(), at < 21, "at {at}");
+            assert!(reader.is_cold() || plan.is_empty(), "the disk pool has no work at {at}");
+        }
+        assert_eq!(read(&mut reader, 40, 41, &[])[0].ahead, Some(span(0, 41, 45)));
     }
 
     #[test]
@@ -260,7 +284,7 @@ mod tests {
         let mut reader = ColdReader::default();
         read(&mut reader, 0, 40, &[(0, 0)]);
         let kept: u64 = reader.brought.iter().map(|span| span.to - span.from).sum();
-        assert!(kept <= KEPT_BYTES_MAX + MIB, "one that is far behind does not fill the memory: {kept}");
+        assert!(kept <= KEPT_BYTES_MAX + FOLIO_BYTES + MIB, "one that is far behind does not fill the memory: {kept}");
     }
 
     #[test]
@@ -269,7 +293,7 @@ mod tests {
         read(&mut reader, 95, 100, &[]);
         reader.on_read(span(7, 0, 1));
         let plan = reader.plan(2 * MIB, &[]);
-        assert_eq!(plan.behind, [span(0, 99, 100)], "the rest of the one before");
+        assert_eq!(plan.behind, [span(0, 98, 100)], "the rest of the one before");
         assert_eq!(plan.ahead, Some(span(7, 1, 2)), "no farther than the segment goes");
         assert_eq!(reader.place(), Some((7, 0)));
     }

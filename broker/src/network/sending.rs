@@ -151,9 +151,13 @@ fn lane(range: &FilePart) -> Lane {
 /// Reads a part of the range into the page cache on the disk pool, unless it is there.
 async fn bring_in(world: &World, range: &FilePart, offset: u64, len: usize) -> io::Result<()> {
     let file = range.file.clone();
+    let cold_stream = range.stream.clone().filter(|stream| stream.is_cold());
     let brought = world.on_lane(lane(range), move || {
         // The missing page may lie behind this part. Pages that are cached already belong to another reader.
         let is_missing = !file.is_cached(offset, len);
+        if is_missing && let Some(stream) = cold_stream {
+            stream.load(&file, offset..offset + len as u64);
+        }
         if is_missing { warm(&*file, offset, len).map(|()| true) } else { Ok(false) }
     });
     if brought.await?

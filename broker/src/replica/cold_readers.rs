@@ -3,15 +3,17 @@
 //!
 //! A partition keeps its readers far behind ([`ColdReaders`]); the file ranges that they receive carry their
 //! [`ColdStream`]. The connection reports to the stream which bytes it had to load from the disk, and has the disk pool
-//! read ahead and drop ranges while the next response is sent. The core decides on the ranges ([`ColdReader`]).
+//! read ahead and release ranges while the next response is sent. The core decides on the ranges ([`ColdReader`]). A released
+//! range is dropped only if memory is short ([`Advice::Passed`]).
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use odradek_broker_core::cold_reader::{CachePlan, ColdReader, SegmentPosition, SegmentRange};
 use odradek_broker_storage::{Log, ReadSlice};
-use odradek_common::fs::{Advice, File};
+use odradek_common::fs::{Advice, FOLIO_BYTES, File};
 use odradek_common::time::Instant;
 use parking_lot::Mutex;
 
@@ -26,6 +28,9 @@ const READER_IDLE_MAX: Duration = Duration::from_secs(30);
 const FILES_MAX: usize = 4;
 /// The page cache is asked for, and filled, in pieces of this size.
 const PIECE_BYTES: u64 = 256 << 10;
+/// Missing pieces are noted this far before they are loaded. The kernel reads ahead too, and what it has loaded would look like
+/// the pages of another reader.
+const SURVEY_BYTES: u64 = 8 << 20;
 
 /// The readers of one partition that are far behind, by their connections.
 #[derive(Debug, Default)]
@@ -151,6 +156,32 @@ impl ColdStream {
         }
     }
 
+    /// Starts to load the missing pieces of the folios around a range, up to the records near the log's end. Call it on the disk
+    /// pool.
+    pub fn load(&self, file: &Arc<dyn File>, range: Range<u64>) {
+        for folio in (range.start / FOLIO_BYTES..range.end.div_ceil(FOLIO_BYTES)).map(|number| number * FOLIO_BYTES) {
+            let missing = self.note_missing(file, folio..folio + FOLIO_BYTES);
+            if missing.iter().map(|piece| piece.end - piece.start).sum::<u64>() == FOLIO_BYTES {
+                let _ = file.advise(folio, FOLIO_BYTES, Advice::WillNeed);
+                continue;
+            }
+            for piece in missing {
+                let _ = file.advise(piece.start, piece.end - piece.start, Advice::WillNeed);
+            }
+        }
+    }
+
+    /// Returns the pieces of a range that are not in memory, and counts them as loaded for this reader. The other pieces belong
+    /// to other readers, and stay.
+    fn note_missing(&self, file: &Arc<dyn File>, range: Range<u64>) -> Vec<Range<u64>> {
+        let end = range.end.min(self.0.lock().far_to);
+        let pieces = (range.start..end).step_by(PIECE_BYTES as usize).map(|from| from..end.min(from + PIECE_BYTES));
+        let len = |piece: &Range<u64>| (piece.end - piece.start) as usize;
+        let missing: Vec<_> = pieces.filter(|piece| !file.is_cached(piece.start, len(piece))).collect();
+        missing.iter().for_each(|piece| self.on_brought(file, piece.start, len(piece)));
+        missing
+    }
+
     /// The next work, one at a time.
     pub fn next_work(self: &Arc<Self>) -> Option<ColdWork> {
         let mut guard = self.0.lock();
@@ -175,22 +206,14 @@ impl ColdWork {
         let Self { stream, plan } = self;
         for span in &plan.behind {
             if let Some(file) = stream.file(span.segment) {
-                let _ = file.advise(span.from, span.to - span.from, Advice::DontNeed);
+                let _ = file.advise(span.from, span.to - span.from, Advice::Passed);
             }
         }
         if let Some(span) = plan.ahead
             && let Some(file) = stream.file(span.segment)
         {
-            let mut from = span.from;
-            while from < span.to {
-                let len = PIECE_BYTES.min(span.to - from);
-                // Ranges in memory belong to other readers, and stay.
-                if !file.is_cached(from, len as usize) {
-                    let _ = file.advise(from, len, Advice::WillNeed);
-                    stream.on_brought(&file, from, len as usize);
-                }
-                from += len;
-            }
+            stream.note_missing(&file, span.from + SURVEY_BYTES..span.to + SURVEY_BYTES);
+            stream.load(&file, span.from..span.to);
         }
         stream.0.lock().is_at_work = false;
     }

@@ -264,6 +264,7 @@ impl ReplicaManager {
             tasks.spawn("log retention", retention.clone().run(dir.id, config.log.retention_check_interval));
             tasks.spawn("log tidying", upkeep.clone().tidy(dir.id));
             tasks.spawn("log directory room", disks.clone().watch_room(dir.clone()));
+            tasks.spawn("log write-back", super::upkeep::write_back::run(world.clone(), dir.clone()));
             tasks.spawn("log moves", moves.clone().run_moves(dir.id));
         }
     }

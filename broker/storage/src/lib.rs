@@ -49,6 +49,7 @@ mod time_index;
 mod txn_index;
 mod validate;
 pub mod verify;
+mod write_back;
 
 pub use checkpoints::{CheckpointOffsets, PartitionCheckpoint};
 pub use cleaner::{CleanError, CleanProgress, CleanStats, Cleanable, CleanerConfig, Cleaning, Replacement};
@@ -74,3 +75,4 @@ pub use producer_state::{CompletedTxn, ProducerStates, UnverifiedBatch};
 pub use read_mode::ColdRange;
 pub use recovery::{Damage, Recovery, RecoveryReport};
 pub use txn_index::AbortedTxn;
+pub use write_back::WriteBackQueue;

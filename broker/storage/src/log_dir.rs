@@ -16,7 +16,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use odradek_common::Uuid;
-use odradek_common::fs::{DiskSpace, WholeFs, is_full, is_out_of_descriptors};
+use odradek_common::fs::{DiskSpace, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
+use odradek_common::meta_properties;
 use parking_lot::{Mutex, MutexGuard};
 
 use self::probes::DirProbes;
@@ -24,6 +25,7 @@ use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
 use crate::error::{SYNCING, StorageError};
 use crate::open_files::OpenFiles;
+use crate::write_back::WriteBackQueue;
 
 /// The writes that a directory accepts, depending on its free space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -68,6 +70,7 @@ pub struct LogDir {
     pub(crate) checkpoint_lines: Mutex<CheckpointLines>,
     pub(crate) probes: DirProbes,
     pub(crate) calls: DiskCalls,
+    pub write_backs: WriteBackQueue,
 }
 
 impl fmt::Debug for LogDir {
@@ -110,6 +113,7 @@ impl LogDir {
             checkpoint_lines: Mutex::default(),
             probes: DirProbes::default(),
             calls: DiskCalls::default(),
+            write_backs: WriteBackQueue::default(),
         })
     }
 
@@ -139,6 +143,27 @@ impl LogDir {
         self.check()?;
         let Some(whole) = &self.whole else { return Ok(false) };
         self.guard(SYNCING, || self.path.clone(), self.calls.syncs.count(|| whole.sync())).map(|()| true)
+    }
+
+    /// Writes up to `pieces_max` of the queued pieces to the disk, and flushes the disk's cache after each. Returns how many it
+    /// took from the queue. A failure counts as that of a sync.
+    pub fn write_back(&self, fs: &dyn Fs, pieces_max: usize) -> Result<usize, StorageError> {
+        // The sync of a file without changes only flushes the disk's cache. That of the log's file would also commit the
+        // journal, and appends wait for commits.
+        let unchanged_path = self.path.join(meta_properties::FILE_NAME);
+        let mut unchanged = None;
+        for taken in 0..pieces_max {
+            self.check()?;
+            let Some(piece) = self.write_backs.pop() else { return Ok(taken) };
+            let Some(file) = piece.file.upgrade() else { continue };
+            let written = self.calls.syncs.count(|| file.write_back(piece.offset));
+            if self.guard(SYNCING, || piece.path, written)?
+                && let Ok(unchanged) = unchanged.get_or_insert_with(|| fs.open(&unchanged_path, OpenMode::ReadWrite))
+            {
+                self.guard(SYNCING, || unchanged_path.clone(), self.calls.syncs.count(|| unchanged.sync_data()))?;
+            }
+        }
+        Ok(pieces_max)
     }
 
     /// Sets a hook that is called once when the directory goes offline, on the thread that detects the failure. Later hooks

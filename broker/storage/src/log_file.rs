@@ -199,7 +199,10 @@ impl File for LogFile {
 
     fn write_all_at(&self, buffers: &[IoSlice<'_>], offset: u64) -> io::Result<()> {
         self.is_unsynced.store(true, Ordering::Relaxed);
-        self.log_dir.calls.writes.count(|| self.file.write_all_at(buffers, offset))
+        self.log_dir.calls.writes.count(|| self.file.write_all_at(buffers, offset))?;
+        let len: usize = buffers.iter().map(|buffer| buffer.len()).sum();
+        self.log_dir.write_backs.note(&self.file, &self.path, offset..offset + len as u64);
+        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -76,6 +76,7 @@ layer! {
         fn len(&self) -> io::Result<u64>;
         fn set_len(&self, len: u64) -> io::Result<()>;
         fn sync_data(&self) -> io::Result<()>;
+        fn write_back(&self, offset: u64) -> io::Result<bool>;
         fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()>;
         fn next_data(&self, offset: u64) -> io::Result<Option<u64>>;
         fn page_bytes(&self) -> u64;

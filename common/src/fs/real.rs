@@ -9,7 +9,9 @@ use std::sync::Arc;
 use super::lock::{self, LockMode};
 use super::page_cache::{PageCacheView, PageSource};
 use super::writeback::WrittenRange;
-use super::{Advice, DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs, cached_pages, kernel, pipes};
+use super::{
+    Advice, DirEntry, DiskSpace, FOLIO_BYTES, File, Fs, OpenMode, WholeFs, cache_budget, cached_pages, kernel, pipes,
+};
 use crate::time::Timestamp;
 
 /// The kernel reads no more than this for one hint, with its default settings.
@@ -263,18 +265,25 @@ impl File for RealFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.2.write_back(&self.0)?;
-        self.0.sync_data()
+        self.2.sync(&self.0)
+    }
+
+    fn write_back(&self, offset: u64) -> io::Result<bool> {
+        self.2.write_piece(&self.0, offset)
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) -> io::Result<()> {
         let advise = |offset, len, advice| rustix::fs::fadvise(&self.0, offset, std::num::NonZeroU64::new(len), advice);
+        if advice == Advice::WillNeed && len == FOLIO_BYTES && offset.is_multiple_of(FOLIO_BYTES) {
+            cached_pages::load_folio(&self.0, offset);
+        }
         match advice {
             Advice::WillNeed => (0..len)
                 .step_by(WILL_NEED_BYTES)
                 .map(|at| (offset + at, (WILL_NEED_BYTES as u64).min(len - at)))
                 .try_for_each(|(at, len)| advise(at, len, rustix::fs::Advice::WillNeed))?,
-            Advice::DontNeed => advise(offset, len, rustix::fs::Advice::DontNeed)?,
+            Advice::Passed if cache_budget::admits(len) => {}
+            Advice::DontNeed | Advice::Passed => advise(offset, len, rustix::fs::Advice::DontNeed)?,
             Advice::Sequential => advise(offset, len, rustix::fs::Advice::Sequential)?,
         }
         Ok(())

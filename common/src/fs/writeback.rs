@@ -1,4 +1,4 @@
-//! Writes a large unsynced range to the disk in pieces, before the sync itself.
+//! Writes files to the disk in pieces: one on request, and those of a large unsynced range before the sync itself.
 //!
 //! One `fdatasync` of a segment queues hundreds of MiB at the disk. Small syncs of others, such as a controller's, wait behind
 //! them. No signal ends the call either, so a killed process keeps its sockets until the call returns, and nobody notices its death.
@@ -9,9 +9,10 @@ use std::io;
 use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Large enough that a spinning disk writes for longer than it seeks.
-const PIECE_BYTES: u64 = 4 << 20;
+/// The size of a piece that is written back. Large enough that a spinning disk writes for longer than it seeks.
+pub const WRITE_BACK_BYTES: u64 = 4 << 20;
 
 /// The positions of a file that were written through this descriptor since its last sync. It is only a hint: the sync covers the
 /// whole file anyway.
@@ -19,11 +20,14 @@ const PIECE_BYTES: u64 = 4 << 20;
 pub(super) struct WrittenRange {
     start: AtomicU64,
     end: AtomicU64,
+    /// The error of a piece. The kernel reports a failed write once for each descriptor, so a later sync would succeed. Locked
+    /// while a piece is written.
+    failure: Mutex<Option<i32>>,
 }
 
 impl Default for WrittenRange {
     fn default() -> Self {
-        Self { start: AtomicU64::new(u64::MAX), end: AtomicU64::new(0) }
+        Self { start: AtomicU64::new(u64::MAX), end: AtomicU64::new(0), failure: Mutex::new(None) }
     }
 }
 
@@ -41,29 +45,51 @@ impl WrittenRange {
     fn take_pieces(&self) -> impl Iterator<Item = u64> {
         let start = self.start.swap(u64::MAX, Relaxed);
         let end = self.end.swap(0, Relaxed);
-        (start..end.saturating_sub(PIECE_BYTES)).step_by(PIECE_BYTES as usize)
+        (start..end.saturating_sub(WRITE_BACK_BYTES)).step_by(WRITE_BACK_BYTES as usize)
     }
 
-    /// Writes the pieces back, one after the other. This makes nothing durable.
-    ///
-    /// # Errors
-    /// The kernel reports a failed write once for each descriptor. The sync after this call would succeed, so the caller must fail.
-    pub fn write_back(&self, file: &File) -> io::Result<()> {
-        let refusals = [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::ESPIPE, libc::EOPNOTSUPP];
-        match self.take_pieces().try_for_each(|start| write_piece(file, start)) {
-            // The answers of seccomp filters and of file systems without the call.
-            Err(error) if error.raw_os_error().is_some_and(|code| refusals.contains(&code)) => Ok(()),
-            result => result,
+    /// Writes the pieces back, one after the other, and syncs the file.
+    pub fn sync(&self, file: &File) -> io::Result<()> {
+        for start in self.take_pieces() {
+            if !self.write_piece(file, start)? {
+                break;
+            }
         }
+        file.sync_data()?;
+        // The lock waits for a piece of another thread, which may have received the report of a failure in place of this sync.
+        self.failure().map_or(Ok(()), |code| Err(io::Error::from_raw_os_error(code)))
+    }
+
+    /// Writes one piece back. This makes nothing durable. Returns `false` if the call is not supported.
+    pub fn write_piece(&self, file: &File, start: u64) -> io::Result<bool> {
+        self.remember_failure(|| sync_range(file, start))
+    }
+
+    fn remember_failure(&self, write: impl FnOnce() -> io::Result<()>) -> io::Result<bool> {
+        // The answers of seccomp filters and of file systems without the call.
+        let refusals = [libc::ENOSYS, libc::EPERM, libc::EINVAL, libc::ESPIPE, libc::EOPNOTSUPP];
+        let mut failure = self.failure();
+        match write() {
+            Ok(()) => Ok(true),
+            Err(error) if error.raw_os_error().is_some_and(|code| refusals.contains(&code)) => Ok(false),
+            Err(error) => {
+                *failure = error.raw_os_error();
+                Err(error)
+            }
+        }
+    }
+
+    fn failure(&self) -> MutexGuard<'_, Option<i32>> {
+        self.failure.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn write_piece(file: &File, start: u64) -> io::Result<()> {
+fn sync_range(file: &File, start: u64) -> io::Result<()> {
     let flags = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WRITE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
     // SAFETY: the descriptor is open, and the call takes no pointer.
     #[allow(unsafe_code)]
     let result =
-        unsafe { libc::sync_file_range(file.as_raw_fd(), start.cast_signed(), PIECE_BYTES.cast_signed(), flags) };
+        unsafe { libc::sync_file_range(file.as_raw_fd(), start.cast_signed(), WRITE_BACK_BYTES.cast_signed(), flags) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
@@ -81,10 +107,24 @@ mod tests {
 
     #[test]
     fn only_ranges_above_one_piece_are_written_ahead_of_the_sync() {
-        const FAR: u64 = 100 * PIECE_BYTES + 7;
+        const FAR: u64 = 100 * WRITE_BACK_BYTES + 7;
         assert_eq!(pieces(&[]), [0; 0]);
-        assert_eq!(pieces(&[(FAR, FAR + PIECE_BYTES)]), [0; 0]);
-        assert_eq!(pieces(&[(FAR, FAR + PIECE_BYTES + 1)]), [FAR]);
-        assert_eq!(pieces(&[(FAR + 9, FAR + 3 * PIECE_BYTES), (FAR, FAR + 9)]), [FAR, FAR + PIECE_BYTES]);
+        assert_eq!(pieces(&[(FAR, FAR + WRITE_BACK_BYTES)]), [0; 0]);
+        assert_eq!(pieces(&[(FAR, FAR + WRITE_BACK_BYTES + 1)]), [FAR]);
+        assert_eq!(pieces(&[(FAR + 9, FAR + 3 * WRITE_BACK_BYTES), (FAR, FAR + 9)]), [FAR, FAR + WRITE_BACK_BYTES]);
+    }
+
+    #[test]
+    fn a_failed_piece_fails_each_later_sync() {
+        let file = tempfile::tempfile().expect("a file");
+        let range = WrittenRange::default();
+        let fail_with = |code| range.remember_failure(|| Err(io::Error::from_raw_os_error(code)));
+        assert!(!fail_with(libc::ENOSYS).expect("a refusal is no failure"));
+        range.sync(&file).expect("synced");
+        assert!(fail_with(libc::EIO).is_err());
+        for _ in 0..2 {
+            range.write_piece(&file, 0).expect("written");
+            assert_eq!(range.sync(&file).unwrap_err().raw_os_error(), Some(libc::EIO));
+        }
     }
 }

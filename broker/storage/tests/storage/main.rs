@@ -20,3 +20,4 @@ mod reuse;
 mod support;
 mod validation;
 mod verify;
+mod write_back;
