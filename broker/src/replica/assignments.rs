@@ -67,9 +67,7 @@ impl Assignments {
             departed.extend(self.sort_out_found(image));
             self.suspect_missing(&to_open);
         } else if !delta.is_replayed {
-            // A snapshot may bring back a partition that an earlier one has taken away.
-            let has_stray = |id| self.opener.store.dirs.longest_stray(id).is_some() || self.deletion.is_departing(id);
-            self.suspect_missing(&Vec::from_iter(to_open.iter().filter(|partition| has_stray(partition.id)).cloned()));
+            self.suspect_returning(&to_open);
         }
         self.suspect_restored(&to_open, &delta.before);
         self.opener.open_all(to_open);
@@ -242,6 +240,17 @@ impl Assignments {
             if kept.is_some_and(|kept| kept.is_lost(self.registry.local(), id.partition)) {
                 self.found.suspect(id, Suspicion::Settled);
             } else if was_replica.is_some_and(|found| found.replicas.contains(&self.registry.local())) {
+                self.found.suspect_missing(id);
+            }
+        }
+    }
+
+    /// Suspects the logs of partitions that a snapshot brings back after an earlier one has taken them away. A departing log counts
+    /// among the found ones until its departure ends, so those say nothing here.
+    fn suspect_returning(&self, partitions: &[Arc<Partition>]) {
+        for id in partitions.iter().map(|partition| partition.id) {
+            // In this order: a stray is listed before its departure ends.
+            if self.deletion.is_departing(id) || self.opener.store.dirs.longest_stray(id).is_some() {
                 self.found.suspect_missing(id);
             }
         }

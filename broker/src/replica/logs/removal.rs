@@ -134,6 +134,14 @@ impl LogDeletion {
         }
     }
 
+    /// Runs `work`, which may take a log of this partition away. If the partition returns meanwhile, it waits for the result.
+    pub fn while_departing<T>(&self, id: TopicIdPartition, work: impl FnOnce() -> T) -> T {
+        self.count_logs([LogName::Id(id)], 1);
+        let result = work();
+        self.free_names([LogName::Id(id)]);
+        result
+    }
+
     /// Logs are out of their places.
     fn free_names(&self, gone: impl IntoIterator<Item = LogName>) {
         self.count_logs(gone, -1);

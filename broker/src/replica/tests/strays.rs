@@ -2,16 +2,19 @@
 
 use std::sync::Arc;
 
+use odradek_broker_storage::KeptLog;
+use odradek_common::fs::Fs;
 use odradek_common::{ErrorCode, Offset, TopicIdPartition};
 use odradek_metadata::proto::{Record, record::Kind};
 use odradek_metadata::{Delta, Image};
 use odradek_test_disks::MemFs;
 
 use super::cluster::{Cluster, batch, tp};
+use super::gate::GateFs;
 
 /// Broker 1 leads both partitions of `t`, and the second has three records.
-async fn filled(fs: &MemFs, brokers: i32) -> (Cluster, TopicIdPartition) {
-    let mut cluster = Cluster::start_in_memory(fs, brokers, "log.segment.delete.delay.ms=0").await;
+async fn filled(fs: &(impl Fs + Clone + 'static), brokers: i32) -> (Cluster, TopicIdPartition) {
+    let mut cluster = Cluster::start_on(Arc::new(fs.clone()), brokers, "log.segment.delete.delay.ms=0").await;
     let partition = tp(cluster.create_topic("t", &[&[1], &[1]], &[]), 1);
     cluster.until_leads(1, partition).await;
     assert_eq!(cluster.produced(1, partition, batch(&["a", "b", "c"]), -1).await.error, ErrorCode::None);
@@ -76,6 +79,42 @@ async fn a_snapshot_erases_no_log_and_a_later_one_brings_it_back() {
         let reports = cluster.controller.reports.lock().clone();
         let reported = reports.iter().find(|(_, report)| report.partition == partition);
         assert_eq!(reported.map(|(_, report)| report.log_end), Some(Offset(3)), "it has vouched for its records");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_partition_that_returns_while_its_log_is_set_aside_gets_that_log() {
+    // The log waits before its rename, or after it and before it is listed. A deleted topic's log is set aside as a kept one.
+    for (held, is_kept) in [("/t-1", false), ("-stray/", false), ("-stray/", true)] {
+        let fs = MemFs::new();
+        let gate = GateFs::new(&fs);
+        let (cluster, partition) = filled(&gate, 1).await;
+        let whole = cluster.controller.image();
+        let lacking = edited(&whole, |kind| match &kind {
+            Kind::Partition(partition) if partition.partition == 1 => None,
+            _ => Some(kind),
+        });
+        if is_kept {
+            let store = cluster.manager(1).opener.store.clone();
+            send_snapshot(&cluster, &whole, &lacking);
+            cluster.until("the log is set aside", || !store.deletion.has_departures()).await;
+            let stray = store.dirs.longest_stray(partition).expect("a stray").place;
+            let path = stray.dir.path.join(format!("t-1.{}-kept", partition.topic_id));
+            fs.rename(&stray.path, &path).expect("renamed");
+            store.dirs.forget_missing_strays();
+            gate.hold(held);
+            store.kept.add([KeptLog { path, ..stray }]);
+            store.kept.notify();
+        } else {
+            gate.hold(held);
+            send_snapshot(&cluster, &whole, &lacking);
+        }
+        cluster.until("the log is on its way", || gate.holding() > 0).await;
+        send_snapshot(&cluster, &lacking, &whole);
+        gate.go_on();
+        cluster.until_leads(1, partition).await;
+        let log = cluster.manager(1).describe_partition(partition).expect("open");
+        assert_eq!(log.log_end, Offset(3), "held at {held}, kept: {is_kept}");
     }
 }
 

@@ -65,11 +65,14 @@ impl KeptLogReview {
         for (dir, unwanted) in by_dir {
             let kept = self.kept.clone();
             let registry = self.registry.clone();
+            let deletion = self.deletion.clone();
             let remove = move || {
                 // A restored topic may have been deleted again while this waited.
                 let is_erased = |id: &TopicIdPartition| {
-                    let image = registry.image();
-                    !is_wanted(*id, &image, &registry) && kept.remove(*id, dir, &image)
+                    deletion.while_departing(*id, || {
+                        let image = registry.image();
+                        !is_wanted(*id, &image, &registry) && kept.remove(*id, dir, &image)
+                    })
                 };
                 let logs = unwanted.into_iter().filter(is_erased).count();
                 if logs > 0 {
