@@ -27,3 +27,6 @@ pub use found_logs::FoundLogs;
 pub use kept_logs::KeptLogs;
 pub use log_store::{LogStore, OpenError};
 pub use removal::{DepartedLog, FreedPartitions, LogDeletion, remove_later};
+
+#[cfg(test)]
+pub use closing::SUMMARIZED_LOGS_MIN;

@@ -25,6 +25,7 @@ use super::logs::{
     DirectoryCheckpoints, FoundLogs, FreedPartitions, LogCloser, LogDeletion, LogFlusher, LogStore, ReplicaDirectories,
 };
 use super::opening::LogOpener;
+use super::opening::file_checks::FileChecks;
 use super::opening::losses::LossReporter;
 use super::partition::OldestUnread;
 use super::registry::PartitionRegistry;
@@ -54,6 +55,7 @@ pub struct ReplicaManager {
     pub(super) fetchers: Arc<Fetchers>,
     lost_leaders: Arc<LostLeaders>,
     pub(super) opener: Arc<LogOpener>,
+    pub(super) file_checks: Arc<FileChecks>,
     moves: Arc<LogMoves>,
     pub(super) disks: Arc<DiskWatcher>,
     retention: Arc<Retention>,
@@ -79,7 +81,7 @@ impl ReplicaManager {
         controller: Arc<dyn ControllerChannel>,
     ) -> Arc<Self> {
         let (manager, freed) = Self::new(world, &config, dirs);
-        let unfinished_moves = manager.opener.store.load(config.log.recovery_threads_per_dir).await;
+        let unfinished_moves = manager.opener.store.load(config.recovery_threads(manager.world.cores())).await;
         manager.moves.set_found(unfinished_moves);
         manager.spawn_tasks(&config, &controller);
         manager.tasks.spawn("logs whose names are free", manager.opener.clone().open_freed(freed));
@@ -180,6 +182,7 @@ impl ReplicaManager {
         let manager = Self {
             appends: Appends::new(world.clone(), registry.clone(), flusher.clone(), recent_appends, large_appends),
             reads: Arc::new(reads),
+            file_checks: Arc::new(FileChecks::new(opener.clone())),
             closer: Arc::new(LogCloser {
                 world: world.clone(),
                 dirs: dirs.clone(),
@@ -254,6 +257,9 @@ impl ReplicaManager {
         tasks.spawn("log directory failures", disks.clone().watch_failures());
         tasks.spawn("unfinished log moves", moves.clone().take_up_moves());
         tasks.spawn("logs that are not open", opener.clone().reopen());
+        for dir in opener.store.found.unchecked_dirs() {
+            tasks.spawn("checks of log files", self.file_checks.clone().task(dir));
+        }
         // Each directory has tasks of its own: one that stands still holds up no other.
         for dir in self.dirs.dirs() {
             let checkpoints = &self.closer.checkpoints;
@@ -309,7 +315,8 @@ impl ReplicaManager {
         if before.topics != config.topics {
             self.assignments.apply_topic_defaults(configured);
         }
-        if before.cleaner != config.cleaner {
+        let cores = self.world.cores();
+        if before.cleaner != config.cleaner || before.cleaner_threads(cores) != config.cleaner_threads(cores) {
             self.cleaner.adjust_workers();
         }
         if self.fetchers.set_count(config.replication.fetchers) {
@@ -352,7 +359,7 @@ impl ReplicaManager {
 
     /// Where on the disk pool these appends are to be made. `None`: in place.
     pub fn append_lane(&self, entries: &[AppendEntry]) -> Option<Lane> {
-        self.appends.lane(entries)
+        self.appends.lane(entries).or_else(|| self.file_checks.append_lane(entries))
     }
 
     /// Reads all entries, or waits for more as the parameters say. Results are in the order of the entries.

@@ -3,7 +3,9 @@
 //! (`held_logs`).
 //!
 //! `reopening` tries such logs again, as `opening_attempts` allows. `losses` reports those that lack records to the controller.
+//! `file_checks` looks at the files of logs that were opened without them.
 
+pub(super) mod file_checks;
 pub(super) mod held_logs;
 pub(super) mod losses;
 mod opening_attempts;
@@ -125,7 +127,8 @@ impl LogOpener {
                 if self.attempts.on_open(partition.id) {
                     tracing::info!(event = "log.reopened", partition = %partition.name, "the log is open again");
                 }
-                self.store.found.trust(partition.id);
+                let is_current = || self.registry.get(partition.id).is_some_and(|now| Arc::ptr_eq(&now, &partition));
+                self.store.found.trust(partition.id, is_current);
                 self.fetchers.on_role_changed(&partition, effects);
                 self.directories.report(partition.id, directory);
             }

@@ -73,6 +73,7 @@ mod restored;
 mod retention;
 mod sampling;
 pub(super) mod subscribers;
+mod unchecked;
 mod unread;
 pub(super) mod waiting;
 
@@ -179,6 +180,8 @@ pub(super) struct Partition {
     /// The entries of a copy that is about to replace the log.
     arriving: Mutex<Option<Box<SavedOffsets>>>,
     pub flushing: FlushState,
+    /// `false`: the log's files need no check. Changed with `inner` locked.
+    may_be_unchecked: AtomicBool,
     /// Whether any throttle is configured here, readable without the lock.
     is_throttled: AtomicBool,
     pub traffic: Arc<TopicTraffic>,
@@ -227,6 +230,7 @@ impl Partition {
             saved: Mutex::new(None),
             arriving: Mutex::new(None),
             flushing: FlushState::default(),
+            may_be_unchecked: AtomicBool::new(false),
             is_throttled,
             traffic,
         }

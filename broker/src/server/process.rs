@@ -29,6 +29,5 @@ pub fn share_process(brokers: &mut [BrokerConfig]) -> DiskThreads {
     for config in brokers.iter_mut().filter(|config| config.log.open_files_max == 0) {
         config.log.open_files_max = files_max;
     }
-    let recovery_threads = brokers.iter().map(|config| config.log.recovery_threads_per_dir).max();
-    DiskThreads::new(brokers.iter().map(|config| config.log_dirs.len()).sum(), recovery_threads.unwrap_or(0))
+    DiskThreads::of_brokers(brokers)
 }

@@ -198,17 +198,27 @@ pub(crate) fn encode_topic_id(id: TopicId) -> String {
 
 /// Reads the broker epoch in the marker of a clean shutdown (KIP-966). Returns `Some(None)` for a marker without one.
 pub fn read_clean_shutdown(fs: &dyn Fs, dir: &Path) -> io::Result<Option<Option<i64>>> {
+    read_marker(fs, dir, "brokerEpoch")
+}
+
+/// Reads the checksum of the summaries that belong to the marker.
+pub(crate) fn read_summary_crc(fs: &dyn Fs, dir: &Path) -> io::Result<Option<u32>> {
+    Ok(read_marker(fs, dir, "summaryCrc")?.flatten().and_then(|crc| u32::try_from(crc).ok()))
+}
+
+fn read_marker(fs: &dyn Fs, dir: &Path, field: &str) -> io::Result<Option<Option<i64>>> {
     let bytes = match read_file(fs, &dir.join(CLEAN_SHUTDOWN), SMALL_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         result => result?,
     };
     let value: Option<serde_json::Value> = serde_json::from_slice(&bytes).ok();
-    Ok(Some(value.and_then(|value| value.get("brokerEpoch")?.as_i64())))
+    Ok(Some(value.and_then(|value| value.get(field)?.as_i64())))
 }
 
-/// Marks a clean shutdown durably. All other files must be durable before.
-pub fn write_clean_shutdown(fs: &dyn Fs, dir: &Path, broker_epoch: i64) -> io::Result<()> {
-    let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
+/// Marks a clean shutdown durably. All other files must be durable before. Kafka and older releases ignore `summaryCrc`.
+pub fn write_clean_shutdown(fs: &dyn Fs, dir: &Path, broker_epoch: i64, summary_crc: Option<u32>) -> io::Result<()> {
+    let summary = summary_crc.map(|crc| format!(",\"summaryCrc\":{crc}")).unwrap_or_default();
+    let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}{summary}}}");
     write_file_atomically(fs, &dir.join(CLEAN_SHUTDOWN), text.as_bytes())
 }
 

@@ -78,6 +78,11 @@ impl<const N: usize> IndexFile<N> {
         }
     }
 
+    /// Length of the file; `None`: there is none.
+    pub fn stored_bytes(&self) -> Option<u64> {
+        (!self.is_missing).then(|| u64::from(self.stored) * N as u64)
+    }
+
     pub fn count(&self) -> usize {
         self.stored as usize + self.pending.len()
     }

@@ -58,8 +58,8 @@ pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, S
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
     AppendInfo, AppendStart, CheckedBatch, CompletedFlush, CopyMark, DeferredDelete, DeleteFailure, FlushJob,
-    LastBatches, LoadRequest, Log, LogLocation, LogView, PendingAppend, PendingSwap, ReadOutcome, ReadSlice,
-    RebuiltIndexes, ReplicatedBatches, SegmentRemoval, TimestampLookup, TimestampOffset, WrittenAhead,
+    LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView, PendingAppend, PendingSwap, ReadOutcome,
+    ReadSlice, RebuiltIndexes, ReplicatedBatches, SegmentRemoval, TimestampLookup, TimestampOffset, WrittenAhead,
 };
 pub use log_dir::{LogDir, Room};
 pub use log_dirs::{

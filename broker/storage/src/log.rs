@@ -21,6 +21,7 @@ mod lookup;
 pub(crate) mod moving;
 mod open;
 mod retention;
+mod summary;
 mod swap;
 mod truncate;
 mod view;
@@ -55,6 +56,7 @@ pub use lookup::{ReadOutcome, ReadSlice, TimestampLookup, TimestampOffset};
 pub use moving::CopyMark;
 pub use open::{LoadRequest, LogLocation};
 pub use retention::{DeferredDelete, SegmentRemoval};
+pub use summary::LogSummary;
 pub use swap::PendingSwap;
 pub use view::LogView;
 
@@ -242,7 +244,7 @@ impl Log {
     /// Releases the memory that only a log in use needs, if nothing was appended since the last call. Call it regularly.
     /// [`OpenFiles::close_idle`](crate::OpenFiles::close_idle) closes idle files.
     pub fn release_idle_memory(&mut self) -> Result<(), LogError> {
-        self.check_online()?;
+        self.dir.check_failure()?;
         if self.idle_end.replace(self.log_end) != Some(self.log_end) || self.recent.is_empty() {
             return Ok(());
         }
@@ -340,7 +342,7 @@ impl Log {
         self.dir.failure()
     }
 
-    /// Fails if the log or its directory is offline.
+    /// Call before an operation on the files. Fails if the log or its directory is offline.
     fn check_online(&self) -> Result<(), LogError> {
         Ok(self.dir.check()?)
     }

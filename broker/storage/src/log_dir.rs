@@ -245,7 +245,7 @@ impl LogDir {
         failure
     }
 
-    fn error(&self, operation: &'static str, path: PathBuf, error: &io::Error) -> StorageError {
+    pub(crate) fn error(&self, operation: &'static str, path: PathBuf, error: &io::Error) -> StorageError {
         let kind = error.kind();
         let lacks_descriptor = is_out_of_descriptors(error);
         StorageError { dir: self.path.clone(), path, operation, kind, lacks_descriptor, message: error.to_string() }

@@ -7,6 +7,7 @@ mod checkpointing;
 mod found;
 mod kept;
 mod strays;
+mod summaries;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -112,6 +113,8 @@ struct OpenedDir {
     is_new: bool,
     /// Broker epoch in the marker of a clean shutdown (KIP-966).
     previous_broker_epoch: Option<i64>,
+    /// Of that shutdown, until the partitions are listed.
+    summaries: Mutex<summaries::LogSummaries>,
     /// Locks the directory while it is open.
     _lock: Box<dyn Send + Sync>,
 }
@@ -431,13 +434,6 @@ impl LogDirs {
             entry.logs.fetch_add(change as usize, Ordering::Relaxed);
         }
     }
-
-    /// Marks a directory's shutdown as clean. All its logs must be closed and its checkpoints written.
-    pub fn write_clean_shutdown(&self, dir: &LogDir, broker_epoch: i64) -> Result<(), StorageError> {
-        dir.check()?;
-        let path = || dir.path.join(checkpoints::CLEAN_SHUTDOWN);
-        dir.guard("writing", path, checkpoints::write_clean_shutdown(&*self.fs, &dir.path, broker_epoch))
-    }
 }
 
 /// Refuses two directories with the same id, because the metadata could not distinguish them.
@@ -507,6 +503,7 @@ fn open_dir(
         result => Some(result?),
     };
     let marker = checkpoints::read_clean_shutdown(fs, dir)?;
+    let summaries = Mutex::new(summaries::take(fs, dir)?);
     if marker.is_some() {
         // Without the marker, the next start recovers as after a crash.
         fs.remove_file(&dir.join(checkpoints::CLEAN_SHUTDOWN))?;
@@ -518,6 +515,7 @@ fn open_dir(
         clean: marker.is_some(),
         is_new: !has_file,
         previous_broker_epoch: marker.flatten(),
+        summaries,
         _lock: lock,
     })
 }

@@ -43,6 +43,15 @@ struct PartitionDirState {
     cleaning: Mutex<Option<Box<SegmentSwap>>>,
     /// Base offset of that segment; -1: none.
     swapping: AtomicI64,
+    /// The log was opened without its files, and they have not passed their check.
+    is_unconfirmed: AtomicBool,
+    /// That check, until it has a result. Held while it runs.
+    check: Mutex<Option<Box<dyn FileCheck>>>,
+}
+
+/// Compares the files of a log with the state that it was opened with.
+pub(crate) trait FileCheck: Send + std::fmt::Debug {
+    fn run(&self, dir: &PartitionDir) -> Result<(), StorageError>;
 }
 
 /// A swap whose renames are not complete. `log::swap` completes it.
@@ -63,6 +72,8 @@ impl Default for PartitionDirState {
             failure: OnceLock::default(),
             cleaning: Mutex::default(),
             swapping: AtomicI64::new(-1),
+            is_unconfirmed: AtomicBool::default(),
+            check: Mutex::default(),
         }
     }
 }
@@ -100,6 +111,8 @@ impl PartitionDir {
     /// might create files in the directory of a new topic with the same name.
     pub fn end_cleaning(&self) -> MutexGuard<'_, Option<Box<SegmentSwap>>> {
         self.state.is_gone.store(true, Ordering::Release);
+        // A check of the files may change them, too.
+        drop(self.state.check.lock().take());
         self.hold_cleaning()
     }
 
@@ -179,9 +192,45 @@ impl PartitionDir {
         self.log_dir.failure().or_else(|| self.state.failure.get().map(|failure| &**failure))
     }
 
-    /// Fails if the log or its log directory has failed.
-    pub fn check(&self) -> Result<(), StorageError> {
+    /// Fails if the log or its log directory has failed. Enough for an operation that uses no file.
+    pub fn check_failure(&self) -> Result<(), StorageError> {
         self.failure().map_or(Ok(()), |failure| Err(failure.clone()))
+    }
+
+    /// As [`PartitionDir::check_failure`], before an operation on the files. The first call waits for their check, if one is owed.
+    pub fn check(&self) -> Result<(), StorageError> {
+        if self.is_unconfirmed() {
+            self.confirm()?;
+        }
+        self.check_failure()
+    }
+
+    /// Has the files checked before their first use.
+    pub fn check_later(&self, check: Box<dyn FileCheck>) {
+        *self.state.check.lock() = Some(check);
+        self.state.is_unconfirmed.store(true, Ordering::Release);
+    }
+
+    /// Whether the files have yet to pass their check, or have failed it.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.state.is_unconfirmed.load(Ordering::Acquire)
+    }
+
+    /// Files that fail the check end the log. A check without space or descriptors is repeated by the next call.
+    fn confirm(&self) -> Result<(), StorageError> {
+        let mut check = self.state.check.lock();
+        self.check_failure()?;
+        match &*check {
+            Some(check) => check.run(self).inspect_err(|error| self.end(error))?,
+            None if self.is_unconfirmed() => {
+                let closed = io::Error::other("the log is closed");
+                return Err(self.log_dir.error(OPENING, self.path.clone(), &closed));
+            }
+            None => {}
+        }
+        *check = None;
+        self.state.is_unconfirmed.store(false, Ordering::Release);
+        Ok(())
     }
 
     /// Removes a file, if it exists.

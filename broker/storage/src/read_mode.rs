@@ -8,32 +8,53 @@ use odradek_common::Uuid;
 use odradek_common::fs::File;
 use parking_lot::Mutex;
 
+use crate::error::{READING, StorageError};
+use crate::partition_dir::PartitionDir;
+
 /// Number of bytes to load from a log file: the batches up to the next index entry and some more.
 const WARM_BYTES: u64 = 128 * 1024;
 /// Indexes up to this size are loaded completely, because a search may read any part. The default of `segment.index.bytes`.
 const INDEX_BYTES_MAX: u64 = 10 << 20;
 const READ_BYTES: usize = 64 * 1024;
 
-/// A part of a file that a lookup needs and that is not in memory.
+/// What a lookup needs and is not in memory.
 #[derive(Clone, Debug)]
-pub struct ColdRange {
-    file: Arc<dyn File>,
-    offset: u64,
-    len: u64,
+pub struct ColdRange(ColdPart);
+
+#[derive(Clone, Debug)]
+enum ColdPart {
+    Bytes {
+        file: Arc<dyn File>,
+        offset: u64,
+        len: u64,
+    },
+    /// The files of a log that have yet to be checked.
+    Unchecked(Arc<PartitionDir>),
 }
 
 impl ColdRange {
+    fn of(file: Arc<dyn File>, offset: u64, len: u64) -> Self {
+        Self(ColdPart::Bytes { file, offset, len })
+    }
+
     /// The id of its log directory.
     pub fn disk(&self) -> Option<Uuid> {
-        self.file.disk()
+        match &self.0 {
+            ColdPart::Bytes { file, .. } => file.disk(),
+            ColdPart::Unchecked(dir) => Some(dir.log_dir.id),
+        }
     }
 
     /// Loads the range into the page cache. Ignores errors, which the next reader gets again.
     pub fn warm(&self) {
-        let mut buffer = vec![0; READ_BYTES.min(usize::try_from(self.len).unwrap_or(READ_BYTES))];
-        let mut at = self.offset;
-        while at < self.offset + self.len {
-            match self.file.read_at(&mut buffer, at) {
+        let (file, mut at, len) = match &self.0 {
+            ColdPart::Bytes { file, offset, len } => (file, *offset, *len),
+            ColdPart::Unchecked(dir) => return drop(dir.check()),
+        };
+        let mut buffer = vec![0; READ_BYTES.min(usize::try_from(len).unwrap_or(READ_BYTES))];
+        let end = at + len;
+        while at < end {
+            match file.read_at(&mut buffer, at) {
                 Ok(0) | Err(_) => return,
                 Ok(read) => at += read as u64,
             }
@@ -53,6 +74,17 @@ impl<'a> ReadMode<'a> {
     /// Wraps a file so that reads use this mode.
     pub fn reader(self, file: &'a Arc<dyn File>, kind: FileRole) -> ModeReader<'a> {
         ModeReader { file, kind, mode: self }
+    }
+
+    /// Call before a lookup in the files of a log, which may have to be checked first.
+    pub fn check_files(self, dir: &Arc<PartitionDir>) -> Result<(), StorageError> {
+        match self {
+            Self::CachedOnly(missed) if dir.is_unconfirmed() => {
+                *missed.lock() = Some(ColdRange(ColdPart::Unchecked(dir.clone())));
+                Err(dir.log_dir.error(READING, dir.path.clone(), &io::ErrorKind::WouldBlock.into()))
+            }
+            _ => dir.check(),
+        }
     }
 }
 
@@ -80,10 +112,10 @@ impl ModeReader<'_> {
         let file = self.file.clone();
         let page = offset - offset % self.file.page_bytes();
         match self.kind {
-            FileRole::Log => ColdRange { file, offset: page, len: WARM_BYTES },
+            FileRole::Log => ColdRange::of(file, page, WARM_BYTES),
             FileRole::Index => match self.file.len() {
-                Ok(len) if len <= INDEX_BYTES_MAX => ColdRange { file, offset: 0, len },
-                _ => ColdRange { file, offset: page, len: WARM_BYTES },
+                Ok(len) if len <= INDEX_BYTES_MAX => ColdRange::of(file, 0, len),
+                _ => ColdRange::of(file, page, WARM_BYTES),
             },
         }
     }

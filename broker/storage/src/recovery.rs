@@ -129,22 +129,10 @@ impl Loader {
         now: Timestamp,
     ) -> Result<(Self, Offset), LogError> {
         let producers = ProducerStates::new(producers, recovery.log_start.0);
-        let segments = Vec::new();
-        let epochs = LeaderEpochs::default();
-        let report = RecoveryReport::default();
-        let cleaned_to = recovery.cleaned_to.unwrap_or(Offset::ZERO).0;
         let mut loader = Self {
-            dir,
-            config,
-            now,
-            segments,
-            epochs,
-            producers,
-            report,
             has_changed: is_new,
-            snapshots: BTreeSet::new(),
-            cleaned_to,
-            replaced: BTreeSet::new(),
+            cleaned_to: recovery.cleaned_to.unwrap_or(Offset::ZERO).0,
+            ..Self::of_parts(dir, config, Vec::new(), LeaderEpochs::default(), producers, now)
         };
         let names = if is_new { Vec::new() } else { loader.names()? };
         let names = loader.finish_interrupted_cleaning(names)?;
@@ -187,6 +175,30 @@ impl Loader {
         }
         loader.epochs.save_or_put_off(&loader.dir)?;
         Ok((loader, Offset(log_end)))
+    }
+
+    /// A log with this state, whose files need no change.
+    pub fn of_parts(
+        dir: Arc<PartitionDir>,
+        config: Arc<LogConfig>,
+        segments: Vec<Segment>,
+        epochs: LeaderEpochs,
+        producers: ProducerStates,
+        now: Timestamp,
+    ) -> Self {
+        Self {
+            dir,
+            config,
+            now,
+            segments,
+            epochs,
+            producers,
+            report: RecoveryReport::NOTHING,
+            has_changed: false,
+            snapshots: BTreeSet::new(),
+            cleaned_to: 0,
+            replaced: BTreeSet::new(),
+        }
     }
 
     fn names(&self) -> Result<Vec<String>, StorageError> {

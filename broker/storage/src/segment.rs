@@ -50,6 +50,15 @@ impl BatchPosition {
     }
 }
 
+/// The lengths of a segment's files; `None`: the file does not exist.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SegmentLengths {
+    pub log: u64,
+    pub offset_index: Option<u64>,
+    pub time_index: Option<u64>,
+    pub txn_index: Option<u64>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub base: i64,
@@ -163,18 +172,34 @@ impl Segment {
             let bytes = has(suffix).then(|| dir.fs.len(&path)).transpose();
             dir.guard("opening", || path, bytes)
         };
-        let offset_bytes = bytes_of(crate::offset_index::SUFFIX)?;
-        let time_bytes = bytes_of(crate::time_index::SUFFIX)?;
-        let offsets = offset_bytes.map_or_else(|| OffsetIndex::new(base), |bytes| OffsetIndex::existing(base, bytes));
-        let times = time_bytes.map_or_else(|| TimeIndex::new(base), |bytes| TimeIndex::existing(base, bytes));
-        let mut segment = Self::with(base, 0, now, offsets, times);
-        segment.size = dir.guard("opening", || segment.path(dir), dir.fs.len(&segment.path(dir)))?;
-        if let Some(bytes) = bytes_of(txn_index::SUFFIX)? {
-            segment.txn_index = TxnIndex::existing(base, bytes);
-        }
-        let is_damaged = segment.lacks_an_index(dir, offset_bytes, time_bytes)?;
+        let offset_index = bytes_of(crate::offset_index::SUFFIX)?;
+        let time_index = bytes_of(crate::time_index::SUFFIX)?;
+        let path = dir.file(base, LOG_SUFFIX);
+        let log = dir.guard("opening", || path.clone(), dir.fs.len(&path))?;
+        let lengths = SegmentLengths { log, offset_index, time_index, txn_index: bytes_of(txn_index::SUFFIX)? };
+        let segment = Self::of_lengths(base, lengths, now);
+        let is_damaged = segment.lacks_an_index(dir, offset_index, time_index)?;
         segment.index_is_damaged.store(is_damaged, Ordering::Relaxed);
         Ok(segment)
+    }
+
+    /// A segment whose files exist with these lengths.
+    pub fn of_lengths(base: i64, lengths: SegmentLengths, now: Timestamp) -> Self {
+        let SegmentLengths { log, offset_index, time_index, txn_index } = lengths;
+        let offsets = offset_index.map_or_else(|| OffsetIndex::new(base), |bytes| OffsetIndex::existing(base, bytes));
+        let times = time_index.map_or_else(|| TimeIndex::new(base), |bytes| TimeIndex::existing(base, bytes));
+        let txn_index = txn_index.map_or_else(|| TxnIndex::new(base), |bytes| TxnIndex::existing(base, bytes));
+        Self { txn_index, ..Self::with(base, log, now, offsets, times) }
+    }
+
+    /// Without entries that are still buffered.
+    pub fn lengths(&self) -> SegmentLengths {
+        SegmentLengths {
+            log: self.size,
+            offset_index: self.offset_index.file.stored_bytes(),
+            time_index: self.time_index.file.stored_bytes(),
+            txn_index: self.txn_index.stored_bytes(),
+        }
     }
 
     pub fn path(&self, dir: &PartitionDir) -> PathBuf {

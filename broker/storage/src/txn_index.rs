@@ -89,6 +89,11 @@ impl TxnIndex {
         Self { bytes, exists: true, ..Self::new(base) }
     }
 
+    /// Length of the file; `None`: there is none.
+    pub fn stored_bytes(&self) -> Option<u64> {
+        self.exists.then_some(self.bytes)
+    }
+
     /// Whether the file has entries, all of them complete and readable.
     pub fn has_entries(&self) -> bool {
         self.bytes > 0 && self.bytes.is_multiple_of(ENTRY_BYTES as u64) && !self.is_damaged.load(Ordering::Relaxed)

@@ -382,7 +382,7 @@ mod tests {
     #[test]
     fn configs_without_effect_cause_a_warning() {
         let set = overrides(&[
-            ("num.io.threads", "9"),
+            ("background.threads", "9"),
             ("log.retention.sm", "5"),
             ("log.retention.ms", "5"),
             ("leader.replication.throttled.rate", "5"),
@@ -390,7 +390,7 @@ mod tests {
         let warnings: Vec<String> = without_effect(&set, "brokers").iter().map(ConfigWarning::to_string).collect();
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert_eq!(warnings[0], "brokers: log.retention.sm: is unknown and ignored; did you mean log.retention.ms?");
-        assert!(warnings[1].starts_with("brokers: num.io.threads: has no effect: "), "{warnings:?}");
+        assert!(warnings[1].starts_with("brokers: background.threads: has no effect: "), "{warnings:?}");
     }
 
     #[test]

@@ -31,6 +31,7 @@ mod reader;
 mod sections;
 mod security;
 mod support;
+mod threads;
 mod topic;
 mod update_mode;
 mod values;

@@ -103,8 +103,8 @@ const BROKER: &[SupportRow] = &[
     ),
     (
         "num.io.threads",
-        WithoutEffect("requests are handled where they are read; disk reads that would block have a pool"),
-        "",
+        Honoured,
+        "The least number of threads of each log directory for disk work that requests wait for; one for each core otherwise.",
     ),
     ("background.threads", WithoutEffect("each kind of disk work has threads of its own on each log directory"), ""),
     ("socket.request.max.bytes", Honoured, "The largest request; a larger one closes its connection."),
@@ -165,7 +165,7 @@ const BROKER: &[SupportRow] = &[
     (
         "num.recovery.threads.per.data.dir",
         Honoured,
-        "The number of threads that open the logs of a directory at the start.",
+        "The number of threads that open the logs of a directory at the start. If unset, it follows the cores.",
     ),
     ("message.max.bytes", Honoured, ""),
     ("max.decompressed.message.bytes", Honoured, ""),
@@ -510,7 +510,7 @@ mod tests {
             ("odradek.log.producer.ids.max", "How many producers"),
             ("log.retention.ms", "For topics that leave retention.ms unset. The age at which segments are deleted"),
             ("num.partitions", "The number of partitions of topics that are created without one. Takes INT, [1,...]."),
-            ("num.io.threads", "Takes INT, [1,...]. Accepted without effect: requests"),
+            ("background.threads", "Takes INT, [1,...]. Accepted without effect: each kind"),
         ] {
             let documentation = documentation(ConfigOwner::Broker, name);
             assert!(documentation.starts_with(expected), "{documentation}");

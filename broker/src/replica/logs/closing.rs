@@ -1,11 +1,13 @@
 //! The clean end of a broker's logs: each is flushed and closed, the checkpoints are written, and each directory for which all
-//! of that has succeeded is marked, so that the next start need not recover it.
+//! of that has succeeded is marked, so that the next start need not recover it. Many logs get summaries, so that it need not
+//! open their files either.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use odradek_broker_storage::{FlushJob, LogDir, LogDirs};
+use odradek_broker_storage::{FlushJob, LogDir, LogDirs, LogSummary};
 use odradek_common::{BrokerEpoch, TopicPartition, Uuid};
+use odradek_metadata::Topic;
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 
@@ -20,6 +22,9 @@ const CLOSING_JOBS: usize = 4;
 /// Up to so many files are synced one by one at a clean shutdown. The sync of a whole file system writes other programs' data,
 /// too, and pays off only for many files.
 const SYNCED_ALONE_MAX: usize = 64;
+
+/// Fewer logs get no summaries. Their start is short anyway, and finds damage before any of them serves.
+pub const SUMMARIZED_LOGS_MIN: usize = 500;
 
 pub struct LogCloser {
     pub world: World,
@@ -86,10 +91,31 @@ impl LogCloser {
                 continue;
             }
             let epoch = broker_epoch.unwrap_or(BrokerEpoch::NONE);
-            if let Err(error) = self.dirs.write_clean_shutdown(dir, epoch.0) {
+            if let Err(error) = self.dirs.write_summarized_shutdown(dir, epoch.0, &self.summaries(dir)) {
                 tracing::error!(event = "log.not_closed", %error, "the next start recovers the logs of this directory");
             }
         }
+    }
+
+    /// The summaries of a directory's closed logs.
+    fn summaries(&self, dir: &LogDir) -> Vec<(TopicPartition, LogSummary)> {
+        let mut summaries = Vec::new();
+        let mut count = self.registry.all().len();
+        self.found.for_each_open(|_| count += 1);
+        if count < SUMMARIZED_LOGS_MIN {
+            return summaries;
+        }
+        for partition in self.registry.in_dir(dir.id) {
+            summaries.extend(partition.summary().map(|summary| (partition.name.clone(), summary)));
+        }
+        self.found.for_each_open(|log| {
+            let summary = (log.log_dir().id == dir.id).then(|| log.summary()).flatten();
+            summaries.extend(summary.map(|summary| (log.partition().clone(), summary)));
+        });
+        // Coordinators append in place, and must not wait for a check of the files.
+        summaries.retain(|(name, _)| !Topic::is_internal_name(&name.topic));
+        summaries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
+        summaries
     }
 
     /// Syncs closed logs: a few one by one, many with the whole file system. Whether all are durable.

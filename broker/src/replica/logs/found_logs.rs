@@ -76,6 +76,11 @@ impl FoundLogs {
         self.unclaimed.lock().get(&partition.name).map(reach)
     }
 
+    /// The log directories of open logs whose files are not checked yet.
+    pub fn unchecked_dirs(&self) -> BTreeSet<Uuid> {
+        self.unclaimed.lock().values().filter(|log| log.is_unchecked()).map(|log| log.log_dir().id).collect()
+    }
+
     /// Runs `work` on each open log.
     pub fn for_each_open(&self, work: impl FnMut(&mut Log)) {
         self.unclaimed.lock().values_mut().for_each(work);
@@ -165,9 +170,12 @@ impl FoundLogs {
         self.suspicions.lock().get(&id).copied()
     }
 
-    /// The partition's log is open.
-    pub fn trust(&self, id: TopicIdPartition) {
-        self.suspicions.lock().remove(&id);
+    /// The partition's log is open. Unless the partition `is_current`, the suspicion may be that of its successor, and stays.
+    pub fn trust(&self, id: TopicIdPartition, is_current: impl FnOnce() -> bool) {
+        let mut suspicions = self.suspicions.lock();
+        if suspicions.contains_key(&id) && is_current() {
+            suspicions.remove(&id);
+        }
     }
 
     pub fn note_adopted(&self, id: TopicIdPartition) {

@@ -1,11 +1,12 @@
-//! The start of the broker: opens every log that the directories hold, before there is metadata.
+//! The start of the broker: opens every log that the directories hold, before there is metadata. A log with a summary from
+//! a clean stop is opened without its files.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use odradek_broker_storage::{FutureLog, LoadRequest, LogDirs};
+use odradek_broker_storage::{FutureLog, LoadRequest, Log, LogDirs};
 use odradek_common::{TopicPartition, Uuid};
 use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
@@ -17,8 +18,8 @@ use super::removal::remove_later;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
 impl LogStore {
-    /// Opens every log that the directories hold: in each directory as many at a time as `num.recovery.threads.per.data.dir`
-    /// says. Returns the unfinished copies of moves.
+    /// Opens every log that the directories hold: in each directory `threads_per_dir` at a time.
+    /// Returns the unfinished copies of moves.
     pub async fn load(self: &Arc<Self>, threads_per_dir: usize) -> Vec<FutureLog> {
         let begun = self.world.instant();
         let dirs = self.dirs.clone();
@@ -97,7 +98,10 @@ impl LogStore {
         loop {
             let Some(request) = queue.lock().pop() else { return };
             let Some(topic_id) = request.topic_id else { continue };
-            let loaded = LogDirs::load(request.clone(), topic_id, config.clone(), producers, now);
+            let loaded = match Log::from_summary(&request, config.clone(), producers, now) {
+                Some(log) => Ok(log),
+                None => LogDirs::load(request.clone(), topic_id, config.clone(), producers, now),
+            };
             request.location.log_dir.logs_to_load.fetch_sub(1, Ordering::Relaxed);
             match loaded {
                 Ok(log) => {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::log_source::Suspicion;
+use odradek_broker_storage::checkpoints::read_topic_id;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_node::world::{DiskWork, Lane};
 
@@ -56,13 +57,16 @@ impl LogOpener {
         let Some(path) = partition.ended_dir() else { return false };
         let dirs = &self.store.dirs;
         let found = &self.store.found;
-        let is_gone = dirs.fs().exists(&path).is_ok_and(|exists| !exists);
+        let topic_id = read_topic_id(&**dirs.fs(), &path).ok().flatten();
+        let is_replaced = topic_id.is_some_and(|id| id != partition.id.topic_id);
+        let is_gone = is_replaced || dirs.fs().exists(&path).is_ok_and(|exists| !exists);
         if is_gone && !self.registry.is_led_elsewhere(partition.id) {
             // An empty log in its place would make the loss final while somebody may be moving the files.
             let cause = format!(
-                "{} was removed, and no other broker leads the partition: put the directory back, or restart the broker to begin \
+                "{} was {}, and no other broker leads the partition: put the directory back, or restart the broker to begin \
                  without its records",
-                path.display()
+                path.display(),
+                if is_replaced { "replaced by the log of another topic" } else { "removed" }
             );
             if self.attempts.on_failure(partition.id, &cause, self.world.instant()) {
                 tracing::error!(event = "log.not_opened", partition = %partition.name, "{cause}");

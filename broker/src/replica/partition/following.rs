@@ -104,6 +104,9 @@ impl Partition {
         leader: LeaderBounds,
         context: PartitionContext<'_>,
     ) -> Result<(FetchPosition, PartitionEffects), FollowError> {
+        if !records.is_empty() {
+            self.check_files();
+        }
         let batches = ReplicatedBatches::check(records);
         let (mut guard, written) = match &batches {
             Ok(batches) if records.len() > LARGE_BYTES => {

@@ -12,6 +12,7 @@ impl Partition {
         }
         log.set_config(inner.config.log.clone());
         self.save(&log);
+        self.may_be_unchecked.store(log.is_unchecked(), Ordering::Relaxed);
         inner.log = Some(log);
         inner.checkpoint_owed = false;
         Ok(inner.assume_role(&self.name, context))

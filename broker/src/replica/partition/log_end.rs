@@ -34,6 +34,7 @@ impl Partition {
 
     /// As [`Partition::lock_end`], to append as the leader. It does not wait if this replica does not lead.
     pub(super) fn lock_end_as_leader(&self) -> MutexGuard<'_, PartitionState> {
+        self.check_files();
         let inner = self.inner.lock();
         if matches!(inner.role, Role::Leader(_)) { self.wait_for_end(inner) } else { inner }
     }

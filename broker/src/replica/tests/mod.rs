@@ -19,4 +19,5 @@ mod replication;
 mod sessions;
 mod single;
 mod strays;
+mod summaries;
 mod unread;

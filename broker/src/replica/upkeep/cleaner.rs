@@ -1,6 +1,6 @@
-//! Compacts logs in the background: `log.cleaner.threads` workers, each of which takes the log that needs it most, cleans
-//! it step by step on the disk pool, and pauses for `log.cleaner.backoff.ms` when there is none. A changed config counts from
-//! the next step, or the next log, on.
+//! Compacts logs in the background: `log.cleaner.threads` workers, by default more with more cores. Each takes the log that needs
+//! it most, cleans it step by step on the disk pool, and pauses for `log.cleaner.backoff.ms` when there is none. A changed config
+//! counts from the next step, or the next log, on.
 //!
 //! A cleaning needs the partition's lock only to begin, to put a segment in and to end. Between two of its steps the
 //! partition may be cut, deleted, about to move to another log directory, or no longer compacted: then the next step fails,
@@ -81,9 +81,9 @@ enum CleaningStep {
 }
 
 /// One worker's share of the buffers that the configs give to all of them.
-fn share(config: &BrokerConfig, rng: &mut dyn Rng) -> CleanerConfig {
+fn share(config: &BrokerConfig, cores: usize, rng: &mut dyn Rng) -> CleanerConfig {
     let cleaner = &config.cleaner;
-    let threads = cleaner.threads.max(1);
+    let threads = config.cleaner_threads(cores).max(1);
     CleanerConfig {
         map_bytes_max: usize::try_from(cleaner.dedupe_buffer_bytes).unwrap_or(usize::MAX) / threads,
         load_factor: cleaner.load_factor,
@@ -139,7 +139,7 @@ impl LogCleaner {
         if !config.cleaner.enable {
             return;
         }
-        let new = self.schedule.lock().add_workers(config.cleaner.threads);
+        let new = self.schedule.lock().add_workers(config.cleaner_threads(self.world.cores()));
         for _ in 0..new {
             self.tasks.spawn("log cleaner", self.clone().run_worker());
         }
@@ -152,7 +152,7 @@ impl LogCleaner {
             tokio::pin!(changed);
             changed.as_mut().enable();
             let config = self.configs.live();
-            if self.schedule.lock().remove_worker(config.cleaner.threads) {
+            if self.schedule.lock().remove_worker(config.cleaner_threads(self.world.cores())) {
                 return;
             }
             let has_cleaned = self.clean_dirtiest().await;
@@ -170,12 +170,12 @@ impl LogCleaner {
     /// Cleans one log, if one needs it. Whether it did.
     async fn clean_dirtiest(self: &Arc<Self>) -> bool {
         let cleaner = self.clone();
-        let Some(claim) = self.world.on_lane(DiskWork::Upkeep, move || cleaner.claim_dirtiest()).await else {
+        let Some(claim) = self.world.on_lane(DiskWork::Cleaning, move || cleaner.claim_dirtiest()).await else {
             return false;
         };
         let result = self.clean(&claim.partition).await;
         let cleaner = self.clone();
-        self.world.on_lane(DiskWork::Upkeep, move || cleaner.settle(&claim, result)).await
+        self.world.on_lane(DiskWork::Cleaning, move || cleaner.settle(&claim, result)).await
     }
 
     /// Looks at all compacted logs.
@@ -220,7 +220,7 @@ impl LogCleaner {
         let cleaner = self.clone();
         let on = partition.clone();
         let Some((mut cleaning, from)) =
-            self.world.on_lane(DiskWork::Upkeep, move || cleaner.begin_cleaning(&on)).await?
+            self.world.on_lane(DiskWork::Cleaning, move || cleaner.begin_cleaning(&on)).await?
         else {
             return Ok(false);
         };
@@ -230,7 +230,7 @@ impl LogCleaner {
             let on = partition.clone();
             let (step, back) = self
                 .world
-                .on_lane(DiskWork::Upkeep, move || {
+                .on_lane(DiskWork::Cleaning, move || {
                     let step = cleaner.clean_step(&on, &mut cleaning);
                     (step, cleaning)
                 })
@@ -250,7 +250,7 @@ impl LogCleaner {
     }
 
     fn begin_cleaning(self: &Arc<Self>, partition: &Arc<Partition>) -> Result<Option<(Cleaning, Offset)>, CleanError> {
-        let config = share(&self.configs.live(), &mut self.world.rng());
+        let config = share(&self.configs.live(), self.world.cores(), &mut self.world.rng());
         let begun = partition.begin_cleaning(config, self.registry.deletion_time())?;
         Ok(begun.map(|cleaning| {
             let from = cleaning.first_dirty();
@@ -353,7 +353,8 @@ impl LogCleaner {
     async fn retain_compacted(self: &Arc<Self>) {
         loop {
             let cleaner = self.clone();
-            let deferred = self.world.on_lane(DiskWork::Upkeep, move || cleaner.delete_old_compacted_segments()).await;
+            let deferred =
+                self.world.on_lane(DiskWork::Cleaning, move || cleaner.delete_old_compacted_segments()).await;
             if deferred.is_empty() {
                 return;
             }

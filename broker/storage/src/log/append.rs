@@ -11,7 +11,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 use odradek_records::{Batch, BatchHeader, EndTxnMarker};
 
-use crate::error::{AppendError, StorageError};
+use crate::error::{AppendError, LogError, StorageError};
 use crate::log::batches::{AppendInfo, CheckedBatch, PlacedBatch, Placement, ReplicatedBatches};
 use crate::log::large::WrittenAhead;
 use crate::log::{Log, RECENT_BATCHES, last_mut};
@@ -124,7 +124,7 @@ impl Log {
         following: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Option<AppendInfo>, AppendError> {
-        self.check_online()?;
+        self.dir.check_failure().map_err(LogError::from)?;
         self.append_replicated(&ReplicatedBatches::check(records)?, None, following, now)
     }
 
@@ -136,8 +136,9 @@ impl Log {
         following: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Option<AppendInfo>, AppendError> {
-        self.check_online()?;
         let ReplicatedBatches { headers, records } = batches;
+        let checked = if headers.is_empty() { self.dir.check_failure() } else { self.dir.check() };
+        checked.map_err(LogError::from)?;
         // Epochs are ascending, so the last batch has the latest.
         if let Some(last) = headers.last()
             && last.leader_epoch > following

@@ -137,11 +137,18 @@ impl Log {
         }
     }
 
-    /// Returns `None` if the directory does not exist.
+    /// Returns `None` if the log has no directory.
     fn rename_deleted_dir(&self, dir: &PartitionDir, unique: Uuid) -> Result<Option<PathBuf>, StorageError> {
         // A failed log can be deleted, too, if its log directory is online.
         dir.log_dir.check()?;
         let _no_step = dir.end_cleaning();
+        if dir.is_unconfirmed() {
+            // Somebody may have put the log of another topic in its place.
+            let found = dir.guard("reading", || dir.path.clone(), checkpoints::read_topic_id(&*dir.fs, &dir.path))?;
+            if found.is_some_and(|found| found != self.topic_id) {
+                return Ok(None);
+            }
+        }
         match rename(&*dir.fs, &dir.path, &self.partition, &hex(unique), DELETE_SUFFIX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             result => dir.guard("renaming", || dir.path.clone(), result).map(Some),

@@ -112,8 +112,12 @@ impl Log {
     }
 
     fn collect(&mut self, now: Timestamp, with_all_indexes: bool) -> Result<Option<FlushJob>, LogError> {
-        self.check_online()?;
+        self.dir.check_failure()?;
         self.last_flush = now;
+        if self.dir.is_unconfirmed() {
+            // Nothing was written since the last clean stop.
+            return Ok(None);
+        }
         let dir = self.dir.clone();
         let (mut files, epochs) = match self.take_unsynced(with_all_indexes) {
             Err(error) => {

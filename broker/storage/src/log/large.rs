@@ -85,6 +85,7 @@ impl Log {
         let Some(first) = batches.headers.first().filter(|first| first.base_offset >= self.log_end) else {
             return Ok(None);
         };
+        self.check_online()?;
         self.maybe_roll(first, now)?;
         let dir = self.dir.clone();
         let active = self.active();

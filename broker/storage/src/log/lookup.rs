@@ -152,7 +152,7 @@ impl Log {
         upper: Offset,
         min_one: bool,
     ) -> Result<ReadSlice, LogError> {
-        self.check_online()?;
+        self.dir.check_failure()?;
         if from < self.log_start || from > self.log_end {
             let log_start = self.log_start;
             let bound = self.log_end;
@@ -163,6 +163,7 @@ impl Log {
         if from >= upper {
             return Ok(ReadSlice::empty(from, self.segments.get(first).map_or(from.0, |segment| segment.base)));
         }
+        mode.check_files(&self.dir)?;
         for (index, segment) in self.segments.iter().enumerate().skip(first) {
             let located = self.locate(mode, index, from).and_then(|located| {
                 located.as_ref().map_or(Ok(()), |batch| self.check_readable(index, batch)).map(|()| located)

@@ -10,7 +10,7 @@ use odradek_common::{Offset, TopicId, TopicPartition, time::Timestamp};
 use crate::checkpoints::{self, PARTITION_METADATA, PartitionCheckpoint, encode_topic_id, write_file_unsynced};
 use crate::config::{LogConfig, ProducerStateConfig};
 use crate::error::LogError;
-use crate::log::{FlushJob, Log};
+use crate::log::{FlushJob, Log, LogSummary, summary};
 use crate::log_dir::LogDir;
 use crate::partition_dir::PartitionDir;
 use crate::recovery::{Loader, Recovery, RecoveryReport};
@@ -43,6 +43,8 @@ pub struct LoadRequest {
     pub log_end: Offset,
     /// The reason why the directory cannot be read, and the remedy.
     pub fault: Option<String>,
+    /// From the last clean stop, for [`Log::from_summary`]. `topic_id` is then that of the summary, and not read from the directory.
+    pub summary: Option<LogSummary>,
 }
 
 impl LoadRequest {
@@ -132,7 +134,18 @@ impl Log {
             }
         }
         let (loader, log_end) = Loader::load(dir, config, producers, recovery, is_new, now)?;
-        let Loader { dir, config, mut segments, mut epochs, mut producers, report, has_changed, .. } = loader;
+        Ok(Self::of_loader(loader, log_end, partition, topic_id, recovery, is_new))
+    }
+
+    pub(super) fn of_loader(
+        loader: Loader,
+        log_end: Offset,
+        partition: TopicPartition,
+        topic_id: TopicId,
+        recovery: Recovery,
+        is_new: bool,
+    ) -> Self {
+        let Loader { dir, config, mut segments, mut epochs, mut producers, report, has_changed, now, .. } = loader;
         // A log that is not used yet has no open files.
         segments.iter_mut().for_each(Segment::release);
         let first = segments.first().map_or(log_end, |segment| Offset(segment.base));
@@ -144,7 +157,7 @@ impl Log {
         let mut segments: Vec<_> = segments.into_iter().map(Arc::new).collect();
         // `collect` has reused a larger allocation.
         segments.shrink_to_fit();
-        Ok(Self {
+        Self {
             dir,
             partition,
             topic_id,
@@ -165,13 +178,13 @@ impl Log {
             dir_unsynced: is_new || !recovery.clean,
             cleaned_to: recovery.cleaned_to,
             recovery: (report != RecoveryReport::NOTHING).then(|| Box::new(report)),
-        })
+        }
     }
 
     /// Converts a failed log to a request that opens it again as after a crash. Waits for the current step of a cleaning.
     pub fn into_request(self) -> LoadRequest {
         self.end_cleaning();
-        self.request()
+        LoadRequest { topic_id: Some(self.topic_id).filter(|_| !self.dir.is_unconfirmed()), ..self.request() }
     }
 
     /// Waits for the current step of a cleaning, and prevents further ones.
@@ -183,6 +196,9 @@ impl Log {
     pub fn request(&self) -> LoadRequest {
         let fs = self.dir.fs.clone();
         let log_dir = self.dir.log_dir.clone();
+        // The check has removed the traces of the damage. A log that had one record more counts as one that has lost some.
+        let is_damaged =
+            self.dir.is_unconfirmed() && self.failure().is_some_and(|error| error.kind == summary::DAMAGED);
         LoadRequest {
             location: LogLocation { fs, log_dir, partition: self.partition.clone() },
             topic_id: Some(self.topic_id),
@@ -193,8 +209,9 @@ impl Log {
                 cleaned_to: self.cleaned_to,
             },
             high_watermark: self.high_watermark,
-            log_end: self.log_end,
+            log_end: self.log_end.plus(is_damaged.into()),
             fault: None,
+            summary: None,
         }
     }
 
@@ -211,10 +228,14 @@ impl Log {
     /// As [`Log::close`], without the sync, so that thousands of logs can be synced together. Returns `None` if everything is
     /// durable.
     pub fn begin_close(&mut self, now: Timestamp) -> Result<Option<FlushJob>, LogError> {
-        self.check_online()?;
+        self.dir.check_failure()?;
         let dir = self.dir.clone();
         if let Some(swap) = &mut *dir.end_cleaning() {
             swap.complete(&dir)?;
+        }
+        if dir.is_unconfirmed() {
+            // Its files are as the last clean stop has left them.
+            return Ok(dir.check_failure().map(|()| None)?);
         }
         self.keep_leaving();
         let active = self.active_mut();

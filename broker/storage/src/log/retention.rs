@@ -285,7 +285,7 @@ impl Log {
     /// Moves the log's start to `offset`, for DeleteRecords and for a follower whose leader's log start has moved. The next
     /// `delete_old_segments` removes the segments below it. Returns whether the start has moved.
     pub fn delete_records_before(&mut self, offset: Offset) -> Result<bool, LogError> {
-        self.check_online()?;
+        self.dir.check_failure()?;
         if offset > self.high_watermark {
             let log_start = self.log_start;
             let bound = self.high_watermark;

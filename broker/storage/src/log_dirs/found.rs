@@ -135,7 +135,8 @@ impl LogDirs {
             let _ = departure::retire(&*self.fs, dir, &old.location.partition);
             self.count(dir, -1);
         }
-        for request in &kept {
+        // The others lose their marks when their files are checked.
+        for request in kept.iter().filter(|request| request.summary.is_none()) {
             moving::remove_mark(&*self.fs, &request.location);
         }
         kept
@@ -183,6 +184,7 @@ impl LogDirs {
     fn partitions_of(&self, opened: &OpenedDir) -> io::Result<(Vec<LoadRequest>, DirCheckpoints)> {
         let dir = &opened.dir.path;
         let checkpoints = DirCheckpoints::read(&*self.fs, dir)?;
+        let mut summaries = std::mem::take(&mut *opened.summaries.lock());
         let mut requests = Vec::new();
         for entry in self.fs.read_dir(dir)? {
             let path = dir.join(&entry.name);
@@ -208,6 +210,11 @@ impl LogDirs {
                 }
                 continue;
             };
+            if let Some(summary) = summaries.remove(entry.name.as_bytes()) {
+                let request = self.request(opened, partition, summary.topic_id(), None);
+                requests.push(LoadRequest { summary: Some(summary), ..request });
+                continue;
+            }
             let (topic_id, fault) = match checkpoints::read_topic_id(&*self.fs, &path) {
                 Err(error) if is_of_one_partition(&error) => (
                     None,
@@ -232,7 +239,7 @@ impl LogDirs {
         let location = LogLocation { fs: self.fs.clone(), log_dir: opened.dir.clone(), partition };
         let high_watermark = Offset::ZERO;
         let log_end = Offset::ZERO;
-        LoadRequest { topic_id, recovery, high_watermark, log_end, location, fault }
+        LoadRequest { topic_id, recovery, high_watermark, log_end, location, fault, summary: None }
     }
 
     /// Handles an entry with a partition's name that is not a directory. A dangling link may point to a disk that is not
@@ -268,7 +275,7 @@ impl LogDirs {
         now: Timestamp,
     ) -> Result<Log, LogError> {
         let LoadRequest { location, recovery, .. } = request;
-        let found = request.topic_id;
+        let found = request.topic_id.filter(|_| request.summary.is_none());
         let mut log = Log::open_in(location.dir(), location, topic_id, found, config, producers, recovery, now)?;
         log.set_high_watermark(request.high_watermark);
         Ok(log)

@@ -151,6 +151,7 @@ impl LogDirs {
             high_watermark,
             log_end: Offset::ZERO,
             fault: None,
+            summary: None,
         })
     }
 

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use odradek_common::Offset;
 
-use super::Segment;
+use super::{Segment, SegmentLengths};
 use crate::error::{Corruption, LogError, StorageError};
 use crate::index_file::IndexFile;
 use crate::offset_index::OffsetIndex;
@@ -41,6 +41,13 @@ impl Segment {
         }
         // Old producers wrote records without timestamps, whose index is always empty.
         Ok(time_bytes == 0 && self.first_batch_time(dir)?.is_some())
+    }
+
+    /// The lengths of the files, unless some are not synced or a start would rebuild an index.
+    pub fn sound_lengths(&self) -> Option<SegmentLengths> {
+        let is_unindexed = self.offset_index.file.count() == 0 && self.size > UNINDEXED_BYTES_MAX;
+        let is_sound = !is_unindexed && !self.is_unsynced(false) && !self.index_is_damaged.load(Ordering::Relaxed);
+        is_sound.then(|| self.lengths())
     }
 
     /// Whether `segment.index.bytes` allows no further entry in one of the indexes.

@@ -17,6 +17,7 @@ mod moving;
 mod producers;
 mod recovery;
 mod reuse;
+mod summaries;
 mod support;
 mod validation;
 mod verify;

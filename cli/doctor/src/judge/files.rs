@@ -185,7 +185,7 @@ mod tests {
         let with = |line: &str| format!("{BROKER}{line}");
         check_configs(&[&with("num.partitions=many")], "error config.invalid");
         check_configs(&[&with("num.partitons=1")], "warning config.ignored");
-        check_configs(&[&with("num.io.threads=16")], "note config.without_effect");
+        check_configs(&[&with("background.threads=16")], "note config.without_effect");
         check(BROKER, |facts| facts.files[0].unreadable = Some("denied".into()), "error config.unreadable");
         check(BROKER, |facts| facts.nodes[0].exposed_files.push("/key".into()), "warning config.exposed");
         check(BROKER, |facts| facts.nodes[0].log_file_fault = Some("denied".into()), "error config.log_file");

@@ -32,7 +32,7 @@ pub fn judge_without_nodes(facts: &Facts, out: &mut Diagnosis) {
     if let Some(limit) = limits.descriptors_hard {
         judge_broker_descriptors(facts, limit, None, facts.load.partitions.unwrap_or(0), out);
     }
-    judge_threads(facts, limits, DiskThreads::new(1, 0), out);
+    judge_threads(facts, limits, DiskThreads::new(1), out);
     pass_limits(limits.descriptors_hard, limits, out);
     judge_group_memory(limits, 2 * NODE_BYTES, out);
 }
@@ -68,7 +68,7 @@ pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
             &format!("look for a client that leaks connections, or raise the limit: {RAISE_DESCRIPTORS}"),
         );
     }
-    let threads = |config: &BrokerConfig| DiskThreads::new(config.log_dirs.len(), config.log.recovery_threads_per_dir);
+    let threads = |config: &BrokerConfig| DiskThreads::of_brokers(std::slice::from_ref(config));
     judge_threads(facts, limits, node.node.broker().map(threads).unwrap_or_default(), out);
     let segment = u64::try_from(node.node.topic_defaults().segment_bytes()).unwrap_or(0);
     if let Some(limit) = limits.file_bytes.filter(|limit| *limit < segment && node.node.broker().is_some()) {

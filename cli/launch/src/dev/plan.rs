@@ -57,7 +57,7 @@ impl DevPlan {
             Some(directory) => directory.brokers(args.brokers)?,
             None => args.brokers.unwrap_or(1),
         };
-        let world = NodeRuntime::start("node", DiskThreads::new(count.into(), 0))?.detach();
+        let world = NodeRuntime::start("node", DiskThreads::new(count.into()))?.detach();
         // A listener belongs to the runtime that binds it.
         let (sender, planned) = oneshot::channel();
         world.clone().spawn("plan", async move {

@@ -5,15 +5,21 @@
 //! ([`DiskThreads::max`]), and a disk that hangs blocks the threads of its own lanes only.
 //!
 //! [`Lanes`] decides when each job runs. The real pool runs jobs on threads, the simulation as tasks after a delay.
+//!
+//! **Invariant:** a job takes the lock of its own lane only, and writes nothing that lanes share.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, mpsc};
+use std::thread::ThreadId;
+use std::time::Duration;
 
 use odradek_common::Uuid;
+use odradek_common::config::BrokerConfig;
 use parking_lot::Mutex;
 
 use super::DiskPool;
+use crate::runtime::cores;
 
 /// A piece of disk work.
 pub type DiskJob = Box<dyn FnOnce() + Send>;
@@ -28,14 +34,19 @@ pub enum DiskWork {
     /// A partition waits until it can serve: its log is opened or created, the directory of a deleted log of the same name is
     /// renamed, or its coordinator is loaded. A clean stop closes logs here.
     Open,
-    /// Nobody waits, but the work has to continue: checkpoints, retention, compaction, moves, checks of the directories. Each
+    /// Nobody waits, but the work has to continue: checkpoints, retention, moves, checks of the directories. Each
     /// job takes less than a second, as all of them share these threads.
     Upkeep,
     /// Deletes the files of deleted logs and segments, one deletion after another. A job may take minutes.
     Removal,
+    /// Steps of compactions. Each of the cleaner's workers has one job at a time, so their number limits this lane.
+    Cleaning,
 }
 
 impl DiskWork {
+    /// In the order of their declaration.
+    const ALL: [Self; 6] = [Self::Request, Self::Flush, Self::Open, Self::Upkeep, Self::Removal, Self::Cleaning];
+
     /// The lane for this kind of work on the disk of a log directory.
     pub const fn on(self, disk: Uuid) -> Lane {
         Lane { work: self, disk: Some(disk) }
@@ -57,52 +68,102 @@ impl From<DiskWork> for Lane {
     }
 }
 
-/// Threads of each lane of one disk.
+/// Threads of each lane of one disk on a small machine. They mostly wait, so even one core needs several.
 const REQUEST_THREADS: usize = 4;
-/// The number of logs that are synced at the same time. More than a disk has queues would not help.
 const FLUSH_THREADS: usize = 8;
 const OPENING_THREADS: usize = 4;
 const UPKEEP_THREADS: usize = 4;
-/// Removal competes with everything else for the disk's journal.
+/// Upkeep leaves most cores to requests.
+const CORES_PER_UPKEEP_THREAD: usize = 4;
+/// Removal competes with everything else for the disk's journal, however many cores there are.
 const REMOVAL_THREADS: usize = 1;
 
 /// Threads outside the lanes, for blocking work of libraries. Name lookups have threads of their own.
 const OTHER_THREADS: usize = 4;
 
-/// The number of threads of the lanes.
+/// The number of threads of the lanes. The default is that of one core, on any machine.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskThreads {
     disks: usize,
-    opening: usize,
+    cores: usize,
+    /// What the configs of brokers ask for.
+    requests: usize,
+    recovery: usize,
+    cleaners: usize,
 }
 
 impl Default for DiskThreads {
     fn default() -> Self {
-        Self::new(0, 0)
+        Self::on(1, &[])
     }
 }
 
 impl DiskThreads {
-    /// `recovery_threads` recover the logs of each of the `disks` after a crash.
-    pub fn new(disks: usize, recovery_threads: usize) -> Self {
-        Self { disks, opening: recovery_threads.max(OPENING_THREADS) }
+    /// For so many log directories, and the cores of this process.
+    pub fn new(disks: usize) -> Self {
+        Self { disks, ..Self::of_brokers(&[]) }
     }
 
-    /// The number that the runtime has to allow (`max_blocking_threads`). Threads are started and ended as needed.
+    /// For brokers that share this process.
+    pub fn of_brokers(brokers: &[BrokerConfig]) -> Self {
+        Self::on(cores(), brokers)
+    }
+
+    fn on(cores: usize, brokers: &[BrokerConfig]) -> Self {
+        Self {
+            disks: brokers.iter().map(|config| config.log_dirs.len()).sum(),
+            cores,
+            requests: brokers.iter().map(|config| config.io_threads(cores)).max().unwrap_or(cores),
+            recovery: brokers.iter().map(|config| config.recovery_threads(cores)).max().unwrap_or(cores),
+            cleaners: brokers.iter().map(|config| config.cleaner_threads(cores)).sum(),
+        }
+    }
+
+    /// The number of threads when all lanes are busy. Threads are started and ended as needed.
     pub fn max(self) -> usize {
-        let of_disk = REQUEST_THREADS + FLUSH_THREADS + self.opening + UPKEEP_THREADS + REMOVAL_THREADS;
-        self.disks.saturating_add(1).saturating_mul(of_disk).saturating_add(OTHER_THREADS)
+        let limited = DiskWork::ALL.into_iter().filter(|work| *work != DiskWork::Cleaning);
+        let of_disk = limited.map(|work| self.of(work)).fold(0, usize::saturating_add);
+        self.disks.saturating_add(1).saturating_mul(of_disk).saturating_add(self.cleaners + OTHER_THREADS)
     }
 
     fn of(self, work: DiskWork) -> usize {
         match work {
-            DiskWork::Request => REQUEST_THREADS,
-            DiskWork::Flush => FLUSH_THREADS,
-            DiskWork::Open => self.opening,
-            DiskWork::Upkeep => UPKEEP_THREADS,
+            DiskWork::Request => REQUEST_THREADS.max(self.requests),
+            DiskWork::Flush => FLUSH_THREADS.max(self.cores),
+            DiskWork::Open => OPENING_THREADS.max(self.recovery),
+            DiskWork::Upkeep => UPKEEP_THREADS.max(self.cores / CORES_PER_UPKEEP_THREAD),
             DiskWork::Removal => REMOVAL_THREADS,
+            // `log.cleaner.threads` may be raised while the broker runs.
+            DiskWork::Cleaning => usize::MAX,
         }
     }
+}
+
+/// Runs a job on a thread that may block. It drops the job only if the process ends.
+type JobStarter = Arc<dyn Fn(ReadyJob) + Send + Sync>;
+
+/// The queues of a disk pool.
+pub struct Lanes {
+    threads: DiskThreads,
+    start: JobStarter,
+    /// The lanes of work without a disk.
+    first: DiskLanes,
+}
+
+/// The lanes of one disk, in a list that only grows, so that it is read without a lock. A process has few disks.
+struct DiskLanes {
+    disk: Option<Uuid>,
+    lanes: [Arc<LaneState>; DiskWork::ALL.len()],
+    next: OnceLock<Box<DiskLanes>>,
+}
+
+/// Aligned, so that two lanes share no cache line.
+#[repr(align(128))]
+struct LaneState {
+    lane: Lane,
+    running_max: usize,
+    start: JobStarter,
+    queue: Mutex<LaneQueue>,
 }
 
 /// The jobs of one lane.
@@ -110,71 +171,95 @@ impl DiskThreads {
 struct LaneQueue {
     running: usize,
     waiting: VecDeque<DiskJob>,
-}
-
-/// The queues of a disk pool.
-pub struct Lanes {
-    threads: DiskThreads,
-    /// Runs a job on a thread that may block. It drops the job only if the process ends.
-    start: Box<dyn Fn(ReadyJob) + Send + Sync>,
-    /// Lanes without work have no entry.
-    queues: Mutex<HashMap<Lane, LaneQueue>>,
+    /// Threads without a job. The last one gets the next job, so that the others reach their timeout.
+    idle: Vec<(ThreadId, mpsc::SyncSender<DiskJob>)>,
 }
 
 /// A job for which its lane has a free thread. The receiver runs it; the lane's next job starts when this one is dropped.
 #[must_use]
 pub struct ReadyJob {
-    lanes: Arc<Lanes>,
-    lane: Lane,
+    state: Arc<LaneState>,
     /// `None`: the job has begun.
     job: Option<DiskJob>,
+    /// It counts among the lane's running jobs.
+    is_running: bool,
 }
 
 impl Lanes {
     pub fn new(threads: DiskThreads, start: impl Fn(ReadyJob) + Send + Sync + 'static) -> Arc<Self> {
-        Arc::new(Self { threads, start: Box::new(start), queues: Mutex::default() })
+        let start: JobStarter = Arc::new(start);
+        Arc::new(Self { threads, first: DiskLanes::new(None, threads, &start), start })
     }
 
-    /// Queues a job. Returns it instead if the lane has a free thread, which the job then occupies.
-    fn enter(&self, lane: Lane, job: DiskJob) -> Option<DiskJob> {
-        let mut queues = self.queues.lock();
-        let queue = queues.entry(lane).or_default();
-        if queue.running >= self.threads.of(lane.work) {
-            queue.waiting.push_back(job);
-            return None;
+    fn state_of(&self, lane: Lane) -> &Arc<LaneState> {
+        let mut of_disk = &self.first;
+        while of_disk.disk != lane.disk {
+            of_disk = of_disk.next.get_or_init(|| Box::new(DiskLanes::new(lane.disk, self.threads, &self.start)));
+        }
+        &of_disk.lanes[lane.work as usize]
+    }
+}
+
+impl DiskLanes {
+    fn new(disk: Option<Uuid>, threads: DiskThreads, start: &JobStarter) -> Self {
+        let state = |work| {
+            let lane = Lane { work, disk };
+            Arc::new(LaneState { lane, running_max: threads.of(work), start: start.clone(), queue: Mutex::default() })
+        };
+        Self { disk, lanes: DiskWork::ALL.map(state), next: OnceLock::new() }
+    }
+}
+
+impl LaneState {
+    fn enter(self: &Arc<Self>, job: DiskJob) {
+        let mut queue = self.queue.lock();
+        if queue.running >= self.running_max {
+            return queue.waiting.push_back(job);
         }
         queue.running += 1;
-        Some(job)
+        let idle = queue.idle.pop();
+        drop(queue);
+        match idle {
+            // A thread that was taken from the list waits for its job, so this neither blocks nor fails.
+            Some((_, thread)) => drop(thread.send(job)),
+            None => self.start(job),
+        }
     }
 
+    fn start(self: &Arc<Self>, job: DiskJob) {
+        (self.start)(ReadyJob { state: self.clone(), job: Some(job), is_running: true });
+    }
+
+    fn describe(&self) -> Option<String> {
+        let queue = self.queue.lock();
+        let disk = self.lane.disk.map(|id| format!(" of directory {id}")).unwrap_or_default();
+        let work = self.lane.work;
+        (queue.running > 0)
+            .then(|| format!("disk work '{work:?}'{disk}: {} running, {} waiting", queue.running, queue.waiting.len()))
+    }
+}
+
+impl LaneQueue {
     /// Notes the end of a job. Returns the lane's next one, which takes over its thread.
-    fn leave(&self, lane: Lane) -> Option<DiskJob> {
-        let mut queues = self.queues.lock();
-        let queue = queues.get_mut(&lane)?;
-        if let Some(next) = queue.waiting.pop_front() {
-            return Some(next);
+    fn leave(&mut self) -> Option<DiskJob> {
+        let next = self.waiting.pop_front();
+        if next.is_none() {
+            self.running -= 1;
+            // A burst leaves no memory behind.
+            self.waiting = VecDeque::new();
         }
-        queue.running -= 1;
-        if queue.running == 0 {
-            queues.remove(&lane);
-        }
-        None
+        next
     }
 }
 
 impl DiskPool for Arc<Lanes> {
     fn execute(&self, lane: Lane, job: DiskJob) {
-        if let Some(job) = self.enter(lane, job) {
-            (self.start)(ReadyJob { lanes: self.clone(), lane, job: Some(job) });
-        }
+        self.state_of(lane).enter(job);
     }
 
     fn describe(&self) -> Vec<String> {
-        let line = |(lane, queue): (&Lane, &LaneQueue)| {
-            let disk = lane.disk.map(|id| format!(" of directory {id}")).unwrap_or_default();
-            format!("disk work '{:?}'{disk}: {} running, {} waiting", lane.work, queue.running, queue.waiting.len())
-        };
-        self.queues.lock().iter().map(line).collect()
+        let disks = std::iter::successors(Some(&self.first), |of_disk| of_disk.next.get().map(|next| &**next));
+        disks.flat_map(|of_disk| &of_disk.lanes).filter_map(|state| state.describe()).collect()
     }
 }
 
@@ -187,7 +272,7 @@ impl fmt::Debug for Lanes {
 impl ReadyJob {
     /// The id of the log directory that the job is for, if it is known.
     pub fn disk(&self) -> Option<Uuid> {
-        self.lane.disk
+        self.state.lane.disk
     }
 
     pub fn run(mut self) {
@@ -195,17 +280,44 @@ impl ReadyJob {
             job();
         }
     }
+
+    /// Runs the job, and then further ones of its lane, until none has come for `idle_timeout`.
+    pub(super) fn serve_lane(mut self, idle_timeout: Duration) {
+        let id = std::thread::current().id();
+        let (sender, receiver) = mpsc::sync_channel(1);
+        while let Some(job) = self.job.take() {
+            job();
+            let mut queue = self.state.queue.lock();
+            self.job = queue.leave();
+            if self.job.is_some() {
+                continue;
+            }
+            queue.idle.push((id, sender.clone()));
+            drop(queue);
+            self.job = receiver.recv_timeout(idle_timeout).ok().or_else(|| {
+                let is_listed = self.state.queue.lock().idle.extract_if(.., |(of, _)| *of == id).count() > 0;
+                // Otherwise a job is on its way.
+                if is_listed { None } else { receiver.recv().ok() }
+            });
+            self.is_running = self.job.is_some();
+        }
+    }
 }
 
 impl Drop for ReadyJob {
     fn drop(&mut self) {
-        if self.job.is_some() {
-            // The runtime ends, and runs no more jobs. Those that wait would keep the pool, and thereby themselves, in memory.
-            let ended = self.lanes.queues.lock().remove(&self.lane);
-            drop(ended);
-        } else if let Some(next) = self.lanes.leave(self.lane) {
+        if !self.is_running {
+            return;
+        }
+        let mut queue = self.state.queue.lock();
+        // The runtime ends, and runs no more jobs. Those that wait would keep the pool, and thereby themselves, in memory.
+        let ended = self.job.is_some().then(|| std::mem::take(&mut queue.waiting));
+        let next = queue.leave();
+        drop(queue);
+        drop(ended);
+        if let Some(next) = next {
             // This also runs if the job has panicked.
-            (self.lanes.start)(ReadyJob { lanes: self.lanes.clone(), lane: self.lane, job: Some(next) });
+            self.state.start(next);
         }
     }
 }
@@ -218,7 +330,7 @@ mod tests {
     fn pool() -> (Arc<Lanes>, Arc<Mutex<Vec<ReadyJob>>>) {
         let started: Arc<Mutex<Vec<ReadyJob>>> = Arc::default();
         let ready = started.clone();
-        let lanes = Lanes::new(DiskThreads::new(2, 0), move |job| ready.lock().push(job));
+        let lanes = Lanes::new(DiskThreads::default(), move |job| ready.lock().push(job));
         (lanes, started)
     }
 
@@ -255,7 +367,7 @@ mod tests {
             job.run();
         }
         assert_eq!(*done.lock(), (0..1000).map(|number| (removal, number)).collect::<Vec<_>>());
-        assert!(lanes.queues.lock().is_empty(), "an idle lane costs nothing");
+        assert_eq!(lanes.describe(), [""; 0]);
     }
 
     #[test]
@@ -271,14 +383,48 @@ mod tests {
         lanes.execute(DiskWork::Removal.into(), Box::new(|| ()));
         drop(second);
         assert_eq!(Arc::strong_count(&held), 1, "dropped with its work");
-        assert!(lanes.queues.lock().is_empty(), "and so is what waited behind it");
+        assert_eq!(lanes.describe(), [""; 0], "and so is what waited behind it");
     }
 
     #[test]
-    fn threads_are_bounded_by_the_number_of_disks() {
-        let of_disk = |recovery| DiskThreads::new(1, recovery).max() - DiskThreads::new(0, recovery).max();
-        assert_eq!(of_disk(1), 21);
-        assert_eq!(of_disk(10), 27, "as many as num.recovery.threads.per.data.dir asks for");
-        assert_eq!(DiskThreads::new(12, 1).max(), 13 * 21 + OTHER_THREADS);
+    fn threads_follow_the_cores_and_the_configs_and_are_bounded_by_the_disks() {
+        let threads = |cores, lines: &str| {
+            let text = format!("node.id=1\ncontroller.quorum.voters=100@a:1\n{lines}");
+            DiskThreads::on(cores, &[BrokerConfig::load(&text, "f", &[]).expect("valid").0])
+        };
+        let limits =
+            |cores, lines| Vec::from_iter(DiskWork::ALL[..5].iter().map(|work| threads(cores, lines).of(*work)));
+        assert_eq!(limits(1, ""), [4, 8, 4, 4, 1]);
+        assert_eq!(limits(32, ""), [32, 32, 64, 8, 1]);
+        assert_eq!(limits(2, "num.io.threads=24\nnum.recovery.threads.per.data.dir=10"), [24, 8, 10, 4, 1]);
+        assert_eq!(threads(1, "log.dirs=/a,/b\nlog.cleaner.threads=9").max(), 3 * 21 + 9 + OTHER_THREADS);
+    }
+
+    #[test]
+    fn a_lane_reuses_its_threads_without_the_locks_of_others_and_idle_threads_end() {
+        const LIMIT: Duration = Duration::from_secs(30);
+        for (idle_timeout, expected) in [(LIMIT, 1), (Duration::ZERO, 20)] {
+            let threads: Arc<Mutex<Vec<std::thread::JoinHandle<()>>>> = Arc::default();
+            let started = threads.clone();
+            let lanes = Lanes::new(DiskThreads::default(), move |job| {
+                started.lock().push(std::thread::spawn(move || job.serve_lane(idle_timeout)));
+            });
+            let lane = DiskWork::Request.on(Uuid([1; 16]));
+            let others = [DiskWork::Flush.on(Uuid([1; 16])), DiskWork::Request.into()];
+            let _locked = others.map(|other| lanes.state_of(other).queue.lock());
+            for _ in 0..20 {
+                let (done, is_done) = mpsc::channel();
+                lanes.execute(lane, Box::new(move || done.send(()).expect("awaited")));
+                is_done.recv_timeout(LIMIT).expect("it has run");
+                let is_at_rest = || {
+                    let has_ended = threads.lock().iter().all(|thread| thread.is_finished());
+                    has_ended || (idle_timeout == LIMIT && lanes.state_of(lane).queue.lock().running == 0)
+                };
+                while !is_at_rest() {
+                    std::thread::yield_now();
+                }
+            }
+            assert_eq!(threads.lock().len(), expected);
+        }
     }
 }

@@ -7,6 +7,7 @@
 
 mod backoff;
 mod cutter;
+mod lane_threads;
 mod lanes;
 mod names;
 mod pacing;
@@ -161,7 +162,7 @@ impl World {
         Self::real_with(DiskThreads::default())
     }
 
-    /// As [`World::real`], for a process whose runtime allows [`DiskThreads::max`] blocking threads.
+    /// As [`World::real`], with these numbers of threads for disk work.
     pub fn real_with(threads: DiskThreads) -> Self {
         real::world(threads)
     }

@@ -24,10 +24,8 @@ use crate::diagnostics::task_table;
 
 pub(super) fn world(threads: DiskThreads) -> World {
     let runtime = tokio::runtime::Handle::current();
-    let blocking = runtime.clone();
-    // Jobs run on the runtime's blocking threads. The runtime must allow as many as all lanes have, or one lane would wait for
-    // another.
-    let disk = Lanes::new(threads, move |job| drop(blocking.spawn_blocking(move || job.run())));
+    let of_jobs = runtime.clone();
+    let disk = Lanes::new(threads, move |job| super::lane_threads::start(&of_jobs, job));
     World {
         net: Arc::new(RealNet),
         clock: Arc::new(RealClock { start: std::time::Instant::now() }),

@@ -170,13 +170,14 @@ impl FetcherTask {
     ) -> Result<(FetchPosition, PartitionEffects), FollowError> {
         let started = self.context.world.instant();
         let is_large = self.context.large_appends.is_large(records.len(), || started);
+        let waits_for_check = !records.is_empty() && partition.is_unchecked();
         let registry = self.context.registry.clone();
         let on = partition.clone();
         let append = move || {
             let image = registry.image();
             on.append_as_follower(following, fetched_from, &records, leader, registry.context(&image))
         };
-        let appended = if is_large {
+        let appended = if is_large || waits_for_check {
             self.context.world.on_lane(partition.lane(DiskWork::Request), append).await
         } else {
             append()

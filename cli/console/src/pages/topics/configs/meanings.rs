@@ -31,6 +31,7 @@ pub fn meaning(v: &Reader, scope: &ConfigScope, name: &str, is_kafka: bool) -> S
     let purpose = match (v.is_chinese().then(chinese).flatten(), purpose.trim()) {
         (Some(chinese), _) => chinese,
         (None, "") => find(BROKERS, name).map_or(values, str::to_owned),
+        (None, purpose) if is_kafka => find(BROKERS, name).unwrap_or(purpose).to_owned(),
         (None, purpose) => purpose.to_owned(),
     };
     match support.trim() {
@@ -191,8 +192,9 @@ mod tests {
 
     #[test]
     fn only_odradek_calls_a_config_without_effect() {
-        let meaning = |is_kafka| text(Language::English, &ConfigScope::Broker(1), "num.io.threads", is_kafka);
-        assert_eq!(meaning(true), "The number of threads that handle requests.");
-        assert!(meaning(false).contains("without effect"));
+        let meaning = |name, is_kafka| text(Language::English, &ConfigScope::Broker(1), name, is_kafka);
+        assert_eq!(meaning("num.io.threads", true), "The number of threads that handle requests.");
+        assert!(!meaning("background.threads", true).contains("without effect"));
+        assert!(meaning("background.threads", false).contains("without effect"));
     }
 }

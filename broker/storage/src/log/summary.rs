@@ -1,0 +1,198 @@
+//! The summary of a closed log: all that a start after a clean stop would read from its files.
+//!
+//! A log that is opened from its summary is *unchecked*. It states its offsets, epochs and producers, and can lead and follow,
+//! without a call to the disk. Before the first use of its files they are opened as at any start, and compared with the summary.
+//! If they differ, the log ends like one that is damaged while the broker runs, and its owner opens it again.
+//!
+//! ```text
+//! topic id 16 | log end i64 | count u32 | segments | count u32 | epochs | producer snapshot
+//! segment: base offset i64 | bytes u64 | bytes of the offset, time and transaction index, i64 each (-1: no file)
+//! epoch:   leader epoch i32 | start offset i64
+//! ```
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+use odradek_common::{LeaderEpoch, Offset, TopicId, TopicPartition, Uuid, time::Timestamp};
+
+use crate::checkpoints;
+use crate::config::{LogConfig, ProducerStateConfig};
+use crate::error::{LogError, OPENING, StorageError};
+use crate::leader_epochs::LeaderEpochs;
+use crate::log::{LoadRequest, Log, LogLocation, LogView, moving};
+use crate::partition_dir::{FileCheck, PartitionDir};
+use crate::producer_snapshot;
+use crate::producer_state::ProducerStates;
+use crate::recovery::{Loader, Recovery, RecoveryReport};
+use crate::segment::{Segment, SegmentLengths};
+
+/// The kind of a failed check that has found damaged or missing records.
+pub(super) const DAMAGED: io::ErrorKind = io::ErrorKind::InvalidData;
+
+/// The encoded summary of one log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSummary(pub(crate) Bytes);
+
+impl LogSummary {
+    pub(crate) fn topic_id(&self) -> Option<TopicId> {
+        self.0.first_chunk().copied().map(Uuid)
+    }
+}
+
+impl Log {
+    /// Summarises a log that is closed and synced. `None`: the next start has to open its files.
+    pub fn summary(&self) -> Option<LogSummary> {
+        let is_durable = self.recovery_point == self.log_end && self.producers.snapshot == self.log_end.0;
+        // Their removal may have been interrupted.
+        let has_old_segments = self.segments.get(1).is_some_and(|second| second.base <= self.log_start.0);
+        // Its marker is appended in place, by a thread that must not wait for the check.
+        let has_transaction = self.producers.producers.values().any(|entry| entry.txn_first_offset.is_some());
+        if !is_durable || has_old_segments || has_transaction || self.failure().is_some() {
+            return None;
+        }
+        let mut out = self.topic_id.0.to_vec();
+        out.put_i64(self.log_end.0);
+        out.put_u32(u32::try_from(self.segments.len()).ok()?);
+        for segment in &self.segments {
+            let lengths = segment.sound_lengths()?;
+            out.put_i64(segment.base);
+            out.put_u64(lengths.log);
+            for bytes in [lengths.offset_index, lengths.time_index, lengths.txn_index] {
+                out.put_i64(bytes.map_or(-1, u64::cast_signed));
+            }
+        }
+        let epochs = self.epochs.entries().iter().filter(|entry| entry.start < self.log_end);
+        out.put_u32(u32::try_from(epochs.clone().count()).ok()?);
+        for entry in epochs {
+            out.put_i32(entry.epoch.0);
+            out.put_i64(entry.start.0);
+        }
+        out.extend(producer_snapshot::encode(&self.producers.producers));
+        Some(LogSummary(out.into()))
+    }
+
+    /// Opens a log from the summary in its request, without a call to the disk. `None`: there is none, or it contradicts the
+    /// checkpoint files.
+    pub fn from_summary(
+        request: &LoadRequest,
+        config: Arc<LogConfig>,
+        producer_config: ProducerStateConfig,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let LoadRequest { location, recovery, summary, .. } = request;
+        let (topic_id, mut rest) = summary.as_ref()?.0.split_first_chunk()?;
+        let log_end = Offset(rest.try_get_i64().ok()?);
+        if !recovery.clean || recovery.recovery_point != log_end || recovery.log_start > log_end {
+            return None;
+        }
+        let segments: Vec<Segment> =
+            (0..rest.try_get_u32().ok()?).map(|_| segment(&mut rest, now)).collect::<Option<_>>()?;
+        if segments.last()?.base > log_end.0 || !segments.is_sorted_by(|one, next| one.base < next.base) {
+            return None;
+        }
+        let mut epochs = LeaderEpochs::default();
+        for _ in 0..rest.try_get_u32().ok()? {
+            epochs.assign(LeaderEpoch(rest.try_get_i32().ok()?), Offset(rest.try_get_i64().ok()?));
+        }
+        epochs.is_as_stored();
+        let mut producers = ProducerStates::new(producer_config, log_end.0);
+        producers.load(producer_snapshot::decode(rest)?, log_end.0, now);
+
+        let dir = Arc::new(PartitionDir::new(location.fs.clone(), location.dir(), location.log_dir.clone()));
+        let loader = Loader::of_parts(dir, config.clone(), segments, epochs, producers, now);
+        let partition = location.partition.clone();
+        let topic_id = Uuid(*topic_id);
+        let mut log = Self::of_loader(loader, log_end, partition.clone(), topic_id, *recovery, false);
+        log.set_high_watermark(request.high_watermark);
+        let digest = log.digest();
+        let recovery = *recovery;
+        log.dir.check_later(Box::new(SummaryCheck { partition, topic_id, config, recovery, now, digest }));
+        Some(log)
+    }
+
+    /// Whether the next use of the log's files waits for their check.
+    pub fn is_unchecked(&self) -> bool {
+        self.dir.is_unconfirmed() && self.failure().is_none()
+    }
+
+    /// What the files of an unchecked log have to agree in.
+    fn digest(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        let last_epoch = (self.log_end > self.log_start).then(|| self.epoch_at(Offset(self.log_end.0 - 1)));
+        (self.log_end.0, last_epoch.flatten().map(|epoch| epoch.0)).hash(&mut hasher);
+        for segment in &self.segments {
+            let SegmentLengths { log, offset_index, time_index, txn_index } = segment.lengths();
+            let indexes = [offset_index, time_index, txn_index].map(Option::unwrap_or_default);
+            (segment.base, log, indexes).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+}
+
+impl LogView {
+    /// Checks the files of an unchecked log, and waits for the disk. Every operation on the files does that by itself; call it
+    /// before to keep the wait out of a lock.
+    pub fn check_files(&self) -> Result<(), StorageError> {
+        self.dir.check()
+    }
+}
+
+fn segment(rest: &mut &[u8], now: Timestamp) -> Option<Segment> {
+    let base = rest.try_get_i64().ok()?;
+    let log = rest.try_get_u64().ok()?;
+    let mut index = || rest.try_get_i64().ok().map(|bytes| u64::try_from(bytes).ok());
+    let lengths = SegmentLengths { log, offset_index: index()?, time_index: index()?, txn_index: index()? };
+    Some(Segment::of_lengths(base, lengths, now))
+}
+
+/// Opens a log's files as a start without the summary does, and compares the two logs.
+#[derive(Debug)]
+struct SummaryCheck {
+    partition: TopicPartition,
+    topic_id: TopicId,
+    config: Arc<LogConfig>,
+    recovery: Recovery,
+    now: Timestamp,
+    digest: u64,
+}
+
+impl FileCheck for SummaryCheck {
+    fn run(&self, dir: &PartitionDir) -> Result<(), StorageError> {
+        let failed = |kind, reason: &str| dir.log_dir.fail(OPENING, dir.path.clone(), &io::Error::new(kind, reason));
+        let found = dir.log_dir.guard(OPENING, || dir.path.clone(), checkpoints::read_topic_id(&*dir.fs, &dir.path))?;
+        if found != Some(self.topic_id) {
+            return Err(failed(io::ErrorKind::Other, "its topic id is not that of the last clean stop"));
+        }
+        match self.open(dir) {
+            Err(LogError::Storage(error)) => Err(error),
+            Err(error) => Err(failed(DAMAGED, &error.to_string())),
+            Ok(log) => match &log.recovery().damage {
+                Some(damage) => Err(failed(DAMAGED, &damage.reason)),
+                None if log.digest() == self.digest => Ok(()),
+                None => Err(failed(io::ErrorKind::Other, "its files have changed since the last clean stop")),
+            },
+        }
+    }
+}
+
+impl SummaryCheck {
+    fn open(&self, dir: &PartitionDir) -> Result<Log, LogError> {
+        let location =
+            LogLocation { fs: dir.fs.clone(), log_dir: dir.log_dir.clone(), partition: self.partition.clone() };
+        moving::remove_mark(&*dir.fs, &location);
+        let Self { topic_id, recovery, now, .. } = *self;
+        let config = self.config.clone();
+        let producers = ProducerStateConfig::default();
+        let mut log =
+            Log::open_in(dir.path.clone(), location, topic_id, Some(topic_id), config, producers, recovery, now)?;
+        if *log.recovery() != RecoveryReport::NOTHING {
+            // This log is dropped, and nobody else knows what it has repaired.
+            log.close(now)?;
+        }
+        Ok(log)
+    }
+}
