@@ -78,6 +78,7 @@ fn many_partitions_are_served_with_few_descriptors_through_stops_and_crashes() {
         let log = cluster.broker(1).log_text();
         ensure!(!log.contains("rebuilding the indexes"), "no index was missed");
         ensure!(log.contains("opened the logs"), "the start says what it did");
+        ensure!(!log.contains("replica.failed"), "the files were as the summaries of the clean stops say");
         ensure!(!log.contains("not closed cleanly") && !log.contains("is full"), "few descriptors are enough to stop");
         Ok(())
     });
