@@ -6,6 +6,7 @@
 //! diagnostics are exempt: they belong to the process, and not to a node.
 
 mod backoff;
+mod lane_threads;
 mod lanes;
 mod names;
 mod ports;
@@ -14,17 +15,16 @@ mod serving;
 mod socket;
 mod stream;
 
-use std::fmt;
-use std::future::Future;
-use std::io;
+use std::{fmt, io};
+use std::future::{Future};
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::time::Duration;
+use std::pin::{Pin};
+use std::sync::{Arc};
+use std::time::{Duration};
 
-use odradek_common::fs::Fs;
-use odradek_common::rng::Rng;
+use odradek_common::fs::{Fs};
+use odradek_common::rng::{Rng};
 use odradek_common::time::{Instant, Now, Timestamp};
 
 use crate::security::sasl::{Dialer, Dialers};
@@ -170,7 +170,7 @@ impl World {
         Self::real_with(DiskThreads::default(), None)
     }
 
-    /// As [`World::real`], for a process whose runtime allows [`DiskThreads::max`] blocking threads.
+    /// As [`World::real`], with these threads for disk work and for requests.
     pub(crate) fn real_with(threads: DiskThreads, serving: Option<Arc<ServingThreads>>) -> Self {
         real::world(threads, serving)
     }
