@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use odradek_common::security::{
-    AclBinding, AclPermission, Operation, PatternKind, QuotaEntity, QuotaKey, ResourceKind,
-};
+use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
 use odradek_metadata::quota_entity;
 use odradek_proto::admin::{self as proto, ConfigResourceType};
 use serde::{Deserialize, Serialize};
 
 use super::BackupPart;
 use crate::Client;
+use crate::access::messages;
 use crate::admin::{Admin, error_of};
 use crate::error::ClientError;
 use crate::relay::groups::backup::{TopicOffsets, read_offsets};
@@ -327,18 +326,10 @@ impl UserEntry {
 impl AclEntry {
     /// `None` for an unknown name.
     pub fn binding(&self) -> Option<AclBinding> {
-        fn named<T: Copy + ToString>(all: &[T], name: &str) -> Option<T> {
-            all.iter().copied().find(|one| one.to_string() == name)
-        }
-        Some(AclBinding {
-            resource_kind: named(ResourceKind::ALL, &self.resource_type)?,
-            resource_name: self.resource_name.as_str().into(),
-            pattern: named(PatternKind::ALL, &self.pattern)?,
-            principal: self.principal.as_str().into(),
-            host: self.host.as_str().into(),
-            operation: named(Operation::ALL, &self.operation)?,
-            permission: named(AclPermission::ALL, &self.permission)?,
-        })
+        let Self { permission, principal, host, operation, resource_type, pattern, resource_name } = self.clone();
+        let message =
+            proto::ExportedAcl { resource_type, resource_name, pattern, principal, host, operation, permission };
+        messages::acl(&message)
     }
 }
 
