@@ -68,11 +68,7 @@ impl AlertBatch {
             let mut alert = alert(posted, origin, now_ms + LIFETIME_MS);
             let state = language.state(rule.kind, alarm.value);
             let reason = reasons(rule, &alarm.name).map(|reason| inert(&reason));
-            if let Some(link) = reason
-                .as_ref()
-                .filter(|_| rule.kind.subject() == SubjectKind::Group)
-                .and_then(|_| origin.group_link(&alarm.name))
-            {
+            if let Some(link) = reason.as_ref().and_then(|_| origin.subject_link(rule.kind.subject(), &alarm.name)) {
                 alert["generatorURL"] = link.into();
             }
             alert["annotations"] = json!({

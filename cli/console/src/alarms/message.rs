@@ -35,8 +35,10 @@ pub struct MessageOrigin {
 }
 
 impl MessageOrigin {
-    pub fn group_link(&self, group: &str) -> Option<String> {
-        let link = self.link.strip_suffix(links::alarms().path())?.to_owned() + &links::group(group).local();
+    /// The page that explains a subject's alarm. Only groups have one.
+    pub fn subject_link(&self, kind: SubjectKind, name: &str) -> Option<String> {
+        let page = (kind == SubjectKind::Group).then(|| links::group(name))?;
+        let link = self.link.strip_suffix(links::alarms().path())?.to_owned() + &page.local();
         Some(link).filter(|link| link.len() <= LINK_BYTES_MAX)
     }
 }
@@ -104,7 +106,7 @@ impl<'a> AlarmMessage<'a> {
                 let is_group = rule.kind.subject() == SubjectKind::Group;
                 let reason = cut(&inert(&reason), if is_group { REASON_BYTES_MAX } else { NODE_REASON_BYTES_MAX });
                 lines.extend(Some(format!("{}{reason}", language.pick("Why: ", "原因："))).filter(&mut fits));
-                let link = origin.group_link(&subject.name).filter(|_| is_group).filter(&mut fits);
+                let link = origin.subject_link(rule.kind.subject(), &subject.name).filter(&mut fits);
                 let label = format!("{}{}", language.noun(rule.kind), cut(&inert(&subject.name), NAME_BYTES_MAX));
                 message.details.push(SubjectDetail { position, label, reason, link });
             }
