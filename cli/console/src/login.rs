@@ -177,7 +177,7 @@ impl Logins {
 
     /// An outage keeps the sessions, because their readers need the console most then.
     async fn check(&self, account: &Arc<Account>) {
-        if account.check().await.is_err_and(|error| account::is_refusal(&error)) {
+        if account.check(&self.console.watcher.snapshot()).await.is_err_and(|error| account::is_refusal(&error)) {
             let user = &account.name;
             tracing::info!(event = "console.login_revoked", ?user, "the cluster refuses the password of a session");
             self.end_sessions(|_, session| Arc::ptr_eq(&session.account, account));

@@ -15,6 +15,7 @@ use subtle::ConstantTimeEq;
 
 use super::locked;
 use crate::state::Console;
+use crate::watch::{ClusterPart, ClusterSnapshot};
 
 /// The longest wait for the brokers' check of a password.
 const CHECK_MAX: Duration = Duration::from_secs(5);
@@ -36,20 +37,33 @@ impl ClusterRights {
     pub const ALL: Self = Self { may_describe: true, may_alter: true, sees_all_topics: true };
     pub const NONE: Self = Self { may_describe: false, may_alter: false, sees_all_topics: false };
 
-    /// Logs in at a broker, and asks for the authorized operations. `own` has the console's own account.
-    async fn read(client: &Client, own: &Client) -> Result<Self, ClientError> {
+    /// Logs in at a broker, and asks for the authorized operations. `own` has the console's own account. `known` has the rights of the
+    /// last check, and the console's own snapshot.
+    async fn read(client: &Client, own: &Client, known: Option<(Self, &ClusterSnapshot)>) -> Result<Self, ClientError> {
         let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
         let mut brokers = client.within(CHECK_MAX).brokers().await?;
         let response = brokers.call((0, 0), &request).await?;
         let has = |operation: Operation| response.cluster_authorized_operations & 1 << operation.code() != 0;
-        let sees_all_topics = sees_all_topics(&mut brokers, own).await.unwrap_or(false);
+        let sees_all_topics = sees_all_topics(&mut brokers, own, known).await.unwrap_or(false);
         Ok(Self { may_describe: has(Operation::Describe), may_alter: has(Operation::Alter), sees_all_topics })
     }
 }
 
-/// The reader's topics are listed before and after the console's, so that a new or deleted topic does not count as hidden.
-async fn sees_all_topics(reader: &mut BrokerClient, own: &Client) -> Result<bool, ClientError> {
+/// A repeated check compares the reader's topics with the console's snapshot. The console's topics are listed at the first check,
+/// and before this right changes, because the snapshot may be some seconds old. The reader's topics are then listed before
+/// and after the console's, so that a new or deleted topic does not count as hidden.
+async fn sees_all_topics(
+    reader: &mut BrokerClient,
+    own: &Client,
+    known: Option<(ClusterRights, &ClusterSnapshot)>,
+) -> Result<bool, ClientError> {
     let mut visible = topic_names(reader).await?;
+    if let Some((before, snapshot)) = known.filter(|(_, snapshot)| snapshot.is_fresh(ClusterPart::Metadata)) {
+        let sees_all = snapshot.topics.iter().all(|topic| visible.contains(&topic.name));
+        if sees_all == before.sees_all_topics {
+            return Ok(sees_all);
+        }
+    }
     let all = topic_names(&mut own.within(CHECK_MAX).brokers().await?).await?;
     if !all.is_subset(&visible) {
         visible.append(&mut topic_names(reader).await?);
@@ -102,7 +116,8 @@ impl Account {
         // Controllers list their brokers only to some users.
         own.within(CHECK_MAX).brokers().await?;
         let client = own.as_user(name, &password)?;
-        let state = AccountState { rights: ClusterRights::read(&client, &own).await?, in_use: None, is_closed: false };
+        let state =
+            AccountState { rights: ClusterRights::read(&client, &own, None).await?, in_use: None, is_closed: false };
         Ok(Self { name: name.to_owned(), password, client, own, state: Mutex::new(state) })
     }
 
@@ -115,8 +130,8 @@ impl Account {
     }
 
     /// Logs in again, and updates the rights.
-    pub(super) async fn check(&self) -> Result<(), ClientError> {
-        self.set_rights(ClusterRights::read(&self.client, &self.own).await?);
+    pub(super) async fn check(&self, snapshot: &ClusterSnapshot) -> Result<(), ClientError> {
+        self.set_rights(ClusterRights::read(&self.client, &self.own, Some((self.rights(), snapshot))).await?);
         Ok(())
     }
 
