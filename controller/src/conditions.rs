@@ -12,7 +12,7 @@ use odradek_node::log::{self, SECURITY_CONDITIONS_MAX};
 use odradek_proto::admin::NodeSecurityCondition;
 use parking_lot::Mutex;
 
-/// Controllers report every 2 s, and brokers more often.
+/// Controllers report every 4 s, and brokers more often.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The latest report of each node that has conditions.

@@ -222,7 +222,7 @@ impl Front {
         let mut taken_at = self.world.instant();
         let mut bytes = node.view.bytes_applied();
         loop {
-            self.world.sleep(SNAPSHOT_CHECK_INTERVAL).await;
+            self.world.sleep_aligned(SNAPSHOT_CHECK_INTERVAL).await;
             let offset = node.view.progress().offset;
             let applied = node.view.bytes_applied();
             let elapsed = self.world.instant().saturating_since(taken_at);

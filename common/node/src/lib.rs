@@ -12,6 +12,7 @@
 //! Shells reach sockets, clocks, threads, randomness and disks only through `world::World`, which a simulation replaces.
 //! Nothing here knows of topics or partitions.
 
+mod aligned;
 pub mod connection;
 pub mod diagnostics;
 pub mod grpc;

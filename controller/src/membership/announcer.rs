@@ -98,7 +98,11 @@ impl QuorumAnnouncer {
             if is_static || is_settled {
                 log::ended("quorum.not_joined", "", "the quorum has accepted this controller");
                 self.channels.clear();
-                world.sleep(if own.is_some() || is_static { CHECK_INTERVAL } else { backoff.next_pause() }).await;
+                if own.is_some() || is_static {
+                    world.sleep_aligned(CHECK_INTERVAL).await;
+                } else {
+                    world.back_off(&mut backoff).await;
+                }
             } else {
                 self.announce(&membership).await;
                 world.back_off(&mut backoff).await;

@@ -194,7 +194,7 @@ impl QuorumSteward {
     pub async fn run(&self) {
         let mut heard: BTreeMap<NodeId, Instant> = BTreeMap::new();
         loop {
-            self.world.sleep(UPKEEP_INTERVAL).await;
+            self.world.sleep_aligned(UPKEEP_INTERVAL).await;
             self.node.roster.prune();
             let Some(answers) = self.node.raft.metrics().borrow_watched().heartbeat.clone() else {
                 heard.clear();

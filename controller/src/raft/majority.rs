@@ -63,8 +63,26 @@ impl RaftNode {
     pub async fn is_cut_off(&self, world: &World) {
         let mut silent = 0;
         while silent < SILENT_CHECKS {
-            world.sleep(CHECK_INTERVAL).await;
+            world.sleep_aligned(CHECK_INTERVAL).await;
             silent = if self.hears_majority(world.instant()) { 0 } else { silent + 1 };
+        }
+    }
+
+    /// Completes when this controller's role or its leader differs from the present one.
+    pub async fn leader_changed(&self) {
+        let mut metrics = self.raft.server_metrics();
+        let mut before = None;
+        loop {
+            let current = {
+                let metrics = metrics.borrow_watched();
+                (metrics.state, metrics.current_leader)
+            };
+            if *before.get_or_insert(current) != current {
+                return;
+            }
+            if metrics.changed().await.is_err() {
+                return std::future::pending().await;
+            }
         }
     }
 

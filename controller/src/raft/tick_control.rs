@@ -23,6 +23,7 @@ use odradek_node::diagnostics::standstill::{STANDSTILL, WorkProgress, WorkWatche
 use odradek_node::{World, log};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use tokio::sync::Notify;
 
 use super::Raft;
 use super::majority::successor;
@@ -31,17 +32,22 @@ use super::seat::QuorumSeat;
 
 /// The time of the leader's last message. Written by the gRPC service, read by [`TickControl`].
 #[derive(Debug, Default)]
-pub struct LeaderContact(AtomicU64);
+pub struct LeaderContact {
+    at: AtomicU64,
+    /// Moves the follower's timer while its thread is awake anyway, so that the timer does not expire while the leader is heard.
+    renewed: Notify,
+}
 
 impl LeaderContact {
     /// Notes that a message of the leader, received at `at`, was accepted. Raft renewed the lease at that time or later.
     pub fn heard(&self, at: Instant) {
-        self.0.fetch_max(at.0, Ordering::AcqRel);
+        self.at.fetch_max(at.0, Ordering::AcqRel);
+        self.renewed.notify_one();
     }
 
     /// `None` before the first message.
     pub fn last(&self) -> Option<Instant> {
-        let at = self.0.load(Ordering::Acquire);
+        let at = self.at.load(Ordering::Acquire);
         (at > 0).then_some(Instant(at))
     }
 }
@@ -120,7 +126,7 @@ impl TickControl {
                         if self.raft.trigger().heartbeat().await.is_err() {
                             return;
                         }
-                        heartbeat_due = now + self.heartbeat_interval;
+                        heartbeat_due = self.world.next_aligned(self.heartbeat_interval);
                     }
                     heartbeat_due
                 }
@@ -141,6 +147,7 @@ impl TickControl {
             tokio::select! {
                 biased;
                 changed = state.changed() => if changed.is_err() { return },
+                () = self.leader_contact.renewed.notified() => {}
                 () = self.world.clock.sleep_until(wake) => {}
             }
         }

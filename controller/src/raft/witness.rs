@@ -279,7 +279,7 @@ impl QuorumWitness {
             answered.extend(join_all(greetings).await.into_iter().flatten().flatten());
             self.has_greeted.send_replace(true);
             limit = GREETING_MAX;
-            self.world.sleep(CHECK_INTERVAL).await;
+            self.world.sleep_aligned(CHECK_INTERVAL).await;
         }
     }
 

@@ -188,7 +188,7 @@ impl DiskWatcher {
             let look = self.world.on_lane(DiskWork::Upkeep.on(dir.id), move || own.look_at(&on));
             let is_close = self.answered(&dir, look).await;
             self.open_with_room();
-            self.world.sleep(if is_close { LOOK_INTERVAL_CLOSE } else { LOOK_INTERVAL }).await;
+            self.world.sleep_aligned(if is_close { LOOK_INTERVAL_CLOSE } else { LOOK_INTERVAL }).await;
         }
     }
 

@@ -301,7 +301,7 @@ impl LogMoves {
                 let lane = DiskWork::Upkeep.on(copy.dir.id);
                 self.world.on_lane(lane, move || moves.take_up_move(&partition, copy)).await;
             }
-            self.world.sleep(TAKE_UP_INTERVAL).await;
+            self.world.sleep_aligned(TAKE_UP_INTERVAL).await;
         }
     }
 

@@ -21,6 +21,10 @@ pub const STANDSTILL: Duration = Duration::from_secs(3);
 /// The most time that one check adds to a piece of work.
 const CHECK_MAX: Duration = Duration::from_millis(500);
 
+/// The least time between two tasks of a [`WorkerProbe`], each of which wakes idle workers. Checks that are a second apart, give
+/// or take some jitter, each start one.
+const PROBE_PAUSE: Duration = Duration::from_millis(900);
+
 /// Measures for how long the present piece of work has been running.
 #[derive(Debug, Default)]
 pub struct WorkWatcher {
@@ -52,24 +56,34 @@ pub struct WorkerProbe {
     started: u64,
     /// The number of the last one that has run.
     completed: Arc<AtomicU64>,
+    /// The earliest time for the next one.
+    due: Instant,
     watcher: WorkWatcher,
 }
 
 impl WorkerProbe {
     pub fn new(world: &World) -> Self {
-        Self { world: world.clone(), started: 0, completed: Arc::default(), watcher: WorkWatcher::default() }
+        Self {
+            world: world.clone(),
+            started: 0,
+            completed: Arc::default(),
+            due: Instant(0),
+            watcher: WorkWatcher::default(),
+        }
     }
 
     /// Returns whether a task has waited too long for a worker. The caller repeats this regularly.
     pub fn stand_still(&mut self) -> bool {
         let under_way = (self.completed.load(Ordering::Acquire) != self.started).then_some(self.started);
-        if under_way.is_none() {
+        let now = self.world.instant();
+        if under_way.is_none() && now >= self.due {
+            self.due = now + PROBE_PAUSE;
             self.started += 1;
             let started = self.started;
             let completed = self.completed.clone();
             self.world.spawn("sign of life", async move { completed.store(started, Ordering::Release) });
         }
-        self.watcher.stands_still(self.world.instant(), under_way)
+        self.watcher.stands_still(now, under_way)
     }
 }
 
@@ -135,6 +149,19 @@ mod tests {
         fn sleep_until(&self, _: Instant) -> BoxFuture<()> {
             Box::pin(std::future::pending())
         }
+    }
+
+    #[tokio::test]
+    async fn idle_workers_are_woken_once_a_second() {
+        let world = World { clock: Arc::new(SteppingClock::default()), ..World::real() };
+        let mut workers = WorkerProbe::new(&world);
+        for _ in 0..10 {
+            assert!(!workers.stand_still());
+            while workers.completed.load(Ordering::Acquire) != workers.started {
+                tokio::task::yield_now().await;
+            }
+        }
+        assert_eq!(workers.started, 5);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

@@ -58,7 +58,9 @@ const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 const HEALTH_BYTES_MAX: usize = 1024;
 /// A name for health checks that only the active controller serves.
 const ACTIVE_CONTROLLER: &str = "odradek.active";
-const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
+/// A change of the leader is an event. The contact with the quorum is checked: rarely while it exists, and often while it does not.
+const HEALTHY_INTERVAL: Duration = Duration::from_secs(1);
+const UNHEALTHY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Serves operators on one controller. Cheap to clone.
 #[derive(Clone)]
@@ -135,7 +137,11 @@ impl AdminApi {
                     self.health.set_service_status(name, status).await;
                 }
             }
-            self.world.sleep(HEALTH_INTERVAL).await;
+            tokio::select! {
+                biased;
+                () = self.node.leader_changed() => {}
+                () = self.world.sleep_aligned(if has_quorum { HEALTHY_INTERVAL } else { UNHEALTHY_INTERVAL }) => {}
+            }
         }
     }
 }

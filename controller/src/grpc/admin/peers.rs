@@ -25,7 +25,9 @@ use crate::decider::NotActive;
 use crate::raft::roster::QuorumRoster;
 use crate::raft::view::MetadataView;
 
-const CONTACT_INTERVAL: Duration = Duration::from_secs(2);
+/// While all controllers answer, and while one does not.
+const CONTACT_INTERVAL: Duration = Duration::from_secs(4);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
@@ -67,8 +69,8 @@ impl PeerControllers {
     /// Never ends.
     pub async fn keep_contact(&self) {
         loop {
-            self.views().await;
-            self.world.sleep(CONTACT_INTERVAL).await;
+            let have_answered = self.views().await.values().all(Result::is_ok);
+            self.world.sleep_aligned(if have_answered { CONTACT_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }
 
