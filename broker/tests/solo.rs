@@ -217,8 +217,7 @@ impl BrokerService for Service {
                     metadata_offset: message.metadata_offset,
                     want_fence: message.want_fence || service.0.keeps_fenced.load(Ordering::Relaxed),
                     want_shutdown: message.want_shutdown,
-                    offline_log_dirs: Vec::new(),
-                    full_log_dirs: Vec::new(),
+                    ..Heartbeat::default()
                 };
                 let reply = service.decide(|decider, context| decider.heartbeat(context, stream, &heartbeat));
                 let answer = match reply {

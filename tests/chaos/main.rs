@@ -85,6 +85,7 @@ fn spec() -> Spec {
         .set("odradek.quorum.heartbeat.interval.ms", 500)
         .set("controller.quorum.election.timeout.ms", 3_000)
         .set("broker.session.timeout.ms", 6_000)
+        .set("odradek.fence.witnessed.ms", 1_000)
         .set("replica.lag.time.max.ms", 6_000)
         .set("offsets.topic.num.partitions", 4)
         .set("transaction.state.log.num.partitions", 4)

@@ -549,7 +549,13 @@ impl Cluster {
             None => "listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n".to_owned(),
         };
         let _ = match node.role {
-            Role::Controller => write!(out, "process.roles=controller\nlisteners=CONTROLLER://{}\n", node.address),
+            Role::Controller => {
+                // On a crowded machine a broker may not run for half a second. A written minimum also binds its witnesses.
+                if spec.properties.iter().all(|(name, _)| name != "odradek.fence.silent.min.ms") {
+                    out += "odradek.fence.silent.min.ms=3000\n";
+                }
+                write!(out, "process.roles=controller\nlisteners=CONTROLLER://{}\n", node.address)
+            }
             Role::Broker => {
                 let open = || [&node.address, node.advertised()].map(|address| format!("PLAINTEXT://{address}"));
                 let [bound, advertised] = self.secured.as_ref().map_or_else(open, |secured| secured.listeners(node.id));

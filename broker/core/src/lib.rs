@@ -9,6 +9,7 @@
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
+//! - [`peer_silence`]: which leaders and followers are overdue, as this broker reports to the controller.
 //! - [`coordinator`]: what every coordinator is: a state machine over a replicated log.
 //! - [`group`]: the group coordinator: classic groups and committed offsets.
 //! - [`transaction`]: the transaction coordinator.
@@ -28,6 +29,7 @@ pub mod lag;
 pub mod log_fate;
 pub mod log_source;
 pub mod partition;
+pub mod peer_silence;
 pub mod purgatory;
 mod repeats;
 pub mod replication_quota;

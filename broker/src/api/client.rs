@@ -8,7 +8,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
+use odradek_broker_core::peer_silence::PeerId;
 use odradek_common::security::Identity;
 use odradek_common::time::Instant;
 use odradek_wire::{ApiKey, Str};
@@ -17,6 +19,7 @@ use self::permitted_topics::PermittedTopics;
 pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
+use crate::replica::PeerContact;
 
 /// The client of a request. Forwarded requests carry it along.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +49,8 @@ pub struct Client {
     permitted: Option<Box<PermittedTopics>>,
     /// Present from the first produce request on.
     refused_batches: Option<Arc<RefusedBatches>>,
+    /// Present from the first fetch of a follower on.
+    contact: Option<Box<PeerContact>>,
 }
 
 impl Client {
@@ -63,7 +68,7 @@ impl Client {
             software_name: None,
             software_version: None,
         };
-        Self { context: Arc::new(context), quotas: None, permitted: None, refused_batches: None }
+        Self { context: Arc::new(context), quotas: None, permitted: None, refused_batches: None, contact: None }
     }
 
     /// Sets the identity that a certificate or a login has proved. A connection that acts for an operator keeps the operator's.
@@ -80,6 +85,13 @@ impl Client {
         context.identity = Identity::of_principal(principal);
         (context.is_authenticated, context.is_for_operator) = (false, true);
         context.peer.set_ip(address);
+    }
+
+    /// Notes a follower's fetch, so that the heartbeats report the follower if no further one comes.
+    pub(super) fn on_follower_fetch(&mut self, api: &Api, follower: PeerId, wait_max: Duration) {
+        self.contact.take_if(|contact| !contact.is_with(follower));
+        let contact = self.contact.get_or_insert_with(|| Box::new(api.replicas.contacts.open(follower)));
+        contact.on_fetch(wait_max, api.world.instant());
     }
 
     /// Drops the decisions about the former caller.

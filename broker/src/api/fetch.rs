@@ -115,6 +115,9 @@ impl Api {
         }
         let limits = client.limits().filter(|_| replica.is_none());
         let params = self.params(&context, version, &request, replica, limits.as_deref());
+        if let Some(follower) = replica {
+            client.on_follower_fetch(self, follower, params.wait_max);
+        }
         let acl_changes = self.cache.acl_changes();
         let image = self.cache.image();
         let session = session_request(version, request, replica.is_some(), (&context, acl_changes), &image);

@@ -4,34 +4,38 @@
 //! workers stand still, no heartbeat is sent: such a broker serves no client, and others should lead instead. The end of the
 //! stream is the controller's first sign of a crash, so a broken stream is reopened at once, at the controller that is active
 //! by then.
+//!
+//! The heartbeats also name the leaders and followers that are overdue, as the second witness of a frozen broker.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
+use futures::future::OptionFuture;
+use odradek_broker_core::peer_silence::PeerSilence;
 use odradek_common::config::HostPort;
-use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
-use odradek_node::world::TaskHandle;
+use odradek_node::world::{BoxFuture, TaskHandle};
 use odradek_node::{World, grpc, log};
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
-use odradek_proto::broker::{LivenessRequest, LivenessResponse};
+use odradek_proto::broker::{LivenessRequest, LivenessResponse, SilentPeer};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use super::pace::{HeartbeatPace, INTERVAL_MIN};
+use super::successor;
 use crate::metadata::{
     ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, ELECTION_BACKOFF, MetadataCache,
     jittered, log_if_other_history, log_if_refused, log_reached, log_same_history, log_unreachable,
 };
+use crate::replica::PeerContacts;
 
-/// The pause between two heartbeats, if `broker.heartbeat.interval.ms` is not shorter.
-const INTERVAL_MAX: Duration = Duration::from_millis(400);
-
-/// The least pause before a heartbeat that reports a change: a new metadata offset, a shutdown, a log directory.
-const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// While a peer is silent, a controller that is silent for this time may have a successor.
+const SEARCH_AFTER: Duration = Duration::from_millis(500);
 
 /// A controller that is silent for this time is left for another.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -81,24 +85,6 @@ pub struct Incarnation {
     pub incarnation: Uuid,
 }
 
-/// The pauses between heartbeats.
-#[derive(Clone, Copy, Debug)]
-pub struct HeartbeatPace {
-    interval: Duration,
-    /// The least pause before a heartbeat that reports a change.
-    after_change: Duration,
-}
-
-impl HeartbeatPace {
-    /// `is_prompt`: changes are reported at once, because the controller serves only the few brokers of this process.
-    pub fn new(configured: Duration, is_prompt: bool) -> Self {
-        Self {
-            interval: configured.min(INTERVAL_MAX),
-            after_change: if is_prompt { Duration::ZERO } else { INTERVAL_MIN },
-        }
-    }
-}
-
 impl Liveness {
     pub fn start(
         world: &World,
@@ -107,6 +93,7 @@ impl Liveness {
         pace: HeartbeatPace,
         cache: &MetadataCache,
         controller_state: ActiveControllerState,
+        contacts: PeerContacts,
     ) -> Self {
         let (status_sender, status) = watch::channel(LifeStatus::default());
         let report = Arc::new(watch::Sender::new(HeartbeatReport::default()));
@@ -116,6 +103,10 @@ impl Liveness {
             history: controller.history.clone(),
             incarnation,
             pace,
+            cache: cache.clone(),
+            contacts,
+            peers: PeerSilence::default(),
+            interval: Duration::ZERO,
             published: cache.subscribe_published(),
             report: report.subscribe(),
             status: status_sender,
@@ -167,6 +158,12 @@ struct LivenessStream {
     history: BrokerHistory,
     incarnation: Incarnation,
     pace: HeartbeatPace,
+    cache: MetadataCache,
+    contacts: PeerContacts,
+    /// The result of the last look at `contacts`.
+    peers: PeerSilence,
+    /// The pause that the last heartbeat has stated.
+    interval: Duration,
     published: watch::Receiver<i64>,
     report: watch::Receiver<HeartbeatReport>,
     status: watch::Sender<LifeStatus>,
@@ -190,6 +187,8 @@ enum LivenessStreamEnd {
     NotOpened,
     #[error("nothing was heard for {SILENCE_MAX:?}")]
     Silent,
+    #[error("it does not answer, and {0} is active")]
+    Succeeded(HostPort),
     #[error("{code}: {message}")]
     Refused { code: ErrorCode, message: String },
 }
@@ -199,7 +198,7 @@ impl LivenessStream {
         let mut backoff = ELECTION_BACKOFF;
         loop {
             if !self.may_send() {
-                self.world.sleep(self.pace.interval).await;
+                self.world.sleep(self.pace.interval(&PeerSilence::default(), false)).await;
                 continue;
             }
             let controller = self.active.candidate();
@@ -220,6 +219,12 @@ impl LivenessStream {
                 LivenessStreamEnd::Status(status) if status.code() == tonic::Code::FailedPrecondition => {
                     self.standbys.insert(controller.clone(), channel);
                     self.active.follow(&controller, status)
+                }
+                LivenessStreamEnd::Succeeded(successor) => {
+                    drop(channel);
+                    self.active.set(successor.clone());
+                    self.controller_state.urge(successor);
+                    true
                 }
                 _ => {
                     drop(channel);
@@ -252,6 +257,7 @@ impl LivenessStream {
         channel: Channel,
     ) -> Result<std::convert::Infallible, LivenessStreamEnd> {
         let (outbox, messages) = mpsc::channel(OUTBOX);
+        self.look_at_peers();
         let _ = outbox.try_send(self.message());
         let mut client = BrokerServiceClient::new(channel);
         let timeout = OPEN_TIMEOUT + self.world.dialers.controllers.extra_time();
@@ -268,17 +274,28 @@ impl LivenessStream {
     ) -> Result<std::convert::Infallible, LivenessStreamEnd> {
         let mut sent_at = self.world.instant();
         let mut heard_at = sent_at;
+        let mut looked_at = sent_at;
         let mut has_changed = false;
+        // The offset of the last response.
+        let mut applied = 0;
+        let mut search: Option<BoxFuture<HostPort>> = None;
         loop {
-            let next = sent_at + if has_changed { self.pace.after_change } else { self.pace.interval };
-            let wake = self.world.clock.sleep_until(next.min(heard_at + SILENCE_MAX));
-            let now: Instant;
+            let next = sent_at + if has_changed { self.pace.after_change.min(self.interval) } else { self.interval };
+            // An idle broker looks at its peers only before a heartbeat.
+            let look = self.peers.next_overdue.filter(|_| self.peers.is_busy);
+            let look = look.map_or(next, |overdue| overdue.max(looked_at + INTERVAL_MIN));
+            let wake = self.world.clock.sleep_until(next.min(look).min(heard_at + SILENCE_MAX));
             tokio::select! {
                 biased;
                 response = responses.message() => {
                     let response = response?.ok_or(LivenessStreamEnd::Closed)?;
                     heard_at = self.world.instant();
                     self.standbys.clear();
+                    search = None;
+                    if !self.peers.silent.is_empty() && self.cache.published_offset() < applied {
+                        self.controller_state.urge(controller);
+                    }
+                    applied = response.metadata_offset;
                     self.on_response(controller, response)?;
                     continue;
                 }
@@ -293,10 +310,21 @@ impl LivenessStream {
                     has_changed = true;
                     continue;
                 }
-                () = wake => now = self.world.instant(),
+                Some(successor) = OptionFuture::from(search.as_mut()) => {
+                    return Err(LivenessStreamEnd::Succeeded(successor));
+                }
+                () = wake => {}
             }
+            let now = self.world.instant();
             if now.saturating_since(heard_at) >= SILENCE_MAX {
                 return Err(LivenessStreamEnd::Silent);
+            }
+            looked_at = now;
+            has_changed |= self.look_at_peers();
+            if search.is_none() && !self.peers.silent.is_empty() && now.saturating_since(heard_at) >= SEARCH_AFTER {
+                let others = self.active.others(controller);
+                search =
+                    Some(successor::find(self.world.clone(), self.history.clone(), self.incarnation, others).boxed());
             }
             if now >= next {
                 if self.may_send() {
@@ -310,6 +338,18 @@ impl LivenessStream {
                 has_changed = false;
             }
         }
+    }
+
+    /// Returns whether a first peer has become silent.
+    fn look_at_peers(&mut self) -> bool {
+        let mut peers = self.contacts.silence(self.world.instant());
+        if !peers.silent.is_empty() {
+            let image = self.cache.image();
+            let serves = |id, epoch| image.broker(id).is_some_and(|broker| broker.epoch == epoch && !broker.fenced);
+            peers.silent.retain(|(id, epoch)| serves(*id, *epoch));
+        }
+        let before = std::mem::replace(&mut self.peers, peers);
+        before.silent.is_empty() && !self.peers.silent.is_empty()
     }
 
     /// Whether this broker's workers make progress.
@@ -334,6 +374,8 @@ impl LivenessStream {
     fn message(&mut self) -> LivenessRequest {
         let Incarnation { broker_id, broker_epoch, incarnation } = self.incarnation;
         let report = self.report.borrow_and_update();
+        self.interval = self.pace.interval(&self.peers, report.wants_shutdown);
+        let peers = self.peers.silent.iter();
         let ids = |directories: &[Uuid]| directories.iter().map(|id| id.0.to_vec()).collect();
         LivenessRequest {
             broker_id: broker_id.0,
@@ -346,6 +388,8 @@ impl LivenessStream {
             full_log_dirs: ids(&report.full_log_dirs),
             position: self.history.position().map(Into::into),
             security_conditions: log::security_conditions(),
+            next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
+            silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),
         }
     }
 

@@ -4,9 +4,12 @@
 //! of a broker id is alive at a time: the controller notifies an older one that it was replaced, and it ends.
 
 mod liveness;
+mod pace;
 mod registration;
+mod successor;
 
-pub use liveness::{HeartbeatPace, Incarnation, LifeStatus, Liveness};
+pub use liveness::{Incarnation, LifeStatus, Liveness};
+pub use pace::HeartbeatPace;
 pub use registration::{LastStop, register, request};
 
 use std::sync::Arc;

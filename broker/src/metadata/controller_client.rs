@@ -111,6 +111,11 @@ impl ActiveController {
         candidate.unwrap_or_else(|| HostPort { host: "localhost".to_owned(), port: 0 })
     }
 
+    /// The known controllers except this one.
+    pub fn others(&self, controller: &HostPort) -> Vec<HostPort> {
+        self.inner.lock().known.iter().filter(|known| *known != controller).cloned().collect()
+    }
+
     pub fn set(&self, controller: HostPort) {
         let mut inner = self.inner.lock();
         if !inner.known.contains(&controller) {

@@ -77,6 +77,8 @@ enum MetadataStreamEnd {
     Gap { expected: i64, got: i64 },
     #[error("the active controller fell silent")]
     ActiveSilent,
+    #[error("it is behind the active controller while another broker is silent")]
+    Urged,
     #[error("it has brought offset {brought}, and the active controller has applied {applied} for a while")]
     Behind { brought: i64, applied: i64 },
 }
@@ -169,6 +171,7 @@ impl Follower {
                 biased;
                 update = stream.message() => update?.ok_or(MetadataStreamEnd::Closed)?,
                 () = active.silence() => return Err(MetadataStreamEnd::ActiveSilent),
+                () = active.urge_to_leave(controller) => return Err(MetadataStreamEnd::Urged),
                 () = self.world.sleep(timeout.unwrap_or_default()), if timeout.is_some() => {
                     self.lag.on_given_up();
                     return Err(MetadataStreamEnd::Behind { brought, applied: *applied.borrow() });

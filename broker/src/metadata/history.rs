@@ -50,7 +50,7 @@ impl BrokerHistory {
     }
 
     /// A call that names this broker's position.
-    pub(super) fn request<T>(&self, message: T) -> Request<T> {
+    pub fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         if let Some(position) = self.position() {
             let encoded = proto::LogPosition::from(position).encode_to_vec();

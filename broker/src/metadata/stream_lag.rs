@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_common::config::HostPort;
 use odradek_common::seeded_bugs::{self, Bug};
 use odradek_node::Backoff;
 use tokio::sync::{Notify, watch};
@@ -25,6 +26,8 @@ pub struct ActiveControllerState {
     /// The highest offset that an active controller has reported as applied.
     offset: Arc<watch::Sender<i64>>,
     silence: Arc<Notify>,
+    /// The address of the last [`ActiveControllerState::urge`].
+    urged: Arc<watch::Sender<Option<HostPort>>>,
 }
 
 impl ActiveControllerState {
@@ -40,6 +43,19 @@ impl ActiveControllerState {
     /// The active controller has stopped responding, so metadata should be followed elsewhere.
     pub fn fell_silent(&self) {
         self.silence.notify_one();
+    }
+
+    /// Requests wait for a change of the metadata, so a stream from another controller than this active one should end now. That
+    /// controller may be frozen together with a broker.
+    pub fn urge(&self, active: &HostPort) {
+        self.urged.send_replace(Some(active.clone()));
+    }
+
+    /// Completes at the next [`ActiveControllerState::urge`] that names another controller than `followed`.
+    pub(super) async fn urge_to_leave(&self, followed: &HostPort) {
+        let mut urged = self.urged.subscribe();
+        // The sender lives as long as `self`.
+        while urged.changed().await.is_ok() && urged.borrow_and_update().as_ref() == Some(followed) {}
     }
 
     pub(super) fn offset(&self) -> watch::Receiver<i64> {

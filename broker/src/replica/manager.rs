@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::assignments::Assignments;
 use super::background::BackgroundTasks;
 use super::config::ReplicaConfigs;
+use super::contacts::PeerContacts;
 use super::controller::ControllerChannel;
 use super::following::{FetcherContext, Fetchers, LostLeaders};
 use super::logs::{
@@ -53,6 +54,7 @@ pub struct ReplicaManager {
     pub(super) flusher: Arc<LogFlusher>,
     pub(super) fetchers: Arc<Fetchers>,
     lost_leaders: Arc<LostLeaders>,
+    pub contacts: PeerContacts,
     pub(super) opener: Arc<LogOpener>,
     moves: Arc<LogMoves>,
     pub(super) disks: Arc<DiskWatcher>,
@@ -102,6 +104,7 @@ impl ReplicaManager {
         let large_appends = Arc::new(LargeAppends::default());
         let quotas = Arc::new(Quotas::default());
         let lost_leaders = Arc::new(LostLeaders::default());
+        let contacts = PeerContacts::default();
         let fetchers = Arc::new(Fetchers::new(FetcherContext {
             world: world.clone(),
             config: config.clone(),
@@ -114,6 +117,7 @@ impl ReplicaManager {
             recent_appends: recent_appends.clone(),
             large_appends: large_appends.clone(),
             lost_leaders: lost_leaders.clone(),
+            contacts: contacts.clone(),
         }));
         let (deletion, freed) = LogDeletion::new(world.clone(), dirs.clone(), registry.clone(), found.clone());
         let deletion = Arc::new(deletion);
@@ -209,6 +213,7 @@ impl ReplicaManager {
             flusher,
             fetchers,
             lost_leaders,
+            contacts,
             opener,
             moves,
             disks,

@@ -33,6 +33,7 @@ mod assignments;
 mod background;
 mod cold_readers;
 mod config;
+mod contacts;
 mod controller;
 mod following;
 mod inspection;
@@ -49,6 +50,7 @@ mod upkeep;
 
 pub use cold_readers::ColdStream;
 pub use config::VERIFICATION_LASTS;
+pub use contacts::{PeerContact, PeerContacts};
 pub use controller::{ControllerChannel, IsrChange, IsrChangeResult, LogReport};
 pub use following::LostLeaders;
 pub use inspection::{FutureDescription, LogDirDescription, absolute};

@@ -81,6 +81,8 @@ settings! {
         disconnect_grace: Duration = "odradek.fence.disconnected.ms",
         /// Minimum silence on an open connection before the broker is fenced.
         silence_min: Duration = "odradek.fence.silent.min.ms",
+        /// The delay of a heartbeat after which a broker is fenced if another broker misses it, too.
+        witnessed_delay: Duration = "odradek.fence.witnessed.ms",
         leader_rebalance_enable: bool = "auto.leader.rebalance.enable",
         leader_imbalance_check_interval: Duration = "leader.imbalance.check.interval.seconds",
     }
@@ -131,7 +133,10 @@ impl ControllerConfig {
             }
             quorum.heartbeat_interval = (quorum.election_timeout / HEARTBEATS_MIN).max(Duration::from_millis(1));
         }
-        let brokers = BrokersConfig::read(&mut reader);
+        let mut brokers = BrokersConfig::read(&mut reader);
+        if reader.get("odradek.fence.silent.min.ms").is_some() && reader.get("odradek.fence.witnessed.ms").is_none() {
+            brokers.witnessed_delay = brokers.witnessed_delay.max(brokers.silence_min);
+        }
         let topic_creation = TopicCreationConfig::read(&mut reader);
         let topics = TopicDefaults::read(&mut reader);
         let groups = GroupLimits::read(&reader);
@@ -244,6 +249,14 @@ mod tests {
         let quorum = load("controller.quorum.election.timeout.ms=500").expect("valid").quorum;
         assert_eq!(quorum.heartbeat_interval, Duration::from_millis(100));
         assert_eq!(config.brokers.session_timeout, Duration::from_secs(9));
+    }
+
+    #[test]
+    fn a_written_minimum_of_silence_also_binds_witnesses() {
+        let delay_ms = |more| load(more).expect("valid").brokers.witnessed_delay.as_millis();
+        assert_eq!(delay_ms(""), 500);
+        assert_eq!(delay_ms("odradek.fence.silent.min.ms=3000"), 3_000);
+        assert_eq!(delay_ms("odradek.fence.silent.min.ms=5000\nodradek.fence.witnessed.ms=800"), 800);
     }
 
     #[test]

@@ -103,8 +103,16 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "3000",
         "[100,...]",
-        "The shortest silence on an open connection after which a broker may be fenced. broker.session.timeout.ms is \
-         the longest.",
+        "The shortest silence on an open connection after which a broker may be fenced without a witness. \
+         broker.session.timeout.ms is the longest.",
+    ),
+    own(
+        "odradek.fence.witnessed.ms",
+        ConfigType::Long,
+        "500",
+        "[300,...]",
+        "A broker whose heartbeat is this late is fenced if another broker waits in vain for its replication, too. If \
+         only odradek.fence.silent.min.ms is set, a longer value there applies here.",
     ),
     own(
         "odradek.group.journal.bytes.max",

@@ -31,6 +31,10 @@ pub struct Heartbeat {
     pub offline_log_dirs: Vec<DirectoryId>,
     /// Online directories without room for clients' records.
     pub full_log_dirs: Vec<DirectoryId>,
+    /// The longest pause before the next message. `None` from a broker of a released version.
+    pub next_heartbeat: Option<Duration>,
+    /// The brokers whose fetches or fetch responses are overdue at the sender.
+    pub silent_peers: Vec<(BrokerId, BrokerEpoch)>,
 }
 
 /// The response to a heartbeat.
@@ -59,6 +63,7 @@ impl Decider {
             Err(error) => return self.answer(Err(error)),
         };
         let caught_up = message.metadata_offset >= broker.epoch.0;
+        self.liveness.note_reports(message, &self.overlay, now);
         let liveness = self.liveness.entry(id, broker.epoch, now);
         liveness.heard(stream, message.metadata_offset, now);
         let shutdown_offset = liveness.shutdown_offset;
@@ -150,7 +155,12 @@ impl Decider {
         let unfenced: Vec<_> = self.overlay.alive_brokers().cloned().collect();
         for broker in unfenced {
             let reason = match self.liveness.verdict(broker.id, now) {
-                Verdict::Alive => continue,
+                Verdict::Alive => match self.liveness.witness_of(broker.id) {
+                    Some(witness) if !draft.is_last_in_some_isr(broker.id) => {
+                        FenceReason::Witnessed { millis: millis(self.liveness.silence(broker.id, now)), witness }
+                    }
+                    _ => continue,
+                },
                 Verdict::ConnectionLost => FenceReason::ConnectionLost,
                 Verdict::ProcessGone => FenceReason::ProcessGone,
                 Verdict::Dead(silence) => FenceReason::Silent { millis: millis(silence) },

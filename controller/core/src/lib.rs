@@ -8,6 +8,7 @@
 //! - [`topics`], [`create_partitions`], [`configs`], [`elect_leaders`], [`reassignment`],
 //!   [`decommission`], [`fencing`], [`plan`], [`guards`], [`tokens`], [`restore`]: requests of administrators
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
+//! - `liveness`, `witnesses`: when a silent broker counts as dead
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
@@ -60,6 +61,7 @@ pub mod tokens;
 pub mod topic_name;
 pub mod topics;
 pub mod update_features;
+mod witnesses;
 
 pub use odradek_common::ApiError;
 

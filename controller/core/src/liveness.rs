@@ -1,15 +1,17 @@
 //! Which brokers are alive: soft state of the active controller. Only its consequences are written to the log.
 //!
-//! A broker holds one stream to the active controller and sends messages at intervals. It counts as dead after one of two signs:
+//! A broker holds one stream to the active controller and sends messages at intervals. It counts as dead after one of three signs:
 //! - **A lost connection** (reset, EOF). A dying process closes its sockets, so this is the fast and usual sign. Because a network may
 //!   drop a single connection, the same incarnation has half a second to reconnect. It gets no time when its port refuses connections
 //!   now and accepted them before.
 //! - **Silence.** The limit adapts to the broker's usual intervals, between 3 s and `broker.session.timeout.ms`, because a loaded
 //!   machine sends later and must not be fenced for it. The last member of an ISR gets the whole session timeout, because no other
 //!   replica could replace it.
+//! - **A late heartbeat and a witness** (`witnesses`): another broker waits in vain for it, too. This does not apply to the last
+//!   member of an ISR either.
 //!
 //! Time in which the controller itself was suspended, or owed the broker a response, does not count as silence. A new leader restarts
-//! all clocks, and waits the whole session timeout for brokers that it has not heard yet.
+//! all clocks, and waits the whole session timeout for brokers that it has not heard yet, unless a witness reports them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,8 +21,10 @@ use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_metadata::Image;
 
+use crate::heartbeat::Heartbeat;
 use crate::room::BrokerFullDirectories;
 use crate::settings::Settings;
+use crate::witnesses::{HeartbeatPunctuality, WitnessReports};
 
 /// The interval of checks while a broker is in doubt: its stream has ended, or half of its silence limit has passed.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(100);
@@ -44,6 +48,11 @@ pub enum FenceReason {
     Silent {
         millis: u64,
     },
+    /// It is silent, and the replication between it and the witness stands still.
+    Witnessed {
+        millis: u64,
+        witness: BrokerId,
+    },
     Asked,
     Operator,
     ShutDown,
@@ -57,6 +66,9 @@ impl fmt::Display for FenceReason {
             Self::ConnectionLost => write!(f, "its connection broke and it did not come back"),
             Self::ProcessGone => write!(f, "its connection broke and its port refuses new ones"),
             Self::Silent { millis } => write!(f, "nothing was heard of it for {millis} ms"),
+            Self::Witnessed { millis, witness } => {
+                write!(f, "nothing was heard of it for {millis} ms, and broker {witness} waits for it in vain")
+            }
             Self::Asked => write!(f, "it asked for it"),
             Self::Operator => write!(f, "an operator asked for it, and it stays so until `odradek broker unfence`"),
             Self::ShutDown => write!(f, "it has shut down"),
@@ -80,6 +92,11 @@ pub(crate) struct BrokerLiveness {
     /// Mean time between two messages and its mean deviation, as TCP estimates round trips (RFC 6298).
     gap_mean: Duration,
     gap_deviation: Duration,
+    punctuality: HeartbeatPunctuality,
+    /// Its reports about other brokers.
+    reports: WitnessReports,
+    /// The broker whose report has confirmed the present silence.
+    witness: Option<BrokerId>,
     pub(crate) metadata_offset: i64,
     /// The metadata offset at which its leaders were moved away for a shutdown.
     pub(crate) shutdown_offset: Option<i64>,
@@ -99,6 +116,9 @@ impl BrokerLiveness {
             heard: false,
             gap_mean: Duration::ZERO,
             gap_deviation: Duration::ZERO,
+            punctuality: HeartbeatPunctuality::default(),
+            reports: WitnessReports::default(),
+            witness: None,
             metadata_offset: -1,
             shutdown_offset: None,
             response_offset: -1,
@@ -122,9 +142,21 @@ impl BrokerLiveness {
         self.stream = self.stream.max(Some(stream));
         self.lost = None;
         self.refused = false;
+        self.witness = None;
         self.last_heard = self.last_heard.max(now);
         self.heard = true;
         self.metadata_offset = metadata_offset;
+    }
+
+    /// Whether a witness's series of reports, of this duration, confirms that the broker is dead.
+    fn is_confirmed_by(&self, series: Duration, limits: &SilenceLimits, now: Instant) -> bool {
+        if !self.heard {
+            // It may still be looking for this controller, so the witness alone has to cover the delay.
+            return series >= limits.witnessed_delay;
+        }
+        // A broker without a stream has its time to reconnect.
+        let limit = self.punctuality.silence_max(limits.witnessed_delay, now).filter(|_| self.stream.is_some());
+        limit.is_some_and(|limit| now.saturating_since(self.last_heard) >= limit)
     }
 
     /// The longest silence of a broker that another one can replace.
@@ -153,6 +185,7 @@ pub(crate) enum Verdict {
 #[derive(Clone, Copy, Debug)]
 struct SilenceLimits {
     disconnect_grace: Duration,
+    witnessed_delay: Duration,
     /// Invariant: at most `session_timeout`.
     silence_min: Duration,
     session_timeout: Duration,
@@ -172,6 +205,7 @@ impl Liveness {
         let brokers = image.brokers().map(|broker| (broker.id, BrokerLiveness::new(broker.epoch, now))).collect();
         let limits = SilenceLimits {
             disconnect_grace: settings.disconnect_grace,
+            witnessed_delay: settings.witnessed_delay,
             silence_min: settings.silence_min.min(settings.session_timeout),
             session_timeout: settings.session_timeout,
         };
@@ -193,6 +227,34 @@ impl Liveness {
             *broker = BrokerLiveness::new(epoch, now);
         }
         broker
+    }
+
+    /// Notes the stated pause and the reports of a heartbeat, before [`BrokerLiveness::heard`]. Only serving brokers are witnesses,
+    /// and only of the present registrations of other serving brokers.
+    pub(crate) fn note_reports(&mut self, message: &Heartbeat, image: &Image, now: Instant) {
+        let limits = self.limits;
+        let witness = message.broker_id;
+        let serves = |id, epoch| image.broker(id).is_some_and(|broker| broker.epoch == epoch && !broker.fenced);
+        let may_report = serves(witness, message.broker_epoch);
+        let peers = message.silent_peers.iter().copied();
+        let peers = peers.filter(|(id, epoch)| may_report && *id != witness && serves(*id, *epoch));
+        let own = self.entry(witness, message.broker_epoch, now);
+        let silence = now.saturating_since(own.last_heard);
+        own.punctuality.note(silence, message.next_heartbeat, limits.witnessed_delay, now);
+        for (id, series) in own.reports.note(peers, now) {
+            if let Some(peer) = self.brokers.get_mut(&id)
+                && peer.witness.is_none()
+                && peer.is_confirmed_by(series, &limits, now)
+            {
+                peer.witness = Some(witness);
+                self.tick_due = self.tick_due.min(now);
+            }
+        }
+    }
+
+    /// The broker whose report has confirmed this one's silence.
+    pub(crate) fn witness_of(&self, id: BrokerId) -> Option<BrokerId> {
+        self.brokers.get(&id)?.witness
     }
 
     /// Notes the end of a stream. Only the current stream matters: after a reconnect the new stream may start before the old one
@@ -226,6 +288,7 @@ impl Liveness {
         }
         for broker in self.brokers.values_mut() {
             broker.last_heard = (broker.last_heard + stalled).min(now);
+            broker.witness = None;
             broker.lost = broker.lost.map(|(at, stream)| ((at + stalled).min(now), stream));
         }
         Some(stalled)
@@ -234,6 +297,7 @@ impl Liveness {
     /// Restarts the silence of the brokers whose responses wait for an offset above `applied`.
     pub(crate) fn excuse_waiting(&mut self, applied: i64, now: Instant) {
         for broker in self.brokers.values_mut().filter(|broker| broker.response_offset > applied) {
+            broker.witness = None;
             broker.last_heard = broker.last_heard.max(now);
         }
     }

@@ -25,8 +25,10 @@ pub struct Settings {
     pub undelete_period: Duration,
     /// `broker.session.timeout.ms`: a broker that is silent for longer is fenced.
     pub session_timeout: Duration,
-    /// `odradek.fence.silent.min.ms`: no broker is fenced for a shorter silence.
+    /// `odradek.fence.silent.min.ms`: without a witness, no broker is fenced for a shorter silence.
     pub silence_min: Duration,
+    /// `odradek.fence.witnessed.ms`: the delay of a heartbeat after which a witness suffices.
+    pub witnessed_delay: Duration,
     /// `odradek.fence.disconnected.ms`: the time that a broker has to reconnect.
     pub disconnect_grace: Duration,
     /// `auto.leader.rebalance.enable`
@@ -52,6 +54,7 @@ impl Default for Settings {
             undelete_period: Duration::from_secs(86_400),
             session_timeout: Duration::from_secs(9),
             silence_min: Duration::from_secs(3),
+            witnessed_delay: Duration::from_millis(500),
             disconnect_grace: Duration::from_millis(500),
             leader_rebalance_enable: true,
             leader_imbalance_check_interval: Duration::from_secs(300),
@@ -73,6 +76,7 @@ impl From<&ControllerConfig> for Settings {
             undelete_period: config.topic_creation.undelete_period,
             session_timeout: config.brokers.session_timeout,
             silence_min: config.brokers.silence_min,
+            witnessed_delay: config.brokers.witnessed_delay,
             disconnect_grace: config.brokers.disconnect_grace,
             leader_rebalance_enable: config.brokers.leader_rebalance_enable,
             leader_imbalance_check_interval: config.brokers.leader_imbalance_check_interval,

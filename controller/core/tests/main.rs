@@ -48,3 +48,5 @@ mod tokens;
 mod topics;
 #[path = "main/undelete.rs"]
 mod undelete;
+#[path = "main/witnesses.rs"]
+mod witnesses;

@@ -2,6 +2,8 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::time::Duration;
+
 use odradek_common::{
     BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, PartitionIndex, TopicIdPartition, Uuid,
 };
@@ -58,6 +60,7 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
 }
 
 pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, Status> {
+    let peers = request.silent_peers.iter();
     Ok(Heartbeat {
         broker_id: BrokerId(request.broker_id),
         broker_epoch: BrokerEpoch(request.broker_epoch),
@@ -67,6 +70,9 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
         want_shutdown: request.want_shutdown,
         offline_log_dirs: uuids(&request.offline_log_dirs, "offline_log_dirs")?,
         full_log_dirs: uuids(&request.full_log_dirs, "full_log_dirs")?,
+        next_heartbeat: (request.next_heartbeat_ms > 0)
+            .then(|| Duration::from_millis(request.next_heartbeat_ms.into())),
+        silent_peers: peers.map(|peer| (BrokerId(peer.broker_id), BrokerEpoch(peer.broker_epoch))).collect(),
     })
 }
 

@@ -142,7 +142,9 @@ fn without_a_majority_of_controllers_data_still_flows() {
 
 #[test]
 fn a_silent_leader_is_replaced_and_what_it_holds_alone_is_cut() {
-    Spec::new(3, 3).run(|cluster| {
+    // Silence alone would not fence it within this case.
+    let spec = Spec::new(3, 3).set("odradek.fence.silent.min.ms", 60_000).set("broker.session.timeout.ms", 60_000);
+    spec.set("odradek.fence.witnessed.ms", 500).run(|cluster| {
         let mut client = replicated(cluster, "silent")?;
         client.produce("silent", 0, &values("before", 10, 100))?;
         let gap = longest_gap(cluster, "silent", || {
@@ -152,6 +154,10 @@ fn a_silent_leader_is_replaced_and_what_it_holds_alone_is_cut() {
             Ok(())
         })?;
         ensure!(gap < Duration::from_secs(20), "the gap was {gap:?}");
+        let is_witnessed = |line: &str| line.contains("broker 1 is fenced") && line.contains("waits for it in vain");
+        wait_for("the log names a witness", Duration::from_secs(10), || {
+            Ok(cluster.controllers().any(|controller| controller.log_text().lines().any(is_witnessed)).then_some(()))
+        })?;
         cluster.broker(1).resume()?;
         client.wait_isr("silent", 0, &[1, 2, 3])?;
         compare_replicas(cluster, &mut client, "silent", 1)?;

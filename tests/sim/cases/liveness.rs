@@ -67,3 +67,13 @@ fn a_full_leader_hands_over() {
 fn a_decommission_survives_the_death_of_a_target() {
     play("dead-target");
 }
+
+#[test]
+fn a_frozen_broker_is_replaced_within_a_second() {
+    play("frozen-broker");
+}
+
+#[test]
+fn one_sign_of_silence_fences_no_broker() {
+    play("single-signs");
+}

@@ -36,6 +36,7 @@ use tokio::sync::Notify;
 use super::followed::FollowedPartitions;
 use super::lost_leaders::LostLeaders;
 use crate::replica::background::BackgroundTasks;
+use crate::replica::contacts::PeerContacts;
 use crate::replica::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
 use crate::replica::partition::{FetchPosition, Following, Partition, PartitionEffects};
 use crate::replica::registry::PartitionRegistry;
@@ -65,6 +66,7 @@ pub struct FetcherContext {
     pub recent_appends: Arc<RecentAppends>,
     pub large_appends: Arc<LargeAppends>,
     pub lost_leaders: Arc<LostLeaders>,
+    pub contacts: PeerContacts,
 }
 
 impl FetcherContext {

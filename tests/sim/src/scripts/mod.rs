@@ -24,6 +24,7 @@ mod configs;
 mod controllers;
 mod directories;
 mod files;
+mod frozen;
 mod leaders;
 mod leadership;
 mod liveness;
@@ -56,6 +57,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         configs::SCRIPTS,
         directories::SCRIPTS,
         files::SCRIPTS,
+        frozen::SCRIPTS,
         leaders::SCRIPTS,
         quorums::SCRIPTS,
         liveness::SCRIPTS,

@@ -13,6 +13,7 @@ use odradek_wire::fetch_response::FetchResponse;
 
 use super::requests::{FETCH_VERSION, PollError, connect, fetch_request};
 use super::{Fetcher, FetcherContext, Fetchers};
+use crate::replica::contacts::PeerContact;
 use crate::replica::following::catch_up::{self, CatchUpPause};
 
 /// An open poll may end by itself for this long, before a request ends it. Partitions that come together are then added
@@ -23,7 +24,8 @@ const END_POLL_AFTER: Duration = Duration::from_millis(3);
 pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
     let context = fetchers.context.clone();
     let pauses = fetcher.id.is_catching_up.then(|| CatchUpPause::new(context.world.instant()));
-    let mut task = FetcherTask { fetcher, fetchers, backoff: context.backoff(), context, connection: None, pauses };
+    let mut task =
+        FetcherTask { fetcher, fetchers, backoff: context.backoff(), context, connection: None, pauses, contact: None };
     loop {
         task.step().await;
     }
@@ -48,6 +50,8 @@ pub(super) struct FetcherTask {
     pub(super) backoff: Backoff,
     /// Only in a fetcher for replicas that catch up.
     pub(super) pauses: Option<CatchUpPause>,
+    /// With the registration of the leader that the connection was opened to.
+    contact: Option<PeerContact>,
 }
 
 impl FetcherTask {
@@ -71,7 +75,10 @@ impl FetcherTask {
             self.wait_for_change(next).await;
             return;
         }
-        match self.poll(next, now).await {
+        self.expect_response(now);
+        let polled = self.poll(next, now).await;
+        self.contact.iter().for_each(PeerContact::on_response);
+        match polled {
             Ok(response) => {
                 self.backoff.reset();
                 let bytes = self.apply_response(response).await;
@@ -85,6 +92,18 @@ impl FetcherTask {
                 self.fetcher.followed.lock().session.on_disconnect();
                 self.on_failure(&error).await;
             }
+        }
+    }
+
+    /// Notes the start of a poll, so that the heartbeats report a leader that does not answer it.
+    fn expect_response(&mut self, now: Instant) {
+        if self.connection.is_none() {
+            let image = self.context.registry.image();
+            let leader = image.broker(self.fetcher.id.leader);
+            self.contact = leader.map(|leader| self.context.contacts.open((leader.id, leader.epoch)));
+        }
+        if let Some(contact) = &self.contact {
+            contact.on_fetch(self.context.config.replication.fetch_wait_max, now);
         }
     }
 

@@ -1,0 +1,120 @@
+//! A late heartbeat and another broker's report fence a broker early. Neither does so alone.
+
+use std::time::Duration;
+
+use odradek_common::BrokerEpoch;
+use odradek_controller_core::heartbeat::Heartbeat;
+
+use crate::cluster::{Broker, Cluster, settings};
+
+const STEP: Duration = Duration::from_millis(100);
+
+/// Three busy brokers, of which the first leads the topic `t`.
+fn busy_cluster() -> (Cluster, [Broker; 3]) {
+    let (mut cluster, brokers) = Cluster::with_brokers(3);
+    let [one, two, three]: [Broker; 3] = brokers.try_into().expect("three");
+    cluster.create_on("t", &[1, 2, 3]);
+    run(&mut cluster, 2_000, &[&one, &two, &three], None);
+    (cluster, [one, two, three])
+}
+
+/// A heartbeat that states a pause of 200 ms.
+fn beat(cluster: &mut Cluster, broker: &Broker, reported: Option<&Broker>) {
+    let message = Heartbeat {
+        metadata_offset: cluster.image.offset(),
+        next_heartbeat: Some(2 * STEP),
+        silent_peers: reported.iter().map(|peer| (peer.id, peer.epoch)).collect(),
+        ..Heartbeat::default()
+    };
+    cluster.heartbeat(broker, message).expect("registered");
+    if cluster.now >= cluster.decider.tick_due() {
+        cluster.tick();
+    }
+}
+
+/// The brokers in `heard` send a heartbeat at each step, in which they report `reported`.
+fn run(cluster: &mut Cluster, millis: u64, heard: &[&Broker], reported: Option<&Broker>) {
+    for _ in 0..millis / 100 {
+        cluster.now = cluster.now + STEP;
+        heard.iter().for_each(|broker| beat(cluster, broker, reported));
+    }
+}
+
+#[test]
+fn a_witness_fences_a_broker_whose_heartbeat_is_half_a_second_late() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    run(&mut cluster, 600, &[&two, &three], Some(&one));
+    assert_eq!(cluster.state("t"), "leader 1 isr [1,2,3]");
+    run(&mut cluster, 100, &[&two, &three], Some(&one));
+    assert_eq!(cluster.state("t"), "leader 2 isr [2,3]");
+    let reason = "broker 1 is fenced: nothing was heard of it for 700 ms, and broker 2 waits for it in vain";
+    assert!(cluster.events.iter().any(|event| event.to_string() == reason), "{:?}", cluster.events);
+}
+
+#[test]
+fn one_sign_alone_fences_nobody_early() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    // A slow disk, or a cut between brokers.
+    run(&mut cluster, 10_000, &[&two, &three, &one], Some(&one));
+    // A cut between the broker and the controller.
+    run(&mut cluster, 2_900, &[&two, &three], None);
+    assert!(cluster.fenced().is_empty());
+}
+
+#[test]
+fn reports_count_only_from_serving_brokers_and_about_the_present_epoch() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    let former = Broker { epoch: BrokerEpoch(one.epoch.0 - 1), ..one.clone() };
+    run(&mut cluster, 1_000, &[&two, &three], Some(&former));
+    assert!(cluster.fenced().is_empty());
+    cluster.run(|decider, context| decider.fence_broker(context, three.id, false)).expect("others lead");
+    run(&mut cluster, 1_000, &[&three], Some(&one));
+    assert_eq!(cluster.fenced(), [3]);
+}
+
+#[test]
+fn reports_that_were_queued_during_a_pause_prove_nothing() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    run(&mut cluster, 1_000, &[&two, &three, &one], Some(&one));
+    // Only the thread that reads the streams is paused, so no tick is late.
+    for _ in 0..15 {
+        cluster.now = cluster.now + STEP;
+        cluster.tick();
+    }
+    (0..15).for_each(|_| beat(&mut cluster, &two, Some(&one)));
+    assert!(cluster.fenced().is_empty());
+    run(&mut cluster, 100, &[&two], Some(&one));
+    assert_eq!(cluster.fenced(), [1], "its heartbeat was not among them");
+}
+
+#[test]
+fn late_heartbeats_raise_the_limit_for_a_while() {
+    let (mut cluster, [one, two, three]) = busy_cluster();
+    run(&mut cluster, 600, &[&two, &three], None);
+    beat(&mut cluster, &one, None);
+    run(&mut cluster, 900, &[&two, &three], Some(&one));
+    assert!(cluster.fenced().is_empty());
+    run(&mut cluster, 31_000, &[&one, &two, &three], None);
+    run(&mut cluster, 700, &[&two, &three], Some(&one));
+    assert_eq!(cluster.fenced(), [1]);
+}
+
+#[test]
+fn no_witness_shortens_the_time_of_a_last_replica_or_of_a_released_broker() {
+    let (mut cluster, [one, mut two, three]) = busy_cluster();
+    cluster.create_on("single", &[1]);
+    run(&mut cluster, 8_000, &[&two, &three], Some(&one));
+    cluster.beat(&mut two).expect("registered");
+    run(&mut cluster, 2_900, &[&one, &three], Some(&two));
+    assert!(cluster.fenced().is_empty());
+}
+
+#[test]
+fn a_new_controller_believes_a_lasting_report_about_a_broker_that_it_has_not_heard() {
+    let (mut cluster, [one, two, _]) = busy_cluster();
+    cluster.change_leader(settings(&[]));
+    run(&mut cluster, 500, &[&two], Some(&one));
+    assert!(cluster.fenced().is_empty());
+    run(&mut cluster, 100, &[&two], Some(&one));
+    assert_eq!(cluster.fenced(), [1]);
+}
