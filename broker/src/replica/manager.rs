@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use super::assignments::Assignments;
 use super::background::BackgroundTasks;
 use super::config::ReplicaConfigs;
+use super::contacts::PeerContacts;
 use super::controller::ControllerChannel;
 use super::following::{FetcherContext, Fetchers, LostLeaders};
 use super::logs::{
@@ -54,6 +55,7 @@ pub struct ReplicaManager {
     pub(super) flusher: Arc<LogFlusher>,
     pub(super) fetchers: Arc<Fetchers>,
     lost_leaders: Arc<LostLeaders>,
+    pub contacts: PeerContacts,
     pub(super) opener: Arc<LogOpener>,
     pub(super) file_checks: Arc<FileChecks>,
     moves: Arc<LogMoves>,
@@ -104,6 +106,7 @@ impl ReplicaManager {
         let large_appends = Arc::new(LargeAppends::default());
         let quotas = Arc::new(Quotas::default());
         let lost_leaders = Arc::new(LostLeaders::default());
+        let contacts = PeerContacts::default();
         let fetchers = Arc::new(Fetchers::new(FetcherContext {
             world: world.clone(),
             config: config.clone(),
@@ -116,6 +119,7 @@ impl ReplicaManager {
             recent_appends: recent_appends.clone(),
             large_appends: large_appends.clone(),
             lost_leaders: lost_leaders.clone(),
+            contacts: contacts.clone(),
         }));
         let (deletion, freed) = LogDeletion::new(world.clone(), dirs.clone(), registry.clone(), found.clone());
         let deletion = Arc::new(deletion);
@@ -212,6 +216,7 @@ impl ReplicaManager {
             flusher,
             fetchers,
             lost_leaders,
+            contacts,
             opener,
             moves,
             disks,
