@@ -43,6 +43,9 @@ pub const EPOCH_FINAL: i32 = -1;
 /// and neither session nor poll change.
 pub const EPOCH_END_POLL: i32 = -2;
 
+/// The known high watermark of a reader that needs no response for a higher one. It is the default of the field (KIP-1166).
+pub const HIGH_WATERMARK_UNWANTED: Offset = Offset(i64::MAX);
+
 /// Kafka's `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`: a session younger or more recently used than this is only
 /// evicted by one that is worth more.
 pub const EVICTION_AGE: Duration = Duration::from_secs(120);
@@ -82,6 +85,8 @@ pub struct RequestedPartition {
     pub log_start: Offset,
     pub current_leader_epoch: LeaderEpoch,
     pub last_fetched_epoch: LeaderEpoch,
+    /// The high watermark that a follower knows, or [`HIGH_WATERMARK_UNWANTED`].
+    pub known_high_watermark: Offset,
     pub bytes_max: i32,
 }
 

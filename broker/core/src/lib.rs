@@ -9,6 +9,7 @@
 //! - [`cold_reader`]: what a reader far behind a log's end does to the page cache.
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
+//! - [`fetcher_load`]: when a follower's fetcher hands partitions to another one.
 //! - [`coordinator`]: what every coordinator is: a state machine over a replicated log.
 //! - [`group`]: the group coordinator: classic groups and committed offsets.
 //! - [`transaction`]: the transaction coordinator.
@@ -23,6 +24,7 @@ pub mod cold_reader;
 pub mod coordinator;
 pub mod deletion_clock;
 pub mod fetch_session;
+pub mod fetcher_load;
 pub mod group;
 pub mod lag;
 pub mod log_fate;

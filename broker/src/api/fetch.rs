@@ -346,6 +346,7 @@ fn session_request(
             log_start: Offset(asked.log_start_offset),
             current_leader_epoch: epoch(asked.current_leader_epoch),
             last_fetched_epoch: epoch(asked.last_fetched_epoch),
+            known_high_watermark: Offset(asked.high_watermark),
             bytes_max: asked.partition_max_bytes,
         }));
     }

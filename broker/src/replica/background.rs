@@ -21,6 +21,13 @@ impl BackgroundTasks {
         }
     }
 
+    /// For a task through which records pass.
+    pub fn spawn_serving(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        if let Some(handles) = &mut *self.handles.lock() {
+            handles.push(self.world.spawn_serving(name, task));
+        }
+    }
+
     /// Each task ends at its next wait.
     pub fn stop(&self) {
         let handles = self.handles.lock().take();

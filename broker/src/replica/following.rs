@@ -1,6 +1,6 @@
 //! The followers on this broker, which copy records from their leaders over the Kafka protocol.
 //!
-//! - `fetcher` polls the leaders; `followed` has the partitions of one fetcher.
+//! - `fetcher` polls the leaders, with more tasks under load; `followed` has the partitions of one fetcher.
 //! - `catch_up` slows replicas that are not in sync while clients wait.
 //! - `truncation` cuts logs where their history parts from the leader's.
 //! - `lost_leaders` are those whose connections broke a moment ago.

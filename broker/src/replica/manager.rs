@@ -28,7 +28,7 @@ use super::opening::LogOpener;
 use super::opening::losses::LossReporter;
 use super::partition::OldestUnread;
 use super::registry::PartitionRegistry;
-use super::serving::{Appends, FetchSet, IsrSender, LargeAppends, Reads, RecentAppends, SessionResult};
+use super::serving::{Appends, FetchSet, IsrSender, LargeAppends, Reads, ReadsByThread, RecentAppends, SessionResult};
 use super::throttle::Quotas;
 use super::types::{
     AppendEntry, AppendResult, FetchEntry, FetchParams, FetchResult, ListedOffset, Outcome, PartitionError,
@@ -49,7 +49,7 @@ pub struct ReplicaManager {
     pub(super) configs: Arc<ReplicaConfigs>,
     assignments: Assignments,
     appends: Appends,
-    pub(super) reads: Arc<Reads>,
+    pub(super) reads: ReadsByThread,
     pub(super) flusher: Arc<LogFlusher>,
     pub(super) fetchers: Arc<Fetchers>,
     lost_leaders: Arc<LostLeaders>,
@@ -176,10 +176,11 @@ impl ReplicaManager {
             registry: registry.clone(),
             flusher: flusher.clone(),
             quotas: quotas.clone(),
+            fetchers: fetchers.clone(),
         };
         let manager = Self {
             appends: Appends::new(world.clone(), registry.clone(), flusher.clone(), recent_appends, large_appends),
-            reads: Arc::new(reads),
+            reads: ReadsByThread::new(&reads),
             closer: Arc::new(LogCloser {
                 world: world.clone(),
                 dirs: dirs.clone(),

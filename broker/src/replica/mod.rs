@@ -42,6 +42,7 @@ mod opening;
 mod partition;
 mod registry;
 mod serving;
+mod standing_timer;
 mod throttle;
 mod traffic;
 mod types;

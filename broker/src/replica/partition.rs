@@ -40,6 +40,7 @@ use odradek_metadata::{Image, PartitionRegistration};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use self::awaited::AwaitedAt;
 use self::flush_state::FlushState;
 use self::subscribers::{PartitionEvent, Subscribers, Subscription};
 use self::waiting::{
@@ -54,6 +55,7 @@ use super::types::{
 };
 
 mod appending;
+mod awaited;
 mod checkpoints;
 mod cleaning;
 mod configs;
@@ -158,6 +160,8 @@ pub(super) struct PartitionEffects {
     pub flush: bool,
     /// A flush is due after this time, by `flush.ms`.
     pub flush_within: Option<Duration>,
+    /// After a read: a consumer has begun to wait at this follower, and the fetcher's open poll does not ask for it.
+    pub is_newly_awaited: bool,
 }
 
 /// A partition's entries in the checkpoints of a log directory.
@@ -181,6 +185,7 @@ pub(super) struct Partition {
     pub flushing: FlushState,
     /// Whether any throttle is configured here, readable without the lock.
     is_throttled: AtomicBool,
+    awaited_at: AwaitedAt,
     pub traffic: Arc<TopicTraffic>,
 }
 
@@ -228,6 +233,7 @@ impl Partition {
             arriving: Mutex::new(None),
             flushing: FlushState::default(),
             is_throttled,
+            awaited_at: AwaitedAt::default(),
             traffic,
         }
     }

@@ -20,4 +20,4 @@ pub use appends::{Appends, RecentAppends};
 pub use fetch_set::FetchSet;
 pub use isr::IsrSender;
 pub use large_appends::LargeAppends;
-pub use reads::{Reads, SessionResult};
+pub use reads::{Reads, ReadsByThread, SessionResult};

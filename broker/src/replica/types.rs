@@ -15,7 +15,8 @@ use odradek_metadata::Image;
 use odradek_node::world::BoxFuture;
 
 use super::cold_readers::ColdStream;
-use super::traffic::{Recipient, TopicTraffic};
+use super::partition::Partition;
+use super::traffic::Recipient;
 
 /// A result that is ready or still to come. Either way the request has been carried out when this is returned (its
 /// records are appended, its partitions read), so the connection's next request may start.
@@ -217,6 +218,8 @@ pub struct FetchEntry {
     pub current_leader_epoch: LeaderEpoch,
     /// The epoch of the last record that the reader has; -1: unknown, or none.
     pub last_fetched_epoch: LeaderEpoch,
+    /// A follower gets its response as soon as the high watermark is above this (KIP-1166).
+    pub known_high_watermark: Offset,
     pub bytes_max: usize,
 }
 
@@ -229,6 +232,7 @@ impl FetchEntry {
             log_start: requested.log_start,
             current_leader_epoch: requested.current_leader_epoch,
             last_fetched_epoch: requested.last_fetched_epoch,
+            known_high_watermark: requested.known_high_watermark,
             bytes_max: usize::try_from(requested.bytes_max).unwrap_or(0),
         }
     }
@@ -270,17 +274,19 @@ pub struct FetchResult {
     pub(super) read_to: u64,
     /// Later segments have more to read. A read never spans segments, so waiting would not help.
     pub(super) continues: bool,
+    /// The follower has asked for a higher high watermark than it knows, and this is one.
+    pub(super) has_wanted_high_watermark: bool,
     /// There is no more for this reader now; its fetch set will be notified of the partition's next event.
     pub(super) is_idle: bool,
     /// Present with records. A fetch that waits reads them again, so they count only when they are sent.
-    pub(super) counted_in: Option<(Arc<TopicTraffic>, Recipient)>,
+    pub(super) counted_in: Option<(Arc<Partition>, Recipient)>,
 }
 
 impl FetchResult {
     /// Counts the records for metrics, as they go into a response.
     pub fn count_as_sent(&self) {
-        if let Some((traffic, recipient)) = &self.counted_in {
-            traffic.count_sent(*recipient, self.len() as u64);
+        if let Some((partition, recipient)) = &self.counted_in {
+            partition.traffic.count_sent(*recipient, self.len() as u64);
         }
     }
 
@@ -311,6 +317,7 @@ impl FetchResult {
             bound: Offset::NONE,
             read_to: 0,
             continues: false,
+            has_wanted_high_watermark: false,
             is_idle: false,
             counted_in: None,
         }
@@ -327,7 +334,11 @@ impl FetchResult {
 
     /// Whether the response is sent at once, however few bytes it has.
     pub(super) fn is_urgent(&self) -> bool {
-        self.error.is_error() || self.diverging_epoch.is_some() || self.preferred_replica.is_some() || self.continues
+        self.error.is_error()
+            || self.diverging_epoch.is_some()
+            || self.preferred_replica.is_some()
+            || self.continues
+            || self.has_wanted_high_watermark
     }
 }
 

@@ -22,7 +22,7 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, program, repository};
-use odradek_tests::install::install;
+use odradek_tests::install::{install, tool};
 use odradek_tests::process::{run, run_ok};
 
 pub use self::page::GuidePage;
@@ -57,6 +57,7 @@ pages! {
     grpc: "grpc.md",
     producing: "producing.md",
     consuming: "consuming.md",
+    racks: "racks.md",
     schemas: "schemas.md",
     groups: "groups.md",
     replication: "replication.md",
@@ -167,9 +168,17 @@ pub fn follow_with(
     if needs_grpc && install("grpc").is_none() {
         return Ok(());
     }
+    let needs_kcat = page.commands().any(|command| command.starts_with("kcat"));
+    let kcat = if needs_kcat { tool("kcat") } else { None };
+    if needs_kcat && kcat.is_none() {
+        return Ok(());
+    }
     let _permit = Permit::take();
     let place = GuideDirectory::new()?;
     let mut reader = place.reader()?;
+    if let Some(kcat) = kcat {
+        reader.run(&format!("kcat() {{ '{}' \"$@\"; }}", kcat.display()))?;
+    }
     if needs_grpc {
         std::os::unix::fs::symlink(repository().join("proto"), place.dir.path().join("proto"))?;
         reader.run(&format!(". '{}'", repository().join("target/interop/grpc/env").display()))?;

@@ -16,6 +16,8 @@ pub struct ClientPartition {
     pub log_start: Offset,
     pub current_leader_epoch: LeaderEpoch,
     pub last_fetched_epoch: LeaderEpoch,
+    /// The leader responds as soon as it has a higher one.
+    pub known_high_watermark: Offset,
     pub bytes_max: i32,
 }
 
@@ -131,12 +133,14 @@ impl FetchSessionClient {
         let mut partitions = Vec::new();
         let mut forgotten = Vec::new();
         let is_full = self.epoch == EPOCH_INITIAL;
-        for (key, change) in std::mem::take(&mut self.changes) {
+        let mut postponed = Vec::new();
+        // Emptied in place, so that the map keeps its memory.
+        while let Some((key, change)) = self.changes.pop_first() {
             match change {
                 SessionChange::ForgetAndSend(partition) if !is_full => {
                     assert!(self.sent.remove(&key).is_some(), "only a partition that was sent is forgotten");
                     forgotten.push(key);
-                    self.changes.insert(key, SessionChange::Send(partition));
+                    postponed.push((key, SessionChange::Send(partition)));
                 }
                 SessionChange::Send(partition) | SessionChange::ForgetAndSend(partition) => {
                     self.sent.insert(key, partition);
@@ -148,6 +152,7 @@ impl FetchSessionClient {
                 }
             }
         }
+        self.changes.extend(postponed);
         if is_full {
             partitions = self.sent.iter().map(|(key, partition)| (*key, *partition)).collect();
             forgotten.clear();

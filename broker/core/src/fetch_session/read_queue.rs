@@ -5,7 +5,7 @@
 //! So a partition that fills every answer does not starve the others. Kafka likewise moves partitions with records to
 //! the end of the session.
 
-use std::collections::{HashSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 /// Names a partition within its session. Without a session it is the partition's index in the request.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -15,7 +15,7 @@ pub struct SessionSlot(pub u64);
 #[derive(Clone, Debug, Default)]
 pub struct ReadQueue {
     order: VecDeque<SessionSlot>,
-    members: HashSet<SessionSlot>,
+    members: BTreeSet<SessionSlot>,
 }
 
 impl ReadQueue {
@@ -29,7 +29,7 @@ impl ReadQueue {
     /// Removes and returns all partitions.
     pub fn take(&mut self) -> Vec<SessionSlot> {
         assert_eq!(self.order.len(), self.members.len(), "a partition is queued once");
-        // `clear` would cost by the table's capacity, which is that of the whole session after its first request.
+        // `clear` would free the set's memory, which the next request needs again.
         self.order.iter().for_each(|slot| _ = self.members.remove(slot));
         self.order.drain(..).collect()
     }

@@ -105,23 +105,26 @@ impl<S> Session<S> {
         (named, gone)
     }
 
-    /// The partitions to read in any case; those that the request names come first, in its order.
+    /// The partitions to read in any case; those that the request names come first, in its order. `named` has no repeats.
     pub fn to_read(&self, named: Vec<SessionSlot>) -> Vec<(SessionSlot, RequestedPartition)> {
-        let seen: BTreeSet<SessionSlot> = named.iter().copied().collect();
-        let more: Vec<SessionSlot> = if self.is_set_complete {
-            self.failed.difference(&seen).copied().collect()
-        } else {
-            self.partitions.keys().filter(|slot| !seen.contains(slot)).copied().collect()
-        };
-        let mut once = BTreeSet::new();
-        let slots = named.into_iter().chain(more).filter(|slot| once.insert(*slot));
-        slots.filter_map(|slot| Some((slot, self.partitions.get(&slot)?.requested.clone()))).collect()
+        let mut slots = named;
+        if !self.is_set_complete || !self.failed.is_empty() {
+            let seen: BTreeSet<SessionSlot> = slots.iter().copied().collect();
+            if self.is_set_complete {
+                slots.extend(self.failed.difference(&seen));
+            } else {
+                slots.extend(self.partitions.keys().filter(|slot| !seen.contains(slot)));
+            }
+        }
+        slots.into_iter().filter_map(|slot| Some((slot, self.partitions.get(&slot)?.requested.clone()))).collect()
     }
 
     /// Returns the partition's key if the response must include it, and remembers the facts as the client's.
     pub fn include(&mut self, slot: SessionSlot, facts: &PartitionFacts) -> Option<PartitionKey> {
         let cached = self.partitions.get_mut(&slot)?;
         let mut is_included = facts.has_records || facts.has_preferred_replica || facts.has_diverging_epoch;
+        // A follower may have ignored the last response. It would get empty responses in a tight loop.
+        is_included |= cached.requested.known_high_watermark < facts.high_watermark;
         if cached.high_watermark != facts.high_watermark {
             cached.high_watermark = facts.high_watermark;
             is_included = true;

@@ -19,6 +19,7 @@ fn wanted(partition: i32, offset: i64) -> RequestedPartition {
         log_start: Offset::NONE,
         current_leader_epoch: LeaderEpoch(1),
         last_fetched_epoch: LeaderEpoch::NONE,
+        known_high_watermark: HIGH_WATERMARK_UNWANTED,
         bytes_max: 1000,
     }
 }
@@ -110,6 +111,17 @@ fn an_incremental_answer_holds_only_what_changed() {
     let diverging = PartitionFacts { has_diverging_epoch: true, ..facts(0) };
     let answer = server.step(request(id, 4, vec![]), &[facts(0), facts(5), diverging]).expect("in turn");
     assert_eq!(included(&answer), [2]);
+}
+
+#[test]
+fn a_follower_that_names_a_lower_high_watermark_gets_it_again() {
+    let mut server = Server::new(10);
+    let id = server.open(true, 1);
+    for (epoch, known, expected) in [(1, 0, vec![0]), (2, 0, vec![0]), (3, 5, vec![])] {
+        let named = vec![RequestedPartition { known_high_watermark: Offset(known), ..wanted(0, 5) }];
+        let answer = server.step(SessionRequest { is_follower: true, ..request(id, epoch, named) }, &[facts(5)]);
+        assert_eq!(included(&answer.expect("in turn")), expected, "request {epoch}");
+    }
 }
 
 #[test]
@@ -267,6 +279,7 @@ fn client_and_server_agree() {
         log_start: Offset(0),
         current_leader_epoch: LeaderEpoch(1),
         last_fetched_epoch: LeaderEpoch::NONE,
+        known_high_watermark: HIGH_WATERMARK_UNWANTED,
         bytes_max: 1000,
     };
     let mut exchange = |client: &mut FetchSessionClient, answers: &[PartitionFacts]| {

@@ -1,5 +1,6 @@
 //! Fetchers, which copy records from leaders. Each leader broker and fetcher index has a task with one connection and
-//! one fetch session, and another one for the replicas that are not in sync (`catch_up`).
+//! one fetch session, and another one for the replicas that are not in sync (`catch_up`). Busy fetchers add extra ones
+//! ([`splitting`]).
 //!
 //! The task ([`task`]) sends a Fetch with the changes of the session; the leader holds it until it has records (a long
 //! poll). The task appends the records of the response ([`applying`]) and sends the next Fetch. A lost connection, the
@@ -9,7 +10,8 @@
 //! during a poll would wait for up to `replica.fetch.wait.max.ms`. So another request ends the poll now
 //! (`EPOCH_END_POLL`), and the next Fetch adds the partition to the session. Connection and session stay, as a new
 //! session names all partitions again, which may be thousands. A leader that does not know this request answers the
-//! poll when its time is up.
+//! poll when its time is up. The poll ends likewise for a consumer that begins to wait for the high watermark
+//! (`partition::awaited`).
 //!
 //! In a durable topic a partition is fetched again when its log is on disk: its fetch position is its flushed end (rule
 //! 3 of `docs/RELIABILITY.md`). The partitions of one response are synced together.
@@ -19,6 +21,7 @@
 
 mod applying;
 mod requests;
+mod splitting;
 mod task;
 
 use std::collections::HashMap;
@@ -46,8 +49,10 @@ use crate::replica::throttle::{Quotas, ReplicationSide};
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct FetcherId {
     leader: BrokerId,
-    /// Below `num.replica.fetchers`.
+    /// Below `num.replica.fetchers`, unless the fetcher is an extra one.
     index: usize,
+    /// It has its partitions from a busy fetcher.
+    is_extra: bool,
     /// This fetcher is for replicas that are not in sync.
     is_catching_up: bool,
 }
@@ -80,6 +85,8 @@ pub struct Fetchers {
     context: Arc<FetcherContext>,
     /// `num.replica.fetchers`
     count: AtomicUsize,
+    /// Extra fetchers raise the number of a leader's fetchers up to this.
+    cores: usize,
     map: Mutex<FetcherMap>,
 }
 
@@ -87,13 +94,15 @@ pub struct Fetchers {
 struct FetcherMap {
     fetchers: HashMap<FetcherId, Arc<Fetcher>>,
     assigned: HashMap<TopicIdPartition, FetcherId>,
+    /// Until when a leader gets no extra fetcher.
+    splits_paused: HashMap<BrokerId, Instant>,
     is_stopped: bool,
 }
 
 impl Fetchers {
     pub fn new(context: FetcherContext) -> Self {
         let count = AtomicUsize::new(context.config.replication.fetchers.max(1));
-        Self { context: Arc::new(context), count, map: Mutex::default() }
+        Self { cores: context.world.cores(), context: Arc::new(context), count, map: Mutex::default() }
     }
 
     /// A partition has another role, or a new position in its role.
@@ -125,12 +134,18 @@ impl Fetchers {
     /// last call uses the last role.
     pub fn refetch(self: &Arc<Self>, partition: &Arc<Partition>) {
         let mut map = self.map.lock();
+        let assigned = map.assigned.get(&partition.id).copied();
+        self.assign(&mut map, partition, assigned);
+    }
+
+    /// As [`Fetchers::refetch`]. The partition goes to `extra` if that is an extra fetcher which fits its role.
+    fn assign(self: &Arc<Self>, map: &mut FetcherMap, partition: &Arc<Partition>, extra: Option<FetcherId>) {
         let local = self.context.registry.local();
         let followed = partition.following(local);
-        let wanted = followed.map(|(following, _)| FetcherId {
-            leader: following.leader,
-            index: self.index(partition.id),
-            is_catching_up: !partition.is_in_sync(local),
+        let wanted = followed.map(|(Following { leader, .. }, _)| {
+            let is_catching_up = !partition.is_in_sync(local);
+            let extra = extra.filter(|id| id.is_extra && id.leader == leader && id.is_catching_up == is_catching_up);
+            extra.unwrap_or(FetcherId { leader, index: self.index(partition.id), is_extra: false, is_catching_up })
         });
         if let Some(old) = map.assigned.get(&partition.id).copied()
             && Some(old) != wanted
@@ -150,10 +165,19 @@ impl Fetchers {
             let followed =
                 FollowedPartitions::new(i32::try_from(bytes_max).unwrap_or(i32::MAX), self.context.backoff());
             let fetcher = Arc::new(Fetcher { id, followed: Mutex::new(followed), changed: Notify::new() });
-            self.context.tasks.spawn("replica fetcher", task::run(fetcher.clone(), self.clone()));
+            self.context.tasks.spawn_serving("replica fetcher", task::run(fetcher.clone(), self.clone()));
             fetcher
         });
         fetcher.add(partition, following, position);
+    }
+
+    /// A consumer has begun to wait for a partition's high watermark: its fetcher asks the leader for it now.
+    pub fn on_awaited(&self, id: TopicIdPartition) {
+        let map = self.map.lock();
+        if let Some(fetcher) = map.assigned.get(&id).and_then(|fetcher| map.fetchers.get(fetcher)) {
+            fetcher.followed.lock().on_awaited(id);
+            fetcher.changed.notify_one();
+        }
     }
 
     /// Stops fetching a partition that was deleted.
@@ -168,7 +192,9 @@ impl Fetchers {
 
     /// A broker has registered or is unfenced: its fetchers try again at once.
     pub fn on_broker_changed(&self, broker: BrokerId) {
-        for (id, fetcher) in &self.map.lock().fetchers {
+        let mut map = self.map.lock();
+        map.splits_paused.remove(&broker);
+        for (id, fetcher) in &map.fetchers {
             if id.leader == broker {
                 fetcher.changed.notify_one();
             }
@@ -194,6 +220,7 @@ impl Fetchers {
         map.fetchers.clear();
     }
 
+    /// The index of the partition's regular fetcher.
     pub fn index(&self, id: TopicIdPartition) -> usize {
         let [.., a, b] = id.topic_id.0;
         (usize::from(a) + usize::from(b) * 31 + id.partition.0 as usize) % self.count.load(Ordering::Relaxed)
@@ -204,7 +231,7 @@ impl Fetchers {
 struct Fetcher {
     id: FetcherId,
     followed: Mutex<FollowedPartitions>,
-    /// Notified when a partition was added, a quota has changed, or the leader may be back.
+    /// Notified when a partition was added or is awaited, a quota has changed, or the leader may be back.
     changed: Notify,
 }
 

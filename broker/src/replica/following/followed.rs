@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use odradek_broker_core::fetch_session::{ClientPartition, FetchSessionClient};
+use odradek_broker_core::fetch_session::{ClientPartition, FetchSessionClient, HIGH_WATERMARK_UNWANTED};
 use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicIdPartition};
 use odradek_node::Backoff;
@@ -110,11 +110,13 @@ impl FollowedPartitions {
         followed.state = state;
         match state {
             FollowedState::Fetching => {
+                let is_awaited = followed.partition.is_awaited();
                 let partition = ClientPartition {
                     fetch_offset: followed.position.log_end,
                     log_start: followed.position.log_start,
                     current_leader_epoch: followed.following.epoch,
                     last_fetched_epoch: followed.position.last_epoch,
+                    known_high_watermark: if is_awaited { followed.high_watermark } else { HIGH_WATERMARK_UNWANTED },
                     bytes_max: self.bytes_max,
                 };
                 return self.session.set(id, partition);
@@ -130,6 +132,21 @@ impl FollowedPartitions {
     fn want(&mut self, id: TopicIdPartition) {
         let is_flushed = self.all.get(&id).is_some_and(|followed| followed.position.is_flushed);
         self.enter(id, if is_flushed { FollowedState::Fetching } else { FollowedState::Syncing });
+    }
+
+    /// A consumer has begun to wait for the partition. One that is not being fetched asks for it when it is again.
+    pub fn on_awaited(&mut self, id: TopicIdPartition) {
+        if self.fetching(id).is_some() {
+            self.enter(id, FollowedState::Fetching);
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    pub fn partitions(&self) -> Vec<Arc<Partition>> {
+        self.all.values().map(|followed| followed.partition.clone()).collect()
     }
 
     /// The partition, if it is being fetched.

@@ -111,6 +111,7 @@ impl Partition {
             }
             _ => (self.lock_end(), None),
         };
+        self.awaited_at.review(context.now.instant, || guard.subscribers.has_waiting_client());
         let is_written = written.is_some();
         let appended_before = guard.appended_bytes;
         guard.leader_high_watermark = leader.high_watermark;

@@ -1,5 +1,8 @@
 //! Reads: by clients up to the high watermark or the last stable offset, by followers up to the log's end.
 
+use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
+
+use super::subscribers::ReaderInterest;
 use super::*;
 use crate::replica::traffic::Recipient;
 
@@ -16,7 +19,11 @@ pub(in crate::replica) struct PartitionRead<'a> {
 
 impl Partition {
     /// Reads for a client or a follower.
-    pub fn read(&self, read: PartitionRead<'_>, context: PartitionContext<'_>) -> (FetchResult, PartitionEffects) {
+    pub fn read(
+        self: &Arc<Self>,
+        read: PartitionRead<'_>,
+        context: PartitionContext<'_>,
+    ) -> (FetchResult, PartitionEffects) {
         let PartitionRead { entry, params, room, counts, subscription } = read;
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
@@ -28,13 +35,13 @@ impl Partition {
                         Some((replica, _)) if inner.registration.adding.contains(&replica) => Recipient::NewReplica,
                         Some(_) => Recipient::Follower,
                     };
-                    result.counted_in = Some((self.traffic.clone(), recipient));
+                    result.counted_in = Some((self.clone(), recipient));
                 }
                 // Subscribe before the fetch counts. If it moves the high watermark, its own reader is notified, too.
                 if let Some(subscription) = subscription {
                     result.is_idle = inner.subscribe(subscription, entry, params, &result);
                 }
-                let effects = match (counts && result.diverging_epoch.is_none(), params.replica) {
+                let mut effects = match (counts && result.diverging_epoch.is_none(), params.replica) {
                     (true, Some((replica, broker_epoch))) => inner.on_follower_fetch(
                         &FollowerFetch {
                             replica,
@@ -47,6 +54,7 @@ impl Partition {
                     ),
                     _ => PartitionEffects::default(),
                 };
+                effects.is_newly_awaited = self.note_waiting(inner, params, result.len(), context.now.instant);
                 (result, effects)
             }
             Err(error) => {
@@ -94,7 +102,11 @@ impl PartitionState {
             _ => false,
         });
         let has_all = result.is_empty() && !result.is_urgent() && entry.fetch_offset >= result.bound;
-        self.subscribers.renew(subscription, params.reader, is_member && has_all, result.read_to)
+        let interest = ReaderInterest {
+            reader: params.reader,
+            wants_high_watermark: params.replica.is_some() && entry.known_high_watermark != HIGH_WATERMARK_UNWANTED,
+        };
+        self.subscribers.renew(subscription, interest, is_member && has_all, result.read_to)
     }
 
     /// The offset before which a reader may read here.
@@ -157,6 +169,7 @@ impl PartitionState {
             if let Some((replica, broker_epoch)) = params.replica {
                 let checked = leader.check_follower(replica, broker_epoch, context.image);
                 checked.map_err(|error| follower_refusal(error, entry.current_leader_epoch))?;
+                result.has_wanted_high_watermark = result.high_watermark > entry.known_high_watermark;
             }
             if let Some(rack) = &params.client_rack {
                 let is_near = |broker| rack.has(broker, context.image);

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_broker_core::fetch_session::SessionSlot;
+use odradek_broker_core::fetch_session::{ReadQueue, SessionSlot};
 use odradek_broker_core::partition::{Isolation, Reader};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -44,11 +44,16 @@ impl Notifications {
         if pending.is_enough(missing) { pending.waiting.take().map(|(_, notify)| notify) } else { None }
     }
 
-    /// Removes and returns the partitions to read again. A waiting fetch is forgotten.
-    pub fn take(&self) -> Vec<SessionSlot> {
+    /// Moves the partitions to read again into `queue`. A waiting fetch is forgotten.
+    pub fn drain_into(&self, queue: &mut ReadQueue) {
         let mut pending = self.0.lock();
-        let ended = pending.ended;
-        std::mem::replace(&mut *pending, Pending { ended, ..Pending::default() }).slots
+        let mut slots = std::mem::take(&mut pending.slots);
+        slots.drain(..).for_each(|slot| queue.add(slot));
+        *pending = Pending { slots, ended: pending.ended, ..Pending::default() };
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.0.lock().waiting.is_some()
     }
 
     pub fn end(&self, request: u64) {
@@ -86,6 +91,14 @@ pub struct Subscription<'a> {
     pub subscriber: &'a mut Option<u64>,
 }
 
+/// The events that wake a subscriber.
+#[derive(Clone, Copy, Debug)]
+pub struct ReaderInterest {
+    pub reader: Reader,
+    /// A follower at which consumers wait.
+    pub wants_high_watermark: bool,
+}
+
 /// The limit of fetches that may wait on one partition. Each of its consumers and followers needs one.
 const SUBSCRIBERS_MAX: usize = 20_000;
 
@@ -94,8 +107,8 @@ const SUBSCRIBERS_MAX: usize = 20_000;
 pub enum PartitionEvent {
     /// Wakes followers.
     Appended,
-    /// Wakes clients; a follower receives it with its next response. Readers of committed records may read more only if
-    /// the last stable offset has moved, too.
+    /// Wakes clients, and the followers that want it; others receive it with their next response. Readers of committed
+    /// records may read more only if the last stable offset has moved, too.
     HighWatermark { is_more_stable: bool },
     /// The log start, the ISR or the brokers have changed: reported with the next response.
     Quiet,
@@ -107,7 +120,7 @@ pub enum PartitionEvent {
 struct Subscriber {
     notifications: Arc<Notifications>,
     slot: SessionSlot,
-    reader: Reader,
+    interest: ReaderInterest,
     /// The fetch has read to the end, and reads again after the next event.
     is_idle: bool,
     /// The partition's count of appended bytes up to which it has read, or been notified. It wraps.
@@ -129,7 +142,13 @@ impl Subscribers {
 
     /// Adds a reader, if there is room, or renews its subscription. Returns whether it is idle: it is if it `has_all`
     /// that can be read now. `read_to` is the partition's count of appended bytes up to which it has read.
-    pub fn renew(&mut self, subscription: Subscription<'_>, reader: Reader, has_all: bool, read_to: u64) -> bool {
+    pub fn renew(
+        &mut self,
+        subscription: Subscription<'_>,
+        interest: ReaderInterest,
+        has_all: bool,
+        read_to: u64,
+    ) -> bool {
         let Subscription { notifications, slot, subscriber } = subscription;
         let known = subscriber.filter(|id| self.all.contains_key(id));
         *subscriber = known.or_else(|| {
@@ -139,7 +158,7 @@ impl Subscribers {
         });
         let Some(id) = *subscriber else { return false };
         let notifications = notifications.clone();
-        self.all.insert(id, Subscriber { notifications, slot, reader, is_idle: has_all, counted: read_to });
+        self.all.insert(id, Subscriber { notifications, slot, interest, is_idle: has_all, counted: read_to });
         has_all
     }
 
@@ -148,6 +167,12 @@ impl Subscribers {
         if let Some(subscriber) = subscriber.and_then(|id| self.all.get_mut(&id)) {
             subscriber.is_idle = false;
         }
+    }
+
+    /// Whether a consumer waits for this partition. A session without requests counts until the next event.
+    pub fn has_waiting_client(&self) -> bool {
+        let mut clients = self.all.values().filter(|found| matches!(found.interest.reader, Reader::Client(_)));
+        clients.any(|client| client.is_idle || client.notifications.is_waiting())
     }
 
     pub fn remove(&mut self, subscriber: u64) {
@@ -159,9 +184,10 @@ impl Subscribers {
     pub fn notify(&mut self, event: PartitionEvent, appended: u64) -> Vec<Arc<Notify>> {
         let mut woken = Vec::new();
         for subscriber in self.all.values_mut() {
+            let ReaderInterest { reader, wants_high_watermark } = subscriber.interest;
             let may_read_more = match event {
-                PartitionEvent::Appended => subscriber.reader == Reader::Follower,
-                PartitionEvent::HighWatermark { is_more_stable } => match subscriber.reader {
+                PartitionEvent::Appended => reader == Reader::Follower,
+                PartitionEvent::HighWatermark { is_more_stable } => match reader {
                     Reader::Client(Isolation::ReadCommitted) => is_more_stable,
                     reader => reader != Reader::Follower,
                 },
@@ -172,7 +198,11 @@ impl Subscribers {
                 bytes = appended.wrapping_sub(subscriber.counted).max(1);
                 subscriber.counted = appended;
             }
-            let is_urgent = event == PartitionEvent::Role;
+            let is_urgent = match event {
+                PartitionEvent::Role => true,
+                PartitionEvent::HighWatermark { .. } => wants_high_watermark,
+                PartitionEvent::Appended | PartitionEvent::Quiet => false,
+            };
             let slot = std::mem::take(&mut subscriber.is_idle).then_some(subscriber.slot);
             if slot.is_some() || bytes > 0 || is_urgent {
                 woken.extend(subscriber.notifications.add(slot, bytes, is_urgent));

@@ -82,14 +82,13 @@ impl<T: Clone + Send + 'static> Join<T> {
         if let Ok(results) = receiver.try_recv() {
             return Outcome::Done(results);
         }
-        let clock = world.clock.clone();
-        let deadline = world.instant() + timeout;
+        let timer = world.clock.sleep_until(world.instant() + timeout);
         Outcome::Waiting(Box::pin(async move {
             let _guard = guard;
             let expired = tokio::select! {
                 biased;
                 Ok(results) = &mut receiver => return results,
-                () = clock.sleep_until(deadline) => self.expire(),
+                () = timer => self.expire(),
             };
             match expired {
                 Some(results) => results,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::coordinator::AppendKind;
+use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
 use odradek_broker_core::partition::Reader;
 use odradek_broker_storage::UnverifiedBatch;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition, VerificationGuard};
@@ -81,6 +82,7 @@ impl ReplicaManager {
             log_start: Offset::NONE,
             current_leader_epoch: epoch,
             last_fetched_epoch: LeaderEpoch::NONE,
+            known_high_watermark: HIGH_WATERMARK_UNWANTED,
             bytes_max,
         };
         let partition = self.registry.required(id).map_err(|error| error.code)?;
@@ -88,7 +90,8 @@ impl ReplicaManager {
             params.waits_for_disk = round >= COLD_ROUNDS_MAX;
             let mut room = AnswerRoom { bytes: bytes_max, min_one: true };
             let image = self.registry.image();
-            let mut result = self.reads.read_entry(Some(&partition), &entry, &params, &mut room, false, None, &image);
+            let context = self.registry.context(&image);
+            let mut result = self.reads.read_entry(Some(&partition), &entry, &params, &mut room, false, None, context);
             match result.cold.take() {
                 // On this thread, while the partition serves others.
                 Some(range) => range.warm(),

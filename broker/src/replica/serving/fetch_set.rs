@@ -20,7 +20,7 @@
 //!
 //! Locks: the set's table, then one partition's, then the notifications. Nothing takes them in another order.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use odradek_broker_core::fetch_session::{ReadQueue, SessionSlot};
@@ -29,6 +29,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::replica::partition::Partition;
 use crate::replica::partition::subscribers::Notifications;
 use crate::replica::registry::PartitionRegistry;
+use crate::replica::standing_timer::StandingTimer;
 use crate::replica::types::FetchEntry;
 
 /// A shared handle of the set that this module describes.
@@ -43,10 +44,12 @@ struct Shared {
 
 #[derive(Debug, Default)]
 pub struct FetchTable {
-    pub partitions: HashMap<SessionSlot, FetchedPartition>,
+    pub partitions: BTreeMap<SessionSlot, FetchedPartition>,
     pub queue: ReadQueue,
     /// The number of the last request. An older one reads no more.
     pub request: u64,
+    /// A request takes it while it waits.
+    pub timer: StandingTimer,
 }
 
 #[derive(Debug)]
@@ -55,9 +58,21 @@ pub struct FetchedPartition {
     pub partition: Option<Arc<Partition>>,
     /// Identifies the set among the partition's subscribers.
     pub subscriber: Option<u64>,
+    /// The last request that has read it, and the index of the result there.
+    pub place: Option<(u64, usize)>,
 }
 
 impl FetchedPartition {
+    /// The index of its result in this request, if that has read it.
+    pub fn place_in(&self, request: u64) -> Option<usize> {
+        self.place.filter(|(reader, _)| *reader == request).map(|(_, place)| place)
+    }
+
+    /// Whether it is the replica that the registry has for this entry.
+    fn is_replica_of(&self, entry: &FetchEntry) -> bool {
+        self.partition.as_ref().is_some_and(|partition| partition.id == entry.partition && !partition.is_gone())
+    }
+
     fn unsubscribe(&mut self) {
         if let (Some(partition), Some(subscriber)) = (&self.partition, self.subscriber.take()) {
             partition.unsubscribe(subscriber);
@@ -95,12 +110,12 @@ impl FetchSet {
             }
         }
         for (slot, entry) in named {
-            let partition = registry.get(entry.partition);
             table.queue.add(slot);
             match table.partitions.get_mut(&slot) {
-                Some(known) if is_same(&known.partition, &partition) => known.entry = entry,
+                Some(known) if known.is_replica_of(&entry) => known.entry = entry,
                 _ => {
-                    let fetched = FetchedPartition { entry, partition, subscriber: None };
+                    let partition = registry.get(entry.partition);
+                    let fetched = FetchedPartition { entry, partition, subscriber: None, place: None };
                     if let Some(mut former) = table.partitions.insert(slot, fetched) {
                         former.unsubscribe();
                     }
@@ -118,9 +133,7 @@ impl FetchSet {
         if table.request != request {
             return None;
         }
-        for slot in self.0.notifications.take() {
-            table.queue.add(slot);
-        }
+        self.0.notifications.drain_into(&mut table.queue);
         let due = table.queue.take();
         Some((table, due))
     }
@@ -129,13 +142,5 @@ impl FetchSet {
     pub fn end_poll(&self) {
         let table = self.table();
         self.0.notifications.end(table.request);
-    }
-}
-
-fn is_same(a: &Option<Arc<Partition>>, b: &Option<Arc<Partition>>) -> bool {
-    match (a, b) {
-        (Some(a), Some(b)) => Arc::ptr_eq(a, b),
-        (None, None) => true,
-        _ => false,
     }
 }

@@ -1,21 +1,24 @@
 //! Fetches, by clients and by followers: partitions are read in order until the response is full; a fetch that found
 //! too little waits for more.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_broker_storage::ColdRange;
 use odradek_common::{ErrorCode, TopicIdPartition};
-use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 
 use super::fetch_set::{FetchSet, FetchedPartition};
+use crate::replica::following::Fetchers;
 use crate::replica::logs::LogFlusher;
 use crate::replica::partition::subscribers::Subscription;
-use crate::replica::partition::{Partition, PartitionRead};
+use crate::replica::partition::{Partition, PartitionContext, PartitionRead};
 use crate::replica::registry::{PartitionRegistry, absent_result};
+use crate::replica::standing_timer::StandingTimer;
 use crate::replica::throttle::{Quotas, ReplicationSide};
 use crate::replica::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
 
@@ -34,11 +37,35 @@ fn is_enough<'a>(results: impl Iterator<Item = &'a FetchResult> + Clone, params:
 }
 
 /// Reads records for clients, followers and coordinators.
+#[derive(Clone)]
+#[repr(align(128))]
 pub struct Reads {
     pub world: World,
     pub registry: Arc<PartitionRegistry>,
     pub flusher: Arc<LogFlusher>,
     pub quotas: Arc<Quotas>,
+    pub fetchers: Arc<Fetchers>,
+}
+
+/// Copies of [`Reads`], of which each thread uses one. Every fetch holds a reference, and a single count of them would be
+/// written by all threads.
+pub struct ReadsByThread(Box<[Arc<Reads>]>);
+
+impl ReadsByThread {
+    pub fn new(reads: &Reads) -> Self {
+        // Threads of the disk pool take numbers, too.
+        Self((0..reads.world.cores() * 4).map(|_| Arc::new(reads.clone())).collect())
+    }
+}
+
+impl Deref for ReadsByThread {
+    type Target = Arc<Reads>;
+
+    fn deref(&self) -> &Arc<Reads> {
+        static THREADS: AtomicUsize = AtomicUsize::new(0);
+        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed));
+        &self.0[THREAD.with(|thread| *thread) % self.0.len()]
+    }
 }
 
 impl Reads {
@@ -46,11 +73,12 @@ impl Reads {
     /// are in the order of the entries.
     pub fn fetch(self: &Arc<Self>, params: FetchParams, entries: Vec<FetchEntry>) -> Outcome<Vec<FetchResult>> {
         let image = self.registry.image();
+        let context = self.registry.context(&image);
         let mut room = AnswerRoom::new(&params, 0);
         let mut results: Vec<FetchResult> = Vec::with_capacity(entries.len());
         let partitions = self.registry.get_each(entries.iter().map(|entry| entry.partition));
         for (entry, partition) in entries.iter().zip(partitions) {
-            results.push(self.read_entry(partition.as_ref(), entry, &params, &mut room, true, None, &image));
+            results.push(self.read_entry(partition.as_ref(), entry, &params, &mut room, true, None, context));
         }
         let is_cold = results.iter().any(|result| result.cold.is_some());
         let is_complete = entries.is_empty() || params.wait_max.is_zero() || is_enough(results.iter(), &params);
@@ -95,10 +123,9 @@ impl Reads {
         room: &mut AnswerRoom,
         counts: bool,
         subscription: Option<Subscription<'_>>,
-        image: &Image,
+        context: PartitionContext<'_>,
     ) -> FetchResult {
-        let Some(partition) = partition else { return absent_result(entry.partition, image) };
-        let context = self.registry.context(image);
+        let Some(partition) = partition else { return absent_result(entry.partition, context.image) };
         let now = context.now.instant;
         let throttle = params.replica.and_then(|(replica, _)| partition.leader_throttle(replica));
         let is_held = throttle
@@ -110,6 +137,9 @@ impl Reads {
         };
         let read = PartitionRead { entry, params, room: room_here, counts, subscription };
         let (result, effects) = partition.read(read, context);
+        if effects.is_newly_awaited {
+            self.fetchers.on_awaited(partition.id);
+        }
         self.flusher.carry_out(partition, effects);
         if counts {
             partition.traffic.count_fetch(result.error);
@@ -129,8 +159,6 @@ struct Fetch {
     set: FetchSet,
     request: u64,
     results: Vec<SessionResult>,
-    /// The index of each partition's result.
-    places: HashMap<SessionSlot, usize>,
     /// Ranges that must be loaded before the queued partitions can be read.
     cold: Vec<ColdRange>,
     /// A partition has no room for another subscriber, and will not wake this fetch.
@@ -152,7 +180,6 @@ impl Fetch {
             set,
             request,
             results: Vec::new(),
-            places: HashMap::new(),
             cold: Vec::new(),
             is_unsubscribed: false,
         }
@@ -161,46 +188,44 @@ impl Fetch {
     /// Reads all partitions that are queued or have notified. With `counts`, the position of a follower counts.
     /// `false`: the session has received another request.
     fn read(&mut self, counts: bool) -> bool {
-        let set = self.set.clone();
-        let Some((mut table, due)) = set.begin_round(self.request) else { return false };
-        for slot in &due {
+        let Some((mut table, due)) = self.set.begin_round(self.request) else { return false };
+        if due.is_empty() {
+            return true;
+        }
+        let place_of = |slot| table.partitions.get(slot)?.place_in(self.request);
+        for place in due.iter().filter_map(place_of) {
             // A partition that is read again frees the room of its former result.
-            if let Some((_, _, result)) = self.places.get(slot).and_then(|place| self.results.get_mut(*place)) {
+            if let Some((_, _, result)) = self.results.get_mut(place) {
                 *result = FetchResult::failed(ErrorCode::None);
             }
         }
         let image = self.reads.registry.image();
+        let context = self.reads.registry.context(&image);
         let mut room = AnswerRoom::new(&self.params, self.results.iter().map(|(_, _, result)| result.len()).sum());
         let mut without_records = Vec::new();
         let mut with_records = Vec::new();
         for slot in due {
-            let Some(FetchedPartition { entry, partition, subscriber }) = table.partitions.get_mut(&slot) else {
-                continue;
-            };
-            let subscription = Subscription { notifications: set.notifications(), slot, subscriber };
+            let Some(fetched) = table.partitions.get_mut(&slot) else { continue };
+            let place = fetched.place_in(self.request).unwrap_or(self.results.len());
+            fetched.place = Some((self.request, place));
+            let FetchedPartition { entry, partition, subscriber, .. } = fetched;
+            let subscription = Subscription { notifications: self.set.notifications(), slot, subscriber };
             let reads = &self.reads;
             let params = &self.params;
             let mut result =
-                reads.read_entry(partition.as_ref(), entry, params, &mut room, counts, Some(subscription), &image);
+                reads.read_entry(partition.as_ref(), entry, params, &mut room, counts, Some(subscription), context);
             self.is_unsubscribed |= !result.error.is_error() && subscriber.is_none();
             self.cold.extend(result.cold.take());
             if !result.error.is_error() && !result.is_idle {
                 if result.is_empty() { without_records.push(slot) } else { with_records.push(slot) }
             }
-            self.put(slot, entry.partition, result);
+            match self.results.get_mut(place) {
+                Some(known) => *known = (slot, entry.partition, result),
+                None => self.results.push((slot, entry.partition, result)),
+            }
         }
         table.queue.put_back(without_records, with_records);
         true
-    }
-
-    fn put(&mut self, slot: SessionSlot, partition: TopicIdPartition, result: FetchResult) {
-        match self.places.get(&slot).and_then(|place| self.results.get_mut(*place)) {
-            Some(known) => *known = (slot, partition, result),
-            None => {
-                self.places.insert(slot, self.results.len());
-                self.results.push((slot, partition, result));
-            }
-        }
     }
 
     fn is_enough(&self) -> bool {
@@ -218,7 +243,8 @@ impl Fetch {
             if self.cold.is_empty() {
                 break;
             }
-            warm(&self.reads.world, std::mem::take(&mut self.cold)).await;
+            // Boxed, because every fetch that waits would otherwise have room for it.
+            Box::pin(warm(&self.reads.world, std::mem::take(&mut self.cold))).await;
             if !self.read(false) {
                 return false;
             }
@@ -232,8 +258,14 @@ impl Fetch {
         if !self.read_cold().await || self.is_complete() {
             return self.results;
         }
-        let world = &self.reads.world;
-        let mut timer = world.clock.sleep_until(world.instant() + self.params.wait_max);
+        let mut timer = std::mem::take(&mut self.set.table().timer);
+        self.wait(&mut timer).await;
+        self.set.table().timer = timer;
+        self.results
+    }
+
+    async fn wait(&mut self, timer: &mut StandingTimer) {
+        let began = self.reads.world.instant();
         loop {
             let bytes: usize = self.results.iter().map(|(_, _, result)| result.len()).sum();
             let missing = self.params.bytes_min.saturating_sub(bytes as u64);
@@ -242,13 +274,13 @@ impl Fetch {
                 Some(notify) => tokio::select! {
                     biased;
                     () = notify.notified() => false,
-                    () = &mut timer => true,
+                    () = timer.sleep(&self.reads.world, began, self.params.wait_max) => true,
                 },
                 None => false,
             };
             let is_over = is_over || self.set.notifications().is_ended(self.request);
             if !self.read(false) || !self.read_cold().await || is_over || self.is_enough() {
-                return self.results;
+                return;
             }
         }
     }

@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odradek_broker_core::fetch_session::FetchSessionCache;
+use odradek_broker_core::fetch_session::{FetchSessionCache, HIGH_WATERMARK_UNWANTED};
 use odradek_broker_storage::{IdentityError, LogDirs, LogDirsConfig};
 use odradek_common::config::BrokerConfig;
 use odradek_common::fs::Fs;
@@ -412,6 +412,7 @@ pub fn entry(partition: TopicIdPartition, offset: i64) -> FetchEntry {
         log_start: Offset::NONE,
         current_leader_epoch: LeaderEpoch::NONE,
         last_fetched_epoch: LeaderEpoch::NONE,
+        known_high_watermark: HIGH_WATERMARK_UNWANTED,
         bytes_max: 1 << 20,
     }
 }

@@ -134,6 +134,7 @@ async fn serve_fetch(server: &FollowerServer, connection: u64, request: FetchReq
                     log_start: Offset(partition.log_start_offset),
                     current_leader_epoch: LeaderEpoch(partition.current_leader_epoch),
                     last_fetched_epoch: LeaderEpoch(partition.last_fetched_epoch),
+                    known_high_watermark: Offset(partition.high_watermark),
                     bytes_max: partition.partition_max_bytes,
                 })
             })

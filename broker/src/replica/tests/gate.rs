@@ -4,6 +4,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_common::fs::{DirEntry, DiskSpace, File, Fs, OpenMode};
 use odradek_test_disks::MemFs;
@@ -26,6 +27,8 @@ struct GateState {
     /// All operations on paths that contain this text wait.
     held: Option<String>,
     holding: usize,
+    /// Writes to paths that contain this text take this long.
+    slow: Option<(String, Duration)>,
 }
 
 #[derive(Debug, Clone)]
@@ -46,6 +49,10 @@ impl GateFs {
 
     pub fn close_to(&self, call: DiskCall, path_part: &str) {
         self.state.0.lock().closed = Some((call, path_part.to_owned()));
+    }
+
+    pub fn slow_down_writes(&self, path_part: &str, time: Duration) {
+        self.state.0.lock().slow = Some((path_part.to_owned(), time));
     }
 
     pub fn open_gate(&self) {
@@ -93,6 +100,10 @@ impl GateFs {
         let (state, changed) = &*self.state;
         let mut state = state.lock();
         let path_text = path.to_string_lossy();
+        let slow = state.slow.as_ref().filter(|(part, _)| call == DiskCall::Write && path_text.contains(part));
+        if let Some(time) = slow.map(|(_, time)| *time) {
+            changed.wait_for(&mut state, time);
+        }
         state.waiting += 1;
         while state.closed.as_ref().is_some_and(|(closed, part)| *closed == call && path_text.contains(part)) {
             changed.wait(&mut state);

@@ -18,5 +18,6 @@ mod reopening;
 mod replication;
 mod sessions;
 mod single;
+mod splitting;
 mod strays;
 mod unread;

@@ -10,6 +10,7 @@ use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPart
 use odradek_node::world::DiskWork;
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 
+use super::FetcherContext;
 use super::requests::list_offset;
 use super::task::{FetcherTask, log_refusal};
 use crate::replica::following::truncation::cut_logs;
@@ -148,8 +149,9 @@ impl FetcherTask {
             _ => None,
         };
         let high_watermark = Offset(data.high_watermark);
-        if let (Some(pauses), Ok((position, _))) = (&mut self.pauses, &result)
+        if let Ok((position, _)) = &result
             && let Some(before) = self.fetcher.followed.lock().note_high_watermark(id, high_watermark)
+            && let Some(pauses) = &mut self.pauses
         {
             pauses.on_appended((fetched_from.fetch_offset, position.log_end), (before, high_watermark));
         }
@@ -161,7 +163,7 @@ impl FetcherTask {
     }
 
     async fn append(
-        &self,
+        &mut self,
         partition: &Arc<Partition>,
         following: Following,
         fetched_from: FetchedFrom,
@@ -170,18 +172,23 @@ impl FetcherTask {
     ) -> Result<(FetchPosition, PartitionEffects), FollowError> {
         let started = self.context.world.instant();
         let is_large = self.context.large_appends.is_large(records.len(), || started);
-        let registry = self.context.registry.clone();
-        let on = partition.clone();
-        let append = move || {
-            let image = registry.image();
-            on.append_as_follower(following, fetched_from, &records, leader, registry.context(&image))
+        let has_records = !records.is_empty();
+        let append = move |partition: &Partition, context: &FetcherContext| {
+            let image = context.registry.image();
+            partition.append_as_follower(following, fetched_from, &records, leader, context.registry.context(&image))
         };
         let appended = if is_large {
-            self.context.world.on_lane(partition.lane(DiskWork::Request), append).await
+            let on = partition.clone();
+            let context = self.context.clone();
+            self.context.world.on_lane(partition.lane(DiskWork::Request), move || append(&on, &context)).await
         } else {
-            append()
+            append(partition, &self.context)
         };
-        self.context.large_appends.note(None, started, self.context.world.instant());
+        if has_records {
+            let now = self.context.world.instant();
+            self.context.large_appends.note(None, started, now);
+            self.load.on_appended(partition.id, now.saturating_since(started));
+        }
         appended
     }
 

@@ -14,8 +14,9 @@ use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsReques
 use super::{FetcherContext, FetcherId};
 use crate::replica::partition::Partition;
 
-/// This version has topic ids and the replica's broker epoch.
-pub(super) const FETCH_VERSION: i16 = 17;
+/// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
+/// ignore the high watermark.
+pub(super) const FETCH_VERSION: i16 = 18;
 const LIST_OFFSETS_VERSION: i16 = 7;
 
 /// The time limit for connecting, and for requests that the leader answers at once.
@@ -40,7 +41,7 @@ impl PollError {
 
 pub(super) async fn connect(fetcher: &FetcherId, context: &FetcherContext) -> Result<Connection, PollError> {
     let image = context.registry.image();
-    let FetcherId { leader, index, is_catching_up } = *fetcher;
+    let FetcherId { leader, index, is_catching_up, .. } = *fetcher;
     let listener = &context.config.inter_broker_listener;
     // A fenced leader qualifies, too: it may be coming back, and no other broker has its records.
     let endpoint = image.broker(leader).and_then(|broker| broker.endpoint(listener));
@@ -68,6 +69,7 @@ pub(super) fn fetch_request(
             last_fetched_epoch: wanted.last_fetched_epoch.0,
             log_start_offset: wanted.log_start.0,
             partition_max_bytes: wanted.bytes_max,
+            high_watermark: wanted.known_high_watermark.0,
             ..FetchPartition::default()
         };
         match topics.last_mut() {

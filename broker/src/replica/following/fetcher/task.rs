@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::fetcher_load::FetcherLoad;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId};
 use odradek_node::security::sasl::DialRefusal;
@@ -14,6 +15,7 @@ use odradek_wire::fetch_response::FetchResponse;
 use super::requests::{FETCH_VERSION, PollError, connect, fetch_request};
 use super::{Fetcher, FetcherContext, Fetchers};
 use crate::replica::following::catch_up::{self, CatchUpPause};
+use crate::replica::standing_timer::StandingTimer;
 
 /// An open poll may end by itself for this long, before a request ends it. Partitions that come together are then added
 /// together.
@@ -23,7 +25,10 @@ const END_POLL_AFTER: Duration = Duration::from_millis(3);
 pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
     let context = fetchers.context.clone();
     let pauses = fetcher.id.is_catching_up.then(|| CatchUpPause::new(context.world.instant()));
-    let mut task = FetcherTask { fetcher, fetchers, backoff: context.backoff(), context, connection: None, pauses };
+    let load = FetcherLoad::new(context.world.instant());
+    let timer = StandingTimer::default();
+    let mut task =
+        FetcherTask { fetcher, fetchers, backoff: context.backoff(), context, connection: None, pauses, load, timer };
     loop {
         task.step().await;
     }
@@ -48,6 +53,9 @@ pub(super) struct FetcherTask {
     pub(super) backoff: Backoff,
     /// Only in a fetcher for replicas that catch up.
     pub(super) pauses: Option<CatchUpPause>,
+    pub(super) load: FetcherLoad,
+    /// For `replica.socket.timeout.ms`.
+    timer: StandingTimer,
 }
 
 impl FetcherTask {
@@ -69,14 +77,18 @@ impl FetcherTask {
             self.connection = None;
             self.fetcher.followed.lock().session.on_disconnect();
             self.wait_for_change(next).await;
+            self.load = FetcherLoad::new(self.context.world.instant());
             return;
         }
         match self.poll(next, now).await {
             Ok(response) => {
                 self.backoff.reset();
                 let bytes = self.apply_response(response).await;
-                self.pause_after(bytes, now).await;
+                let applied = self.context.world.instant();
+                self.balance(applied);
+                self.pause_after(bytes, now, applied).await;
             }
+            Err(error) if self.fetcher.id.is_extra => self.give_up(&error),
             Err(error) => {
                 if error.is_loss() && self.connection.is_some() {
                     self.context.lost_leaders.note(self.fetcher.id.leader, self.context.world.instant());
@@ -89,8 +101,7 @@ impl FetcherTask {
     }
 
     /// Yields to other work, after the response to a request sent at `sent`.
-    async fn pause_after(&mut self, bytes: usize, sent: Instant) {
-        let now = self.context.world.instant();
+    async fn pause_after(&mut self, bytes: usize, sent: Instant, now: Instant) {
         match &mut self.pauses {
             Some(pauses) => {
                 let pause = pauses.after(bytes, now.saturating_since(sent), now, &self.context.recent_appends);
@@ -159,11 +170,13 @@ impl FetcherTask {
         let world = &self.context.world;
         let (requests, responses) = connection.halves();
         let time_limit = replication.socket_timeout;
-        let correlation_id =
-            world.timeout(time_limit, requests.send(FETCH_VERSION, &request)).await.map_err(io::Error::from)??;
+        let began = world.instant();
+        let sent = self.timer.timeout(world, began, time_limit, requests.send(FETCH_VERSION, &request)).await;
+        let correlation_id = sent.map_err(io::Error::from)??;
         let mut ending = None;
         let response = {
-            let received = world.timeout(time_limit, responses.receive::<FetchRequest>(FETCH_VERSION, correlation_id));
+            let received = responses.receive::<FetchRequest>(FETCH_VERSION, correlation_id);
+            let received = self.timer.timeout(world, began, time_limit, received);
             tokio::pin!(received);
             loop {
                 tokio::select! {
