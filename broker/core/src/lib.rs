@@ -10,6 +10,7 @@
 //! - [`replication_quota`]: how fast replicas that are moved may be fetched.
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
 //! - [`peer_silence`]: which leaders and followers are overdue, as this broker reports to the controller.
+//! - [`fetcher_load`]: when a follower's fetcher hands partitions to another one.
 //! - [`coordinator`]: what every coordinator is: a state machine over a replicated log.
 //! - [`group`]: the group coordinator: classic groups and committed offsets.
 //! - [`transaction`]: the transaction coordinator.
@@ -24,6 +25,7 @@ pub mod cold_reader;
 pub mod coordinator;
 pub mod deletion_clock;
 pub mod fetch_session;
+pub mod fetcher_load;
 pub mod group;
 pub mod lag;
 pub mod log_fate;

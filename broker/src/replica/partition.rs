@@ -40,6 +40,7 @@ use odradek_metadata::{Image, PartitionRegistration};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use self::awaited::AwaitedAt;
 use self::flush_state::FlushState;
 use self::subscribers::{PartitionEvent, Subscribers, Subscription};
 use self::waiting::{
@@ -54,6 +55,7 @@ use super::types::{
 };
 
 mod appending;
+mod awaited;
 mod checkpoints;
 mod cleaning;
 mod configs;
@@ -159,6 +161,8 @@ pub(super) struct PartitionEffects {
     pub flush: bool,
     /// A flush is due after this time, by `flush.ms`.
     pub flush_within: Option<Duration>,
+    /// After a read: a consumer has begun to wait at this follower, and the fetcher's open poll does not ask for it.
+    pub is_newly_awaited: bool,
 }
 
 /// A partition's entries in the checkpoints of a log directory.
@@ -184,6 +188,7 @@ pub(super) struct Partition {
     may_be_unchecked: AtomicBool,
     /// Whether any throttle is configured here, readable without the lock.
     is_throttled: AtomicBool,
+    awaited_at: AwaitedAt,
     pub traffic: Arc<TopicTraffic>,
 }
 
@@ -232,6 +237,7 @@ impl Partition {
             flushing: FlushState::default(),
             may_be_unchecked: AtomicBool::new(false),
             is_throttled,
+            awaited_at: AwaitedAt::default(),
             traffic,
         }
     }

@@ -18,6 +18,7 @@ mod reopening;
 mod replication;
 mod sessions;
 mod single;
+mod splitting;
 mod strays;
 mod summaries;
 mod unread;

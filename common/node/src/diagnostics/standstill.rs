@@ -6,13 +6,13 @@
 //!
 //! Under load everything is late, the checks included. The time between two checks therefore counts only up to `CHECK_MAX`.
 
-use std::sync::{Arc};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration};
+use std::time::Duration;
 
-use odradek_common::time::{Instant};
+use odradek_common::time::Instant;
 
-use crate::{World};
+use crate::World;
 
 /// A single piece of work that takes longer than this is a standstill. A much lower limit would also be exceeded on a loaded
 /// machine or a slow disk; a much higher one would delay the takeover by another node.

@@ -15,16 +15,16 @@ mod serving;
 mod socket;
 mod stream;
 
-use std::{fmt, io};
-use std::future::{Future};
+use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::pin::{Pin};
-use std::sync::{Arc};
-use std::time::{Duration};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
 
-use odradek_common::fs::{Fs};
-use odradek_common::rng::{Rng};
+use odradek_common::fs::Fs;
+use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 
 use crate::security::sasl::{Dialer, Dialers};
