@@ -14,6 +14,7 @@ mod metadata;
 mod network;
 pub mod replica;
 mod server;
+mod thread_copies;
 
 use odradek_common::config::BrokerConfig;
 use odradek_node::log;

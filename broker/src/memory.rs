@@ -5,16 +5,21 @@
 //! Metadata, admin) have a small one of their own, so that a flood of records delays neither replication nor the requests
 //! that end the flood. Liveness and metadata use other connections.
 //!
+//! Returned memory is *parked* with the thread that took it, for that thread's next frames. A frame that finds too little in the
+//! budget collects all parked memory, and nothing is parked while it waits. So the limit is exact, and the order of waiting holds.
+//!
 //! Responses that wait for their reader count as well (`ResponseMemory`). Records are sent from their file and need none, but
 //! the response to a client that requests all metadata and does not read stays in memory.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering, fence};
 
+use crossbeam_utils::CachePadded;
 use odradek_node::world::BoxFuture;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use thread_local::ThreadLocal;
+use tokio::sync::{Semaphore, watch};
 
 /// The budget of requests without records: eight of the largest.
 const CONTROL_BYTES: usize = 8 * CONTROL_FRAME_BYTES_MAX;
@@ -24,6 +29,9 @@ const CONTROL_FRAME_BYTES_MAX: usize = 1024 * 1024;
 
 /// Bytes for one permit of a semaphore, so that a whole budget fits the 32 bits of a permit count.
 const UNIT_BYTES: usize = 64;
+
+/// A thread that has parked more than this returns it all.
+const PARKED_UNITS_MAX: usize = 4 * 1024 * 1024 / UNIT_BYTES;
 
 /// Which budget a frame belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,31 +49,63 @@ impl MemoryClass {
 /// Both budgets. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct RequestMemory {
-    records: MemoryBudget,
-    control: MemoryBudget,
+    records: Arc<MemoryBudget>,
+    control: Arc<MemoryBudget>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct MemoryBudget {
-    permits: Arc<Semaphore>,
     units: u32,
+    pool: Arc<MemoryPool>,
+    shards: ThreadLocal<Arc<CachePadded<MemoryShard>>>,
+}
+
+/// The memory that is neither held nor parked.
+#[derive(Debug)]
+struct MemoryPool {
+    permits: CachePadded<Semaphore>,
     /// The number of frames that wait for their memory.
-    waiting: Arc<AtomicU64>,
+    waiting: AtomicU64,
+}
+
+/// The memory that is parked with one thread.
+#[derive(Debug)]
+struct MemoryShard {
+    parked_units: AtomicUsize,
+    pool: Arc<MemoryPool>,
 }
 
 /// Counts a frame that waits, until dropped.
-struct WaitingFrame(Arc<AtomicU64>);
+struct WaitingFrame(Arc<MemoryPool>);
 
 impl Drop for WaitingFrame {
     fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
+        self.0.waiting.fetch_sub(1, Ordering::SeqCst);
     }
 }
 
 /// Memory that a request holds until this is dropped.
 #[derive(Debug, Default)]
 pub struct MemoryPermit {
-    _permit: Option<OwnedSemaphorePermit>,
+    shard: Option<Arc<CachePadded<MemoryShard>>>,
+    units: usize,
+}
+
+impl Drop for MemoryPermit {
+    fn drop(&mut self) {
+        let Some(shard) = &self.shard else { return };
+        // This parks and then looks for a waiting frame. That one is counted and then collects, so one of both sees the other.
+        let parked = shard.parked_units.fetch_add(self.units, Ordering::SeqCst) + self.units;
+        if parked > PARKED_UNITS_MAX || shard.pool.waiting.load(Ordering::SeqCst) > 0 {
+            shard.unpark();
+        }
+    }
+}
+
+impl MemoryShard {
+    fn unpark(&self) {
+        self.pool.permits.add_permits(self.parked_units.swap(0, Ordering::SeqCst));
+    }
 }
 
 impl RequestMemory {
@@ -77,36 +117,46 @@ impl RequestMemory {
         }
     }
 
-    /// Takes the memory for a frame if it is free.
+    /// Takes the memory for a frame if it is free, and not parked with other threads.
     pub fn try_take(&self, class: MemoryClass, bytes: usize) -> Option<MemoryPermit> {
         let budget = self.budget(class);
-        let permit = budget.permits.clone().try_acquire_many_owned(budget.units_of(bytes)).ok()?;
-        Some(MemoryPermit { _permit: Some(permit) })
+        let units = budget.units_of(bytes);
+        let shard = budget.shard();
+        let unparked = |parked: usize| parked.checked_sub(units as usize);
+        if shard.parked_units.fetch_update(Ordering::SeqCst, Ordering::SeqCst, unparked).is_err() {
+            budget.pool.permits.try_acquire_many(units).ok()?.forget();
+        }
+        Some(MemoryPermit { shard: Some(shard.clone()), units: units as usize })
     }
 
     /// Waits for the memory for a frame, in the order of the calls. A frame larger than the budget takes all of it.
     pub fn take(&self, class: MemoryClass, bytes: usize) -> BoxFuture<MemoryPermit> {
         let budget = self.budget(class).clone();
-        budget.waiting.fetch_add(1, Ordering::Relaxed);
-        let waiting = WaitingFrame(budget.waiting.clone());
+        budget.pool.waiting.fetch_add(1, Ordering::SeqCst);
+        let waiting = WaitingFrame(budget.pool.clone());
+        fence(Ordering::SeqCst);
+        budget.shards.iter().for_each(|shard| shard.unpark());
         Box::pin(async move {
             let _waiting = waiting;
+            let units = budget.units_of(bytes);
             // The semaphore is never closed, so this cannot fail.
-            MemoryPermit { _permit: budget.permits.clone().acquire_many_owned(budget.units_of(bytes)).await.ok() }
+            let Ok(permit) = budget.pool.permits.acquire_many(units).await else { return MemoryPermit::default() };
+            permit.forget();
+            MemoryPermit { shard: Some(budget.shard().clone()), units: units as usize }
         })
     }
 
     /// Whether a frame waits for memory that others hold.
     pub fn is_waited_for(&self, class: MemoryClass) -> bool {
-        self.budget(class).waiting.load(Ordering::Relaxed) > 0
+        self.budget(class).pool.waiting.load(Ordering::Relaxed) > 0
     }
 
     /// The number of frames that wait for memory.
     pub fn waiting_frames(&self) -> u64 {
-        self.records.waiting.load(Ordering::Relaxed) + self.control.waiting.load(Ordering::Relaxed)
+        self.records.pool.waiting.load(Ordering::Relaxed) + self.control.pool.waiting.load(Ordering::Relaxed)
     }
 
-    fn budget(&self, class: MemoryClass) -> &MemoryBudget {
+    fn budget(&self, class: MemoryClass) -> &Arc<MemoryBudget> {
         match class {
             MemoryClass::Records => &self.records,
             MemoryClass::Control => &self.control,
@@ -115,9 +165,15 @@ impl RequestMemory {
 }
 
 impl MemoryBudget {
-    fn new(bytes: usize) -> Self {
+    fn new(bytes: usize) -> Arc<Self> {
         let units = u32::try_from(bytes / UNIT_BYTES).unwrap_or(u32::MAX).max(1);
-        Self { permits: Arc::new(Semaphore::new(units as usize)), units, waiting: Arc::default() }
+        let pool = MemoryPool { permits: Semaphore::new(units as usize).into(), waiting: AtomicU64::new(0) };
+        Arc::new(Self { units, pool: Arc::new(pool), shards: ThreadLocal::new() })
+    }
+
+    fn shard(&self) -> &Arc<CachePadded<MemoryShard>> {
+        let new = || MemoryShard { parked_units: AtomicUsize::new(0), pool: self.pool.clone() };
+        self.shards.get_or(|| Arc::new(new().into()))
     }
 
     fn units_of(&self, bytes: usize) -> u32 {
@@ -209,6 +265,34 @@ mod tests {
         drop(first);
         assert!(!memory.is_pressed());
         drop(second);
+    }
+
+    #[test]
+    fn threads_keep_to_the_budget_and_none_waits_for_parked_memory() {
+        const BUDGET: usize = 64 * 1024;
+        let memory = RequestMemory::new(BUDGET as u64);
+        let held = AtomicUsize::new(0);
+        let work = async || {
+            for bytes in [1024, BUDGET / 2, 4096, BUDGET].into_iter().cycle().take(2_000) {
+                let permit = match memory.try_take(MemoryClass::Records, bytes) {
+                    Some(permit) => permit,
+                    None => memory.take(MemoryClass::Records, bytes).await,
+                };
+                assert!(held.fetch_add(bytes, Ordering::SeqCst) + bytes <= BUDGET);
+                held.fetch_sub(bytes, Ordering::SeqCst);
+                drop(permit);
+            }
+        };
+        // This thread stays idle with the whole budget parked.
+        drop(memory.try_take(MemoryClass::Records, BUDGET).expect("free"));
+        assert_eq!(memory.records.pool.permits.available_permits(), 0);
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| tokio::runtime::Builder::new_current_thread().build().expect("built").block_on(work()));
+            }
+        });
+        memory.records.shards.iter().for_each(|shard| shard.unpark());
+        assert_eq!(memory.records.pool.permits.available_permits(), BUDGET / UNIT_BYTES);
     }
 
     #[tokio::test]

@@ -105,6 +105,12 @@ impl Solo {
         self.port_of(id, |_| true).await
     }
 
+    /// The port of another listener of a registered broker.
+    #[allow(dead_code)]
+    pub fn port_of_listener(&self, id: i32, listener: &str) -> u16 {
+        self.service.state().decider.image().endpoint(BrokerId(id), listener).expect("registered").port
+    }
+
     async fn port_of(&self, id: BrokerId, is_awaited: impl Fn(&BrokerRegistration) -> bool) -> u16 {
         let mut committed = self.service.0.committed.subscribe();
         loop {

@@ -12,8 +12,12 @@
 //! looked up again), and all of them after a request without a response, which may have taken changes from the set.
 //! All of them are read, too, when the permissions of the client may have changed, because the shell authorises only those.
 //! [`ReadQueue`] is the order in which a set's partitions are read.
+//!
+//! Each session lives in a [`SessionCell`] of the shell. A request of an open session needs only that cell ([`FetchContext`]), and
+//! the cache only now and then.
 
 mod client;
+mod context;
 mod read_queue;
 mod session;
 
@@ -27,10 +31,10 @@ use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
 
 pub use client::{ClientPartition, ClientRequest, FetchSessionClient};
+pub use context::FetchContext;
+use context::FetchKind;
 pub use read_queue::{ReadQueue, SessionSlot};
-use session::Session;
-
-use crate::has_repeats;
+pub use session::Session;
 
 /// "No session", in requests and responses.
 pub const SESSION_NONE: i32 = 0;
@@ -49,6 +53,9 @@ pub const HIGH_WATERMARK_UNWANTED: Offset = Offset(i64::MAX);
 /// Kafka's `MIN_INCREMENTAL_FETCH_SESSION_EVICTION_MS`: a session younger or more recently used than this is only
 /// evicted by one that is worth more.
 pub const EVICTION_AGE: Duration = Duration::from_secs(120);
+
+/// A session that is in use updates its last use in the cache at this interval.
+const LISTING_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The epoch after this one; it wraps to 1, since 0 asks for a new session.
 pub fn next_epoch(epoch: i32) -> i32 {
@@ -106,6 +113,18 @@ pub struct SessionRequest {
     pub forgotten: Vec<PartitionKey>,
 }
 
+impl SessionRequest {
+    /// Whether the request names all its partitions.
+    pub fn is_full(&self) -> bool {
+        self.session_epoch == EPOCH_INITIAL || self.session_epoch == EPOCH_FINAL
+    }
+
+    /// Whether the request neither uses, opens nor closes a session.
+    pub fn is_sessionless(&self) -> bool {
+        self.session_epoch == EPOCH_FINAL && self.session_id == SESSION_NONE
+    }
+}
+
 /// The facts on which the permissions of a request depend.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SessionReader {
@@ -127,33 +146,12 @@ pub struct PartitionFacts {
     pub has_preferred_replica: bool,
 }
 
-#[derive(Clone, Debug)]
-enum FetchKind {
-    Sessionless,
-    /// Requests a session, which is created with the answer.
-    Full {
-        uses_topic_ids: bool,
-        is_follower: bool,
-        connection: u64,
-        reader: SessionReader,
-    },
-    Incremental {
-        session_id: i32,
-        /// The session's epoch after this request.
-        epoch: i32,
-    },
-}
+/// The shell's place for one session. Clones share it. It is empty at first, and again once the session is closed.
+pub trait SessionCell: Clone + Default {
+    /// The session's set.
+    type Set: Clone + Default + std::fmt::Debug;
 
-/// A fetch request whose session was found.
-#[derive(Clone, Debug)]
-pub struct FetchContext<S> {
-    kind: FetchKind,
-    /// In reading order. Without a session these are all partitions; with one, those that are read in any case.
-    pub partitions: Vec<(SessionSlot, RequestedPartition)>,
-    /// Partitions that were removed from the session.
-    pub forgotten: Vec<SessionSlot>,
-    /// The session's set, if there is a session already.
-    pub set: Option<S>,
+    fn with<R>(&self, work: impl FnOnce(&mut Option<Session<Self::Set>>) -> R) -> R;
 }
 
 /// The session part of a response.
@@ -169,11 +167,11 @@ pub struct SessionResponse {
 /// Kafka's order of worth: unprivileged before privileged, small before large.
 type EvictionKey = (bool, usize, i32);
 
-/// All sessions of a broker, at most `max.incremental.fetch.session.cache.slots`, each with a set `S` of the shell.
+/// All sessions of a broker, at most `max.incremental.fetch.session.cache.slots`, each in a cell `C` of the shell.
 #[derive(Debug)]
-pub struct FetchSessionCache<S> {
+pub struct FetchSessionCache<C> {
     sessions_max: usize,
-    sessions: HashMap<i32, Session<S>>,
+    sessions: HashMap<i32, ListedSession<C>>,
     by_last_use: BTreeSet<(Instant, i32)>,
     evictable_by_all: BTreeSet<EvictionKey>,
     evictable_by_privileged: BTreeSet<EvictionKey>,
@@ -183,7 +181,18 @@ pub struct FetchSessionCache<S> {
     evictions: u64,
 }
 
-impl<S: Clone + Default> FetchSessionCache<S> {
+/// A session with the facts by which the cache has sorted it.
+#[derive(Debug)]
+struct ListedSession<C> {
+    cell: C,
+    connection: u64,
+    is_privileged: bool,
+    created: Instant,
+    last_used: Instant,
+    size: usize,
+}
+
+impl<C: SessionCell> FetchSessionCache<C> {
     pub fn new(sessions_max: usize) -> Self {
         Self {
             sessions_max,
@@ -214,14 +223,19 @@ impl<S: Clone + Default> FetchSessionCache<S> {
         self.evictions
     }
 
+    pub fn cell(&self, session_id: i32) -> Option<C> {
+        Some(self.sessions.get(&session_id)?.cell.clone())
+    }
+
     /// The session's set.
-    pub fn set(&self, session_id: i32) -> Option<S> {
-        self.sessions.get(&session_id).map(|session| session.set.clone())
+    pub fn set(&self, session_id: i32) -> Option<C::Set> {
+        self.sessions.get(&session_id)?.cell.with(|session| Some(session.as_ref()?.set.clone()))
     }
 
     /// Whether the session exists, and belongs to this principal.
     pub fn is_of(&self, session_id: i32, principal: &str) -> bool {
-        self.sessions.get(&session_id).is_some_and(|session| *session.reader.principal == *principal)
+        let is_own = |session: &Session<C::Set>| *session.reader.principal == *principal;
+        self.sessions.get(&session_id).is_some_and(|listed| listed.cell.with(|it| it.as_ref().is_some_and(is_own)))
     }
 
     /// A connection is closed. A follower opens a new session with its next connection, so the old one is removed; a
@@ -243,117 +257,54 @@ impl<S: Clone + Default> FetchSessionCache<S> {
     ///
     /// # Errors
     /// FETCH_SESSION_ID_NOT_FOUND, INVALID_FETCH_SESSION_EPOCH or FETCH_SESSION_TOPIC_ID_ERROR, for the whole response.
-    pub fn resolve(&mut self, mut request: SessionRequest, now: Instant) -> Result<FetchContext<S>, ErrorCode> {
-        if has_repeats(request.partitions.iter().map(|partition| &partition.key)) {
-            request.partitions = keep_last(request.partitions);
-        }
-        let is_own = self.is_of(request.session_id, &request.reader.principal);
-        if request.session_epoch == EPOCH_INITIAL || request.session_epoch == EPOCH_FINAL {
+    pub fn resolve(&mut self, request: SessionRequest, now: Instant) -> Result<FetchContext<C>, ErrorCode> {
+        let id = request.session_id;
+        if request.is_full() {
             // A full request closes the session that it names.
-            if is_own {
-                self.remove(request.session_id);
+            if self.is_of(id, &request.reader.principal) {
+                self.remove(id);
             }
-            let kind = match request.session_epoch {
-                EPOCH_FINAL => FetchKind::Sessionless,
-                _ => FetchKind::Full {
-                    uses_topic_ids: request.uses_topic_ids,
-                    is_follower: request.is_follower,
-                    connection: request.connection,
-                    reader: request.reader,
-                },
-            };
-            let partitions = (0..).map(SessionSlot).zip(request.partitions).collect();
-            return Ok(FetchContext { kind, partitions, forgotten: Vec::new(), set: None });
+            return Ok(FetchContext::of_full(request));
         }
-        let session_id = request.session_id;
-        let session = self.sessions.get_mut(&session_id).filter(|_| is_own).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if session.epoch != request.session_epoch {
-            return Err(ErrorCode::InvalidFetchSessionEpoch);
+        let cell = self.cell(id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
+        let context = FetchContext::of_session(&cell, request, now)?;
+        if context.needs_listing() {
+            self.list(id, now);
         }
-        if session.uses_topic_ids != request.uses_topic_ids {
-            return Err(ErrorCode::FetchSessionTopicIdError);
-        }
-        session.connection = request.connection;
-        if session.reader != request.reader || session.is_privileged != request.is_follower {
-            session.reader = request.reader;
-            session.is_set_complete = false;
-        }
-        self.deserted.remove(&session_id);
-        let (named, forgotten) = session.update(request.partitions, &request.forgotten);
-        if session.partitions.is_empty() {
-            self.remove(session_id);
-            let kind = FetchKind::Sessionless;
-            let partitions = Vec::new();
-            return Ok(FetchContext { kind, partitions, forgotten: Vec::new(), set: None });
-        }
-        session.epoch = next_epoch(session.epoch);
-        let kind = FetchKind::Incremental { session_id, epoch: session.epoch };
-        let partitions = session.to_read(named);
-        session.is_set_complete = false;
-        let set = Some(session.set.clone());
-        self.touch(session_id, now);
-        Ok(FetchContext { kind, partitions, forgotten, set })
+        Ok(context)
     }
 
-    /// Decides which partitions the response includes. `facts` are those of the partitions that were read; without a
-    /// session these are all of the context, in its order.
+    /// As [`FetchContext::respond`], also for a request that asks for a new session.
     pub fn respond(
         &mut self,
-        context: &FetchContext<S>,
+        context: &FetchContext<C>,
         facts: &[(SessionSlot, PartitionFacts)],
         rng: &mut dyn Rng,
         now: Instant,
     ) -> SessionResponse {
-        let session_id = match &context.kind {
-            FetchKind::Sessionless => SESSION_NONE,
-            FetchKind::Full { uses_topic_ids, is_follower, connection, reader } => {
-                let session = Session::new(*is_follower, *uses_topic_ids, *connection, reader.clone(), now);
-                self.create(session, context, facts, rng, now)
-            }
-            FetchKind::Incremental { session_id, epoch } => {
-                let session_id = *session_id;
-                let Some(session) = self.sessions.get_mut(&session_id).filter(|session| session.epoch == *epoch) else {
-                    let error = ErrorCode::InvalidFetchSessionEpoch;
-                    return SessionResponse { error, session_id, include: Vec::new() };
-                };
-                session.is_set_complete = true;
-                let include = facts
-                    .iter()
-                    .enumerate()
-                    .filter_map(|(at, (slot, facts))| Some((at, session.include(*slot, facts)?)));
-                return SessionResponse { error: ErrorCode::None, session_id, include: include.collect() };
-            }
-        };
-        let all = context.partitions.iter().enumerate().map(|(at, (_, requested))| (at, requested.key.clone()));
-        SessionResponse { error: ErrorCode::None, session_id, include: all.take(facts.len()).collect() }
-    }
-
-    /// The session part of a response that a quota has emptied. No session is created, and the next request of an existing one
-    /// reads all its partitions, as after a request without a response.
-    pub fn respond_throttled(&self, context: &FetchContext<S>) -> SessionResponse {
-        let (error, session_id) = match context.kind {
-            FetchKind::Sessionless | FetchKind::Full { .. } => (ErrorCode::None, SESSION_NONE),
-            FetchKind::Incremental { session_id, epoch } => match self.sessions.get(&session_id) {
-                Some(session) if session.epoch == epoch => (ErrorCode::None, session_id),
-                _ => (ErrorCode::InvalidFetchSessionEpoch, session_id),
-            },
-        };
-        SessionResponse { error, session_id, include: Vec::new() }
+        context.respond(facts).unwrap_or_else(|| {
+            let session_id = self.create(context, facts, rng, now);
+            context.full_response(session_id, facts.len())
+        })
     }
 
     fn create(
         &mut self,
-        mut session: Session<S>,
-        context: &FetchContext<S>,
+        context: &FetchContext<C>,
         facts: &[(SessionSlot, PartitionFacts)],
         rng: &mut dyn Rng,
         now: Instant,
     ) -> i32 {
+        let FetchKind::Full { uses_topic_ids, is_follower: is_privileged, connection, ref reader } = context.kind
+        else {
+            return SESSION_NONE;
+        };
         let size = context.partitions.len();
-        let has_room = self.sessions.len() < self.sessions_max || self.evict_for((session.is_privileged, size, 0), now);
+        let has_room = self.sessions.len() < self.sessions_max || self.evict_for((is_privileged, size, 0), now);
         if !has_room {
             return SESSION_NONE;
         }
+        let mut session = Session::new(is_privileged, uses_topic_ids, connection, reader.clone(), now);
         for ((_, requested), (_, facts)) in context.partitions.iter().zip(facts) {
             // As in an incremental response: a partition with an error is included again when it has recovered.
             let high_watermark = if facts.error.is_error() { Offset::NONE } else { facts.high_watermark };
@@ -361,11 +312,14 @@ impl<S: Clone + Default> FetchSessionCache<S> {
                 session.put(requested.clone(), high_watermark, facts.log_start);
             }
         }
+        let cell = C::default();
+        cell.with(|empty| *empty = Some(session));
         let id = self.unused_id(rng);
         self.by_last_use.insert((now, id));
-        self.sessions.insert(id, session);
+        let listed = ListedSession { cell, connection, is_privileged, created: now, last_used: now, size: 0 };
+        self.sessions.insert(id, listed);
         assert!(self.sessions.len() <= self.sessions_max, "the cache keeps to its slots");
-        self.touch(id, now);
+        self.list(id, now);
         id
     }
 
@@ -403,30 +357,40 @@ impl<S: Clone + Default> FetchSessionCache<S> {
 
     fn remove(&mut self, id: i32) {
         let Some(session) = self.sessions.remove(&id) else { return };
+        // Connections may still hold the cell. They must neither use the session nor keep its partitions.
+        drop(session.cell.with(Option::take));
         self.deserted.remove(&id);
         assert!(self.by_last_use.remove(&(session.last_used, id)), "each session is listed by its last use");
-        let key = (session.is_privileged, session.size_cached, id);
+        let key = (session.is_privileged, session.size, id);
         self.evictable_by_all.remove(&key);
         self.evictable_by_privileged.remove(&key);
-        self.partition_count -= session.size_cached;
+        self.partition_count -= session.size;
         assert!(!self.sessions.is_empty() || self.partition_count == 0, "only sessions have partitions");
     }
 
-    /// Updates the session's position in the orders of eviction.
-    fn touch(&mut self, id: i32, now: Instant) {
+    /// Updates the session's position in the orders of eviction, or removes it if a request has closed it.
+    pub fn list(&mut self, id: i32, now: Instant) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
+        let found = session.cell.with(|open| {
+            let open = open.as_mut()?;
+            open.listed_at = now;
+            Some((open.connection, open.partitions.len()))
+        });
+        let Some((connection, size)) = found else { return self.remove(id) };
+        session.connection = connection;
+        self.deserted.remove(&id);
         assert!(self.by_last_use.remove(&(session.last_used, id)), "each session is listed by its last use");
         session.last_used = now;
         self.by_last_use.insert((now, id));
 
-        let old = (session.is_privileged, session.size_cached, id);
+        let old = (session.is_privileged, session.size, id);
         self.evictable_by_all.remove(&old);
         self.evictable_by_privileged.remove(&old);
-        self.partition_count -= session.size_cached;
-        session.size_cached = session.partitions.len();
-        self.partition_count += session.size_cached;
+        self.partition_count -= session.size;
+        session.size = size;
+        self.partition_count += session.size;
 
-        let new = (session.is_privileged, session.size_cached, id);
+        let new = (session.is_privileged, session.size, id);
         let is_old = now.saturating_since(session.created) > EVICTION_AGE;
         if !session.is_privileged || is_old {
             self.evictable_by_privileged.insert(new);
@@ -435,22 +399,6 @@ impl<S: Clone + Default> FetchSessionCache<S> {
             self.evictable_by_all.insert(new);
         }
     }
-}
-
-/// Keeps each partition once: in its first place, with the fields of its last one, as Kafka does.
-fn keep_last(partitions: Vec<RequestedPartition>) -> Vec<RequestedPartition> {
-    let mut places = HashMap::with_capacity(partitions.len());
-    let mut kept: Vec<RequestedPartition> = Vec::with_capacity(partitions.len());
-    for partition in partitions {
-        match places.get(&partition.key).and_then(|place: &usize| kept.get_mut(*place)) {
-            Some(former) => *former = partition,
-            None => {
-                places.insert(partition.key.clone(), kept.len());
-                kept.push(partition);
-            }
-        }
-    }
-    kept
 }
 
 #[cfg(test)]

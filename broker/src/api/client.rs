@@ -1,12 +1,13 @@
 //! The client of a connection, and the context that its requests carry.
 
+mod link;
 mod permitted_topics;
 mod refused_batches;
 mod refused_writes;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,13 +16,14 @@ use odradek_common::security::Identity;
 use odradek_common::time::Instant;
 use odradek_wire::{ApiKey, Str};
 
+pub(super) use self::link::ClientLink;
 use self::permitted_topics::PermittedTopics;
 pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
-use crate::replica::PeerContact;
+use crate::replica::{HeldSession, PeerContact};
 
-/// The client of a request. Forwarded requests carry it along.
+/// The client of a request. Forwarded requests carry it along. Requests clone its names, so no other connection shares them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestContext {
     /// Unique within the process.
@@ -47,8 +49,11 @@ pub struct Client {
     /// Both are boxed, so that the connections of a cluster without quotas and ACLs stay small.
     quotas: Option<Box<ConnectionQuotas>>,
     permitted: Option<Box<PermittedTopics>>,
-    /// Present from the first produce request on.
-    refused_batches: Option<Arc<RefusedBatches>>,
+    /// Present from the first produce or fetch on.
+    link: Option<Arc<ClientLink>>,
+    pub(super) fetch_session: HeldSession,
+    /// When the connection's last request started.
+    pub(super) request_began: Instant,
     /// Present from the first fetch of a follower on.
     contact: Option<Box<PeerContact>>,
 }
@@ -56,26 +61,34 @@ pub struct Client {
 impl Client {
     pub fn new(listener: Arc<str>, peer: SocketAddr) -> Self {
         static CONNECTIONS: AtomicU64 = AtomicU64::new(0);
-        static ANONYMOUS: LazyLock<Identity> = LazyLock::new(Identity::anonymous);
         let context = RequestContext {
             connection: CONNECTIONS.fetch_add(1, Ordering::Relaxed),
-            identity: ANONYMOUS.clone(),
+            identity: Identity::anonymous(),
             is_authenticated: false,
             is_for_operator: false,
-            listener,
+            listener: Arc::from(&*listener),
             peer,
             client_id: Str::default(),
             software_name: None,
             software_version: None,
         };
-        Self { context: Arc::new(context), quotas: None, permitted: None, refused_batches: None, contact: None }
+        Self {
+            context: Arc::new(context),
+            quotas: None,
+            permitted: None,
+            link: None,
+            fetch_session: HeldSession::default(),
+            request_began: Instant::default(),
+            contact: None,
+        }
     }
 
     /// Sets the identity that a certificate or a login has proved. A connection that acts for an operator keeps the operator's.
     pub fn authenticate(&mut self, identity: Identity) {
         if !self.context.is_for_operator {
             let context = self.change_caller();
-            (context.identity, context.is_authenticated) = (identity, true);
+            context.identity = Identity { principal: Arc::from(&*identity.principal), ..identity };
+            context.is_authenticated = true;
         }
     }
 
@@ -91,7 +104,7 @@ impl Client {
     pub(super) fn on_follower_fetch(&mut self, api: &Api, follower: PeerId, wait_max: Duration) {
         self.contact.take_if(|contact| !contact.is_with(follower));
         let contact = self.contact.get_or_insert_with(|| Box::new(api.replicas.contacts.open(follower)));
-        contact.on_fetch(wait_max, api.world.instant());
+        contact.on_fetch(wait_max, self.request_began);
     }
 
     /// Drops the decisions about the former caller.
@@ -118,8 +131,9 @@ impl Client {
         }
     }
 
-    pub(super) fn refused_batches(&mut self) -> Arc<RefusedBatches> {
-        self.refused_batches.get_or_insert_default().clone()
+    pub(super) fn link(&mut self, api: &Arc<Api>) -> Arc<ClientLink> {
+        let new = || Arc::new(ClientLink { api: api.clone(), refused_batches: RefusedBatches::default() });
+        self.link.get_or_insert_with(new).clone()
     }
 
     pub(super) fn limits(&self) -> Option<Arc<ClientLimits>> {

@@ -141,7 +141,7 @@ impl Api {
 
     fn fetch_session_metrics(&self) -> [Metric; 3] {
         let (sessions, partitions, evictions) = {
-            let cache = self.fetch_sessions.lock();
+            let cache = self.fetch_sessions.cache();
             (cache.len(), cache.partition_count(), cache.evictions())
         };
         let name = |end: &str| format!("kafka_server_fetchsessioncache_{end}");

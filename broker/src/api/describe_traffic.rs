@@ -1,6 +1,7 @@
 //! Feeds the counters of `traffic`, and reports them in a tagged field of DescribeCluster.
 
 use bytes::Bytes;
+use odradek_common::time::Instant;
 use odradek_node::traffic::{TrafficFlow, TrafficReport};
 
 use super::traffic::{FlowDirection, TopicVolume};
@@ -12,9 +13,10 @@ impl Api {
         context: &RequestContext,
         direction: FlowDirection,
         volumes: impl IntoIterator<Item = TopicVolume>,
+        now: Instant,
     ) {
         let client = (context.client_id.as_str(), context.peer.ip().to_canonical());
-        self.traffic.count(client, direction, volumes, self.world.instant());
+        self.traffic.count(client, direction, volumes, now);
     }
 
     /// The flows of the existing topics that the client may describe, as JSON.

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use odradek_common::time::Instant;
 use odradek_node::log::audit;
 use odradek_wire::frame::RequestFrame;
 use odradek_wire::{ApiKey, Request};
@@ -29,7 +30,9 @@ impl Api {
         client: &mut Client,
         frame: Bytes,
         permit: MemoryPermit,
+        now: Instant,
     ) -> HandlerOutcome<RequestOutcome> {
+        client.request_began = now;
         let frame = match RequestFrame::parse(frame) {
             Ok(frame) => frame,
             Err(error) => return refuse(client, &error),

@@ -15,8 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::fetch_session::{
-    EPOCH_END_POLL, FetchContext, PartitionFacts, PartitionKey, RequestedPartition, SESSION_NONE, SessionReader,
-    SessionRequest, SessionSlot, TopicKey,
+    EPOCH_END_POLL, EPOCH_FINAL, FetchContext, PartitionFacts, PartitionKey, RequestedPartition, SESSION_NONE,
+    SessionReader, SessionRequest, SessionSlot, TopicKey,
 };
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::config::ReplicaSelector;
@@ -35,7 +35,7 @@ use super::quotas::ClientLimits;
 use super::response::{self, Envelope, ResponseBody};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
-use crate::replica::{ClientRack, FetchEntry, FetchParams, FetchResult, FetchSet, SessionResult};
+use crate::replica::{ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession};
 
 /// The first version that names topics by id.
 const TOPIC_IDS: i16 = 13;
@@ -62,7 +62,7 @@ const PARTITION_BYTES: usize = 40;
 struct PendingFetch {
     version: i16,
     context: Arc<RequestContext>,
-    session: FetchContext<FetchSet>,
+    session: FetchContext<SharedSession>,
     /// Followers get no addresses, as brokers know each other's.
     is_follower: bool,
     /// Partitions that were not found, or may not be read.
@@ -121,7 +121,7 @@ impl Api {
         let acl_changes = self.cache.acl_changes();
         let image = self.cache.image();
         let session = session_request(version, request, replica.is_some(), (&context, acl_changes), &image);
-        let resolved = self.fetch_sessions.lock().resolve(session, self.world.instant());
+        let resolved = self.fetch_sessions.resolve(&mut client.fetch_session, session, client.request_began);
         let session = match resolved {
             Ok(session) => session,
             Err(error) => return done(failed_as_a_whole(error)),
@@ -148,15 +148,15 @@ impl Api {
         };
         let pending =
             PendingFetch { version, context, session, is_follower: replica.is_some(), failed, acl_changes, limits };
-        let api = self.clone();
-        fetched.map(move |results| api.answer(pending, results))
+        let link = client.link(self);
+        fetched.map(move |results| link.api.answer(pending, results))
     }
 
     /// Ends the session's open poll. The poll's response is sent before this one, as responses keep the order of their
     /// requests.
     fn end_poll(&self, context: &RequestContext, session_id: i32) -> FetchResponse {
         let set = {
-            let sessions = self.fetch_sessions.lock();
+            let sessions = self.fetch_sessions.cache();
             sessions.set(session_id).filter(|_| sessions.is_of(session_id, &context.identity.principal))
         };
         match set {
@@ -220,7 +220,7 @@ impl Api {
         &self,
         context: &RequestContext,
         limits: &ClientLimits,
-        session: &FetchContext<FetchSet>,
+        session: &FetchContext<SharedSession>,
         found: &[ReadPartition],
     ) -> Option<FetchResponse> {
         let sizes = found.iter().map(|found| found.result.len()).filter(|bytes| *bytes > 0);
@@ -233,7 +233,7 @@ impl Api {
                 "a consumer is stuck: one batch is larger than its quota allows in all windows"
             );
         }
-        let answer = self.fetch_sessions.lock().respond_throttled(session);
+        let answer = session.respond_throttled();
         Some(FetchResponse {
             throttle_time_ms: i32::try_from(pause.as_millis()).unwrap_or(i32::MAX),
             error_code: answer.error.code(),
@@ -262,12 +262,13 @@ impl Api {
         }
         let facts: Vec<(SessionSlot, PartitionFacts)> =
             found.iter().map(|found| (found.slot, found.result.facts())).collect();
-        let answer = self.fetch_sessions.lock().respond(&session, &facts, &mut self.world.rng(), self.world.instant());
+        let answer = self.fetch_sessions.respond(&session, &facts, &self.world);
         if answer.error.is_error() {
             return without_records(failed_as_a_whole(answer.error), is_follower);
         }
         if !is_follower {
-            self.count_traffic(&context, FlowDirection::Fetched, found.iter().filter_map(ReadPartition::volume));
+            let volumes = found.iter().filter_map(ReadPartition::volume);
+            self.count_traffic(&context, FlowDirection::Fetched, volumes, self.world.instant());
         }
         let image = self.cache.image();
         let mut leaders = Leaders::new(&image, &context.listener);
@@ -341,7 +342,9 @@ fn session_request(
     let mut partitions = Vec::new();
     for FetchTopic { topic, topic_id, partitions: asked, .. } in request.topics {
         let topic = topic_key(uses_topic_ids, &topic, topic_id);
-        let topic_name = image.topic(topic_id).filter(|_| uses_topic_ids).map(|topic| topic.name.clone());
+        // Only a session needs the name. It is copied, because all threads share the count of the image's.
+        let named = (uses_topic_ids && request.session_epoch != EPOCH_FINAL).then(|| image.topic(topic_id)).flatten();
+        let topic_name = named.map(|topic| Arc::<str>::from(&*topic.name));
         partitions.extend(asked.into_iter().map(|asked| RequestedPartition {
             key: PartitionKey { topic: topic.clone(), partition: asked.partition },
             topic_name: topic_name.clone(),

@@ -66,13 +66,11 @@ mod write_txn_markers;
 
 use std::sync::Arc;
 
-use odradek_broker_core::fetch_session::FetchSessionCache;
 use odradek_common::BrokerId;
 use odradek_common::config::BrokerConfig;
 use odradek_common::quota::QuotaWindows;
 use odradek_node::World;
 use odradek_wire::Str;
-use parking_lot::Mutex;
 
 pub use self::authorizer::{Authorizer, Operation, Resource};
 pub use self::client::{Client, RequestContext};
@@ -85,7 +83,7 @@ use self::shared_responses::SharedResponses;
 use self::telemetry::ClientTelemetry;
 use crate::coordinators::{GroupCoordinators, MarkerWriter, Peers, ProducerIds, TransactionCoordinators};
 use crate::metadata::{ControllerClient, LiveConfig, MetadataCache};
-use crate::replica::{FetchSet, ReplicaManager};
+use crate::replica::{FetchSessions, ReplicaManager};
 
 /// The parts of the broker that handlers use, with their own state.
 pub struct Api {
@@ -104,7 +102,7 @@ pub struct Api {
     peers: Arc<Peers>,
     pub authorizer: Arc<Authorizer>,
     pub telemetry: Arc<ClientTelemetry>,
-    fetch_sessions: Mutex<FetchSessionCache<FetchSet>>,
+    fetch_sessions: FetchSessions,
     producer_ids: Arc<ProducerIds>,
     topics_in_creation: TopicsInCreation,
     shared_responses: SharedResponses,
@@ -135,7 +133,7 @@ impl Api {
     pub fn new(parts: ApiParts) -> Arc<Self> {
         Arc::new(Self {
             broker_id: parts.config.node_id,
-            fetch_sessions: Mutex::new(FetchSessionCache::new(parts.config.network.fetch_session_slots)),
+            fetch_sessions: FetchSessions::new(parts.config.network.fetch_session_slots),
             telemetry: Arc::new(ClientTelemetry::new(&parts.config)),
             topics_in_creation: TopicsInCreation::new(parts.waits_for_created_topics),
             shared_responses: SharedResponses::default(),
@@ -160,7 +158,7 @@ impl Api {
 
     /// Releases the state of a closed connection.
     pub fn on_disconnect(&self, client: &Client) {
-        self.fetch_sessions.lock().on_disconnect(client.context.connection);
+        self.fetch_sessions.cache().on_disconnect(client.context.connection);
         self.telemetry.on_disconnect(client.context.connection, &self.world);
     }
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_broker_core::has_repeats;
 use odradek_broker_core::transaction::{NamedPartition, Producer};
+use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::{Image, Topic};
 use odradek_records::{BatchHeader, MAGIC_V2};
@@ -21,8 +22,9 @@ use odradek_wire::produce_response::{
     TopicProduceResponse,
 };
 use odradek_wire::{ApiKey, Str, Uuid};
+use smallvec::SmallVec;
 
-use super::client::{RefusedBatches, RequestedPartition};
+use super::client::{ClientLink, RefusedBatches, RequestedPartition};
 use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
 use super::leaders::Leaders;
@@ -30,7 +32,7 @@ use super::response::{self, Envelope};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
-use crate::replica::{AppendEntry, AppendResult, UnverifiedBatch};
+use crate::replica::{AppendEntry, AppendResult, Outcome, UnverifiedBatch};
 
 /// The client id of Kafka's own admin tools, which alone may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
@@ -84,15 +86,34 @@ struct PendingProduce {
     /// By their places in `entries`.
     refused: BTreeMap<usize, AppendResult>,
     context: Arc<RequestContext>,
-    /// Those of the connection.
-    refused_batches: Arc<RefusedBatches>,
+    link: Arc<ClientLink>,
     acks: i16,
     timeout: Duration,
+    began: Instant,
 }
 
 impl PendingProduce {
     fn refuse(&mut self, place: usize, result: AppendResult) {
         self.refused.insert(place, result);
+    }
+
+    /// `results` are those of the entries that were not refused before.
+    fn finish(&mut self, mut results: Vec<AppendResult>) -> ProduceOutcome {
+        let Self { draft, refused, context, link, acks, began, .. } = self;
+        if !refused.is_empty() {
+            let mut appended = results.into_iter();
+            let places = 0..draft.places.len();
+            results = places.filter_map(|place| refused.remove(&place).or_else(|| appended.next())).collect();
+        }
+        link.api.count_traffic(context, FlowDirection::Produced, draft.volumes(&results), *began);
+        // A response without errors needs no metadata.
+        let has_error = draft.first_error().is_some() || results.iter().any(|result| result.error.is_error());
+        let image = has_error.then(|| link.api.cache.image());
+        draft.fill(results, image.as_deref().map(|image| Leaders::new(image, &context.listener)));
+        if let Some(image) = image {
+            context.log_refused_writes(&image, &draft.topics);
+        }
+        draft.finish(*acks)
     }
 }
 
@@ -101,7 +122,7 @@ struct ResponseDraft {
     version: i16,
     topics: Vec<TopicProduceResponse>,
     /// One for each entry that is appended.
-    places: Vec<EntryPlace>,
+    places: SmallVec<[EntryPlace; 1]>,
     node_endpoints: Vec<NodeEndpoint>,
 }
 
@@ -125,19 +146,21 @@ impl Api {
         let acks = request.acks;
         let timeout_ms = request.timeout_ms;
         let transactional_id = request.transactional_id.as_ref().map(Str::detached);
-        let refused_batches = client.refused_batches();
-        let (draft, entries) = self.check(client, &refused_batches, version, request);
+        let link = client.link(self);
+        let began = client.request_began;
+        let (draft, entries) = self.check(client, &link.refused_batches, version, request);
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let mut appending =
-            PendingProduce { draft, entries, refused: BTreeMap::new(), context, refused_batches, acks, timeout };
+            PendingProduce { draft, entries, refused: BTreeMap::new(), context, link, acks, timeout, began };
         let Some(transactional_id) = transactional_id else { return self.append(appending, permit) };
         let enlisting = Enlisting::of_version(version, TRANSACTION_ABORTABLE);
         let Some(mut unverified) = self.begin_verification(&mut appending, enlisting) else {
             return self.append(appending, permit);
         };
         // Later batches of the same client must be appended after these.
-        let api = self.clone();
+        let link = appending.link.clone();
         HandlerOutcome::Ordered(Box::pin(async move {
+            let api = &link.api;
             for round in 1.. {
                 let (producer, partitions) = unverified;
                 if round > VERIFICATIONS_MAX {
@@ -163,27 +186,25 @@ impl Api {
     }
 
     /// Appends the batches that were not refused. Later batches of the same client are appended after a large one.
-    fn append(self: &Arc<Self>, appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+    fn append(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
         let Some(lane) = self.replicas.append_lane(&appending.entries) else {
             return self.append_here(appending, permit);
         };
-        let api = self.clone();
+        appending.draft.detach();
         HandlerOutcome::Ordered(Box::pin(async move {
-            let world = api.world.clone();
-            world.on_lane(lane, move || api.append_here(appending, permit)).await
+            let link = appending.link.clone();
+            let on_lane = link.clone();
+            link.api.world.on_lane(lane, move || on_lane.api.append_here(appending, permit)).await
         }))
     }
 
-    fn append_here(
-        self: &Arc<Self>,
-        appending: PendingProduce,
-        permit: MemoryPermit,
-    ) -> HandlerOutcome<ProduceOutcome> {
-        let PendingProduce { mut draft, mut entries, mut refused, context, refused_batches, acks, timeout } = appending;
+    fn append_here(&self, mut appending: PendingProduce, permit: MemoryPermit) -> HandlerOutcome<ProduceOutcome> {
+        let mut entries = std::mem::take(&mut appending.entries);
+        let PendingProduce { draft, refused, link, acks, timeout, .. } = &appending;
         let count = entries.len();
         let note_refusal = |place: usize, entry: &AppendEntry, error: ErrorCode| {
             if let Some(partition) = draft.requested(place) {
-                refused_batches.on_refused(partition, &entry.records, error, self.world.instant());
+                link.refused_batches.on_refused(partition, &entry.records, error, self.world.instant());
             }
         };
         // The places of the remaining entries; empty if all remain.
@@ -202,28 +223,19 @@ impl Api {
         let on_refused = |part: usize, entry: &AppendEntry, error| {
             note_refusal(remaining.get(part).copied().unwrap_or(part), entry, error);
         };
-        let appended: HandlerOutcome<Vec<AppendResult>> = if entries.is_empty() {
-            HandlerOutcome::Done(Vec::new())
+        let appended = if entries.is_empty() {
+            Outcome::Done(Vec::new())
         } else {
-            self.replicas.append_observed(entries, acks, timeout, on_refused).into()
+            self.replicas.append_observed(entries, *acks, *timeout, on_refused)
         };
         drop(permit);
-        let api = self.clone();
-        appended.map(move |mut results| {
-            if !refused.is_empty() {
-                let mut appended = results.into_iter();
-                results = (0..count).filter_map(|place| refused.remove(&place).or_else(|| appended.next())).collect();
+        match appended {
+            Outcome::Done(results) => HandlerOutcome::Done(appending.finish(results)),
+            Outcome::Waiting(results) => {
+                appending.draft.detach();
+                HandlerOutcome::waiting(async move { appending.finish(results.await) })
             }
-            api.count_traffic(&context, FlowDirection::Produced, draft.volumes(&results));
-            // A response without errors needs no metadata.
-            let has_error = draft.first_error().is_some() || results.iter().any(|result| result.error.is_error());
-            let image = has_error.then(|| api.cache.image());
-            draft.fill(results, image.as_deref().map(|image| Leaders::new(image, &context.listener)));
-            if let Some(image) = image {
-                context.log_refused_writes(&image, &draft.topics);
-            }
-            draft.finish(acks)
-        })
+        }
     }
 
     /// Finds batches that begin a transaction in their partition: the transaction's coordinator must know of the
@@ -282,7 +294,7 @@ impl Api {
         let mut draft = ResponseDraft {
             version,
             topics: Vec::with_capacity(request.topic_data.len()),
-            places: Vec::new(),
+            places: SmallVec::new(),
             node_endpoints: Vec::new(),
         };
         let mut entries = Vec::new();
@@ -330,8 +342,7 @@ impl Api {
                 }
             }
             draft.topics.push(TopicProduceResponse {
-                // A slice of the frame would keep the records in memory as long as the answer waits.
-                name: topic_data.name.detached(),
+                name: topic_data.name,
                 topic_id: topic_data.topic_id,
                 partition_responses,
                 ..TopicProduceResponse::default()
@@ -491,6 +502,11 @@ fn not_enlisted(error: ErrorCode, enlisting: Enlisting) -> AppendResult {
 }
 
 impl ResponseDraft {
+    /// Copies the names. As slices of the frame they would keep its records in memory as long as the answer waits.
+    fn detach(&mut self) {
+        self.topics.iter_mut().for_each(|topic| topic.name = topic.name.detached());
+    }
+
     /// The partition of an entry, as the request has named it.
     fn requested(&self, place: usize) -> Option<RequestedPartition> {
         let place = self.places.get(place)?;

@@ -1,10 +1,11 @@
 //! Quotas of clients (KIP-13, KIP-124): the buckets of this broker, and the limits that apply to a client.
 //!
-//! A connection resolves its limits once, and again when its client id or the quotas change (`connection`). A request then costs
-//! one lock for each limit that applies to it. Without quotas in the metadata, a connection holds nothing.
+//! A connection resolves its limits once, and again when its client id or the quotas change (`connection`). A request locks a
+//! bucket only now and then, or if that is near its limit (`tabs`). Without quotas in the metadata, a connection holds nothing.
 
 mod connection;
 mod metrics;
+mod tabs;
 mod throttle_field;
 
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 
 pub use self::connection::{BusyTime, ConnectionQuotas};
 use self::metrics::ThrottleTimes;
+use self::tabs::{BucketTabs, UsageTab};
 use super::RequestContext;
 
 /// The quotas that brokers measure by user and client id.
@@ -37,6 +39,7 @@ struct SharedUsage(Arc<Mutex<ClientUsage>>);
 
 struct ClientUsage {
     rate: SampledRate,
+    tabs: BucketTabs,
     /// The limit of the last connection that resolved the bucket, for metrics.
     limit: f64,
     throttles: Option<Box<ThrottleHistory>>,
@@ -55,6 +58,7 @@ pub(super) struct QuotaLimit {
     per_second: f64,
     windows: QuotaWindows,
     usage: SharedUsage,
+    tab: Arc<UsageTab>,
 }
 
 /// The quotas of one user with one client id.
@@ -77,8 +81,7 @@ impl ClientQuotas {
         let [produce, fetch, request] = std::array::from_fn(|index| {
             let (entity, per_second) = image.client_quota(&user, &client_id, KEYS[index])?;
             let usage = self.tables[index].lock().bucket(entity, &user, &client_id, now).clone();
-            usage.0.lock().limit = per_second;
-            Some(QuotaLimit { per_second, windows: self.windows, usage })
+            Some(QuotaLimit::new(per_second, self.windows, usage))
         });
         (produce.is_some() || fetch.is_some() || request.is_some())
             .then(|| Arc::new(ClientLimits { produce, fetch, request }))
@@ -87,7 +90,8 @@ impl ClientQuotas {
 
 impl QuotaBucket for SharedUsage {
     fn new(windows: QuotaWindows) -> Self {
-        Self(Arc::new(Mutex::new(ClientUsage { rate: SampledRate::new(windows), limit: 0.0, throttles: None })))
+        let tabs = BucketTabs::new(windows);
+        Self(Arc::new(Mutex::new(ClientUsage { rate: SampledRate::new(windows), tabs, limit: 0.0, throttles: None })))
     }
 
     fn idle_time(&self, now: Instant) -> Duration {
@@ -109,10 +113,38 @@ impl ClientUsage {
     }
 }
 
+impl Drop for QuotaLimit {
+    fn drop(&mut self) {
+        self.usage.0.lock().tabs.close(&self.tab);
+    }
+}
+
 impl QuotaLimit {
+    fn new(per_second: f64, windows: QuotaWindows, usage: SharedUsage) -> Self {
+        let mut bucket = usage.0.lock();
+        bucket.limit = per_second;
+        let tab = bucket.tabs.open();
+        drop(bucket);
+        Self { per_second, windows, usage, tab }
+    }
+
+    /// Locks the bucket, with this connection's usage in it. The connection's next allowance follows from the result.
+    fn in_bucket(&self, now: Instant, work: impl FnOnce(&mut ClientUsage) -> Duration) -> Duration {
+        let usage = &mut *self.usage.0.lock();
+        usage.tabs.settle(&self.tab, &mut usage.rate, now);
+        let time = work(usage);
+        if time.is_zero() {
+            usage.tabs.grant(&self.tab, &mut usage.rate, self.per_second, now);
+        }
+        time
+    }
+
     /// Records usage. Returns the pause that brings the bucket back to its limit, at most `longest`.
     fn charge(&self, amount: f64, longest: Duration, now: Instant) -> Duration {
-        self.charge_locked(&mut self.usage.0.lock(), amount, longest, now)
+        if self.tab.try_add(amount, now) {
+            return Duration::ZERO;
+        }
+        self.in_bucket(now, |usage| self.charge_locked(usage, amount, longest, now))
     }
 
     fn charge_locked(&self, usage: &mut ClientUsage, amount: f64, longest: Duration, now: Instant) -> Duration {
@@ -146,22 +178,67 @@ impl ClientLimits {
     /// Records the response to a fetch if it may be sent. Otherwise returns the pause, and the response must be empty.
     pub fn admit_fetch(&self, bytes: usize, now: Instant) -> Result<(), Duration> {
         // The connection records the time of this request later.
-        let by_time = self.request.as_ref().map_or(Duration::ZERO, |limit| {
-            limit.usage.0.lock().rate.throttle_time(limit.per_second, now).min(limit.windows.length)
-        });
-        let mut time = by_time;
-        if let Some(limit) = &self.fetch {
-            let mut usage = limit.usage.0.lock();
-            time = time.max(limit.charge_locked(&mut usage, bytes as f64, Duration::MAX, now));
-            if !time.is_zero() {
-                usage.rate.record(-(bytes as f64), now);
+        let by_time =
+            self.request.as_ref().filter(|limit| !limit.tab.try_add(0.0, now)).map_or(Duration::ZERO, |limit| {
+                limit.in_bucket(now, |usage| usage.rate.throttle_time(limit.per_second, now).min(limit.windows.length))
+            });
+        let time = match &self.fetch {
+            Some(limit) if !by_time.is_zero() || !limit.tab.try_add(bytes as f64, now) => {
+                limit.in_bucket(now, |usage| {
+                    let time = by_time.max(limit.charge_locked(usage, bytes as f64, Duration::MAX, now));
+                    if !time.is_zero() {
+                        usage.rate.record(-(bytes as f64), now);
+                    }
+                    time
+                })
             }
-        }
+            _ => by_time,
+        };
         if time.is_zero() { Ok(()) } else { Err(time) }
     }
 
     fn has_same_rates(&self, other: &Self) -> bool {
         let rates = |of: &Self| [&of.produce, &of.fetch, &of.request].map(|limit| Some(limit.as_ref()?.per_second));
         rates(self) == rates(other)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: Instant = Instant(5_000_000_000);
+
+    /// Connections that share a quota of 100,000 a second.
+    fn connections(count: usize) -> (SharedUsage, Vec<QuotaLimit>) {
+        let windows = QuotaWindows::default();
+        let usage = SharedUsage::new(windows);
+        let limits = (0..count).map(|_| QuotaLimit::new(100_000.0, windows, usage.clone())).collect();
+        (usage, limits)
+    }
+
+    #[test]
+    fn connections_exceed_their_common_quota_by_at_most_a_tenth_of_a_second() {
+        for count in [1, 2, 64] {
+            let (_, limits) = connections(count);
+            let admitted = limits.iter().cycle().take_while(|limit| limit.charge(50.0, Duration::MAX, NOW).is_zero());
+            let admitted = admitted.count() * 50;
+            assert!((1_000_000..=1_010_000).contains(&admitted), "{admitted} by {count} connections");
+        }
+    }
+
+    #[test]
+    fn usage_far_below_the_quota_does_not_lock_the_bucket_and_is_not_lost() {
+        let (usage, mut limits) = connections(2);
+        limits.iter().for_each(|limit| assert_eq!(limit.charge(10.0, Duration::MAX, NOW), Duration::ZERO));
+        let mut bucket = usage.0.lock();
+        assert!(limits.iter().cycle().take(198).all(|limit| limit.tab.try_add(10.0, NOW)));
+        assert!(!limits[0].tab.try_add(10.0, NOW + Duration::from_millis(100)), "an allowance expires");
+        assert_eq!(bucket.rate.rate(NOW), 2.0);
+        drop(bucket);
+        limits.pop();
+        let bucket = &mut *usage.0.lock();
+        bucket.tabs.settle_all(&mut bucket.rate, NOW);
+        assert_eq!(bucket.rate.rate(NOW), 200.0);
     }
 }

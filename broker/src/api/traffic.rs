@@ -1,19 +1,24 @@
 //! Counts the bytes that clients produce and fetch, by topic and client, for `odradek top`.
 //!
 //! A *flow* is one client's writes to a topic, or its reads of one; a client is a client id at an IP address. Counters only
-//! rise, and their reader computes rates. A request with records takes one lock, and allocates only for a new flow.
+//! rise, and their reader computes rates. A request counts in a small table of its thread, and allocates only for a flow that
+//! is new there. That table is added to the broker's when it is full, and before each reading.
 //! Clients choose their ids, so memory is bounded: flows beyond the limit are summed by topic, and topics beyond it in one flow.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use odradek_common::Uuid;
 use odradek_common::time::{Instant, Now};
 use parking_lot::{Mutex, MutexGuard};
+use thread_local::ThreadLocal;
 
 /// The limit of flows with a client, and also of those without one.
 const FLOWS_MAX: usize = 8192;
+/// The flows that a thread collects.
+const THREAD_FLOWS_MAX: usize = 1024;
 /// Longer client ids are cut.
 const CLIENT_ID_BYTES_MAX: usize = 200;
 /// An idle flow is kept this long, so that a topic's recent readers are known before it is deleted.
@@ -59,7 +64,9 @@ type FlowMap = BTreeMap<FlowKey, FlowCounter>;
 
 pub struct TrafficCounters {
     pub started: Now,
-    table: Mutex<FlowTable>,
+    table: CachePadded<Mutex<FlowTable>>,
+    /// What `table` lacks. No two of these locks are held at once.
+    threads: ThreadLocal<CachePadded<Mutex<FlowTable>>>,
 }
 
 #[derive(Default)]
@@ -74,7 +81,7 @@ struct FlowTable {
 
 impl TrafficCounters {
     pub fn new(started: Now) -> Self {
-        Self { started, table: Mutex::default() }
+        Self { started, table: CachePadded::default(), threads: ThreadLocal::new() }
     }
 
     /// Counts the records of one request or response.
@@ -87,19 +94,28 @@ impl TrafficCounters {
     ) {
         let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
         let mut volumes = volumes.into_iter().filter(|volume| volume.bytes > 0).peekable();
-        let mut table = None;
         while let Some(mut volume) = volumes.next() {
             while let Some(next) = volumes.next_if(|next| next.topic == volume.topic) {
                 volume.bytes += next.bytes;
                 volume.records += next.records;
             }
             let key = FlowKey { topic: volume.topic, direction, host: Some(host) };
-            table.get_or_insert_with(|| self.table(now)).add(client_id, key, volume, now);
+            let mut own = self.threads.get_or_default().lock();
+            own.add(client_id, key, volume, now);
+            if own.client_flows >= THREAD_FLOWS_MAX {
+                let full = std::mem::take(&mut *own);
+                drop(own);
+                self.table(now).merge(full, now);
+            }
         }
     }
 
     /// The flows of each client id. Sums have none.
     pub fn flows(&self, now: Instant) -> Vec<(Option<Box<str>>, FlowMap)> {
+        for thread in &self.threads {
+            let collected = std::mem::take(&mut *thread.lock());
+            self.table(now).merge(collected, now);
+        }
         let table = self.table(now);
         let of_clients = table.by_client.iter().map(|(client_id, flows)| (Some(client_id.clone()), flows.clone()));
         of_clients.chain([(None, table.sums.clone())]).collect()
@@ -122,7 +138,18 @@ impl FlowTable {
         };
         counter.bytes += volume.bytes;
         counter.records += volume.records;
-        counter.active_at = now;
+        counter.active_at = counter.active_at.max(now);
+    }
+
+    /// Adds the table of a thread, which is too small to have sums.
+    fn merge(&mut self, collected: Self, now: Instant) {
+        for (client_id, flows) in collected.by_client {
+            for (key, FlowCounter { bytes, records, active_at, .. }) in flows {
+                if now.saturating_since(active_at) < IDLE_MAX {
+                    self.add(&client_id, key, TopicVolume { topic: key.topic, bytes, records }, active_at);
+                }
+            }
+        }
     }
 
     /// Returns a new counter for a flow, or the sum that it belongs to if the table is full.
@@ -185,6 +212,15 @@ mod tests {
         produce(&counters, "b", &[1], START);
         let found: Vec<_> = all(&counters, START).iter().map(|flow| (flow.bytes, flow.records)).collect();
         assert_eq!(found, [(30, 3), (10, 1), (10, 1)]);
+    }
+
+    #[test]
+    fn a_flow_is_one_on_any_number_of_threads() {
+        let counters = counters();
+        produce(&counters, "a", &[1], START + SWEEP_INTERVAL);
+        std::thread::scope(|scope| drop(scope.spawn(|| produce(&counters, "a", &[1], START))));
+        let found: Vec<_> = all(&counters, START).iter().map(|flow| (flow.bytes, flow.active_at)).collect();
+        assert_eq!(found, [(20, START + SWEEP_INTERVAL)]);
     }
 
     #[test]

@@ -8,11 +8,15 @@ use odradek_metadata::Image;
 use odradek_node::World;
 use tokio::sync::watch;
 
+use crate::thread_copies::ThreadCopies;
+
 /// The current image. Cheap to clone. A reader may keep its image for any time: a newer one replaces it in the cache without
 /// waiting for readers.
 #[derive(Clone, Debug)]
 pub struct MetadataCache {
     image: Arc<watch::Sender<Arc<Image>>>,
+    /// The same image, for readers that do not wait for changes.
+    copies: Arc<ThreadCopies<Image>>,
     /// The offset up to which every part of the broker has acted.
     published: Arc<watch::Sender<i64>>,
     versions: Arc<SecurityVersions>,
@@ -31,6 +35,7 @@ impl Default for MetadataCache {
         let published = image.offset();
         Self {
             image: Arc::new(watch::Sender::new(image)),
+            copies: Arc::default(),
             published: Arc::new(watch::Sender::new(published)),
             versions: Arc::default(),
         }
@@ -39,7 +44,7 @@ impl Default for MetadataCache {
 
 impl MetadataCache {
     pub fn image(&self) -> Arc<Image> {
-        self.image.borrow().clone()
+        self.copies.get()
     }
 
     /// Rises with each change of the ACLs. A decision holds as long as the number that was read before it.
@@ -81,6 +86,8 @@ impl MetadataCache {
     pub(crate) fn set_image(&self, image: Arc<Image>) {
         let acls = image.acls_version();
         let quotas = image.quotas_version();
+        // Copies first: a subscriber that is notified may read one.
+        self.copies.replace(Image::clone(&image));
         if self.image.send_replace(image).acls_version() != acls {
             self.versions.acl_changes.fetch_add(1, Ordering::Release);
         }

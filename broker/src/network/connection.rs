@@ -317,7 +317,7 @@ impl Connection {
         self.together_bytes += frame.bytes.len();
         let mut timed = self.meter.on_start(&frame.bytes, self.last_request);
         let bytes = frame.bytes.len();
-        let mut state = match self.api.handle(&mut self.client, frame.bytes, frame.permit) {
+        let mut state = match self.api.handle(&mut self.client, frame.bytes, frame.permit, self.last_request) {
             HandlerOutcome::Done(reply) => {
                 self.ready_bytes += reply.bytes();
                 RequestState::Ready(reply)

@@ -15,7 +15,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use odradek_common::time::Instant;
 use odradek_node::World;
 use odradek_node::world::{BoxFuture, SocketReader};
@@ -130,8 +130,8 @@ impl FrameReader {
         if self.received.len() < LENGTH_BYTES + bytes {
             return Ok(None);
         }
-        let mut frame = self.received.split_to(LENGTH_BYTES + bytes);
-        let bytes = frame.split_off(LENGTH_BYTES);
+        self.received.advance(LENGTH_BYTES);
+        let bytes = self.received.split_to(bytes);
         self.last_was_large = false;
         // Its size is bounded by the chunk, so it needs no permit.
         Ok(Some(Frame { bytes, permit: MemoryPermit::default() }))

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use futures::stream::{FuturesUnordered, StreamExt};
 use odradek_common::config::{BrokerConfig, IpOverride, ListenerLimits};
 use odradek_common::time::Instant;
@@ -62,9 +63,10 @@ struct ConnectionEntry {
     is_ending: bool,
 }
 
-/// The time of a connection's last request, in nanoseconds of the monotonic clock.
+/// The time of a connection's last request, in nanoseconds of the monotonic clock. One thread allocates those of all connections,
+/// so each is padded.
 #[derive(Clone, Default, Debug)]
-pub(super) struct LastActivity(Arc<AtomicU64>);
+pub(super) struct LastActivity(Arc<CachePadded<AtomicU64>>);
 
 impl LastActivity {
     pub fn record(&self, now: Instant) {

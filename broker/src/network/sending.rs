@@ -3,14 +3,16 @@
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::future::Future;
-use std::io;
-use std::task::Poll;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use odradek_common::fs::{Advice, File};
+use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file, send_vectored};
+use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file};
+use smallvec::SmallVec;
 
 use crate::api::{BusyTime, FilePart, Part};
 use crate::memory::ResponseMemory;
@@ -36,6 +38,11 @@ const GATHERED_BYTES_MAX: usize = 32 * 1024;
 /// Time for a peer to receive a response while responses hold more memory than they may.
 const PRESSED_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A response up to this size counts in the memory of responses only after it has waited for `UNCOUNTED_WAIT_MAX`. Across a
+/// network most large fetches wait briefly, and all threads share that count.
+const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
+const UNCOUNTED_WAIT_MAX: Duration = Duration::from_millis(100);
+
 /// Sends the parts in their order. The timeout applies to each write.
 pub(super) async fn send_parts(
     writer: &mut dyn SocketWriter,
@@ -43,8 +50,9 @@ pub(super) async fn send_parts(
     timeout: &WriteTimeout<'_>,
 ) -> io::Result<()> {
     if !parts.iter().any(|part| matches!(part, Part::File(_))) {
-        let slices: Vec<&[u8]> = parts.iter().filter_map(Part::as_bytes).map(Bytes::as_ref).collect();
-        return timeout.with(send_vectored(writer, &slices)).await;
+        let slices = parts.iter().filter_map(Part::as_bytes).map(|bytes| IoSlice::new(bytes));
+        let mut slices: SmallVec<[_; 8]> = slices.collect();
+        return timeout.with(send_slices(writer, &mut slices)).await;
     }
     let mut is_corked = false;
     while !parts.is_empty() {
@@ -55,17 +63,36 @@ pub(super) async fn send_parts(
             writer.set_corked(true);
         }
         if !gathered.is_empty() {
-            timeout.with(send_vectored(writer, &[&gathered])).await?;
+            timeout.with(send_slices(writer, &mut [IoSlice::new(&gathered)])).await?;
         }
         drop(gathered);
         match single {
             Some(Part::File(range)) => timeout.with(send_range(timeout.world, writer, range)).await?,
-            Some(Part::Bytes(bytes) | Part::Shared(bytes)) => timeout.with(send_vectored(writer, &[bytes])).await?,
+            Some(Part::Bytes(bytes) | Part::Shared(bytes)) => {
+                timeout.with(send_slices(writer, &mut [IoSlice::new(bytes)])).await?
+            }
             None => {}
         }
     }
     if is_corked {
         writer.set_corked(false);
+    }
+    Ok(())
+}
+
+/// Sends all slices. A single one goes by `send`, which bypasses the kernel's layer of files that `writev` passes.
+async fn send_slices(writer: &mut dyn SocketWriter, mut left: &mut [IoSlice<'_>]) -> io::Result<()> {
+    // With only empty slices in front, a write returns 0, as for a closed socket.
+    IoSlice::advance_slices(&mut left, 0);
+    while !left.is_empty() {
+        let write = std::future::poll_fn(|cx| match &*left {
+            [single] => Pin::new(&mut *writer).poll_write(cx, single),
+            several => Pin::new(&mut *writer).poll_write_vectored(cx, several),
+        });
+        match write.await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            sent => IoSlice::advance_slices(&mut left, sent),
+        }
     }
     Ok(())
 }
@@ -129,7 +156,7 @@ async fn send_range(world: &World, writer: &mut dyn SocketWriter, range: &FilePa
             // A simulated file has no descriptor.
             let mut buffer = vec![0; piece];
             range.file.read_exact_at(&mut buffer, offset)?;
-            send_vectored(writer, &[&buffer]).await?;
+            send_slices(writer, &mut [IoSlice::new(&buffer)]).await?;
         }
         offset += piece as u64;
         left -= piece;
@@ -209,25 +236,31 @@ impl WriteTimeout<'_> {
     /// Fails if the write waits too long in all. The timer is created only for a write that waits.
     async fn with(&self, write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
         let mut write = std::pin::pin!(write);
+        let mut waits_since = None;
+        let mut uncounted: Option<BoxFuture<()>> = None;
         let mut timer: Option<BoxFuture<()>> = None;
         std::future::poll_fn(|cx| {
-            self.busy.filter(|_| timer.is_some()).inspect(|busy| busy.start(self.world.instant()));
+            self.busy.filter(|_| waits_since.is_some()).inspect(|busy| busy.start(self.world.instant()));
             if let Poll::Ready(result) = write.as_mut().poll(cx) {
                 return Poll::Ready(result);
             }
             self.busy.inspect(|busy| busy.stop(self.world.instant()));
-            let timer = timer.get_or_insert_with(|| self.end());
+            let began = *waits_since.get_or_insert_with(|| self.world.instant());
+            if timer.is_none() && self.held <= UNCOUNTED_BYTES_MAX {
+                let brief = || self.world.clock.sleep_until(began + UNCOUNTED_WAIT_MAX.min(self.longest));
+                ready!(uncounted.get_or_insert_with(brief).as_mut().poll(cx));
+            }
+            let timer = timer.get_or_insert_with(|| self.end(began));
             timer.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no bytes")))
         })
         .await
     }
 
     /// Counts the response in the memory of responses, and completes when the timeout passes.
-    fn end(&self) -> BoxFuture<()> {
-        let world = self.world.clone();
-        let began = self.world.instant();
-        let longest = world.clock.sleep_until(began + self.longest);
+    fn end(&self, began: Instant) -> BoxFuture<()> {
+        let longest = self.world.clock.sleep_until(began + self.longest);
         let Some(held) = self.response_memory.hold(self.held) else { return longest };
+        let world = self.world.clone();
         let mut pressure = self.response_memory.pressure();
         Box::pin(async move {
             let _held = held;
@@ -255,7 +288,6 @@ impl WriteTimeout<'_> {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, clippy::indexing_slicing)]
 mod tests {
-    use std::io::IoSlice;
     use std::sync::Arc;
 
     use super::*;

@@ -186,7 +186,7 @@ impl ReplicaManager {
         };
         let manager = Self {
             appends: Appends::new(world.clone(), registry.clone(), flusher.clone(), recent_appends, large_appends),
-            reads: ReadsByThread::new(&reads),
+            reads: ReadsByThread::new(reads),
             file_checks: Arc::new(FileChecks::new(opener.clone())),
             closer: Arc::new(LogCloser {
                 world: world.clone(),

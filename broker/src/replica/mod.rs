@@ -58,7 +58,7 @@ pub use inspection::{FutureDescription, LogDirDescription, absolute};
 pub use manager::ReplicaManager;
 pub use odradek_broker_core::partition::{EpochEnd, Isolation, IsrCommitted, IsrMember, IsrProposal, Reader};
 pub use odradek_broker_storage::{ActiveProducer, AppendOrigin, UnverifiedBatch};
-pub use serving::{FetchSet, SessionResult};
+pub use serving::{FetchSessions, FetchSet, HeldSession, SessionResult, SharedSession};
 pub use types::{
     AppendEntry, AppendResult, ClientRack, CurrentLeader, DeletedRecords, FetchEntry, FetchParams, FetchResult,
     FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,

@@ -4,22 +4,23 @@
 //! Owners beside it (logs that are opened, flushed, cleaned, moved, deleted) look partitions up here and keep no list of
 //! their own.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use imbl::OrdMap;
 use odradek_broker_core::deletion_clock::DeletionClock;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
 use odradek_metadata::{Image, PartitionRegistration};
 use odradek_node::{World, log};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use super::partition::{Partition, PartitionContext};
 use super::traffic::{ReplicaCounters, TrafficLedger};
 use super::types::{CurrentLeader, FetchResult, PartitionError};
+use crate::thread_copies::ThreadCopies;
 
 /// Partitions that a task visits without a break: some tens of microseconds.
 const VISITED_AT_ONCE: usize = 256;
@@ -31,8 +32,8 @@ pub(super) struct PartitionRegistry {
     local: BrokerId,
     lag_max: Duration,
     local_epoch: AtomicI64,
-    image: RwLock<Arc<Image>>,
-    partitions: RwLock<HashMap<TopicIdPartition, Arc<Partition>>>,
+    image: ThreadCopies<Image>,
+    partitions: ThreadCopies<OrdMap<TopicIdPartition, Arc<Partition>>>,
     listed: Mutex<ListedPartitions>,
     pub counters: Arc<ReplicaCounters>,
     /// Locked for new partitions and for metrics, never for a request.
@@ -55,8 +56,8 @@ impl PartitionRegistry {
             local: config.node_id,
             lag_max: config.replication.lag_time_max,
             local_epoch: AtomicI64::new(BrokerEpoch::NONE.0),
-            image: RwLock::new(Arc::new(Image::new())),
-            partitions: RwLock::default(),
+            image: ThreadCopies::default(),
+            partitions: ThreadCopies::default(),
             listed: Mutex::default(),
             counters: Arc::default(),
             ledger: Mutex::default(),
@@ -78,11 +79,11 @@ impl PartitionRegistry {
 
     /// The metadata that was published last.
     pub fn image(&self) -> Arc<Image> {
-        self.image.read().clone()
+        self.image.get()
     }
 
     pub fn set_image(&self, image: Arc<Image>) {
-        *self.image.write() = image;
+        self.image.replace(Arc::unwrap_or_clone(image));
     }
 
     pub fn context<'a>(&self, image: &'a Image) -> PartitionContext<'a> {
@@ -125,22 +126,24 @@ impl PartitionRegistry {
     // ---- partitions ----
 
     pub fn get(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
-        self.partitions.read().get(&id).cloned()
+        self.partitions.read(|partitions| partitions.get(&id).cloned())
     }
 
-    /// Looks several partitions up under one hold of the lock. The results are in the order of the ids.
+    /// Looks several partitions up at once. The results are in the order of the ids.
     pub fn get_each(&self, ids: impl Iterator<Item = TopicIdPartition>) -> Vec<Option<Arc<Partition>>> {
-        let partitions = self.partitions.read();
+        let partitions = self.partitions.get();
         ids.map(|id| partitions.get(&id).cloned()).collect()
     }
 
     pub fn insert(&self, partition: Arc<Partition>) {
-        self.partitions.write().insert(partition.id, partition);
+        self.partitions.change(|partitions| partitions.insert(partition.id, partition));
         self.forget_list();
     }
 
     pub fn take(&self, id: TopicIdPartition) -> Option<Arc<Partition>> {
-        let taken = self.partitions.write().remove(&id)?;
+        // Most changes of the metadata concern partitions of other brokers, and must leave the copies in place.
+        self.get(id)?;
+        let taken = self.partitions.change(|partitions| partitions.remove(&id))?;
         self.forget_list();
         Some(taken)
     }
@@ -159,11 +162,7 @@ impl PartitionRegistry {
             ListedPartitions { list: Some(list), .. } => return list.clone(),
             ListedPartitions { changes, .. } => *changes,
         };
-        let partitions = self.partitions.read();
-        let mut entries: Vec<_> = partitions.iter().map(|(id, partition)| (*id, partition.clone())).collect();
-        drop(partitions);
-        entries.sort_unstable_by_key(|(id, _)| *id);
-        let list: Arc<[_]> = entries.into_iter().map(|(_, partition)| partition).collect();
+        let list: Arc<[_]> = self.partitions.get().values().cloned().collect();
         let mut listed = self.listed.lock();
         if listed.changes == changes {
             listed.list = Some(list.clone());
@@ -183,7 +182,7 @@ impl PartitionRegistry {
 
     /// The least time between two passes of a check over all partitions, so that idle partitions cost little.
     pub fn pass_interval(&self) -> Duration {
-        let count = self.partitions.read().len();
+        let count = self.partitions.read(|partitions| partitions.len());
         PASS_INTERVAL_PER_PARTITION * u32::try_from(count).unwrap_or(u32::MAX)
     }
 
@@ -226,7 +225,7 @@ impl PartitionRegistry {
         let leads = |id: &&TopicIdPartition| {
             image.partition(id.topic_id, id.partition).is_some_and(|found| found.leader == self.local)
         };
-        self.partitions.read().keys().filter(leads).count()
+        self.partitions.get().keys().filter(leads).count()
     }
 }
 

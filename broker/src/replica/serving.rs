@@ -10,6 +10,7 @@ mod appends;
 mod coordinated;
 mod delete_records;
 mod deleted_names;
+mod fetch_sessions;
 mod fetch_set;
 mod isr;
 mod large_appends;
@@ -17,6 +18,7 @@ mod last_moment;
 mod reads;
 
 pub use appends::{Appends, RecentAppends};
+pub use fetch_sessions::{FetchSessions, HeldSession, SharedSession};
 pub use fetch_set::FetchSet;
 pub use isr::IsrSender;
 pub use large_appends::LargeAppends;

@@ -1,6 +1,6 @@
 //! Counters of the records that partitions receive and send, and the choice of the topics that get series of their own.
 //!
-//! Each partition holds the [`TopicTraffic`] of its topic, so counting needs no look-up and no lock. The [`TrafficLedger`] reads
+//! Each partition holds a [`TopicTraffic`] of its own, so threads that serve one topic share nothing. The [`TrafficLedger`] empties
 //! these counters when metrics are collected. It adds the growth of each one to the broker's total, and either to the topic's
 //! own series or to the sum of the other topics.
 //!
@@ -8,13 +8,16 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use odradek_broker_storage::AppendError;
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, TopicId};
-use odradek_node::metrics::{Counter, Histogram};
+use odradek_node::metrics::{Counter, Histogram, Writers};
 use odradek_records::{BatchError, MAGIC_V2};
+use thread_local::ThreadLocal;
 
 /// Traffic counts half as much for a topic's rank after this time.
 const HALF_LIFE: Duration = Duration::from_secs(300);
@@ -41,13 +44,27 @@ const COUNTS: usize = TopicCount::FailedFetches as usize + 1;
 /// Indexed by `TopicCount as usize`.
 pub(super) type TopicCounts = [u64; COUNTS];
 
+/// A counter that all requests of a kind add to, with a part for each thread.
+#[derive(Debug, Default)]
+pub(super) struct ShardedCounter(ThreadLocal<CachePadded<Counter>>);
+
+impl ShardedCounter {
+    pub fn add(&self, count: u64) {
+        self.0.get_or_default().add_as(Writers::One, count);
+    }
+
+    pub fn get(&self) -> u64 {
+        self.0.iter().map(|part| part.get()).sum()
+    }
+}
+
 /// The numbers that are counted for the whole broker only.
 #[derive(Debug, Default)]
 pub(super) struct ReplicaCounters {
-    pub replication_bytes_in: Counter,
-    pub replication_bytes_out: Counter,
-    pub reassignment_bytes_in: Counter,
-    pub reassignment_bytes_out: Counter,
+    pub replication_bytes_in: ShardedCounter,
+    pub replication_bytes_out: ShardedCounter,
+    pub reassignment_bytes_in: ShardedCounter,
+    pub reassignment_bytes_out: ShardedCounter,
     pub batches_without_key: Counter,
     pub batches_with_bad_magic: Counter,
     pub batches_with_bad_crc: Counter,
@@ -67,16 +84,20 @@ pub(super) enum Recipient {
     NewReplica,
 }
 
-/// The counters of one topic on this broker.
+/// The counts of one partition for its topic, since the last collection.
 #[derive(Debug)]
 pub(super) struct TopicTraffic {
-    counts: [Counter; COUNTS],
+    counts: [AtomicU64; COUNTS],
     pub broker: Arc<ReplicaCounters>,
 }
 
 impl TopicTraffic {
     pub fn add(&self, count: TopicCount, amount: u64) {
-        self.counts[count as usize].add(amount);
+        self.counts[count as usize].fetch_add(amount, Ordering::Relaxed);
+    }
+
+    fn take(&self) -> TopicCounts {
+        self.counts.each_ref().map(|count| count.swap(0, Ordering::Relaxed))
     }
 
     /// Counts an append that failed. As in Kafka, errors that clients must expect are no failures.
@@ -148,16 +169,17 @@ pub(super) struct TrafficLedger {
     accounts: BTreeMap<TopicId, TopicAccount>,
     total: TopicCounts,
     other: TopicCounts,
-    /// The number of accounts after the last removal of unused ones.
-    accounts_kept: usize,
+    /// The number of partitions in all accounts, and that after the last removal of unused ones.
+    partitions: usize,
+    partitions_kept: usize,
     ranked_at: Instant,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct TopicAccount {
-    traffic: Arc<TopicTraffic>,
-    /// The part of the counters that is booked.
-    booked: TopicCounts,
+    partitions: Vec<Arc<TopicTraffic>>,
+    /// The last counts of partitions that are gone.
+    unbooked: TopicCounts,
     /// The growth while the topic was listed. Allocated when it is listed for the first time.
     own: Option<Box<TopicCounts>>,
     is_listed: bool,
@@ -177,17 +199,13 @@ impl TrafficLedger {
     /// The counters for a new partition of a topic.
     pub fn open(&mut self, topic: TopicId, broker: &Arc<ReplicaCounters>) -> Arc<TopicTraffic> {
         // A broker whose metrics nobody collects must not keep the accounts of deleted topics either.
-        if self.accounts.len() > 2 * self.accounts_kept {
+        if self.partitions > 2 * self.partitions_kept {
             self.close_unused();
         }
-        let new = || TopicAccount {
-            traffic: Arc::new(TopicTraffic { counts: Default::default(), broker: broker.clone() }),
-            booked: TopicCounts::default(),
-            own: None,
-            is_listed: false,
-            score: 0.0,
-        };
-        self.accounts.entry(topic).or_insert_with(new).traffic.clone()
+        let traffic = Arc::new(TopicTraffic { counts: Default::default(), broker: broker.clone() });
+        self.accounts.entry(topic).or_default().partitions.push(traffic.clone());
+        self.partitions += 1;
+        traffic
     }
 
     /// Books the traffic since the last call, and lists at most `listed_max` of the topics that exist.
@@ -238,7 +256,10 @@ impl TrafficLedger {
     /// Removes the accounts that no partition uses any more. Their last traffic goes to the sum of the other topics.
     fn close_unused(&mut self) {
         self.accounts.retain(|_, account| {
-            if Arc::strong_count(&account.traffic) > 1 {
+            for gone in account.partitions.extract_if(.., |traffic| Arc::strong_count(traffic) == 1) {
+                add(&mut account.unbooked, &gone.take());
+            }
+            if !account.partitions.is_empty() {
                 return true;
             }
             let growth = account.take_growth();
@@ -246,16 +267,16 @@ impl TrafficLedger {
             add(&mut self.other, &growth);
             false
         });
-        self.accounts_kept = self.accounts.len();
+        self.partitions = self.accounts.values().map(|account| account.partitions.len()).sum();
+        self.partitions_kept = self.partitions;
     }
 }
 
 impl TopicAccount {
     fn take_growth(&mut self) -> TopicCounts {
-        std::array::from_fn(|index| {
-            let count = self.traffic.counts[index].get();
-            count - std::mem::replace(&mut self.booked[index], count)
-        })
+        let mut growth = std::mem::take(&mut self.unbooked);
+        self.partitions.iter().for_each(|traffic| add(&mut growth, &traffic.take()));
+        growth
     }
 }
 
@@ -307,6 +328,17 @@ mod tests {
         three.add(TopicCount::BytesIn, 1);
         drop(three);
         assert_eq!(collect(&mut ledger, 3, 3600), "1:100 2:10 other:39 total:154", "its last bytes count");
+    }
+
+    #[test]
+    fn a_topic_has_the_traffic_of_all_its_partitions_also_of_those_that_left() {
+        let mut ledger = TrafficLedger::default();
+        let broker = Arc::default();
+        let [stays, leaves] = [1, 1].map(|number| ledger.open(id(number), &broker));
+        stays.add(TopicCount::BytesIn, 1);
+        leaves.add(TopicCount::BytesIn, 10);
+        drop(leaves);
+        assert_eq!((collect(&mut ledger, 0, 0).as_str(), ledger.partitions), ("1:11 other:0 total:11", 1));
     }
 
     #[test]

@@ -1,8 +1,12 @@
 //! Counts the calls to the disk of a log directory, so that another thread can see that they hang.
 //!
 //! Each kind has its own counter: on a frozen file system reads still return, and on a dead device writes to the page cache do.
+//! Each thread counts in a cache line of its own, because every append passes here.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+
+use crossbeam_utils::CachePadded;
+use thread_local::ThreadLocal;
 
 /// The calls for one log directory.
 #[derive(Debug, Default)]
@@ -19,22 +23,34 @@ impl DiskCalls {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct CallCounter {
+pub(crate) struct CallCounter(ThreadLocal<CachePadded<ThreadCalls>>);
+
+/// Only its thread writes it.
+#[derive(Debug, Default)]
+struct ThreadCalls {
     begun: AtomicU64,
     returned: AtomicU64,
 }
 
 impl CallCounter {
     pub fn count<T>(&self, call: impl FnOnce() -> T) -> T {
-        self.begun.fetch_add(1, Ordering::Relaxed);
+        let increment = |count: &AtomicU64| count.store(count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
+        let calls = self.0.get_or_default();
+        increment(&calls.begun);
         let result = call();
-        self.returned.fetch_add(1, Ordering::Relaxed);
+        increment(&calls.returned);
         result
     }
 
     fn returned_if_busy(&self) -> Option<u64> {
-        let returned = self.returned.load(Ordering::Relaxed);
-        (self.begun.load(Ordering::Relaxed) > returned).then_some(returned)
+        let mut sum = 0;
+        let mut is_busy = false;
+        for calls in &self.0 {
+            let returned = calls.returned.load(Ordering::Relaxed);
+            is_busy |= calls.begun.load(Ordering::Relaxed) > returned;
+            sum += returned;
+        }
+        is_busy.then_some(sum)
     }
 }
 

@@ -15,10 +15,12 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use crossbeam_utils::CachePadded;
 use odradek_common::Uuid;
 use odradek_common::fs::{DiskSpace, Fs, OpenMode, WholeFs, is_full, is_out_of_descriptors};
 use odradek_common::meta_properties;
 use parking_lot::{Mutex, MutexGuard};
+use thread_local::ThreadLocal;
 
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
@@ -38,6 +40,11 @@ pub enum Room {
     None = 2,
 }
 
+/// A thread subtracts what it has written from a directory's room in steps of this size.
+const WRITTEN_STEP_BYTES_MAX: i64 = 1 << 20;
+/// Near the soft limit the steps shrink, so that this many still fit.
+const STEPS_LEFT_MIN: i64 = 1024;
+
 type FailureHook = Box<dyn Fn() + Send + Sync>;
 
 /// One of `log.dirs`.
@@ -52,6 +59,8 @@ pub struct LogDir {
     /// checks.
     left: AtomicI64,
     gap: AtomicI64,
+    /// The bytes that each thread has yet to subtract from `left`.
+    written: ThreadLocal<CachePadded<AtomicI64>>,
     on_failure: OnceLock<FailureHook>,
     /// Operations on the directory hang at the moment.
     is_still: AtomicBool,
@@ -102,6 +111,7 @@ impl LogDir {
             room: AtomicU8::new(Room::Enough as u8),
             left: AtomicI64::new(i64::MAX),
             gap: AtomicI64::new(0),
+            written: ThreadLocal::new(),
             on_failure: OnceLock::new(),
             is_still: AtomicBool::new(false),
             files,
@@ -207,6 +217,8 @@ impl LogDir {
     /// are reached. Returns the previous room.
     pub fn set_room(&self, room: Room, left_to_soft: u64, left_to_hard: u64) -> Room {
         let clamped = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
+        // The check has seen these bytes.
+        self.written.iter().for_each(|written| written.store(0, Ordering::Relaxed));
         self.left.store(clamped(left_to_soft), Ordering::Relaxed);
         self.gap.store(clamped(left_to_hard.saturating_sub(left_to_soft)), Ordering::Relaxed);
         self.lower_or_raise(room)
@@ -220,7 +232,12 @@ impl LogDir {
 
     /// Counts bytes that a log has written.
     pub(crate) fn count_written(&self, bytes: usize) {
-        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX);
+        let written = self.written.get_or_default();
+        let bytes = i64::try_from(bytes).unwrap_or(i64::MAX).saturating_add(written.load(Ordering::Relaxed));
+        if bytes < WRITTEN_STEP_BYTES_MAX.min(self.left.load(Ordering::Relaxed) / STEPS_LEFT_MIN) {
+            return written.store(bytes, Ordering::Relaxed);
+        }
+        written.store(0, Ordering::Relaxed);
         let left = self.left.fetch_sub(bytes, Ordering::Relaxed).saturating_sub(bytes);
         if left >= 0 {
             return;
@@ -298,5 +315,23 @@ impl LogDir {
             }
             full
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn small_writes_reach_the_soft_limit_at_the_exact_byte() {
+        const WRITE_BYTES: usize = 1 << 16;
+        let dir = LogDir::new("logs", Uuid::ZERO);
+        let room = 2_u64 << 30;
+        dir.count_written(WRITE_BYTES);
+        dir.set_room(Room::Enough, room, 2 * room);
+        (0..room).step_by(WRITE_BYTES).for_each(|_| dir.count_written(WRITE_BYTES));
+        assert_eq!(dir.room(), Room::Enough);
+        dir.count_written(1);
+        assert_eq!(dir.room(), Room::Little);
     }
 }

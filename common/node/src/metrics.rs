@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 pub use self::exporter::{MetricsExporter, Readiness};
 pub use self::family::{Distribution, Gauge, Labels, Metric};
-pub use self::recorders::{Counter, Histogram, Recent};
+pub use self::recorders::{Counter, Histogram, Recent, Writers};
 use parking_lot::Mutex;
 
 use crate::world::World;

@@ -183,7 +183,12 @@ impl NodeProgram {
         };
         anyhow::ensure!(file.as_ref() != Some(path), "odradek.audit.file and odradek.logging.file must differ");
         let limits = LogFileLimits { file_bytes_max: *audit_file_bytes_max, files_max: *audit_files_max };
-        audit::start(Path::new(path), limits).map(Some).with_context(|| {
+        let started = audit::start(Path::new(path), limits);
+        anyhow::ensure!(
+            !started.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock),
+            "another running node writes its audit trail to {path}; give each node an odradek.audit.file of its own"
+        );
+        started.map(Some).with_context(|| {
             format!("cannot open {path} (odradek.audit.file); its directory must exist and be writable")
         })
     }

@@ -6,8 +6,7 @@ use anyhow::Context as _;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::runtime::{Builder, Runtime};
 
-pub use crate::world::cores;
-use crate::world::{BoxFuture, DiskThreads, ServingThreads};
+use crate::world::{BoxFuture, DiskThreads, ServingThreads, cores};
 use crate::{Shutdown, World, program};
 
 /// The workers run a controller's decider and the Raft log's writer, and those tasks of a broker through which no request passes.

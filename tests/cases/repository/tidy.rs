@@ -362,8 +362,9 @@ const ARROWS: &[(&str, Arrows)] = &[
         "broker/src",
         &[
             ("memory", &[]),
-            ("replica", &[]),
-            ("metadata", &[]),
+            ("thread_copies", &[]),
+            ("replica", &["thread_copies"]),
+            ("metadata", &["thread_copies"]),
             ("life", &["metadata"]),
             ("coordinators", &["metadata", "replica"]),
             ("api", &["coordinators", "memory", "metadata", "replica"]),

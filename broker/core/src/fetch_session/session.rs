@@ -15,30 +15,28 @@ pub(super) struct CachedPartition {
 }
 
 #[derive(Debug)]
-pub(super) struct Session<S> {
+pub struct Session<S> {
     /// The connection of its last request.
-    pub connection: u64,
+    pub(super) connection: u64,
     /// The reader of its last request.
-    pub reader: SessionReader,
-    pub is_privileged: bool,
-    pub uses_topic_ids: bool,
-    pub created: Instant,
-    pub last_used: Instant,
-    pub epoch: i32,
-    /// The number of partitions by which it is sorted in the eviction order.
-    pub size_cached: usize,
-    pub partitions: BTreeMap<SessionSlot, CachedPartition>,
-    pub slots: HashMap<PartitionKey, SessionSlot>,
-    pub slot_next: u64,
+    pub(super) reader: SessionReader,
+    pub(super) is_privileged: bool,
+    pub(super) uses_topic_ids: bool,
+    /// When the cache last updated its place in the orders of eviction.
+    pub(super) listed_at: Instant,
+    pub(super) epoch: i32,
+    pub(super) partitions: BTreeMap<SessionSlot, CachedPartition>,
+    pub(super) slots: HashMap<PartitionKey, SessionSlot>,
+    slot_next: u64,
     /// The partitions whose last read failed.
-    pub failed: BTreeSet<SessionSlot>,
+    failed: BTreeSet<SessionSlot>,
     /// Every request so far has got its response, so the set knows all partitions.
-    pub is_set_complete: bool,
-    pub set: S,
+    pub(super) is_set_complete: bool,
+    pub(super) set: S,
 }
 
 impl<S: Default> Session<S> {
-    pub fn new(
+    pub(super) fn new(
         is_privileged: bool,
         uses_topic_ids: bool,
         connection: u64,
@@ -50,10 +48,8 @@ impl<S: Default> Session<S> {
             reader,
             is_privileged,
             uses_topic_ids,
-            created: now,
-            last_used: now,
+            listed_at: now,
             epoch: next_epoch(EPOCH_INITIAL),
-            size_cached: 0,
             partitions: BTreeMap::new(),
             slots: HashMap::new(),
             slot_next: 0,
@@ -66,7 +62,12 @@ impl<S: Default> Session<S> {
 
 impl<S> Session<S> {
     /// Adds a partition. `high_watermark` and `log_start` are those of the last response that contained it.
-    pub fn put(&mut self, requested: RequestedPartition, high_watermark: Offset, log_start: Offset) -> SessionSlot {
+    pub(super) fn put(
+        &mut self,
+        requested: RequestedPartition,
+        high_watermark: Offset,
+        log_start: Offset,
+    ) -> SessionSlot {
         let slot = SessionSlot(self.slot_next);
         self.slot_next += 1;
         let former = self.slots.insert(requested.key.clone(), slot);
@@ -76,7 +77,7 @@ impl<S> Session<S> {
     }
 
     /// Applies a request. Returns the partitions that it names, in its order, and those that it removed.
-    pub fn update(
+    pub(super) fn update(
         &mut self,
         requested: Vec<RequestedPartition>,
         forgotten: &[PartitionKey],
@@ -86,7 +87,10 @@ impl<S> Session<S> {
             let known = self.slots.get(&partition.key).copied();
             named.push(match known.and_then(|slot| Some((slot, self.partitions.get_mut(&slot)?))) {
                 Some((slot, cached)) => {
-                    partition.topic_name = partition.topic_name.or(cached.requested.topic_name.take());
+                    // Of equal names the older one stays, which the session's partitions share.
+                    if partition.topic_name.is_none() || partition.topic_name == cached.requested.topic_name {
+                        partition.topic_name = cached.requested.topic_name.take();
+                    }
                     cached.requested = partition;
                     slot
                 }
@@ -106,7 +110,7 @@ impl<S> Session<S> {
     }
 
     /// The partitions to read in any case; those that the request names come first, in its order. `named` has no repeats.
-    pub fn to_read(&self, named: Vec<SessionSlot>) -> Vec<(SessionSlot, RequestedPartition)> {
+    pub(super) fn to_read(&self, named: Vec<SessionSlot>) -> Vec<(SessionSlot, RequestedPartition)> {
         let mut slots = named;
         if !self.is_set_complete || !self.failed.is_empty() {
             let seen: BTreeSet<SessionSlot> = slots.iter().copied().collect();
@@ -120,7 +124,7 @@ impl<S> Session<S> {
     }
 
     /// Returns the partition's key if the response must include it, and remembers the facts as the client's.
-    pub fn include(&mut self, slot: SessionSlot, facts: &PartitionFacts) -> Option<PartitionKey> {
+    pub(super) fn include(&mut self, slot: SessionSlot, facts: &PartitionFacts) -> Option<PartitionKey> {
         let cached = self.partitions.get_mut(&slot)?;
         let mut is_included = facts.has_records || facts.has_preferred_replica || facts.has_diverging_epoch;
         // A follower may have ignored the last response. It would get empty responses in a tight loop.

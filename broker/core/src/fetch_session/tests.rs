@@ -1,3 +1,6 @@
+use std::cell::RefCell;
+use std::rc::Rc;
+
 use odradek_common::rng::SplitMix64;
 use odradek_common::{PartitionIndex, TopicIdPartition};
 
@@ -56,8 +59,19 @@ fn records(high_watermark: i64) -> PartitionFacts {
     PartitionFacts { has_records: true, ..facts(high_watermark) }
 }
 
+#[derive(Clone, Debug, Default)]
+struct LocalSession(Rc<RefCell<Option<Session<()>>>>);
+
+impl SessionCell for LocalSession {
+    type Set = ();
+
+    fn with<R>(&self, work: impl FnOnce(&mut Option<Session<()>>) -> R) -> R {
+        work(&mut self.0.borrow_mut())
+    }
+}
+
 struct Server {
-    cache: FetchSessionCache<()>,
+    cache: FetchSessionCache<LocalSession>,
     rng: SplitMix64,
     now: Instant,
 }
@@ -68,7 +82,7 @@ impl Server {
     }
 
     /// `facts` of the slots from 0 on.
-    fn answer(&mut self, context: &FetchContext<()>, facts: &[PartitionFacts]) -> SessionResponse {
+    fn answer(&mut self, context: &FetchContext<LocalSession>, facts: &[PartitionFacts]) -> SessionResponse {
         let facts: Vec<_> = (0..).map(SessionSlot).zip(facts.iter().copied()).collect();
         self.cache.respond(context, &facts, &mut self.rng, self.now)
     }
@@ -91,7 +105,7 @@ fn included(answer: &SessionResponse) -> Vec<i32> {
     answer.include.iter().map(|(_, key)| key.partition).collect()
 }
 
-fn to_read(context: &FetchContext<()>) -> Vec<(i32, i64)> {
+fn to_read(context: &FetchContext<LocalSession>) -> Vec<(i32, i64)> {
     context.partitions.iter().map(|(_, p)| (p.key.partition, p.fetch_offset.0)).collect()
 }
 
@@ -193,7 +207,7 @@ fn all_partitions_are_read_after_a_change_of_permissions_and_after_a_throttled_r
         server.answer(&context, &[]);
     }
     let context = resolve(&mut server, 5, 1);
-    let throttled = server.cache.respond_throttled(&context);
+    let throttled = context.respond_throttled();
     assert_eq!((throttled.error, throttled.session_id, included(&throttled)), (ErrorCode::None, id, vec![]));
     let context = resolve(&mut server, 6, 1);
     assert_eq!(to_read(&context).len(), 2);
@@ -347,4 +361,27 @@ fn a_session_remembers_the_name_of_a_topic_that_is_gone() {
     let context = server.cache.resolve(request(id, 1, vec![wanted(0, 5)]), at(2)).expect("in turn");
     let names: Vec<_> = context.partitions.iter().map(|(_, partition)| partition.topic_name.as_deref()).collect();
     assert_eq!(names, [Some("t")]);
+}
+
+#[test]
+fn a_session_needs_the_cache_only_when_its_place_there_changes() {
+    let mut server = Server::new(1);
+    let id = server.open(false, 1);
+    let cell = server.cache.cell(id).expect("open");
+    // Connection, the partition that is named, the time, and whether the cache is needed.
+    let steps =
+        [(1, 0, 1, false), (1, 1, 1, true), (1, 1, 1, false), (2, 1, 1, true), (2, 0, 200, true), (2, 0, 200, false)];
+    for (epoch, (connection, partition, seconds, expected)) in (1..).zip(steps) {
+        let request = SessionRequest { connection, ..request(id, epoch, vec![wanted(partition, 0)]) };
+        let context = FetchContext::of_session(&cell, request, at(seconds)).expect("in turn");
+        assert_eq!(context.needs_listing(), expected, "epoch {epoch}");
+        if expected {
+            server.cache.list(id, at(seconds));
+        }
+    }
+    server.now = at(201);
+    assert_eq!((server.open(false, 1), server.cache.partition_count()), (SESSION_NONE, 2), "it is in use, and larger");
+    assert_ne!(server.open(true, 1), SESSION_NONE);
+    let evicted = FetchContext::of_session(&cell, request(id, 7, vec![]), at(201));
+    assert_eq!(evicted.map(drop), Err(ErrorCode::FetchSessionIdNotFound));
 }

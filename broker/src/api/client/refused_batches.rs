@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
@@ -67,30 +68,36 @@ struct RefusalTable {
 
 /// Shared by a connection and its requests, which may continue on other threads.
 #[derive(Debug, Default)]
-pub struct RefusedBatches(Mutex<RefusalTable>);
+pub struct RefusedBatches {
+    table: Mutex<RefusalTable>,
+    /// `false`: the table is empty. Changed under its lock.
+    may_have_any: AtomicBool,
+}
 
 impl RefusedBatches {
     /// Drops outdated refusals, and returns whether any is left.
     pub fn has_any(&self, now: impl FnOnce() -> Instant) -> bool {
-        let mut table = self.0.lock();
-        if table.refusals.is_empty() {
+        if !self.may_have_any.load(Ordering::Acquire) {
             return false;
         }
+        let mut table = self.table.lock();
         let now = now();
         if now.saturating_since(table.swept) >= REFUSAL_LASTS {
             table.refusals.retain(|_, refusal| refusal.counts(now));
             table.swept = now;
         }
+        self.may_have_any.store(!table.refusals.is_empty(), Ordering::Release);
         !table.refusals.is_empty()
     }
 
     /// Remembers a batch that was not appended, if its producer will send it again.
     pub fn on_refused(&self, partition: RequestedPartition, batch: &[u8], error: ErrorCode, now: Instant) {
         let Some(header) = header_of_producer(batch).filter(|_| error.is_retriable()) else { return };
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         if table.refusals.len() < REFUSALS_MAX {
             let refusal = BatchRefusal { sequence: header.base_sequence, error, at: now };
             table.refusals.entry((partition, header.producer_id, header.producer_epoch)).or_insert(refusal);
+            self.may_have_any.store(true, Ordering::Release);
         }
     }
 
@@ -98,7 +105,7 @@ impl RefusedBatches {
     pub fn on_received(&self, partition: RequestedPartition, batch: &[u8], now: Instant) -> Option<ErrorCode> {
         let header = header_of_producer(batch)?;
         let key = (partition, header.producer_id, header.producer_epoch);
-        let mut table = self.0.lock();
+        let mut table = self.table.lock();
         let earlier = table.refusals.get(&key).copied().filter(|refusal| {
             let distance = sequence_minus(header.base_sequence, refusal.sequence);
             refusal.counts(now) && (1..SEQUENCES_AHEAD_MAX).contains(&distance)
@@ -163,7 +170,7 @@ mod tests {
         for index in 0..2 * REFUSALS_MAX as i32 {
             refused.on_refused(partition(index), &batch(7, 0, 0), ErrorCode::UnknownTopicOrPartition, now);
         }
-        assert_eq!(refused.0.lock().refusals.len(), REFUSALS_MAX);
+        assert_eq!(refused.table.lock().refusals.len(), REFUSALS_MAX);
         assert_eq!(refused.on_received(partition(0), &batch(7, 0, 1), now + REFUSAL_LASTS), None);
         assert!(!refused.has_any(|| now + REFUSAL_LASTS));
     }

@@ -1,22 +1,20 @@
 //! Kafka's `RequestMetrics`: the number, errors, sizes and times of the requests of each API.
 //!
-//! A request costs some relaxed additions, in a table that its API key indexes. Produce and Fetch have a copy of their counters
-//! for each thread, so that threads do not contend for them. Counters are allocated at an API's first request, and only then does
+//! A request costs some additions, in a table that its API key indexes. Produce and Fetch have a copy of their counters
+//! for each thread, which no other thread writes. Counters are allocated at an API's first request, and only then does
 //! it get series.
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicI64, Ordering};
 
+use crossbeam_utils::CachePadded;
 use odradek_common::ErrorCode;
 use odradek_common::time::Instant;
-use odradek_node::metrics::{Counter, Distribution, Histogram, Labels, Metric};
+use odradek_node::metrics::{Counter, Distribution, Histogram, Labels, Metric, Writers};
 use odradek_wire::ApiKey;
+use thread_local::ThreadLocal;
 
 use super::ErrorTally;
-
-/// Further threads share the copies of the first ones.
-const SHARDS: usize = 8;
 
 /// The names of the whole time and of its phases, in the order of [`RequestPhases::times`].
 const TIMES: [(&str, &str); 6] = [
@@ -49,10 +47,11 @@ pub struct RequestPhases {
 }
 
 impl RequestPhases {
-    fn times(&self, sent: Instant) -> [Duration; TIMES.len()] {
+    /// In microseconds.
+    fn times(&self, sent: Instant) -> [u64; TIMES.len()] {
         let Self { arrived, started, handled, ready, sending } = *self;
         [(arrived, sent), (arrived, started), (started, handled), (handled, ready), (ready, sending), (sending, sent)]
-            .map(|(from, to)| to.saturating_since(from))
+            .map(|(from, to)| to.0.saturating_sub(from.0) / 1_000)
     }
 }
 
@@ -81,20 +80,24 @@ pub enum RequestGauge {
 
 /// The counters of all APIs.
 pub struct RequestCounters {
-    /// Indexed by API key.
-    apis: Vec<ShardedStats>,
-    follower_fetches: ShardedStats,
-    gauges: [GaugeShard; SHARDS],
+    /// Indexed by API key. Unused for Produce and Fetch.
+    apis: Vec<LazyStats>,
+    threads: ThreadLocal<CachePadded<ThreadCounters>>,
     /// Requests that were answered by closing the connection.
     pub refused: Counter,
 }
 
-type ShardedStats = [OnceLock<Box<ApiStats>>; SHARDS];
+type LazyStats = OnceLock<Box<ApiStats>>;
 
-/// One thread's changes of the gauges, in a cache line of its own. Only the sum over all threads has a meaning.
+/// The counters that only one thread writes.
 #[derive(Default)]
-#[repr(align(64))]
-struct GaugeShard([AtomicI64; RequestGauge::Responses as usize + 1]);
+struct ThreadCounters {
+    /// This thread's changes. Only the sum over all threads has a meaning.
+    gauges: [AtomicI64; RequestGauge::Responses as usize + 1],
+    produces: LazyStats,
+    consumer_fetches: LazyStats,
+    follower_fetches: LazyStats,
+}
 
 struct ApiStats {
     /// Indexed by version.
@@ -111,19 +114,12 @@ fn error_index(error: ErrorCode) -> usize {
     usize::try_from(error.code() + 1).unwrap_or(0)
 }
 
-fn thread_shard() -> usize {
-    static THREADS: AtomicUsize = AtomicUsize::new(0);
-    thread_local!(static SHARD: usize = THREADS.fetch_add(1, Ordering::Relaxed) % SHARDS);
-    SHARD.with(|shard| *shard)
-}
-
 impl Default for RequestCounters {
     fn default() -> Self {
         let key_max = ApiKey::ALL.iter().map(|key| key.code()).max().unwrap_or(0);
         Self {
-            apis: (0..=key_max).map(|_| ShardedStats::default()).collect(),
-            follower_fetches: ShardedStats::default(),
-            gauges: Default::default(),
+            apis: (0..=key_max).map(|_| OnceLock::new()).collect(),
+            threads: ThreadLocal::new(),
             refused: Counter::new(),
         }
     }
@@ -131,34 +127,48 @@ impl Default for RequestCounters {
 
 impl RequestCounters {
     pub fn change(&self, gauge: RequestGauge, by: i64) {
-        self.gauges[thread_shard()].0[gauge as usize].fetch_add(by, Ordering::Relaxed);
+        let own = &self.threads.get_or_default().gauges[gauge as usize];
+        own.store(own.load(Ordering::Relaxed) + by, Ordering::Relaxed);
     }
 
     pub fn count(&self, request: &FinishedRequest, sent: Instant) {
         let key = request.key;
-        let shards = if request.is_follower_fetch { &self.follower_fetches } else { &self.apis[key.code() as usize] };
-        let shard = if matches!(key, ApiKey::Produce | ApiKey::Fetch) { thread_shard() } else { 0 };
-        let stats = shards[shard].get_or_init(|| Box::new(ApiStats::new(key)));
+        let own = self.threads.get_or_default();
+        let (stats, writers) = match key {
+            ApiKey::Produce => (&own.produces, Writers::One),
+            ApiKey::Fetch if request.is_follower_fetch => (&own.follower_fetches, Writers::One),
+            ApiKey::Fetch => (&own.consumer_fetches, Writers::One),
+            _ => (&self.apis[key.code() as usize], Writers::Any),
+        };
+        let stats = stats.get_or_init(|| Box::new(ApiStats::new(key)));
         // An unknown version of ApiVersions is answered in version 0.
         let of_version = usize::try_from(request.version).ok().and_then(|version| stats.requests.get(version));
-        of_version.unwrap_or(&stats.requests[0]).increment();
+        of_version.unwrap_or(&stats.requests[0]).add_as(writers, 1);
         for (error, count) in request.errors.counts() {
-            stats.errors[error_index(error)].add(count);
+            stats.errors[error_index(error)].add_as(writers, count);
         }
         for (histogram, time) in stats.times.iter().zip(request.phases.times(sent)) {
-            histogram.record_duration(time);
+            histogram.record_as(writers, time);
         }
-        stats.request_bytes.record(request.request_bytes as u64);
-        stats.response_bytes.add(request.response_bytes as u64);
+        stats.request_bytes.record_as(writers, request.request_bytes as u64);
+        stats.response_bytes.add_as(writers, request.response_bytes as u64);
+    }
+
+    fn of_threads(&self, select: fn(&ThreadCounters) -> &LazyStats) -> Vec<&ApiStats> {
+        self.threads.iter().filter_map(|thread| Some(&**select(thread).get()?)).collect()
     }
 
     /// `without_memory`: the requests that wait for memory before they are received.
     pub(super) fn metrics(&self, without_memory: u64, now: Instant) -> Vec<Metric> {
         let mut families = RequestFamilies::new();
         for key in ApiKey::ALL.iter().copied() {
-            let mut stats = used(&self.apis[key.code() as usize]);
+            let mut stats = match key {
+                ApiKey::Produce => self.of_threads(|thread| &thread.produces),
+                ApiKey::Fetch => self.of_threads(|thread| &thread.consumer_fetches),
+                _ => Vec::from_iter(self.apis[key.code() as usize].get().map(Box::as_ref)),
+            };
             if key == ApiKey::Fetch {
-                let of_followers = used(&self.follower_fetches);
+                let of_followers = self.of_threads(|thread| &thread.follower_fetches);
                 families.push_traffic("FetchConsumer", key, &stats, now);
                 families.push_traffic("FetchFollower", key, &of_followers, now);
                 stats.extend(of_followers);
@@ -174,7 +184,8 @@ impl RequestCounters {
     fn queue_metrics(&self, without_memory: u64) -> [Metric; 4] {
         // The shards are read one after another, so their sum can be too low for a moment.
         let read = |gauge: RequestGauge| {
-            self.gauges.iter().map(|shard| shard.0[gauge as usize].load(Ordering::Relaxed)).sum::<i64>().max(0) as f64
+            self.threads.iter().map(|shard| shard.gauges[gauge as usize].load(Ordering::Relaxed)).sum::<i64>().max(0)
+                as f64
         };
         let operation = |name: &str| vec![("delayedOperation", name.to_owned())];
         [
@@ -198,10 +209,6 @@ impl RequestCounters {
             .of(self.refused.get() as f64),
         ]
     }
-}
-
-fn used(shards: &ShardedStats) -> Vec<&ApiStats> {
-    shards.iter().filter_map(|shard| Some(&**shard.get()?)).collect()
 }
 
 impl ApiStats {

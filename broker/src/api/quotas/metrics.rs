@@ -54,6 +54,7 @@ struct UsageReading {
 
 impl ClientUsage {
     fn read(&mut self, now: Instant) -> UsageReading {
+        self.tabs.settle_all(&mut self.rate, now);
         let (throttled_at, throttles, throttle_ms) = self.throttles.as_mut().map_or((None, 0, 0.0), |history| {
             let sum = history.recent_ms.rate(now);
             let count = history.recent_count.rate(now);

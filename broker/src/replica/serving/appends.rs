@@ -9,7 +9,7 @@ use odradek_common::{ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
-use parking_lot::RwLock;
+use smallvec::SmallVec;
 
 use super::deleted_names::DeletedNames;
 use super::large_appends::{LargeAppends, largest_bytes};
@@ -19,6 +19,7 @@ use crate::replica::partition::waiting::{LazyJoin, ProduceWaiterId};
 use crate::replica::partition::{Append, AppendOutcome, Partition, ProducePart};
 use crate::replica::registry::{PartitionRegistry, absent};
 use crate::replica::types::{AppendEntry, AppendResult, Outcome};
+use crate::thread_copies::ThreadCopies;
 
 /// The broker counts as busy for this long after the last append that a client or an acknowledgement waits for.
 const BUSY_FOR: Duration = Duration::from_millis(100);
@@ -45,13 +46,13 @@ pub struct Appends {
     flusher: Arc<LogFlusher>,
     load: Arc<RecentAppends>,
     large: Arc<LargeAppends>,
-    deleted_names: RwLock<DeletedNames>,
+    deleted_names: ThreadCopies<Arc<DeletedNames>>,
 }
 
 /// Takes the waiters of a produce back when it is dropped.
 #[derive(Default)]
 struct ProduceGuard {
-    waiters: Vec<(Arc<Partition>, ProduceWaiterId)>,
+    waiters: SmallVec<[(Arc<Partition>, ProduceWaiterId); 1]>,
 }
 
 impl Drop for ProduceGuard {
@@ -70,18 +71,20 @@ impl Appends {
         load: Arc<RecentAppends>,
         large: Arc<LargeAppends>,
     ) -> Self {
-        Self { world, registry, flusher, load, large, deleted_names: RwLock::default() }
+        Self { world, registry, flusher, load, large, deleted_names: ThreadCopies::default() }
     }
 
     /// Must precede the opening of the delta's new partitions.
     pub fn note_deleted_topics(&self, delta: &Delta) {
-        self.deleted_names.write().note(delta);
+        if !delta.kept_topics.is_empty() || !delta.removed_topics.is_empty() {
+            self.deleted_names.change(|names| Arc::make_mut(names).note(delta));
+        }
     }
 
     fn first_sequence(&self, entry: &AppendEntry, image: &Image) -> FirstSequence {
         let had_namesake = || {
-            let names = self.deleted_names.read();
-            image.topic(entry.partition.topic_id).is_some_and(|topic| names.contains(&topic.name))
+            let topic = || image.topic(entry.partition.topic_id);
+            self.deleted_names.read(|names| !names.is_empty() && topic().is_some_and(|it| names.contains(&it.name)))
         };
         if entry.follows_refusal {
             FirstSequence::Zero
@@ -116,12 +119,15 @@ impl Appends {
         let _large = self.large.begin(largest_bytes, in_place_max);
         let mut join = LazyJoin::new(entries.len());
         let mut guard = ProduceGuard::default();
+        // The results of the entries that do not wait, and the places of those that do.
         let mut results = Vec::with_capacity(entries.len());
+        let mut waiting = SmallVec::<[usize; 4]>::new();
+        let count = entries.len();
         for (part, entry) in entries.into_iter().enumerate() {
             let Some(partition) = self.registry.get(entry.partition) else {
                 let refused = AppendResult::from(absent(entry.partition, &image));
                 on_refused(part, &entry, refused.error);
-                results.push(Some(refused));
+                results.push(refused);
                 continue;
             };
             let origin = match origin {
@@ -142,22 +148,20 @@ impl Appends {
                     if result.next_offset == Offset::NONE {
                         on_refused(part, &entry, result.error);
                     }
-                    results.push(Some(result));
+                    results.push(result);
                 }
                 AppendOutcome::Waiting(waiter) => {
                     guard.waiters.push((partition, waiter));
-                    results.push(None);
+                    waiting.push(part);
                 }
             }
         }
         self.large.note(Some(largest_bytes), began, self.world.instant());
         let Some((join, receiver)) = join.into_made() else {
-            return Outcome::Done(results.into_iter().flatten().collect());
+            return Outcome::Done(results);
         };
-        for (part, result) in results.into_iter().enumerate() {
-            if let Some(result) = result {
-                join.settle(part, result);
-            }
+        for (part, result) in (0..count).filter(|part| waiting.binary_search(part).is_err()).zip(results) {
+            join.settle(part, result);
         }
         join.outcome(receiver, guard, &self.world, timeout)
     }

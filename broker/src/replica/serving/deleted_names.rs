@@ -10,7 +10,7 @@ use odradek_metadata::Delta;
 /// The oldest names are forgotten beyond this number, which takes 3 MiB at most.
 const NAMES_MAX: usize = 10_000;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct DeletedNames {
     names: BTreeSet<Arc<str>>,
     /// The same names, oldest first.
@@ -30,6 +30,10 @@ impl DeletedNames {
                 self.names.remove(&oldest);
             }
         }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty()
     }
 
     pub fn contains(&self, name: &str) -> bool {

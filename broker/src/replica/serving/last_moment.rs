@@ -6,7 +6,7 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 
 /// Events this close to the noted one are not stored. Each store takes the cache line from the other threads.
-const PRECISION: Duration = Duration::from_millis(1);
+const PRECISION: Duration = Duration::from_millis(10);
 
 /// Nanoseconds of the world's clock; 0: no event yet.
 #[derive(Debug, Default)]

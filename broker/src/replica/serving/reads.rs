@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_broker_storage::ColdRange;
 use odradek_common::{ErrorCode, TopicIdPartition};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
+use thread_local::ThreadLocal;
 
 use super::fetch_set::{FetchSet, FetchedPartition};
 use crate::replica::following::Fetchers;
@@ -49,12 +49,14 @@ pub struct Reads {
 
 /// Copies of [`Reads`], of which each thread uses one. Every fetch holds a reference, and a single count of them would be
 /// written by all threads.
-pub struct ReadsByThread(Box<[Arc<Reads>]>);
+pub struct ReadsByThread {
+    original: Reads,
+    copies: ThreadLocal<Arc<Reads>>,
+}
 
 impl ReadsByThread {
-    pub fn new(reads: &Reads) -> Self {
-        // Threads of the disk pool take numbers, too.
-        Self((0..reads.world.cores() * 4).map(|_| Arc::new(reads.clone())).collect())
+    pub fn new(original: Reads) -> Self {
+        Self { original, copies: ThreadLocal::new() }
     }
 }
 
@@ -62,9 +64,7 @@ impl Deref for ReadsByThread {
     type Target = Arc<Reads>;
 
     fn deref(&self) -> &Arc<Reads> {
-        static THREADS: AtomicUsize = AtomicUsize::new(0);
-        thread_local!(static THREAD: usize = THREADS.fetch_add(1, Ordering::Relaxed));
-        &self.0[THREAD.with(|thread| *thread) % self.0.len()]
+        self.copies.get_or(|| Arc::new(self.original.clone()))
     }
 }
 

@@ -353,14 +353,14 @@ impl Log {
 
     /// Moves the log's end behind the written batches. On a full disk they are removed.
     fn note_written(&mut self, written: Result<(), StorageError>, headers: &[BatchHeader]) -> Result<(), StorageError> {
-        let dir = self.dir.clone();
+        let dir = &self.dir;
         let interval = self.config.index_interval_bytes;
         let end = self.log_end.0;
-        let active = self.active_mut();
+        let active = last_mut(&mut self.segments);
         let mut position = active.size;
-        if let Err(error) = active.note_written(&dir, written, headers, interval) {
+        if let Err(error) = active.note_written(dir, written, headers, interval) {
             if error.is_full() {
-                if let Err(failed) = active.truncate(&dir, end, position) {
+                if let Err(failed) = active.truncate(dir, end, position) {
                     return Err(self.fail_to_cut(&failed.to_string()));
                 }
                 self.sync_cut()?;

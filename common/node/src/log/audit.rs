@@ -45,8 +45,10 @@ const BY_DISK: &str = "disk";
 
 static TRAIL: OnceLock<AuditTrail> = OnceLock::new();
 
-/// Starts the trail of this process, after its log. Hold the guard until the process ends.
+/// Starts the trail of this process, after its log. Hold the guard until the process ends. Fails with `WouldBlock` if
+/// another process writes this trail.
 pub(crate) fn start(path: &Path, limits: LogFileLimits) -> io::Result<AuditGuard> {
+    let lock = LogFile::lock_trail(path)?;
     let trail = AuditTrail::open(path, limits)?;
     let trail = TRAIL.get_or_init(|| trail);
     let path = path.display().to_string();
@@ -63,12 +65,13 @@ pub(crate) fn start(path: &Path, limits: LogFileLimits) -> io::Result<AuditGuard
             None => ended("audit.unwritable", &path, "the audit trail is written again"),
         }
     };
-    Ok(AuditGuard { _watch: watch(check) })
+    Ok(AuditGuard { _watch: watch(check), _lock: lock })
 }
 
 /// Writes the last lines when it is dropped.
 pub(crate) struct AuditGuard {
     _watch: LogWatch,
+    _lock: Option<Box<dyn Send + Sync>>,
 }
 
 impl Drop for AuditGuard {
@@ -322,6 +325,21 @@ mod tests {
         assert!(trail.output.failure().is_some());
         fs::create_dir(&dir).unwrap();
         assert_eq!((reported(&trail, &dir, BY_DISK), trail.output.failure()), (json!(7), None));
+    }
+
+    #[test]
+    fn a_trail_has_one_writer_under_any_name_and_after_a_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit");
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(&path, &link).unwrap();
+        let refusal = |path: &Path| LogFile::lock_trail(path).err().map(|error| error.kind());
+        let lock = LogFile::lock_trail(&link).unwrap();
+        write_each(&AuditTrail::open(&link, LIMITS).unwrap(), 30);
+        assert_eq!([refusal(&path), refusal(&link)], [Some(io::ErrorKind::WouldBlock); 2]);
+        assert_eq!([refusal(&dir.path().join("other")), refusal(Path::new("/dev/null"))], [None; 2]);
+        drop(lock);
+        assert_eq!(refusal(&path), None);
     }
 
     #[test]

@@ -7,6 +7,7 @@ use std::io::{self, BufRead, BufReader, Write};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use odradek_common::fs::{Fs, RealFs};
 use serde::{Deserialize, Serialize};
 
 /// The upper bound of `odradek.logging.files.max`.
@@ -49,6 +50,17 @@ impl LogFile {
     /// As [`Self::open`], for an audit trail: other users cannot read it, and its deleted lines are counted.
     pub(super) fn open_trail(path: &Path, limits: LogFileLimits) -> io::Result<Self> {
         Self::open_with(path, limits, String::new, TRAIL_MODE, Some(0))
+    }
+
+    /// Keeps other nodes from an audit trail until the result is dropped: each would rotate the other's file away. The lock is on
+    /// `FILE.lock`, which no rotation renames. A terminal or a pipe is not locked. Fails with `WouldBlock` if the lock is taken.
+    pub(super) fn lock_trail(path: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
+        if fs::metadata(path).is_ok_and(|metadata| !metadata.is_file()) {
+            return Ok(None);
+        }
+        // A symbolic link is resolved only if its target exists.
+        append_to(path, TRAIL_MODE)?;
+        RealFs.lock(&resolved(path).with_added_extension("lock")).map(Some)
     }
 
     fn open_with(

@@ -32,6 +32,14 @@ const BOUNDS: [u64; 89] = {
 /// The last bucket takes the values above all bounds.
 const BUCKETS: usize = BOUNDS.len() + 1;
 
+/// The threads that write a counter or histogram.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writers {
+    Any,
+    /// Only the calling thread. Its addition needs no atomic instruction, which takes several times as long.
+    One,
+}
+
 /// A number that only rises.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
@@ -44,6 +52,14 @@ impl Counter {
     #[inline]
     pub fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
+    }
+
+    #[inline]
+    pub fn add_as(&self, writers: Writers, count: u64) {
+        match writers {
+            Writers::Any => self.add(count),
+            Writers::One => self.0.store(self.0.load(Relaxed).wrapping_add(count), Relaxed),
+        }
     }
 
     #[inline]
@@ -86,9 +102,14 @@ impl Histogram {
 
     #[inline]
     pub fn record(&self, value: u64) {
-        self.buckets[bucket_of(value)].increment();
+        self.record_as(Writers::Any, value);
+    }
+
+    #[inline]
+    pub fn record_as(&self, writers: Writers, value: u64) {
+        self.buckets[bucket_of(value)].add_as(writers, 1);
         if value > 0 {
-            self.sum.add(value);
+            self.sum.add_as(writers, value);
         }
     }
 

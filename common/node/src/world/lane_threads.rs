@@ -10,11 +10,10 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::{Backoff, ReadyJob};
+use crate::runtime::STACK_BYTES;
 
 /// A thread without work ends after this time, and its stack and allocator's cache are freed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// As for the runtime's threads.
-const STACK_BYTES: usize = 512 * 1024;
 
 /// Starts a thread for the job and for later ones of its lane. If the system refuses, the job waits until it allows one.
 pub(super) fn start(runtime: &Handle, job: ReadyJob) {

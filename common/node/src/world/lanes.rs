@@ -18,8 +18,7 @@ use odradek_common::Uuid;
 use odradek_common::config::BrokerConfig;
 use parking_lot::Mutex;
 
-use super::DiskPool;
-use crate::runtime::cores;
+use super::{DiskPool, cores};
 
 /// A piece of disk work.
 pub type DiskJob = Box<dyn FnOnce() + Send>;

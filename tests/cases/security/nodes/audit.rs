@@ -39,6 +39,9 @@ fn the_trail_has_logins_denials_and_changes_and_its_failure_shows_in_the_status(
     };
     let spec = sessions::with_passwords(Spec::new(3, 1)).set("odradek.metrics.listener", "127.0.0.1:0");
     spec.run_prepared(prepare, |cluster| {
+        let second = odradek_tests::process::run(cluster.broker(1).command(), LIMIT)?;
+        ensure!(!second.status.success(), "{second:?}");
+        ensure!(second.output.contains("another running node writes its audit trail"), "{second:?}");
         logins(cluster)?;
         changes(cluster)?;
         for node in cluster.nodes() {

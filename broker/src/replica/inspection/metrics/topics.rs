@@ -6,7 +6,7 @@ use odradek_node::metrics::Metric;
 
 use super::{OTHER, SampledReplica, counter};
 use crate::replica::ReplicaManager;
-use crate::replica::traffic::TopicCount;
+use crate::replica::traffic::{ShardedCounter, TopicCount};
 
 const BY_TOPIC: [(TopicCount, &str, &str); 8] = [
     (TopicCount::BytesIn, "bytesin", "Bytes that leaders here have appended, as stored."),
@@ -39,23 +39,24 @@ impl ReplicaManager {
 
     fn broker_traffic_metrics(&self) -> [Metric; 8] {
         let counters = &self.registry.counters;
+        let sharded = |name, help, counter: &ShardedCounter| Metric::counter(name, help).of(counter.get() as f64);
         [
-            counter(
+            sharded(
                 "kafka_server_brokertopicmetrics_replicationbytesin_total",
                 "Bytes that followers here have appended.",
                 &counters.replication_bytes_in,
             ),
-            counter(
+            sharded(
                 "kafka_server_brokertopicmetrics_replicationbytesout_total",
                 "Bytes of records in responses to followers.",
                 &counters.replication_bytes_out,
             ),
-            counter(
+            sharded(
                 "kafka_server_brokertopicmetrics_reassignmentbytesin_total",
                 "Bytes that the new replicas of reassignments have appended here.",
                 &counters.reassignment_bytes_in,
             ),
-            counter(
+            sharded(
                 "kafka_server_brokertopicmetrics_reassignmentbytesout_total",
                 "Bytes of records in responses to the new replicas of reassignments.",
                 &counters.reassignment_bytes_out,

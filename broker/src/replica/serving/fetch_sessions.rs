@@ -1,0 +1,88 @@
+//! The fetch sessions of a broker, each behind a lock of its own.
+//!
+//! A connection holds the session that it used last, so its requests do not need the cache of all sessions. They lock that only to
+//! open or close a session, and to update its place in the order of eviction. A request without a session takes no lock.
+//!
+//! Locks: the cache, then one session. Nothing takes them in another order.
+
+use std::sync::Arc;
+
+use crossbeam_utils::CachePadded;
+use odradek_broker_core::fetch_session::{
+    FetchContext, FetchSessionCache, PartitionFacts, Session, SessionCell, SessionRequest, SessionResponse, SessionSlot,
+};
+use odradek_common::ErrorCode;
+use odradek_common::time::Instant;
+use odradek_node::World;
+use parking_lot::{Mutex, MutexGuard};
+
+use super::FetchSet;
+
+/// A session, shared by the cache and the connections that use it. It is empty once the session is closed.
+#[derive(Clone, Debug, Default)]
+pub struct SharedSession(Arc<Mutex<Option<Session<FetchSet>>>>);
+
+impl SessionCell for SharedSession {
+    type Set = FetchSet;
+
+    fn with<R>(&self, work: impl FnOnce(&mut Option<Session<FetchSet>>) -> R) -> R {
+        work(&mut self.0.lock())
+    }
+}
+
+/// The session that a connection used last, with its id.
+#[derive(Default)]
+pub struct HeldSession(Option<(i32, SharedSession)>);
+
+pub struct FetchSessions {
+    cache: CachePadded<Mutex<FetchSessionCache<SharedSession>>>,
+}
+
+impl FetchSessions {
+    pub fn new(sessions_max: usize) -> Self {
+        Self { cache: Mutex::new(FetchSessionCache::new(sessions_max)).into() }
+    }
+
+    /// All sessions.
+    pub fn cache(&self) -> MutexGuard<'_, FetchSessionCache<SharedSession>> {
+        self.cache.lock()
+    }
+
+    /// As [`FetchSessionCache::resolve`].
+    pub fn resolve(
+        &self,
+        held: &mut HeldSession,
+        request: SessionRequest,
+        now: Instant,
+    ) -> Result<FetchContext<SharedSession>, ErrorCode> {
+        if request.is_sessionless() {
+            return Ok(FetchContext::of_full(request));
+        }
+        if request.is_full() {
+            return self.cache().resolve(request, now);
+        }
+        let id = request.session_id;
+        let session = match held.0.take() {
+            Some((held_id, session)) if held_id == id => session,
+            _ => self.cache().cell(id).ok_or(ErrorCode::FetchSessionIdNotFound)?,
+        };
+        let context = FetchContext::of_session(&session, request, now)?;
+        held.0 = Some((id, session));
+        if context.needs_listing() {
+            self.cache().list(id, now);
+        }
+        Ok(context)
+    }
+
+    /// As [`FetchSessionCache::respond`].
+    pub fn respond(
+        &self,
+        context: &FetchContext<SharedSession>,
+        facts: &[(SessionSlot, PartitionFacts)],
+        world: &World,
+    ) -> SessionResponse {
+        context
+            .respond(facts)
+            .unwrap_or_else(|| self.cache().respond(context, facts, &mut world.rng(), world.instant()))
+    }
+}
