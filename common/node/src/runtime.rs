@@ -39,7 +39,6 @@ impl NodeRuntime {
     fn with(thread_name: &str, threads: DiskThreads, serving: Option<Arc<ServingThreads>>) -> anyhow::Result<Self> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(WORKERS)
-            .max_blocking_threads(threads.max())
             .thread_stack_size(STACK_BYTES)
             .thread_name(thread_name)
             .enable_all()

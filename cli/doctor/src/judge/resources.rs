@@ -1,7 +1,7 @@
 //! Findings about limits and memory. A running node is judged by its own limits, any other by those of the caller.
 
 use odradek_common::config::BrokerConfig;
-use odradek_node::world::DiskThreads;
+use odradek_node::world::{DiskThreads, ServingThreadCount, cores};
 
 use super::{MIB, cannot_start};
 use crate::diagnosis::Diagnosis;
@@ -32,7 +32,7 @@ pub fn judge_without_nodes(facts: &Facts, out: &mut Diagnosis) {
     if let Some(limit) = limits.descriptors_hard {
         judge_broker_descriptors(facts, limit, None, facts.load.partitions.unwrap_or(0), out);
     }
-    judge_threads(facts, limits, DiskThreads::new(1), out);
+    judge_threads(facts, limits, DiskThreads::new(1).max() + ServingThreadCount::for_cores(cores(), 1).most, out);
     pass_limits(limits.descriptors_hard, limits, out);
     judge_group_memory(limits, 2 * NODE_BYTES, out);
 }
@@ -68,8 +68,11 @@ pub fn judge(facts: &Facts, node: &NodeFacts, out: &mut Diagnosis) {
             &format!("look for a client that leaks connections, or raise the limit: {RAISE_DESCRIPTORS}"),
         );
     }
-    let threads = |config: &BrokerConfig| DiskThreads::of_brokers(std::slice::from_ref(config));
-    judge_threads(facts, limits, node.node.broker().map(threads).unwrap_or_default(), out);
+    let threads = |config: &BrokerConfig| {
+        let serving = ServingThreadCount::of(&config.network, cores());
+        DiskThreads::of_brokers(std::slice::from_ref(config)).max().saturating_add(serving.most)
+    };
+    judge_threads(facts, limits, node.node.broker().map_or(DiskThreads::default().max(), threads), out);
     let segment = u64::try_from(node.node.topic_defaults().segment_bytes()).unwrap_or(0);
     if let Some(limit) = limits.file_bytes.filter(|limit| *limit < segment && node.node.broker().is_some()) {
         out.error(
@@ -125,8 +128,9 @@ fn judge_connections(limit: u64, taken: u64, wanted: u64, out: &mut Diagnosis) {
     }
 }
 
-fn judge_threads(facts: &Facts, limits: &ProcessLimits, disk: DiskThreads, out: &mut Diagnosis) {
-    let needed = OWN_THREADS.saturating_add(disk.max() as u64);
+/// `on_demand`: the threads for disks and for requests.
+fn judge_threads(facts: &Facts, limits: &ProcessLimits, on_demand: usize, out: &mut Diagnosis) {
+    let needed = OWN_THREADS.saturating_add(on_demand as u64);
     // The limit of a user's processes does not bind root.
     let of_user = limits.processes.filter(|_| facts.machine.user.id != 0);
     for (limit, name) in [

@@ -77,9 +77,6 @@ const CORES_PER_UPKEEP_THREAD: usize = 4;
 /// Removal competes with everything else for the disk's journal, however many cores there are.
 const REMOVAL_THREADS: usize = 1;
 
-/// Threads outside the lanes, for blocking work of libraries. Name lookups have threads of their own.
-const OTHER_THREADS: usize = 4;
-
 /// The number of threads of the lanes. The default is that of one core, on any machine.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskThreads {
@@ -122,7 +119,7 @@ impl DiskThreads {
     pub fn max(self) -> usize {
         let limited = DiskWork::ALL.into_iter().filter(|work| *work != DiskWork::Cleaning);
         let of_disk = limited.map(|work| self.of(work)).fold(0, usize::saturating_add);
-        self.disks.saturating_add(1).saturating_mul(of_disk).saturating_add(self.cleaners + OTHER_THREADS)
+        self.disks.saturating_add(1).saturating_mul(of_disk).saturating_add(self.cleaners)
     }
 
     fn of(self, work: DiskWork) -> usize {
@@ -396,7 +393,7 @@ mod tests {
         assert_eq!(limits(1, ""), [4, 8, 4, 4, 1]);
         assert_eq!(limits(32, ""), [32, 32, 64, 8, 1]);
         assert_eq!(limits(2, "num.io.threads=24\nnum.recovery.threads.per.data.dir=10"), [24, 8, 10, 4, 1]);
-        assert_eq!(threads(1, "log.dirs=/a,/b\nlog.cleaner.threads=9").max(), 3 * 21 + 9 + OTHER_THREADS);
+        assert_eq!(threads(1, "log.dirs=/a,/b\nlog.cleaner.threads=9").max(), 3 * 21 + 9);
     }
 
     #[test]

@@ -46,7 +46,7 @@ impl ServingThreadCount {
     }
 
     /// One thread for each core, and as many again that take over from stalled ones; no fewer than `least`.
-    fn for_cores(cores: usize, least: usize) -> Self {
+    pub fn for_cores(cores: usize, least: usize) -> Self {
         Self { least, most: least.max(cores.saturating_mul(2)) }
     }
 }
