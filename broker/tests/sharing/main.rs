@@ -36,6 +36,10 @@ const ROUNDS: usize = 4;
 /// The tracer misses a write while another thread has its page open.
 const SHARED_ROUNDS_MIN: usize = 3;
 
+/// With its feature `process`, tokio locks a static whenever a thread waits. Only the simulation's library turns that on, in a build
+/// of the whole workspace.
+const CHILD_REAPER: &str = "tokio::process::";
+
 /// Gives each task that serves requests a marked thread.
 struct OwnThreads {
     real: Arc<dyn Spawn>,
@@ -145,10 +149,13 @@ async fn sharing(is_secured: bool) -> usize {
     tracer::stop();
     let mut lines = shared_lines(&turns);
     assert!(lines.remove(&tracer::line_of(Arc::as_ptr(&polls).addr())), "the trace has missed a shared counter");
-    let count = lines.len();
+    let mut count = 0;
     for line in lines {
         let writer = tracer::writer_of(line, cluster.turn(0)).await;
-        eprintln!("{line:#x} is written by {writer}");
+        if !writer.contains(CHILD_REAPER) {
+            eprintln!("{line:#x} is written by {writer}");
+            count += 1;
+        }
     }
     clock.release();
     cluster.stop().await;
