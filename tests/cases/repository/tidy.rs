@@ -1,14 +1,14 @@
 //! The borders of `docs/ARCHITECTURE.md`, asserted: which crate may use which, where the outer world may be touched,
 //! and what every file must have. Reads `cargo metadata` and the sources; starts nothing.
 
+use std::{fs};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command};
+use std::time::{Duration};
 
-use odradek_tests::cluster::repository;
-use odradek_tests::process::run_ok;
+use odradek_tests::cluster::{repository};
+use odradek_tests::process::{run_ok};
 
 // ---------------------------------------------------------------- crates
 
@@ -365,7 +365,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("thread_copies", &[]),
             ("replica", &["thread_copies"]),
             ("metadata", &["thread_copies"]),
-            ("life", &["metadata"]),
+            ("life", &["metadata", "replica"]),
             ("coordinators", &["metadata", "replica"]),
             ("api", &["coordinators", "memory", "metadata", "replica"]),
             ("network", &["api", "memory", "metadata", "replica"]),
@@ -383,6 +383,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("log_fate", &[]),
             ("log_source", &[]),
             ("partition", &[]),
+            ("peer_silence", &[]),
             ("purgatory", &[]),
             ("repeats", &[]),
             ("replication_quota", &[]),
