@@ -73,7 +73,7 @@ const BATCHES: usize = 50;
 /// again, for the answer.
 const PRODUCE_MAX: (f64, f64) = (24.0, BATCH_BYTES as f64 + 8_192.0);
 const FETCH_MAX: (f64, f64) = (36.0, 16_384.0);
-const REPLICATE_MAX: (f64, f64) = (80.0, BATCH_BYTES as f64 + 32_768.0);
+const REPLICATE_MAX: (f64, f64) = (57.0, BATCH_BYTES as f64 + 32_768.0);
 
 /// A connection that owns its buffers.
 struct Raw {
