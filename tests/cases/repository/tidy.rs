@@ -379,6 +379,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("cold_reader", &[]),
             ("deletion_clock", &[]),
             ("fetch_session", &[]),
+            ("fetcher_load", &[]),
             ("log_fate", &[]),
             ("log_source", &[]),
             ("partition", &[]),
