@@ -15,23 +15,22 @@ mod solo;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::Instant;
+use std::net::{TcpStream};
+use std::sync::atomic::{AtomicU64};
+use std::sync::atomic::Ordering::{Relaxed};
+use std::time::{Instant};
 
-use bytes::Bytes;
+use bytes::{Bytes};
 use node::{CLUSTER, Node, TIMEOUT, create_topic, metadata};
-use odradek_common::Uuid;
-use odradek_common::time::Timestamp;
+use odradek_common::{Uuid};
+use odradek_common::time::{Timestamp};
 use odradek_node::{Connection, World};
-use odradek_records::RecordBatchBuilder;
+use odradek_records::{RecordBatchBuilder};
+use odradek_wire::{ApiKey, FetchRequest, FetchResponse, MessagePart, ProduceRequest, ProduceResponse, Records, Request};
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::frame::{ResponseFrame, encode_request};
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
-use odradek_wire::{
-    ApiKey, FetchRequest, FetchResponse, MessagePart, ProduceRequest, ProduceResponse, Records, Request,
-};
-use solo::Solo;
+use solo::{Solo};
 
 struct Counting;
 
@@ -73,7 +72,7 @@ const BATCHES: usize = 50;
 /// again, for the answer.
 const PRODUCE_MAX: (f64, f64) = (14.0, BATCH_BYTES as f64 + 8_192.0);
 const FETCH_MAX: (f64, f64) = (28.0, 16_384.0);
-const REPLICATE_MAX: (f64, f64) = (80.0, BATCH_BYTES as f64 + 32_768.0);
+const REPLICATE_MAX: (f64, f64) = (57.0, BATCH_BYTES as f64 + 32_768.0);
 
 /// A connection that owns its buffers.
 struct Raw {
