@@ -15,22 +15,24 @@ mod solo;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::io::{Read, Write};
-use std::net::{TcpStream};
-use std::sync::atomic::{AtomicU64};
-use std::sync::atomic::Ordering::{Relaxed};
-use std::time::{Instant};
+use std::net::TcpStream;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
 
-use bytes::{Bytes};
+use bytes::Bytes;
 use node::{CLUSTER, Node, TIMEOUT, create_topic, metadata};
-use odradek_common::{Uuid};
-use odradek_common::time::{Timestamp};
+use odradek_common::Uuid;
+use odradek_common::time::Timestamp;
 use odradek_node::{Connection, World};
-use odradek_records::{RecordBatchBuilder};
-use odradek_wire::{ApiKey, FetchRequest, FetchResponse, MessagePart, ProduceRequest, ProduceResponse, Records, Request};
+use odradek_records::RecordBatchBuilder;
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::frame::{ResponseFrame, encode_request};
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
-use solo::{Solo};
+use odradek_wire::{
+    ApiKey, FetchRequest, FetchResponse, MessagePart, ProduceRequest, ProduceResponse, Records, Request,
+};
+use solo::Solo;
 
 struct Counting;
 

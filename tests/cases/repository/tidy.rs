@@ -1,14 +1,14 @@
 //! The borders of `docs/ARCHITECTURE.md`, asserted: which crate may use which, where the outer world may be touched,
 //! and what every file must have. Reads `cargo metadata` and the sources; starts nothing.
 
-use std::{fs};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command};
-use std::time::{Duration};
+use std::process::Command;
+use std::time::Duration;
 
-use odradek_tests::cluster::{repository};
-use odradek_tests::process::{run_ok};
+use odradek_tests::cluster::repository;
+use odradek_tests::process::run_ok;
 
 // ---------------------------------------------------------------- crates
 
