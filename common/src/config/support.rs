@@ -134,7 +134,7 @@ const BROKER: &[SupportRow] = &[
     ("request.timeout.ms", Honoured, "How long the broker waits for responses of other nodes."),
     ("*.purgatory.purge.interval.requests", WithoutEffect(PURGATORY), ""),
     // Replication.
-    ("num.replica.fetchers", Honoured, "The number of connections to each other broker for replication."),
+    ("num.replica.fetchers", Honoured, "The least number of connections to each leader for replication."),
     ("num.replica.alter.log.dirs.threads", WithoutEffect(MOVES), ""),
     ("alter.log.dirs.replication.*", WithoutEffect(MOVES_QUOTA), ""),
     ("replica.socket.receive.buffer.bytes", WithoutEffect(BUFFERS), ""),
