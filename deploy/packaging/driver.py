@@ -54,10 +54,18 @@ def parse_arguments(target: Path) -> argparse.Namespace:
         help="write the package into DIR (default: target/packages)",
     )
     parser.add_argument("--fast", action="store_true", help="compress quickly; the package is larger")
-    return parser.parse_args()
+    parser.add_argument(
+        "--trained",
+        action="store_true",
+        help="optimise the programs as a whole, by a profile of usual loads; the build takes much longer",
+    )
+    arguments = parser.parse_args()
+    if arguments.trained and arguments.programs:
+        parser.error("--trained builds the programs; omit --programs, and unset ODRADEK_BIN_DIR")
+    return arguments
 
 
-def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool) -> Path:
+def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool, is_trained: bool) -> Path:
     if out.exists() and not out.is_dir():
         raise PackageError(f"{out} is not a directory; --out names the directory for the package")
     out.mkdir(parents=True, exist_ok=True)
@@ -66,7 +74,7 @@ def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool)
         scratch, staging = Path(temporary, "scratch"), Path(temporary, "out")
         scratch.mkdir()
         staging.mkdir()
-        release = Release(ROOT, target, programs, scratch, fast)
+        release = Release(ROOT, target, programs, scratch, fast, is_trained)
         built: Path = importlib.import_module(f".{kind}", __package__).build(release, staging)
         destination = out / built.name
         if destination.is_dir():
@@ -82,7 +90,7 @@ def main() -> int:
     # The exception removes the temporary files.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        print(build(arguments.kind, programs, arguments.out.resolve(), target, arguments.fast))
+        print(build(arguments.kind, programs, arguments.out.resolve(), target, arguments.fast, arguments.trained))
         return 0
     except PackageError as error:
         note(str(error))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import hashlib
 import os
 import platform
 import shlex
@@ -10,7 +11,7 @@ import sys
 from collections.abc import Mapping
 from pathlib import Path
 
-from . import elf
+from . import elf, training
 from .tools import PackageError, note, run
 
 TARGET = "x86_64-unknown-linux-gnu"
@@ -21,11 +22,14 @@ SAMPLED_CRATES = ("odradek-cli", "odradek-controller", "odradek-broker")
 TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
 
 
-def build(root: Path, directory: Path, crates: Mapping[str, str]) -> Path:
+def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bool) -> Path:
     """Builds the programs of `crates` (program: crate) below `directory`, and returns their directory."""
     if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
         raise PackageError("packages are built on x86-64 Linux; on this machine, use `cargo install`")
     sysroot = run(["rustc", "--print=sysroot"], cwd=root).decode().strip()
+    merger = training.find_merger(sysroot, TARGET) if is_trained else None
+    profile = "trained" if is_trained else "release"
+    programs = directory / TARGET / profile
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -33,17 +37,52 @@ def build(root: Path, directory: Path, crates: Mapping[str, str]) -> Path:
         note("building the programs for glibc {}.{}".format(*GLIBC))
         target = "--target={}.{}.{}".format(TARGET, *GLIBC)
         packages = [f"--package={crate}" for crate in crates.values()]
-        command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", "--release", "--locked", target, *packages]
+        command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", f"--profile={profile}", "--locked", target, *packages]
         # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
         # does not inherit CARGO_PROFILE_RELEASE_STRIP.
         command += [f"--config=profile.release.package.{crate}.strip='none'" for crate in SAMPLED_CRATES]
-        run(command, cwd=root, env=environment(root, directory, tools, sysroot), stdout=sys.stderr, stderr=None)
-    programs = directory / TARGET / "release"
+        variables = environment(root, directory, tools, sysroot)
+        if merger:
+            variables = train(root, programs, command, variables, merger)
+        run(command, cwd=root, env=variables, stdout=sys.stderr, stderr=None)
     for name in crates:
         needed = elf.requirements(programs / name).glibc
         if needed > GLIBC:
             raise PackageError("{} needs glibc {}.{}; check cargo's config for a linker".format(name, *needed))
     return programs
+
+
+def train(root: Path, programs: Path, command: list[str], variables: dict[str, str], merger: str) -> dict[str, str]:
+    """Trains instrumented programs, once for the same sources. Returns the variables of the build that uses the result."""
+    variables = {
+        **variables,
+        "RUSTC_WORKSPACE_WRAPPER": str(Path(__file__).with_name("rustc")),
+        "ODRADEK_TRAINED_CRATES": " ".join(training.CRATES),
+    }
+    profile = programs.with_name(f"{fingerprint(root)}.profdata")
+    if not profile.is_file():
+        # Cargo does not see the flags that the wrapper adds.
+        clean = ["cargo", "clean", "--profile=trained", f"--target={TARGET}"]
+        clean += [f"--package={crate}" for crate in training.CRATES]
+        for former in profile.parent.glob("*.profdata"):
+            former.unlink()
+        run(clean, cwd=root, env=variables)
+        counting = {**variables, "ODRADEK_PROFILE_FLAG": "-Cprofile-generate"}
+        bins = [f"--bin={name}" for name in training.PROGRAMS]
+        run([*command, *bins], cwd=root, env=counting, stdout=sys.stderr, stderr=None)
+        training.train(root, programs, merger, profile.with_suffix(".new"))
+        run(clean, cwd=root, env=variables)
+        profile.with_suffix(".new").replace(profile)
+    return {**variables, "ODRADEK_PROFILE_FLAG": f"-Cprofile-use={profile}"}
+
+
+def fingerprint(root: Path) -> str:
+    """Changes with the compiler, the libraries and the Rust sources of the trained crates."""
+    digest = hashlib.sha256(run(["rustc", "-vV"], cwd=root))
+    sources = [path for top in ("broker", "common") for path in sorted((root / top).rglob("*.rs"))]
+    for path in [root / "Cargo.toml", root / "Cargo.lock", *sources]:
+        digest.update(path.read_bytes())
+    return digest.hexdigest()[:16]
 
 
 def install_tools(tools: Path) -> Path:

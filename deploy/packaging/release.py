@@ -30,7 +30,7 @@ COMPLETIONS = {
 class Release:
     """One version of Odradek. The programs are built when the first one is requested."""
 
-    def __init__(self, root: Path, target: Path, programs: Path | None, scratch: Path, fast: bool) -> None:
+    def __init__(self, root: Path, target: Path, programs: Path | None, scratch: Path, fast: bool, is_trained: bool) -> None:
         self.root = root
         self.scratch = scratch
         self.fast = fast
@@ -38,6 +38,7 @@ class Release:
         self.epoch = source_time(root)
         self._target = target
         self._given = programs
+        self._is_trained = is_trained
         self._stripped: dict[str, Path] = {}
 
     @cached_property
@@ -50,7 +51,7 @@ class Release:
 
     @cached_property
     def _directory(self) -> Path:
-        return self._given or portable.build(self.root, self._target / "portable", CRATES)
+        return self._given or portable.build(self.root, self._target / "portable", CRATES, self._is_trained)
 
     def program(self, name: str) -> Path:
         """Returns a copy of a program without debug sections. `odradek report` needs the symbol table for stacks."""
