@@ -30,7 +30,9 @@ COMPLETIONS = {
 class Release:
     """One version of Odradek. The programs are built when the first one is requested."""
 
-    def __init__(self, root: Path, target: Path, programs: Path | None, scratch: Path, fast: bool, is_trained: bool) -> None:
+    def __init__(
+        self, root: Path, target: Path, programs: Path | None, scratch: Path, fast: bool, is_trained: bool
+    ) -> None:
         self.root = root
         self.scratch = scratch
         self.fast = fast

@@ -182,6 +182,7 @@ impl BrokerConfig {
         "log.dir",
         "log.dirs",
         "node.id",
+        "num.io.threads",
         "odradek.metrics.listener",
         "process.roles",
         "security.inter.broker.protocol",

@@ -389,8 +389,8 @@ mod tests {
         ]);
         let warnings: Vec<String> = without_effect(&set, "brokers").iter().map(ConfigWarning::to_string).collect();
         assert_eq!(warnings.len(), 2, "{warnings:?}");
-        assert_eq!(warnings[0], "brokers: log.retention.sm: is unknown and ignored; did you mean log.retention.ms?");
-        assert!(warnings[1].starts_with("brokers: background.threads: has no effect: "), "{warnings:?}");
+        assert!(warnings[0].starts_with("brokers: background.threads: has no effect: "), "{warnings:?}");
+        assert_eq!(warnings[1], "brokers: log.retention.sm: is unknown and ignored; did you mean log.retention.ms?");
     }
 
     #[test]
