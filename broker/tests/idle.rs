@@ -21,7 +21,7 @@ use odradek_node::world::BoxFuture;
 use odradek_records::RecordBatchBuilder;
 use proto::record::Kind;
 
-/// The bound in `docs/ARCHITECTURE.md`.
+/// A broker with 100,000 idle partitions keeps less than 200 MiB for them.
 const BYTES_MAX: isize = 2048;
 const PARTITIONS: i32 = 2_000;
 const OPEN_FILES_MAX: usize = 50;

@@ -26,32 +26,39 @@ pub struct Full(pub usize);
 /// Waiters for an offset that only grows, least first.
 #[derive(Debug)]
 pub struct OffsetWaiters<W> {
+    /// Created with the first waiter: a partition has three of these, and most are never used.
+    queue: Option<Box<WaiterQueue<W>>>,
+    count_max: usize,
+}
+
+#[derive(Debug)]
+struct WaiterQueue<W> {
     waiters: BTreeMap<WaiterId, W>,
     sequence: u64,
-    count_max: usize,
 }
 
 impl<W> OffsetWaiters<W> {
     pub fn new(count_max: usize) -> Self {
-        Self { waiters: BTreeMap::new(), sequence: 0, count_max }
+        Self { queue: None, count_max }
     }
 
     pub fn len(&self) -> usize {
-        self.waiters.len()
+        self.queue.as_ref().map_or(0, |queue| queue.waiters.len())
     }
 
     pub fn is_empty(&self) -> bool {
-        self.waiters.is_empty()
+        self.len() == 0
     }
 
     /// Waits until [`OffsetWaiters::reached`] is called with `required` or more.
     pub fn register(&mut self, required: Offset, waiter: W) -> Result<WaiterId, Full> {
-        if self.waiters.len() >= self.count_max {
+        if self.len() >= self.count_max {
             return Err(Full(self.count_max));
         }
-        self.sequence += 1;
-        let id = WaiterId { required, sequence: self.sequence };
-        let former = self.waiters.insert(id, waiter);
+        let queue = self.queue.get_or_insert_with(|| Box::new(WaiterQueue { waiters: BTreeMap::new(), sequence: 0 }));
+        queue.sequence += 1;
+        let id = WaiterId { required, sequence: queue.sequence };
+        let former = queue.waiters.insert(id, waiter);
         debug_assert!(former.is_none(), "no two waiters have the same id");
         Ok(id)
     }
@@ -59,7 +66,7 @@ impl<W> OffsetWaiters<W> {
     /// Removes the waiters whose offset is reached, in the order of their offsets, then of their registration.
     pub fn reached(&mut self, offset: Offset) -> Vec<W> {
         let mut done = Vec::new();
-        while let Some(entry) = self.waiters.first_entry() {
+        while let Some(entry) = self.queue.as_mut().and_then(|queue| queue.waiters.first_entry()) {
             if entry.key().required > offset {
                 break;
             }
@@ -70,12 +77,13 @@ impl<W> OffsetWaiters<W> {
 
     /// Removes a waiter. `None` if it was removed before.
     pub fn remove(&mut self, id: WaiterId) -> Option<W> {
-        self.waiters.remove(&id)
+        self.queue.as_mut()?.waiters.remove(&id)
     }
 
     /// Removes all waiters, as after the end of a leadership.
     pub fn drain(&mut self) -> Vec<W> {
-        std::mem::take(&mut self.waiters).into_values().collect()
+        let Some(queue) = &mut self.queue else { return Vec::new() };
+        std::mem::take(&mut queue.waiters).into_values().collect()
     }
 }
 
