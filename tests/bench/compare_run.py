@@ -282,6 +282,9 @@ class Comparison:
             self.keep(load.name, side, number, found | {"peak_mib": side.take_peak()}, watch.flaw())
         except RUN_ERRORS as error:
             self.discard(load.name, side.name, number, error)
+            # Without one of its nodes, each further run of the phase would only wait for its timeout.
+            for other in self.running:
+                other.check_nodes()
         try:
             side.wake()
             side.delete(topic)

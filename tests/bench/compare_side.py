@@ -21,6 +21,8 @@ GIB = 1 << 30
 BYTES_MAX = 14 * GIB
 # Seconds of a run that are not measured: its topic is created and deleted, and the other side is woken.
 OVERHEAD = 2.0
+# The characters of an ended node's log that are shown.
+LOG_TAIL = 3_000
 TICKS_A_SECOND = os.sysconf("SC_CLK_TCK")
 
 
@@ -122,6 +124,14 @@ class Side:
                 # Its timers have all expired, and a controller may fence a broker for a moment.
                 time.sleep(0.3)
                 side.wait_until_ready()
+
+    def check_nodes(self) -> None:
+        """Fails with the end of a node's log if its process has ended."""
+        for node, pid in self.cluster.pids().items():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                if stat_fields(Path(f"/proc/{pid}"))[0] != "Z":
+                    continue
+            raise Failed(f"{node} of {self.name} has ended. Its log ends with: {self.cluster.log(node)[-LOG_TAIL:]}")
 
     def wait_until_ready(self) -> None:
         """Returns when every broker is in the ISRs of a topic, and each partition of that has acknowledged a record."""
