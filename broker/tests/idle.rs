@@ -21,8 +21,8 @@ use odradek_node::world::BoxFuture;
 use odradek_records::RecordBatchBuilder;
 use proto::record::Kind;
 
-/// 2 KiB, and room for the partition's own counters of traffic (decision 31).
-const BYTES_MAX: isize = 2048 + 128;
+/// A broker with 100,000 idle partitions keeps less than 200 MiB for them.
+const BYTES_MAX: isize = 2048;
 const PARTITIONS: i32 = 2_000;
 const OPEN_FILES_MAX: usize = 50;
 const LIMIT: Duration = Duration::from_secs(60);
@@ -131,7 +131,7 @@ fn check(what: &str, before: isize) {
 }
 
 #[tokio::test]
-async fn an_idle_partition_costs_about_two_kib_and_no_descriptor() {
+async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
     let world = World::real();
     let home = tempfile::tempdir().expect("a directory");
     let dir = home.path().join("logs");

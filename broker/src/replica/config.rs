@@ -29,7 +29,7 @@ pub(super) struct ReplicaConfigs {
     local: BrokerId,
     live: RwLock<Arc<BrokerConfig>>,
     /// Shared by all topics without configs of their own, which may be thousands; with the broker's configs that it comes from.
-    default: Mutex<Option<(Arc<BrokerConfig>, PartitionConfig)>>,
+    default: Mutex<Option<(Arc<BrokerConfig>, Arc<PartitionConfig>)>>,
     ignored_configs: LoggedIgnoredConfigs,
 }
 
@@ -55,7 +55,7 @@ impl ReplicaConfigs {
 
     /// The configs of a topic's partitions. One that does not fit is left out alone and logged; the others count, for they may
     /// be what keeps the topic's records.
-    pub fn of_topic(&self, topic: &str, image: &Image) -> PartitionConfig {
+    pub fn of_topic(&self, topic: &str, image: &Image) -> Arc<PartitionConfig> {
         let live = self.live();
         let Some(overrides) = image.resource_configs(&ConfigResource::topic(topic)).filter(|set| !set.is_empty())
         else {
@@ -65,15 +65,15 @@ impl ReplicaConfigs {
         let settled = live.topics.effective_config(overrides.iter().map(|(name, value)| (&**name, &**value)));
         self.ignored_configs.note(topic, settled.ignored_configs, image);
         let resolved = settled.config;
-        PartitionConfig {
+        Arc::new(PartitionConfig {
             min_insync_replicas: usize::try_from(resolved.min_insync_replicas).unwrap_or(1),
             log: Arc::new(log_config(&resolved)),
             leader_throttled: Throttled::of(topic, ReplicationSide::Leader, self.local, image),
             follower_throttled: Throttled::of(topic, ReplicationSide::Follower, self.local, image),
-        }
+        })
     }
 
-    fn default_of(&self, live: &Arc<BrokerConfig>) -> PartitionConfig {
+    fn default_of(&self, live: &Arc<BrokerConfig>) -> Arc<PartitionConfig> {
         let mut known = self.default.lock();
         if let Some((of, config)) = &*known
             && Arc::ptr_eq(of, live)
@@ -81,19 +81,19 @@ impl ReplicaConfigs {
             return config.clone();
         }
         let resolved = live.topics.config();
-        let config = PartitionConfig {
+        let config = Arc::new(PartitionConfig {
             min_insync_replicas: usize::try_from(resolved.min_insync_replicas).unwrap_or(1),
             log: Arc::new(log_config(resolved)),
             leader_throttled: Throttled::None,
             follower_throttled: Throttled::None,
-        };
+        });
         *known = Some((live.clone(), config.clone()));
         config
     }
 
     /// For logs whose topics are not known yet.
     pub fn default_log(&self) -> Arc<LogConfig> {
-        self.default_of(&self.live()).log
+        self.default_of(&self.live()).log.clone()
     }
 
     pub fn producer_state(&self) -> ProducerStateConfig {

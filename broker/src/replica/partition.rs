@@ -126,7 +126,7 @@ struct PartitionState {
     log: Option<Log>,
     role: Role,
     registration: Arc<PartitionRegistration>,
-    config: PartitionConfig,
+    config: Arc<PartitionConfig>,
     /// Produces with acks=all, which wait for the high watermark.
     produces: OffsetWaiters<ProduceWaiter>,
     /// Produces with acks=1 in a durable topic, which wait for this replica's flushed end.
@@ -204,7 +204,7 @@ impl Partition {
         id: TopicIdPartition,
         name: TopicPartition,
         registration: Arc<PartitionRegistration>,
-        config: PartitionConfig,
+        config: Arc<PartitionConfig>,
         traffic: Arc<TopicTraffic>,
     ) -> Self {
         let is_throttled = AtomicBool::new(config.has_throttle());

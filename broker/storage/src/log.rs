@@ -86,8 +86,8 @@ pub struct Log {
     /// All records below are durable.
     recovery_point: Offset,
     last_flush: Timestamp,
-    /// The log's end at the last call of [`Log::release_idle_memory`].
-    idle_end: Option<Offset>,
+    /// The log's end at the last call of [`Log::release_idle_memory`]; -1 before the first.
+    idle_end: Offset,
     /// Files, or the partition's directory itself, were created since the last sync.
     names_unsynced: bool,
     dir_unsynced: bool,
@@ -245,7 +245,7 @@ impl Log {
     /// [`OpenFiles::close_idle`](crate::OpenFiles::close_idle) closes idle files.
     pub fn release_idle_memory(&mut self) -> Result<(), LogError> {
         self.dir.check_failure()?;
-        if self.idle_end.replace(self.log_end) != Some(self.log_end) || self.recent.is_empty() {
+        if std::mem::replace(&mut self.idle_end, self.log_end) != self.log_end || self.recent.is_empty() {
             return Ok(());
         }
         self.recent = VecDeque::new();

@@ -2,8 +2,8 @@
 
 use super::*;
 
-/// The configs of a topic that its partitions need.
-#[derive(Clone, Debug)]
+/// The configs of a topic that its partitions need. They share one.
+#[derive(Debug)]
 pub(in crate::replica) struct PartitionConfig {
     pub log: Arc<LogConfig>,
     pub min_insync_replicas: usize,
@@ -36,7 +36,7 @@ pub(in crate::replica) struct LeaderThrottle {
 }
 
 impl Partition {
-    pub fn set_config(&self, config: PartitionConfig, context: PartitionContext<'_>) -> PartitionEffects {
+    pub fn set_config(&self, config: Arc<PartitionConfig>, context: PartitionContext<'_>) -> PartitionEffects {
         let mut inner = self.inner.lock();
         let min_insync_replicas = config.min_insync_replicas;
         if let Some(log) = &mut inner.log {

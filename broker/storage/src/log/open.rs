@@ -173,7 +173,7 @@ impl Log {
             high_watermark: log_start,
             recovery_point,
             last_flush: now,
-            idle_end: None,
+            idle_end: Offset::NONE,
             names_unsynced: has_changed || is_new || !recovery.clean,
             dir_unsynced: is_new || !recovery.clean,
             cleaned_to: recovery.cleaned_to,
