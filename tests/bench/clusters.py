@@ -85,6 +85,14 @@ def programs(named: Path | None, names: list[str]) -> Path:
     return Path(place).resolve()
 
 
+def has_ended(pid: int) -> bool:
+    """Whether a process is gone, or only waits to be collected."""
+    try:
+        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return True
+
+
 class Cluster:
     """Odradek, by `deploy/cluster`."""
 
@@ -152,10 +160,8 @@ class Cluster:
         self.ended[node] = [os.fsdecode(word) for word in words], (proc / "cwd").resolve()
         begun = time.monotonic()
         os.kill(pid, signal.SIGKILL if kill else signal.SIGTERM)
-        # The process may be collected between two calls.
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-            while (proc / "stat").read_text().rsplit(")", 1)[1].split()[0] != "Z":
-                time.sleep(0.002)
+        while not has_ended(pid):
+            time.sleep(0.002)
         return time.monotonic() - begun
 
     def again(self, node):

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from clusters import Cluster, Failed, Figures, Peer, usage
+from clusters import Cluster, Failed, Figures, Peer, has_ended, usage
 
 GIB = 1 << 30
 # What one run may write, all replicas together. With the topics that stay, the benchmark needs 20 GiB of disk.
@@ -128,10 +128,9 @@ class Side:
     def check_nodes(self) -> None:
         """Fails with the end of a node's log if its process has ended."""
         for node, pid in self.cluster.pids().items():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                if stat_fields(Path(f"/proc/{pid}"))[0] != "Z":
-                    continue
-            raise Failed(f"{node} of {self.name} has ended. Its log ends with: {self.cluster.log(node)[-LOG_TAIL:]}")
+            if has_ended(pid):
+                tail = self.cluster.log(node)[-LOG_TAIL:]
+                raise Failed(f"{node} of {self.name} has ended. Its log ends with: {tail}")
 
     def wait_until_ready(self) -> None:
         """Returns when every broker is in the ISRs of a topic, and each partition of that has acknowledged a record."""
