@@ -295,6 +295,12 @@ fn partition(index: PartitionIndex, partition: &PartitionRegistration) -> proto:
         last_known_elr: ids(&partition.last_known_elr),
         adding_replicas: ids(&partition.adding),
         removing_replicas: ids(&partition.removing),
+        remote: partition.remote.as_ref().map(|head| proto::RemoteRecords {
+            start_offset: head.start.0,
+            end_offset: head.end.0,
+            bytes: i64::try_from(head.bytes).unwrap_or(i64::MAX),
+            segments: head.segments.into(),
+        }),
     }
 }
 
