@@ -227,7 +227,7 @@ impl LogMoves {
 
     /// Makes a copy's log, or reads all of the one that is there.
     fn open_copy(&self, partition: &Partition, dir: Arc<LogDir>, path: PathBuf) -> Result<Log, LogError> {
-        let config = self.configs.of_topic(&partition.name.topic, &self.registry.image()).log;
+        let config = self.configs.of_topic(&partition.name.topic, &self.registry.image()).log.clone();
         let location = LogLocation { fs: self.dirs.fs().clone(), log_dir: dir, partition: partition.name.clone() };
         let producers = self.configs.producer_state();
         let now = self.world.timestamp();
