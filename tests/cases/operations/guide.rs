@@ -65,6 +65,7 @@ pages! {
     controllers: "controllers.md",
     reassignment: "reassignment.md",
     storage: "storage.md",
+    tiered_storage: "tiered-storage.md",
     tuning: "tuning.md",
     diagnostics: "diagnostics.md",
     monitoring: "monitoring.md",
