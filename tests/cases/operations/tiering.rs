@@ -100,7 +100,8 @@ fn check_metrics(broker: &Node) -> anyhow::Result<()> {
     let page = fs::read_to_string(repository().join("docs/METRICS.md"))?;
     let section = page.split("\n## ").find(|section| section.starts_with("Tiered storage")).context("a section")?;
     let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).skip(1);
-    let documented: BTreeSet<_> = rows.filter_map(|(name, rest)| Some((name, rest.split_once(' ')?.0))).collect();
+    let documented: BTreeSet<_> =
+        rows.filter_map(|(name, rest)| Some((name.trim_end_matches("_total"), rest.split_once(' ')?.0))).collect();
     let scrape = scraped(broker)?;
     let types = scrape.lines().filter_map(|line| line.strip_prefix("# TYPE kafka_server_brokertopicmetrics_"));
     let families = types.filter(|line| line.contains("remote")).filter_map(|line| line.split_once(' '));

@@ -91,6 +91,8 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-terminal", &["odradek-client"]),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
+        ("odradek-remote", &["odradek-common", "odradek-broker-storage"]),
+        ("odradek-stores", &["odradek-common"]),
         (
             "odradek-controller",
             &[
@@ -121,6 +123,8 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-commit",
                 "odradek-broker-core",
                 "odradek-broker-storage",
+                "odradek-remote",
+                "odradek-stores",
             ],
         ),
         (
@@ -164,7 +168,10 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-controller",
             ],
         ),
-        ("odradek-doctor", &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage"]),
+        (
+            "odradek-doctor",
+            &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage", "odradek-stores"],
+        ),
         (
             "odradek-tests",
             &[
@@ -383,6 +390,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("fetcher_load", &[]),
             ("log_fate", &[]),
             ("log_source", &[]),
+            ("tiering", &[]),
             ("partition", &[]),
             ("peer_silence", &[]),
             ("purgatory", &[]),

@@ -40,9 +40,10 @@ impl LedTiers {
         self.head.map_or(self.local_start, |head| head.end.max(self.local_start))
     }
 
-    /// The size of the partition. Records that both tiers have count once.
+    /// The size of the partition. A local segment that the store has in part is left out, so that nothing expires early.
     pub fn total_bytes(&self) -> u64 {
         self.head.map_or(0, |head| head.bytes) + self.pending.bytes + self.pending.active_bytes
+            - self.pending.straddling_bytes
     }
 
     pub fn copies(&self) -> bool {

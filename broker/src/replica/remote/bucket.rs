@@ -236,7 +236,7 @@ pub(super) fn report(error: &RemoteError) {
         RemoteError::Object { key, reason } => tracing::error!(
             event = "remote.object_lost", recurring = "", grace_ms = 3_000, %key, reason,
             remedy = "put the object back from a version or a backup of the bucket, or give up its records with `odradek records delete`",
-            "an object in the store is missing or damaged: its readers wait"
+            "an object in the store is missing or damaged: its readers wait, and for a manifest also the uploads"
         ),
         RemoteError::Local(reason) => tracing::error!(
             event = "remote.local_failure",

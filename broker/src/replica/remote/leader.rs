@@ -114,6 +114,8 @@ impl LeaderTurn<'_> {
         let (Some(head), Some(config), true) = (tiers.head, tiers.config, tiers.has_pending_upload()) else {
             return Ok(false);
         };
+        // Without the manifest the upload could not be committed.
+        self.tier.reader.manifest(self.partition.id, &head).await?;
         let start = tiers.upload_start();
         let lane = self.partition.lane(DiskWork::Upkeep);
         let now = self.tier.context.world.timestamp();

@@ -32,6 +32,8 @@ pub struct ClosedSegments {
     pub first: Option<(Offset, u64)>,
     /// The size of the active segment, which follows them.
     pub active_bytes: u64,
+    /// The size of the segment, closed or active, that begins before the offset and contains it.
+    pub straddling_bytes: u64,
 }
 
 impl Log {
@@ -44,6 +46,7 @@ impl Log {
             bytes: closed.iter().map(|segment| segment.size).sum(),
             first: closed.first().zip(segments.get(1)).map(|(first, next)| (Offset(next.base), first.size)),
             active_bytes: self.active().size,
+            straddling_bytes: segments.first().filter(|first| first.base < offset.0).map_or(0, |first| first.size),
         }
     }
 }

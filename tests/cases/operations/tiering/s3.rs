@@ -15,7 +15,7 @@ use super::{TOPIC, VALUE_BYTES, configure, tiered, wait_all_remote};
 use crate::operations::metrics::wait_value;
 use crate::protocol::transactions::read;
 
-/// 20 MB: three parts of an upload, and five chunks.
+/// 20 MB: three parts of an upload, and four chunks.
 const RECORDS: usize = 2_000;
 
 #[test]
@@ -45,7 +45,7 @@ fn a_large_segment_is_uploaded_in_parts_and_read_in_chunks() -> anyhow::Result<(
         let found = read(cluster, TOPIC, 0, "read_committed")?;
         ensure_eq!(found.len(), RECORDS);
         ensure!(found.iter().map(String::as_bytes).eq(&values), "librdkafka reads other values");
-        wait_value(broker, "kafka_server_brokertopicmetrics_remotefetchrequests_total", 5.0)?;
+        wait_value(broker, "kafka_server_brokertopicmetrics_remotefetchrequests_total", 4.0)?;
         ensure!(!broker.log_text().contains(WRITER.1), "the log shows the secret");
 
         let Some(tools) = &tools else { return Ok(()) };
