@@ -85,10 +85,15 @@ def programs(named: Path | None, names: list[str]) -> Path:
     return Path(place).resolve()
 
 
+def stat_fields(proc: Path) -> list[str]:
+    """The fields of a process or thread from its state on. 11 and 12 are its ticks in user and in kernel mode."""
+    return (proc / "stat").read_text().rsplit(")", 1)[1].split()
+
+
 def has_ended(pid: int) -> bool:
     """Whether a process is gone, or only waits to be collected."""
     try:
-        return Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[0] == "Z"
+        return stat_fields(Path(f"/proc/{pid}"))[0] == "Z"
     except (FileNotFoundError, ProcessLookupError):
         return True
 

@@ -18,7 +18,7 @@ from typing import Any
 
 import compare_report as report
 import compare_secure as secure
-from clusters import Cluster, Failed, Figures, Peer, commit, machine, uninterrupted
+from clusters import Cluster, Failed, Figures, Peer, commit, machine, stat_fields, uninterrupted
 from compare_side import (
     BYTES_MAX,
     GIB,
@@ -30,7 +30,6 @@ from compare_side import (
     ask,
     growth,
     slug,
-    stat_fields,
 )
 from network import Network
 

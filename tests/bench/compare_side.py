@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from clusters import Cluster, Failed, Figures, Peer, has_ended, usage
+from clusters import Cluster, Failed, Figures, Peer, has_ended, stat_fields, usage
 
 GIB = 1 << 30
 # What one run may write, all replicas together. With the topics that stay, the benchmark needs 20 GiB of disk.
@@ -51,11 +51,6 @@ def with_cpu(found: Figures, cpu: float | None) -> Figures:
     if cpu and gib and million:
         found |= {"server_cpu_s": cpu, "cpu_s_per_gib": cpu / gib, "cpu_s_per_million": cpu / million}
     return found
-
-
-def stat_fields(proc: Path) -> list[str]:
-    """The fields of a process or thread from its state on. 11 and 12 are its ticks in user and in kernel mode."""
-    return (proc / "stat").read_text().rsplit(")", 1)[1].split()
 
 
 def children_cpu() -> float:
