@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use odradek_broker_storage::{IdentityError, LogDirs, LogDirsConfig, OpenFiles};
 use odradek_common::config::BrokerConfig;
+use odradek_common::remote::RemoteStore;
 use odradek_common::security::NodeKind;
 use odradek_common::{BrokerEpoch, Uuid};
 use odradek_node::metrics::MetricsExporter;
@@ -56,6 +57,8 @@ pub struct BrokerOptions {
     pub is_for_development: bool,
     /// Notified when the ports accept clients.
     pub on_serving: Option<oneshot::Sender<ServingBroker>>,
+    /// Replaces the store that `odradek.remote.url` names.
+    pub remote_store: Option<Arc<dyn RemoteStore>>,
 }
 
 /// Runs a broker until `shutdown` is triggered and it has stopped cleanly.
@@ -97,7 +100,11 @@ async fn serve(world: World, config: BrokerConfig, options: BrokerOptions, shutd
     .await?;
     metrics::register_security(exporter.metrics(), &security);
     let progress = BrokerProgress::start(&exporter, config.node_id, shutdown.clone(), options.on_serving);
-    let opened = open_logs(&world, &config, &controller, &broker_epoch, &mut exporter).await?;
+    let store = match (config.remote_store(), options.remote_store) {
+        (Some(settings), None) => Some(world.on_disk(move || odradek_stores::open(&settings)).await?),
+        (settings, replacement) => settings.and(replacement),
+    };
+    let opened = open_logs(&world, &config, &controller, &broker_epoch, store, &mut exporter).await?;
     progress.on_recovered();
     let replicas = opened.replicas.clone();
     let dirs = Arc::downgrade(&opened.dirs);
@@ -275,6 +282,7 @@ async fn open_logs(
     config: &Arc<BrokerConfig>,
     controller: &ControllerClient,
     broker_epoch: &CurrentBrokerEpoch,
+    store: Option<Arc<dyn RemoteStore>>,
     exporter: &mut MetricsExporter,
 ) -> anyhow::Result<OpenedLogs> {
     let open_files_max = match config.log.open_files_max {
@@ -297,7 +305,7 @@ async fn open_logs(
     let requests = ControllerRequests::new(controller.clone(), config.node_id, broker_epoch.clone());
     let dirs = Arc::new(dirs);
     metrics::register_recovery(exporter.metrics(), config.node_id, &dirs);
-    let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests));
+    let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests), store);
     let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
     controller.history.start_at(position);
     let epoch = dirs.epoch_of_last_stop().map(BrokerEpoch);

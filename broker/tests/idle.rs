@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 use std::time::Duration;
 
-use odradek_broker::replica::{AppendEntry, ControllerChannel, IsrChange, IsrChangeResult, LogReport, ReplicaManager};
+use odradek_broker::replica::{
+    AppendEntry, ControllerChannel, IsrChange, IsrChangeResult, LogReport, RemoteCommit, ReplicaManager,
+};
 use odradek_broker_storage::{LogDirs, LogDirsConfig};
 use odradek_common::config::BrokerConfig;
 use odradek_common::meta_properties::format_all;
@@ -66,6 +68,10 @@ impl ControllerChannel for Nobody {
     fn report_logs(&self, _: Vec<LogReport>) -> BoxFuture<Result<Vec<Result<PartitionEpoch, ErrorCode>>, ErrorCode>> {
         Box::pin(std::future::pending())
     }
+
+    fn commit_remote(&self, _: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+        Box::pin(std::future::pending())
+    }
 }
 
 const TOPIC: TopicId = Uuid([9; 16]);
@@ -103,7 +109,7 @@ async fn start(world: &World, dir: &std::path::Path) -> Arc<ReplicaManager> {
         open_files_max: OPEN_FILES_MAX,
     };
     let dirs = LogDirs::open(world.fs.clone(), &wanted, &mut world.rng()).expect("opened");
-    ReplicaManager::start(world.clone(), Arc::new(config), Arc::new(dirs), Arc::new(Nobody)).await
+    ReplicaManager::start(world.clone(), Arc::new(config), Arc::new(dirs), Arc::new(Nobody), None).await
 }
 
 async fn publish(world: &World, manager: &Arc<ReplicaManager>, image: &Arc<Image>) {

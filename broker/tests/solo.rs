@@ -186,6 +186,7 @@ impl BrokerService for Service {
             endpoints: endpoints.collect(),
             features: features.collect(),
             rack: request.rack,
+            has_remote_storage: request.has_remote_storage,
             log_dirs: request.log_dirs.iter().map(|id| uuid(id)).collect(),
             previous_broker_epoch: BrokerEpoch(request.previous_broker_epoch),
         };

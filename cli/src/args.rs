@@ -15,6 +15,7 @@ mod profile;
 pub mod quorum;
 mod quota;
 pub mod records;
+pub mod remote;
 mod token;
 mod user;
 
@@ -147,6 +148,9 @@ pub enum Command {
     /// Delete records.
     #[command(subcommand)]
     Records(RecordsCommand),
+    /// Check the object store of tiered storage.
+    #[command(subcommand)]
+    Remote(remote::RemoteCommand),
     /// Show, add, remove and recover controllers, and show the cluster's features.
     #[command(subcommand)]
     Quorum(QuorumCommand),

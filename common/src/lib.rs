@@ -13,6 +13,7 @@ pub mod meta_properties;
 pub mod pattern;
 pub mod quorum_properties;
 pub mod quota;
+pub mod remote;
 pub mod rng;
 pub mod security;
 pub mod seeded_bugs;

@@ -119,6 +119,14 @@ bugs! {
     CopyVotes = "copy-votes", noticed by "twin-controllers";
     /// A removed controller that has taken over the address of a voter votes in that one's place.
     RemovedMemberVotes = "removed-member-votes", noticed by "taken-address";
+    /// The controller accepts the remote head of a leader that has been replaced.
+    UnfencedRemoteCommit = "unfenced-remote-commit", noticed by "late-upload";
+    /// Local retention deletes segments whose upload is not committed.
+    EarlyLocalDeletion = "early-local-deletion", noticed by "store-outage";
+    /// A new leader takes the start of its local log for the start of a tiered partition (KAFKA-15351).
+    RemoteStartReset = "remote-start-reset", noticed by "tiered-failover";
+    /// A tiered segment lacks the aborted transactions whose markers are in later segments (KAFKA-17801).
+    RemoteAbortMissing = "remote-abort-missing", noticed by "tiered-aborts";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]

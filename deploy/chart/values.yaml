@@ -83,6 +83,21 @@ brokers:
   podAnnotations: {}
   env: []
 
+# The object store of tiered topics. Further configs odradek.remote.* go into brokers.config.
+tieredStorage:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. "" turns tiered storage off.
+  url: ""
+  # Default: the cloud's own.
+  endpoint: ""
+  # For s3://.
+  region: ""
+  # keys, environment, web-identity or instance-role. Default: keys, with `secret`.
+  credentials: ""
+  # A Secret with secret.key, and for s3:// with access.key.id. Only brokers mount it.
+  secret: ""
+  # For the brokers' ServiceAccount, where the platform binds a role to it.
+  serviceAccountAnnotations: {}
+
 rack:
   # The label of a Kubernetes node that becomes broker.rack. Reading it needs a ClusterRole. "" turns racks off.
   label: topology.kubernetes.io/zone

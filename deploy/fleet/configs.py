@@ -19,6 +19,7 @@ INTERNAL_OFFSET = 110
 METRICS_OFFSET = 200
 # A broker hands over its leaderships within 30 s, and then flushes its logs.
 STOP_SECONDS_MAX = 120
+PROVIDERS = "config.providers"
 SCRAM_MODULE = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
@@ -83,6 +84,20 @@ def _security(host: Host, role: str, secrets: ClusterSecrets) -> dict[str, str]:
     }
 
 
+def _store(settings: dict[str, str]) -> dict[str, str]:
+    values = {"remote.log.storage.system.enable": "true"}
+    values |= {f"odradek.remote.{name}": value for name, value in sorted(settings.items()) if name != "keys_file"}
+    if path := settings.get("keys_file"):
+        names = ["access.key.id", "secret.key"] if settings["url"].lower().startswith("s3:") else ["secret.key"]
+        values |= {f"odradek.remote.{name}": f"${{store:{path}:{name}}}" for name in names}
+        values |= {
+            PROVIDERS: "store",
+            f"{PROVIDERS}.store.class": "org.apache.kafka.common.config.provider.FileConfigProvider",
+            f"{PROVIDERS}.store.param.allowed.paths": path,
+        }
+    return values
+
+
 def own_configs(inventory: Inventory, host: Host, role: str) -> dict[str, str]:
     values = inventory.configs[role] | host.configs
     return {name: value for name, value in values.items() if role == BROKER or name not in LISTENERS}
@@ -115,9 +130,10 @@ def server_properties(inventory: Inventory, placement: Placement, node: Node, se
         advertised = (f"{name}://{endpoint(host.address, number)}" for name, number in ports.items())
         values["advertised.listeners"] = ",".join(advertised)
         values |= {"broker.rack": host.rack} if host.rack else {}
+        values |= _store(inventory.store) if inventory.store else {}
     values |= _security(host, role, secrets) if secrets else {}
     for name, value in sorted(own_configs(inventory, host, role).items()):
-        values[name] = f"{values[name]},{value}" if name in LISTENERS else value
+        values[name] = f"{values[name]},{value}" if name in (*LISTENERS, PROVIDERS) and name in values else value
     return properties(values, f"{node.name}. deploy/hosts replaces this file; edit the inventory.")
 
 

@@ -73,10 +73,12 @@ class Inventory:
     hosts: list[Host]
     controllers: int | None
     secure: bool
-    # By role: the configs of `[all]`, overridden by those of `[brokers]` or `[controllers]`.
+    # By role: the configs of `[all]`, overridden by those of `[brokers]` and `[store]`, or of `[controllers]`.
     configs: dict[str, dict[str, str]]
     console_host: str | None
     console_flags: dict[str, str]
+    # The settings of `[store]`. Empty: no tiered storage.
+    store: dict[str, str]
 
 
 def endpoint(address: str, port: int) -> str:
@@ -141,6 +143,19 @@ def _paths(text: str) -> tuple[str, ...]:
     return paths
 
 
+def _store_url(text: str) -> str:
+    if not re.fullmatch(r"(s3|gs|az|file)://[^@?]+", text, re.IGNORECASE):
+        raise ValueError("takes s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY")
+    return text
+
+
+def _keys_file(text: str) -> str:
+    # These would end the path in a placeholder.
+    if ":" in text or "}" in text:
+        raise ValueError("takes a path without : or }")
+    return _path(text)
+
+
 def _roles(text: str) -> frozenset[str] | None:
     roles = frozenset(text.lower().replace(",", " ").split())
     if roles == {"auto"}:
@@ -171,6 +186,13 @@ SETTINGS: dict[str, dict[str, Callable[[str], Any]]] = {
     "brokers": {},
     "controllers": {},
     "console": {"host": str},
+    "store": {
+        "url": _store_url,
+        "endpoint": str,
+        "region": str,
+        "credentials": _choice("keys", "environment", "web-identity", "instance-role"),
+        "keys-file": _keys_file,
+    },
 }
 
 
@@ -227,7 +249,7 @@ def _open_section(text: str, line: int, earlier: list[InventorySection]) -> Inve
     header = re.fullmatch(r"\[\s*(\w+)\s*(.*?)\s*\]\s*([#;].*)?", text)
     kind, name = (header[1].lower(), header[2]) if header else ("", "")
     if kind not in SETTINGS or bool(name) != (kind == "host"):
-        raise ValueError("the sections are [all], [brokers], [controllers], [console] and [host NAME]")
+        raise ValueError("the sections are [all], [brokers], [controllers], [store], [console] and [host NAME]")
     if name and not re.fullmatch(r"\w[\w.-]{0,252}", name, re.ASCII):
         raise ValueError("a host's name has letters, digits and . _ -, and no leading -; see ssh, user and ssh-port")
     if re.fullmatch(r"console|(broker|controller)-[0-9]+", name):
@@ -263,6 +285,15 @@ def _read_sections(text: str, source: str) -> list[InventorySection]:
     return sections
 
 
+def _check_store(store: InventorySection, source: str) -> None:
+    if "url" not in store.settings:
+        raise UsageError(f"{source}:{store.line}: [store] needs a url, as s3://BUCKET/PREFIX")
+    needs_keys = store.settings.get("credentials", "keys") == "keys"
+    if not store.settings["url"].lower().startswith("file:") and needs_keys != ("keys_file" in store.settings):
+        sources = "environment, web-identity or instance-role"
+        raise UsageError(f"{source}:{store.line}: [store] needs either a keys-file, or the credentials {sources}")
+
+
 def parse(text: str, source: str) -> Inventory:
     sections = _read_sections(text, source)
     single = {kind: InventorySection(kind, "", 0) for kind in SETTINGS} | {one.kind: one for one in sections}
@@ -286,7 +317,11 @@ def parse(text: str, source: str) -> Inventory:
         line, hint = console.lines.get("host", console.line), suggestion(console.settings.get("host", ""), names)
         raise UsageError(f"{source}:{line}: [console] takes host = NAME, with a host of this file; {hint}")
     configs = {role: single["all"].configs | single[role + "s"].configs for role in (BROKER, CONTROLLER)}
-    return Inventory(hosts, controllers, secure, configs, console.settings.get("host"), console.configs)
+    store = single["store"]
+    if store.line:
+        _check_store(store, source)
+        configs[BROKER] |= store.configs
+    return Inventory(hosts, controllers, secure, configs, console.settings.get("host"), console.configs, store.settings)
 
 
 def decode(data: bytes, source: str) -> str:

@@ -13,5 +13,6 @@ mod quorum;
 pub mod reassignment;
 mod roll;
 mod strays;
+mod tiering;
 pub mod undelete;
 mod upgrades;

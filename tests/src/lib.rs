@@ -29,6 +29,7 @@ pub mod preload;
 pub mod process;
 pub mod real;
 pub mod scripts;
+pub mod seaweed;
 pub mod secure;
 pub mod slow_disk;
 pub mod tool_shell;

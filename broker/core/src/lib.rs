@@ -35,6 +35,7 @@ pub mod peer_silence;
 pub mod purgatory;
 mod repeats;
 pub mod replication_quota;
+pub mod tiering;
 pub mod transaction;
 
 pub use brokers::Brokers;

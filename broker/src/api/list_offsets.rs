@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use odradek_broker_core::partition::{Isolation, Reader};
@@ -17,7 +18,7 @@ use odradek_wire::{ApiKey, RawTaggedField, own};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
-use crate::replica::ListedOffset;
+use crate::replica::{ListedOffset, timestamp};
 
 /// Special timestamps with the version that introduced each.
 const NEWER_TIMESTAMPS: &[(i64, i16)] = &[(-3, 7), (-4, 8), (-5, 9), (-6, 11)];
@@ -30,8 +31,8 @@ const DEBUGGER: i32 = -2;
 const LEADER_EPOCH: i16 = 4;
 const OFFSET_NOT_AVAILABLE: i16 = 5;
 
-/// The first segment that is not in tiered storage yet (KIP-1023). Without such storage there is none.
-const EARLIEST_PENDING_UPLOAD: i64 = -6;
+/// Partitions that are looked up side by side, because a look-up in tiered storage takes several round trips.
+const LOOKUPS_AT_ONCE: usize = 16;
 
 impl Api {
     pub(super) fn list_offsets(
@@ -70,6 +71,7 @@ impl Api {
                 }
             }
         }
+        let timeout = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0).map(Duration::from_millis);
         let mut unread_left = own::OLDEST_UNREAD_OFFSETS_MAX;
         let mut topics = Vec::with_capacity(request.topics.len());
         for asked in &request.topics {
@@ -80,23 +82,25 @@ impl Api {
                 Err(ErrorCode::TopicAuthorizationFailed)
             };
             let mut partitions = Vec::with_capacity(asked.partitions.len());
-            for partition in &asked.partitions {
-                let key = (asked.name.as_str(), partition.partition_index);
-                // A partition that is named twice is answered once, with an error.
-                if !seen.remove(&key) {
-                    continue;
+            // A partition that is named twice is answered once, with an error.
+            let key = |partition: &ListOffsetsPartition| (asked.name.as_str(), partition.partition_index);
+            let wanted: Vec<_> = asked.partitions.iter().filter(|partition| seen.remove(&key(partition))).collect();
+            for some in wanted.chunks(LOOKUPS_AT_ONCE) {
+                let mut lookups = Vec::with_capacity(some.len());
+                for partition in some {
+                    let is_twice = topic.is_ok() && twice.contains(&key(partition));
+                    let topic = if is_twice { Err(ErrorCode::InvalidRequest) } else { topic.map(|topic| &**topic) };
+                    lookups.push(self.list_offset(version, reader, topic, partition, timeout));
                 }
-                let listed = match topic {
-                    Ok(_) if twice.contains(&key) => Err(ErrorCode::InvalidRequest),
-                    Ok(topic) => self.list_offset(version, reader, topic, partition).await,
-                    Err(error) => Err(error),
-                };
-                let mut answer = response(version, partition.partition_index, listed);
-                if let (Ok(topic), true) = (topic, listed.is_ok()) {
-                    let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
-                    answer.unknown_tagged_fields.extend(oldest);
+                let results = futures::future::join_all(lookups).await;
+                for (partition, listed) in some.iter().zip(results) {
+                    let mut answer = response(version, partition.partition_index, listed);
+                    if let (Ok(topic), true) = (topic, listed.is_ok()) {
+                        let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
+                        answer.unknown_tagged_fields.extend(oldest);
+                    }
+                    partitions.push(answer);
                 }
-                partitions.push(answer);
             }
             topics.push(ListOffsetsTopicResponse {
                 name: asked.name.clone(),
@@ -133,23 +137,25 @@ impl Api {
         &self,
         version: i16,
         reader: Reader,
-        topic: &Topic,
+        topic: Result<&Topic, ErrorCode>,
         asked: &ListOffsetsPartition,
+        timeout: Option<Duration>,
     ) -> Result<ListedOffset, ErrorCode> {
+        let topic = topic?;
         let too_new = |(timestamp, since): &(i64, i16)| *timestamp == asked.timestamp && version < *since;
-        if NEWER_TIMESTAMPS.iter().any(too_new) || asked.timestamp < EARLIEST_PENDING_UPLOAD {
+        if NEWER_TIMESTAMPS.iter().any(too_new) || asked.timestamp < timestamp::EARLIEST_PENDING_UPLOAD {
             return Err(ErrorCode::UnsupportedVersion);
         }
         let partition = PartitionIndex(asked.partition_index);
         if topic.partition(partition).is_none() {
             return Err(ErrorCode::UnknownTopicOrPartition);
         }
-        if asked.timestamp == EARLIEST_PENDING_UPLOAD {
-            return Ok(ListedOffset::NONE);
-        }
         let partition = TopicIdPartition { topic_id: topic.id, partition };
         let epoch = LeaderEpoch(asked.current_leader_epoch);
-        self.replicas.look_up_offset(partition, reader, epoch, asked.timestamp).await.map_err(|error| error.code)
+        self.replicas
+            .look_up_offset(partition, reader, epoch, asked.timestamp, timeout)
+            .await
+            .map_err(|error| error.code)
     }
 }
 

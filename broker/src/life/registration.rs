@@ -108,6 +108,7 @@ pub fn request(
         endpoints,
         features: supported_features(),
         rack: config.rack.clone(),
+        has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),
         // A controller without reports of single logs reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },

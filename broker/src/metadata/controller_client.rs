@@ -240,6 +240,15 @@ impl ControllerClient {
             .await
     }
 
+    pub async fn commit_remote(
+        &self,
+        request: proto::CommitRemoteRequest,
+        limit: Duration,
+    ) -> Result<proto::CommitRemoteResponse, ControllerError> {
+        self.call(limit, || request.clone(), |mut client, request| async move { client.commit_remote(request).await })
+            .await
+    }
+
     pub async fn allocate_producer_ids(
         &self,
         request: proto::AllocateProducerIdsRequest,

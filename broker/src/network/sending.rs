@@ -4,14 +4,13 @@
 
 use std::future::Future;
 use std::io::{self, IoSlice};
-use std::pin::Pin;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
 use odradek_common::fs::{Advice, File};
 use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file};
+use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file, send_slices};
 use smallvec::SmallVec;
 
 use crate::api::{BusyTime, FilePart, Part};
@@ -76,23 +75,6 @@ pub(super) async fn send_parts(
     }
     if is_corked {
         writer.set_corked(false);
-    }
-    Ok(())
-}
-
-/// Sends all slices. A single one goes by `send`, which bypasses the kernel's layer of files that `writev` passes.
-async fn send_slices(writer: &mut dyn SocketWriter, mut left: &mut [IoSlice<'_>]) -> io::Result<()> {
-    // With only empty slices in front, a write returns 0, as for a closed socket.
-    IoSlice::advance_slices(&mut left, 0);
-    while !left.is_empty() {
-        let write = std::future::poll_fn(|cx| match &*left {
-            [single] => Pin::new(&mut *writer).poll_write(cx, single),
-            several => Pin::new(&mut *writer).poll_write_vectored(cx, several),
-        });
-        match write.await? {
-            0 => return Err(io::ErrorKind::WriteZero.into()),
-            sent => IoSlice::advance_slices(&mut left, sent),
-        }
     }
     Ok(())
 }

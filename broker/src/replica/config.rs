@@ -14,7 +14,7 @@ use odradek_metadata::{ConfigResource, Image};
 use odradek_records::{Codec, Compression, TimestampType};
 use parking_lot::{Mutex, RwLock};
 
-use super::partition::PartitionConfig;
+use super::partition::{PartitionConfig, TieringConfig};
 use super::throttle::{ReplicationSide, Throttled};
 
 /// Where another producer may take over an open transaction (two-phase commit), this broker's knowledge of the transaction
@@ -70,6 +70,7 @@ impl ReplicaConfigs {
             log: Arc::new(log_config(&resolved)),
             leader_throttled: Throttled::of(topic, ReplicationSide::Leader, self.local, image),
             follower_throttled: Throttled::of(topic, ReplicationSide::Follower, self.local, image),
+            tiering: tiering_config(&resolved),
         })
     }
 
@@ -86,6 +87,7 @@ impl ReplicaConfigs {
             log: Arc::new(log_config(resolved)),
             leader_throttled: Throttled::None,
             follower_throttled: Throttled::None,
+            tiering: None,
         });
         *known = Some((live.clone(), config.clone()));
         config
@@ -113,6 +115,16 @@ impl ReplicaConfigs {
         let longest = self.live().transactions.timeout_max.as_millis();
         i64::try_from(longest).unwrap_or(i64::MAX).saturating_add(LATE_TRANSACTION_MS)
     }
+}
+
+fn tiering_config(topic: &TopicConfig) -> Option<TieringConfig> {
+    topic.remote_storage_enable.then(|| TieringConfig {
+        copies: !topic.remote_log_copy_disable,
+        local_retention_ms: topic.effective_local_retention_ms(),
+        local_retention_bytes: topic.effective_local_retention_bytes(),
+        copy_lag_ms: topic.effective_remote_copy_lag_ms(),
+        copy_lag_bytes: topic.effective_remote_copy_lag_bytes(),
+    })
 }
 
 fn log_config(topic: &TopicConfig) -> LogConfig {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use odradek_broker_core::partition::{IsrCommitted, IsrProposal};
-use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition, Uuid};
+use odradek_common::remote::RemoteHead;
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid};
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -36,6 +37,24 @@ pub struct LogReport {
     pub log_end: Offset,
 }
 
+/// The next head of a partition that this broker leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HeadChange {
+    pub partition: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    pub head: RemoteHead,
+}
+
+/// Changes of tiered storage.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RemoteCommit {
+    /// The incarnation that this broker has claimed in the store.
+    pub claim: Option<Uuid>,
+    pub heads: Vec<HeadChange>,
+    /// Deleted topics whose objects are gone.
+    pub purged: Vec<TopicId>,
+}
+
 /// The requests that replicas send to the active controller.
 pub trait ControllerChannel: Send + Sync {
     /// Sends the changes with this broker's id and epoch. An error concerns the whole request, or its way to the controller
@@ -52,6 +71,9 @@ pub trait ControllerChannel: Send + Sync {
     /// older controller.
     fn report_logs(&self, logs: Vec<LogReport>)
     -> BoxFuture<Result<Vec<Result<PartitionEpoch, ErrorCode>>, ErrorCode>>;
+
+    /// Returns one code for each head. Errors as above.
+    fn commit_remote(&self, commit: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>>;
 }
 
 /// Proposals that wait for the next request. Bounded by the number of partitions: a leader has one at a time.

@@ -3,12 +3,14 @@
 //! - `fetcher` polls the leaders, with more tasks under load; `followed` has the partitions of one fetcher.
 //! - `catch_up` slows replicas that are not in sync while clients wait.
 //! - `truncation` cuts logs where their history parts from the leader's.
+//! - `restart_requests` has the replicas of tiered partitions that may have to start at the end of the store.
 //! - `lost_leaders` are those whose connections broke a moment ago.
 
 mod catch_up;
 mod fetcher;
 mod followed;
 mod lost_leaders;
+mod restart_requests;
 mod truncation;
 
 pub use fetcher::{FetcherContext, Fetchers};

@@ -8,11 +8,12 @@ use odradek_broker_core::fetch_session::SessionSlot;
 use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{ActiveProducer, AppendOrigin, LogDirs};
 use odradek_common::config::BrokerConfig;
+use odradek_common::remote::RemoteStore;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
-use odradek_node::world::{DiskWork, Lane};
+use odradek_node::world::Lane;
 use odradek_wire::own;
 use tokio::sync::watch;
 
@@ -30,6 +31,7 @@ use super::opening::file_checks::FileChecks;
 use super::opening::losses::LossReporter;
 use super::partition::OldestUnread;
 use super::registry::PartitionRegistry;
+use super::remote::{RemoteContext, RemoteRestarts, RemoteTier};
 use super::serving::{Appends, FetchSet, IsrSender, LargeAppends, Reads, ReadsByThread, RecentAppends, SessionResult};
 use super::throttle::Quotas;
 use super::types::{
@@ -64,6 +66,8 @@ pub struct ReplicaManager {
     pub(super) cleaner: Arc<LogCleaner>,
     upkeep: Arc<Upkeep>,
     closer: Arc<LogCloser>,
+    /// `None` without `remote.log.storage.system.enable`.
+    pub(super) remote: Option<Arc<RemoteTier>>,
 }
 
 impl std::fmt::Debug for ReplicaManager {
@@ -81,8 +85,9 @@ impl ReplicaManager {
         config: Arc<BrokerConfig>,
         dirs: Arc<LogDirs>,
         controller: Arc<dyn ControllerChannel>,
+        store: Option<Arc<dyn RemoteStore>>,
     ) -> Arc<Self> {
-        let (manager, freed) = Self::new(world, &config, dirs);
+        let (manager, freed) = Self::new(world, &config, dirs, store);
         let unfinished_moves = manager.opener.store.load(config.recovery_threads(manager.world.cores())).await;
         manager.moves.set_found(unfinished_moves);
         manager.spawn_tasks(&config, &controller);
@@ -92,7 +97,12 @@ impl ReplicaManager {
     }
 
     /// Builds the owners, each from those before it.
-    fn new(world: World, config: &Arc<BrokerConfig>, dirs: Arc<LogDirs>) -> (Self, FreedPartitions) {
+    fn new(
+        world: World,
+        config: &Arc<BrokerConfig>,
+        dirs: Arc<LogDirs>,
+        remote_store: Option<Arc<dyn RemoteStore>>,
+    ) -> (Self, FreedPartitions) {
         let tasks = Arc::new(BackgroundTasks::new(world.clone()));
         let registry = Arc::new(PartitionRegistry::new(world.clone(), config));
         let configs = Arc::new(ReplicaConfigs::new(config.clone()));
@@ -176,6 +186,18 @@ impl ReplicaManager {
             configs: configs.clone(),
             flusher: flusher.clone(),
         });
+        let applied = watch::Sender::default();
+        let remote_context = RemoteContext {
+            world: world.clone(),
+            dirs: dirs.clone(),
+            registry: registry.clone(),
+            configs: configs.clone(),
+            fetchers: fetchers.clone(),
+            checkpoints: checkpoints.clone(),
+            applied: applied.subscribe(),
+        };
+        let remote = remote_store.map(|store| Arc::new(RemoteTier::new(remote_context.clone(), store)));
+        tasks.spawn("remote restarts", RemoteRestarts { context: remote_context, tier: remote.clone() }.run());
 
         let reads = Reads {
             world: world.clone(),
@@ -183,6 +205,7 @@ impl ReplicaManager {
             flusher: flusher.clone(),
             quotas: quotas.clone(),
             fetchers: fetchers.clone(),
+            remote: remote.as_ref().map(|remote| remote.reader.clone()),
         };
         let manager = Self {
             appends: Appends::new(world.clone(), registry.clone(), flusher.clone(), recent_appends, large_appends),
@@ -207,7 +230,7 @@ impl ReplicaManager {
                 opener: opener.clone(),
                 deletion,
                 moves: moves.clone(),
-                applied: watch::Sender::default(),
+                applied,
             },
             world,
             dirs,
@@ -224,6 +247,7 @@ impl ReplicaManager {
             retention,
             cleaner,
             upkeep,
+            remote,
         };
         (manager, freed)
     }
@@ -263,6 +287,9 @@ impl ReplicaManager {
         tasks.spawn("log directory failures", disks.clone().watch_failures());
         tasks.spawn("unfinished log moves", moves.clone().take_up_moves());
         tasks.spawn("logs that are not open", opener.clone().reopen());
+        if let Some(remote) = &self.remote {
+            remote.spawn_tasks(tasks, controller);
+        }
         for dir in opener.store.found.unchecked_dirs() {
             tasks.spawn("checks of log files", self.file_checks.clone().task(dir));
         }
@@ -390,29 +417,7 @@ impl ReplicaManager {
 // ---- look-ups ----
 
 impl ReplicaManager {
-    /// ListOffsets of one partition for a `reader`. `wanted` is a timestamp or one of
-    /// [`timestamp`](super::types::timestamp). Look-ups by time take turns with others on the disk pool.
-    pub async fn look_up_offset(
-        &self,
-        id: TopicIdPartition,
-        reader: Reader,
-        current_leader_epoch: LeaderEpoch,
-        wanted: i64,
-    ) -> Result<ListedOffset, PartitionError> {
-        let partition = self.registry.required(id)?;
-        let mut listed = partition.list_offset_now(current_leader_epoch, wanted, reader)?;
-        let lane = partition.lane(DiskWork::Request);
-        loop {
-            if let Some(listed) = listed {
-                return Ok(listed);
-            }
-            let on = partition.clone();
-            let piece = move || on.list_offset_piece(current_leader_epoch, wanted, reader);
-            listed = self.world.on_lane(lane, piece).await?;
-        }
-    }
-
-    /// As [`ReplicaManager::look_up_offset`], on a thread that may wait for the disk.
+    /// As [`ReplicaManager::look_up_offset`], on a thread that may wait for the disk. A time is looked up in the local log alone.
     pub fn list_offset(
         &self,
         id: TopicIdPartition,
@@ -426,16 +431,6 @@ impl ReplicaManager {
                 return Ok(listed);
             }
         }
-    }
-
-    /// The first record at or above an offset that a client may be given. It reads from disks.
-    pub fn oldest_unread(
-        &self,
-        id: TopicIdPartition,
-        current_leader_epoch: LeaderEpoch,
-        offset: Offset,
-    ) -> Result<OldestUnread, PartitionError> {
-        self.registry.required(id)?.oldest_unread(current_leader_epoch, offset)
     }
 
     /// As [`ReplicaManager::oldest_unread`], in the numbers that nodes send each other ([`own::OLDEST_UNREAD`]).

@@ -10,8 +10,9 @@
 //! - `registry` has all partitions, the published metadata and this broker's epoch; `config` the configs of their logs;
 //!   `background` the tasks that run as long as the broker.
 //! - `logs` has the logs on disk, from their loading to their removal.
-//! - `serving` appends and reads for producers, consumers, coordinators and followers.
 //! - `following` copies records from leaders.
+//! - `remote` uploads segments to tiered storage, and reads them there.
+//! - `serving` appends and reads for producers, consumers, coordinators and followers.
 //! - `opening` brings partitions into service.
 //! - `upkeep` runs by the clock: retention, compaction, moves, and the watch over disks.
 //! - `assignments` brings all of that in line with new metadata.
@@ -42,6 +43,7 @@ mod manager;
 mod opening;
 mod partition;
 mod registry;
+mod remote;
 mod serving;
 mod standing_timer;
 mod throttle;
@@ -52,7 +54,7 @@ mod upkeep;
 pub use cold_readers::ColdStream;
 pub use config::VERIFICATION_LASTS;
 pub use contacts::{PeerContact, PeerContacts};
-pub use controller::{ControllerChannel, IsrChange, IsrChangeResult, LogReport};
+pub use controller::{ControllerChannel, HeadChange, IsrChange, IsrChangeResult, LogReport, RemoteCommit};
 pub use following::LostLeaders;
 pub use inspection::{FutureDescription, LogDirDescription, absolute};
 pub use manager::ReplicaManager;

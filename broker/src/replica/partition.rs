@@ -75,6 +75,7 @@ mod restored;
 mod retention;
 mod sampling;
 pub(super) mod subscribers;
+mod tiering;
 mod unchecked;
 mod unread;
 pub(super) mod waiting;
@@ -90,6 +91,7 @@ pub(super) use moving::{CopyError, SwapOutcome};
 pub(super) use reaching::reach;
 pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
+pub(super) use tiering::{HeadCut, LedTiers, RemoteRestart, TieringConfig};
 pub use unread::OldestUnread;
 
 /// The facts about the broker and the cluster that operations on a partition need.
@@ -163,6 +165,8 @@ pub(super) struct PartitionEffects {
     pub flush_within: Option<Duration>,
     /// After a read: a consumer has begun to wait at this follower, and the fetcher's open poll does not ask for it.
     pub is_newly_awaited: bool,
+    /// After new metadata: the log does not continue the records in the store.
+    pub is_behind_head: bool,
 }
 
 /// A partition's entries in the checkpoints of a log directory.

@@ -15,6 +15,7 @@ mod fetch_set;
 mod isr;
 mod large_appends;
 mod last_moment;
+mod offsets;
 mod reads;
 
 pub use appends::{Appends, RecentAppends};

@@ -156,6 +156,7 @@ impl TopicTraffic {
                 | ReplicaNotAvailable
                 | KafkaStorageError
                 | OffsetOutOfRange
+                | OffsetMovedToTieredStorage
         );
         if !is_expected {
             self.add(TopicCount::FailedFetches, 1);

@@ -9,6 +9,7 @@ use odradek_broker_core::fetch_session::{PartitionFacts, RequestedPartition};
 use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{AbortedTxn, AppendInfo, ColdRange};
 use odradek_common::fs::File;
+use odradek_common::remote::RemoteHead;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, VerificationGuard};
 use odradek_metadata::Image;
@@ -248,6 +249,13 @@ pub struct FileRange {
     pub stream: Option<Arc<ColdStream>>,
 }
 
+/// A read of records that only tiered storage has.
+#[derive(Clone, Debug)]
+pub(super) struct RemoteRead {
+    pub head: RemoteHead,
+    pub entry: FetchEntry,
+}
+
 /// The result of a fetch in one partition.
 #[derive(Clone, Debug)]
 pub struct FetchResult {
@@ -268,6 +276,8 @@ pub struct FetchResult {
     /// Pages that the look-up needs and did not find in memory. The rest of the result is unknown until they are
     /// loaded.
     pub(super) cold: Option<ColdRange>,
+    /// The records are in the store, and are not read yet.
+    pub(super) remote: Option<Box<RemoteRead>>,
     /// The offset before which this reader may read now.
     pub(super) bound: Offset,
     /// The partition's count of appended bytes at the end of the records.
@@ -314,6 +324,7 @@ impl FetchResult {
             records: None,
             preferred_replica: None,
             cold: None,
+            remote: None,
             bound: Offset::NONE,
             read_to: 0,
             continues: false,
@@ -349,6 +360,7 @@ pub mod timestamp {
     pub const MAX: i64 = -3;
     pub const EARLIEST_LOCAL: i64 = -4;
     pub const LATEST_TIERED: i64 = -5;
+    pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
 }
 
 /// A looked-up offset; all -1 when there is none.

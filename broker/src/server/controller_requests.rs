@@ -1,4 +1,4 @@
-//! Requests to the active controller: ISR changes, assignments to log directories, reports of logs, blocks of producer ids.
+//! Requests to the active controller: ISR changes, assignments to log directories, reports of logs, remote heads, blocks of producer ids.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use odradek_proto::broker as proto;
 use crate::coordinators::{AllocationError, ProducerIdBlocks};
 use crate::life::CurrentBrokerEpoch;
 use crate::metadata::{ControllerClient, ControllerError};
-use crate::replica::{self, IsrChange, IsrChangeResult, LogReport};
+use crate::replica::{self, IsrChange, IsrChangeResult, LogReport, RemoteCommit};
 
 /// Time for one request. After a failure the replicas send their current state in a new one.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -105,6 +105,24 @@ impl replica::ControllerChannel for ControllerRequests {
             }
         })
     }
+
+    fn commit_remote(&self, commit: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+        let request = proto::CommitRemoteRequest {
+            broker_id: self.broker_id.0,
+            broker_epoch: self.broker_epoch.get().0,
+            claimed_incarnation: commit.claim.map(|id| id.0.to_vec()).unwrap_or_default(),
+            heads: commit.heads.iter().map(head_change).collect(),
+            purged_topics: commit.purged.iter().map(|id| id.0.to_vec()).collect(),
+        };
+        let client = self.client.clone();
+        Box::pin(async move {
+            let response = client.commit_remote(request, TIMEOUT).await.map_err(failure_code)?;
+            match error_code(response.error_code) {
+                ErrorCode::None => Ok(response.head_errors.into_iter().map(error_code).collect()),
+                error => Err(error),
+            }
+        })
+    }
 }
 
 impl ProducerIdBlocks for ControllerRequests {
@@ -135,6 +153,15 @@ fn failure_code(error: ControllerError) -> ErrorCode {
 
 fn error_code(code: i32) -> ErrorCode {
     i16::try_from(code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code)
+}
+
+fn head_change(change: &replica::HeadChange) -> proto::RemoteHeadChange {
+    proto::RemoteHeadChange {
+        topic_id: change.partition.topic_id.0.to_vec(),
+        partition: change.partition.partition.0,
+        leader_epoch: change.leader_epoch.0,
+        head: Some(odradek_metadata::remote::head_to_proto(&change.head)),
+    }
 }
 
 fn log_report(report: &LogReport) -> proto::LogReport {

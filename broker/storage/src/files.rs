@@ -125,6 +125,11 @@ impl BatchFile {
         Ok(Self { file, len })
     }
 
+    /// Leaves out all from `end` on, such as the footer of a tiered segment.
+    pub fn until(self, end: u64) -> Self {
+        Self { len: self.len.min(end), ..self }
+    }
+
     /// Length when the file was opened.
     pub fn len(&self) -> u64 {
         self.len

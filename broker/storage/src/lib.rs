@@ -4,6 +4,7 @@
 //! - [`Log`] is one partition: append, read, look up, truncate, flush, retention, recovery. It has one writer at a time
 //!   (`&mut`) and any number of readers (`&`).
 //! - [`Cleaning`] compacts a log in steps, while it is read and written.
+//! - [`SegmentExport`] reads a closed segment for tiered storage, and [`ChunkFile`] a downloaded piece of one.
 //! - [`LogDirs`] are a broker's `log.dirs`: identity, locks, checkpoints, loading and placement.
 //! - [`files`] reads single files of a log, and [`verify`] checks directories that no broker uses. Both are for operators'
 //!   tools and never write.
@@ -20,6 +21,7 @@
 //! idle log less than 2 KiB.
 
 pub mod checkpoints;
+mod chunk;
 mod cleaner;
 mod config;
 mod descriptors;
@@ -46,21 +48,23 @@ mod recovery;
 mod scan;
 mod segment;
 mod time_index;
+mod timestamp_lookup;
 mod txn_index;
 mod validate;
 pub mod verify;
 mod write_back;
 
 pub use checkpoints::{CheckpointOffsets, PartitionCheckpoint};
+pub use chunk::{CHUNK_BYTES, ChunkEntry, ChunkError, ChunkFile};
 pub use cleaner::{CleanError, CleanProgress, CleanStats, Cleanable, CleanerConfig, Cleaning, Replacement};
 pub use config::{LogConfig, ProducerStateConfig, Recompression};
 pub use disk_calls::DiskProgress;
 pub use error::{AppendError, Corruption, LogError, ProducerError, RecordFault, StorageError};
 pub use leader_epochs::{EpochEndOffset, EpochEntry};
 pub use log::{
-    AppendInfo, AppendStart, CheckedBatch, CompletedFlush, CopyMark, DeferredDelete, DeleteFailure, FlushJob,
-    LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView, PendingAppend, PendingSwap, ReadOutcome,
-    ReadSlice, RebuiltIndexes, ReplicatedBatches, SegmentRemoval, TimestampLookup, TimestampOffset, WrittenAhead,
+    AppendInfo, AppendStart, CheckedBatch, ClosedSegments, CompletedFlush, CopyMark, DeferredDelete, DeleteFailure,
+    FlushJob, LastBatches, LoadRequest, Log, LogLocation, LogSummary, LogView, PendingAppend, PendingSwap, ReadOutcome,
+    ReadSlice, RebuiltIndexes, ReplicatedBatches, RetentionLimits, SegmentExport, SegmentRemoval, WrittenAhead,
 };
 pub use log_dir::{LogDir, Room};
 pub use log_dirs::{
@@ -71,8 +75,10 @@ pub use offset_index::OffsetPosition;
 pub use open_files::OpenFiles;
 pub use origin::{AppendOrigin, FirstSequence};
 pub use producer_entry::{ActiveProducer, BatchMetadata};
+pub use producer_snapshot::is_producer_snapshot;
 pub use producer_state::{CompletedTxn, ProducerStates, UnverifiedBatch};
 pub use read_mode::ColdRange;
 pub use recovery::{Damage, Recovery, RecoveryReport};
+pub use timestamp_lookup::{TimestampLookup, TimestampOffset};
 pub use txn_index::AbortedTxn;
 pub use write_back::WriteBackQueue;

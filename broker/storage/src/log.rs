@@ -13,6 +13,7 @@ mod append;
 mod batches;
 mod cleaning;
 pub(crate) mod departure;
+mod export;
 mod flush;
 mod gaps;
 mod indexes;
@@ -49,13 +50,14 @@ use retention::LeavingSegments;
 pub use batches::{AppendInfo, CheckedBatch, ReplicatedBatches};
 pub use cleaning::LastBatches;
 pub use departure::DeleteFailure;
+pub use export::{ClosedSegments, SegmentExport};
 pub use flush::{CompletedFlush, FlushJob};
 pub use indexes::RebuiltIndexes;
 pub use large::{AppendStart, PendingAppend, WrittenAhead};
-pub use lookup::{ReadOutcome, ReadSlice, TimestampLookup, TimestampOffset};
+pub use lookup::{ReadOutcome, ReadSlice};
 pub use moving::CopyMark;
 pub use open::{LoadRequest, LogLocation};
-pub use retention::{DeferredDelete, SegmentRemoval};
+pub use retention::{DeferredDelete, RetentionLimits, SegmentRemoval};
 pub use summary::LogSummary;
 pub use swap::PendingSwap;
 pub use view::LogView;
@@ -136,7 +138,7 @@ impl Log {
         self.recovery.as_deref().unwrap_or(NOTHING)
     }
 
-    /// The first readable offset.
+    /// The first offset that can be read from this log. A tiered partition may have earlier ones in its store.
     pub fn log_start(&self) -> Offset {
         self.log_start
     }

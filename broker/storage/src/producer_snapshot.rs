@@ -108,6 +108,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<BTreeMap<i64, ProducerEntry>> {
     Some(producers)
 }
 
+/// Whether these bytes are an intact producer snapshot.
+pub fn is_producer_snapshot(bytes: &[u8]) -> bool {
+    decode(bytes).is_some()
+}
+
 /// Writes the snapshot of `offset`, without a sync.
 pub(crate) fn write(
     dir: &PartitionDir,

@@ -31,7 +31,7 @@ mod indexes;
 mod leftovers;
 mod scanning;
 
-pub(crate) use indexes::aborted_in;
+pub(crate) use indexes::{aborted_in, replay_through};
 use scanning::assign_epoch;
 
 pub(crate) const DELETED_SUFFIX: &str = ".deleted";

@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use odradek_common::config::HostPort;
 use odradek_common::meta_properties::{MetaProperties, MetaPropertiesError};
+use odradek_common::remote::StoreError;
 use odradek_common::security::NodeName;
 use odradek_common::time::Timestamp;
 use odradek_node::security::sasl::kerberos::KerberosError;
+use odradek_stores::ProbeFailure;
 
 use crate::node::{LoadedFile, Node};
 
@@ -115,12 +117,26 @@ pub struct NodeFacts {
     pub ports: Vec<PortFacts>,
     pub stores: Vec<StoreFacts>,
     pub kerberos: KerberosFacts,
+    pub remote: RemoteFacts,
     /// Files with a password or a private key that every user can read.
     pub exposed_files: Vec<PathBuf>,
     /// The reason why `odradek.logging.file` cannot be written.
     pub log_file_fault: Option<String>,
     /// The process that runs this node.
     pub running: Option<RunningNode>,
+}
+
+/// The outcome of a probe of a broker's object store.
+#[derive(Clone, Debug, Default)]
+pub enum RemoteFacts {
+    /// The node has no store, or its secrets are not at hand.
+    #[default]
+    Untried,
+    /// The settings prevent the start.
+    Unusable(StoreError),
+    /// The steps that have failed.
+    Probed(Vec<ProbeFailure>),
+    Silent,
 }
 
 #[derive(Clone, Debug, Default)]

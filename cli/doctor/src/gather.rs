@@ -7,6 +7,7 @@ mod certificates;
 mod kerberos;
 mod network;
 mod process;
+mod remote;
 mod storage;
 mod system;
 
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use odradek_common::config::{HostPort, is_secret_config};
 
 pub use self::network::look_up;
-use crate::facts::{ExpectedLoad, Facts, KerberosFacts, Lookup, NodeFacts};
+use crate::facts::{ExpectedLoad, Facts, KerberosFacts, Lookup, NodeFacts, RemoteFacts};
 use crate::node::{Node, NodeFile};
 
 /// Reads the machine and these configs. Waits at most `limit` for disks and resolvers.
@@ -33,11 +34,14 @@ pub fn gather(files: Vec<NodeFile>, load: ExpectedLoad, limit: Duration) -> Fact
     };
     let pending_dirs: Vec<_> = nodes.iter().map(start_dirs).collect();
     let pending_kerberos: Vec<_> = nodes.iter().map(kerberos::start).collect();
+    let pending_remote: Vec<_> = nodes.iter().map(|node| remote::start(node, deadline)).collect();
     facts.lookups = look_up_all(&nodes, &facts.machine.host_name, deadline);
     let addresses = facts.lookups.values().flat_map(Lookup::addresses).copied();
     facts.own_addresses = addresses.filter(|address| network::is_own(*address)).collect();
     facts.controller_faults = dial_controllers(&nodes, &facts.lookups, deadline);
-    for ((node, dirs), kerberos) in nodes.into_iter().zip(pending_dirs).zip(pending_kerberos) {
+    for (((node, dirs), kerberos), remote) in
+        nodes.into_iter().zip(pending_dirs).zip(pending_kerberos).zip(pending_remote)
+    {
         let dirs = dirs.into_iter().map(|(path, pending)| (path, deadline.wait(&pending).ok_or(limit))).collect();
         let mut of_node = NodeFacts {
             dirs,
@@ -45,6 +49,8 @@ pub fn gather(files: Vec<NodeFile>, load: ExpectedLoad, limit: Duration) -> Fact
             stores: certificates::read(&node, &facts),
             kerberos: kerberos
                 .map_or(KerberosFacts::Unused, |pending| deadline.wait(&pending).unwrap_or(KerberosFacts::Silent)),
+            remote: remote
+                .map_or(RemoteFacts::Untried, |pending| deadline.wait(&pending).unwrap_or(RemoteFacts::Silent)),
             exposed_files: exposed_files(&node).into_iter().map(Path::to_owned).collect(),
             log_file_fault: node.logging().file.as_deref().and_then(|file| storage::append_fault(Path::new(file))),
             running: None,

@@ -7,6 +7,7 @@ mod kerberos;
 mod machine;
 pub(crate) mod names;
 mod ports;
+mod remote;
 mod resources;
 mod settings;
 mod storage;
@@ -47,6 +48,7 @@ pub fn judge(facts: &Facts, wording: Wording) -> Diagnosis {
         names::judge(facts, &node.node, out);
         certificates::judge(facts, node, out);
         kerberos::judge(facts, node, out);
+        remote::judge(node, out);
     }
     diagnosis
 }

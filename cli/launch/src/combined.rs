@@ -10,6 +10,9 @@ use odradek_node::program::{self, NodeProgram};
 use odradek_node::runtime::NodeRuntime;
 use odradek_node::{Shutdown, World, diagnostics, log};
 
+/// Only brokers read this config.
+pub const STORE_URL: &str = "odradek.remote.url";
+
 /// Runs a controller and a broker until SIGTERM or SIGINT, or until one of them fails. Their directories must be formatted.
 ///
 /// The process logs as `odradek-broker` does, with the broker's settings, and logs its own failure.
@@ -30,7 +33,8 @@ fn load(
 
 /// The warnings about properties that both roles have read, each once. A property lacks an effect only if it has none on either.
 pub fn joint_warnings(of_controller: Vec<ConfigWarning>, mut of_broker: Vec<ConfigWarning>) -> Vec<ConfigWarning> {
-    of_broker.retain(|warning| warning.is_unsafe || of_controller.iter().any(|other| other.name == warning.name));
+    let lacks_effect = |name: &str| name == STORE_URL || of_controller.iter().any(|other| other.name == name);
+    of_broker.retain(|warning| warning.is_unsafe || lacks_effect(&warning.name));
     for warning in of_controller.into_iter().filter(|warning| warning.is_unsafe) {
         if !of_broker.iter().any(|other| other.name == warning.name && other.problem == warning.problem) {
             of_broker.push(warning);
@@ -86,9 +90,9 @@ mod tests {
             is_unsafe: name.starts_with("unsafe"),
         };
         let of_controller = ["typo", "of.brokers", "unsafe.both", "unsafe.controller"].map(warning);
-        let of_broker = ["typo", "of.controllers", "unsafe.both"].map(warning);
+        let of_broker = ["typo", "of.controllers", STORE_URL, "unsafe.both"].map(warning);
         let names: Vec<_> =
             joint_warnings(of_controller.into(), of_broker.into()).into_iter().map(|it| it.name).collect();
-        assert_eq!(names, ["typo", "unsafe.both", "unsafe.controller"]);
+        assert_eq!(names, ["typo", STORE_URL, "unsafe.both", "unsafe.controller"]);
     }
 }

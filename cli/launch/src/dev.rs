@@ -100,6 +100,9 @@ async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyRep
     if plan.is_exposed {
         output::note(&format!("other machines can reach --host {}, and need no login by default", args.host));
     }
+    if let Some(store) = plan.temporary_store() {
+        output::note(&format!("a cluster in memory is new at each start; delete {store} after this one has ended"));
+    }
     let cluster_id = plan.format().map_err(failed)?;
     let report = ReadyReport {
         bootstrap: joined(&plan.bootstrap),

@@ -11,8 +11,9 @@ Examples:
   odradek doctor --config controller.properties --config broker.properties
   odradek doctor client -b kafka1:9092                on a client's machine
 
-It checks file systems, kernel, clock, limits, ports, memory, names, certificates and settings, and changes nothing. It also works
-beside a running node. Run it as the node's user, because permissions and limits are the caller's.
+It checks file systems, kernel, clock, limits, ports, memory, names, certificates and settings, and changes nothing. In a broker's
+object store, it writes, reads and deletes two small objects. It also works beside a running node. Run it as the node's user, because
+permissions and limits are the caller's.
 
 Exit codes: 0 no error; 1 an error, or with --strict a warning; 2 wrong usage.")]
 pub struct DoctorArgs {

@@ -6,7 +6,7 @@ use clap::{Args as ClapArgs, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
-    /// Print the contents of log files: segments, indexes, producer snapshots, checkpoints, Kafka's metadata snapshots.
+    /// Print the contents of log files: segments, indexes, producer snapshots, checkpoints, tiered objects, Kafka's metadata.
     #[command(after_help = "\
 Examples:
   odradek log dump data/orders-0                                      all files of the partition
@@ -14,6 +14,7 @@ Examples:
   odradek log dump data/__consumer_offsets-12 --records               decodes the records
   odradek log dump data                                               meta.properties and the checkpoints
   odradek log dump data/__cluster_metadata-0 --records                from a directory of Apache Kafka
+  odradek log dump downloads/*.segment --records                      objects of tiered storage
 
 With --output json, each line is an object that names its file and kind.")]
     Dump(LogDumpArgs),

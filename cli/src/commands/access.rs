@@ -55,7 +55,7 @@ impl ClusterAccess {
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
             Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
-            | Quorum(_) | Cluster(_) => false,
+            | Remote(_) | Quorum(_) | Cluster(_) => false,
         };
         Some(Self { needs_only_brokers, is_verdict: matches!(command, Status(_)), effect: effect(command) })
     }

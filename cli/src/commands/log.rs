@@ -2,6 +2,7 @@
 
 mod decoders;
 mod dump;
+mod objects;
 mod printer;
 mod rows;
 mod verify;

@@ -29,6 +29,7 @@ mod quorum;
 mod quota;
 mod reassign;
 mod records;
+mod remote;
 pub mod report;
 mod status;
 mod storage;
@@ -78,6 +79,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Elect(command) => elect::execute(context, command).await,
         Command::Reassign(command) => reassign::execute(context, command).await,
         Command::Records(command) => records::execute(context, command).await,
+        Command::Remote(command) => remote::execute(context, command).await,
         Command::Quorum(command) => quorum::execute(context, command).await,
         Command::Cluster(command) => cluster::execute(context, command).await,
         Command::User(command) => user::execute(context, command).await,

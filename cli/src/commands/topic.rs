@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use odradek_client::cluster::selection;
 use odradek_client::cluster::topics::changes;
+use odradek_client::cluster::topics::tiers::{PartitionTiers, TierSurvey};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_proto::admin::{CreateTopicRequest, DescribeTopicRequest, DescribeTopicResponse, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, Table, id, ids};
@@ -106,10 +107,13 @@ struct PartitionEntry {
     last_known_elr: Vec<i32>,
     adding_replicas: Vec<i32>,
     removing_replicas: Vec<i32>,
+    /// Only for a tiered topic.
+    #[serde(flatten)]
+    tiers: Option<PartitionTiers>,
 }
 
-impl From<DescribeTopicResponse> for TopicReport {
-    fn from(answer: DescribeTopicResponse) -> Self {
+impl TopicReport {
+    fn new(answer: DescribeTopicResponse, tiers: &BTreeMap<i32, PartitionTiers>) -> Self {
         let partitions = answer.partitions.into_iter().map(|partition| PartitionEntry {
             partition: partition.partition,
             leader: (partition.leader >= 0).then_some(partition.leader),
@@ -121,6 +125,7 @@ impl From<DescribeTopicResponse> for TopicReport {
             last_known_elr: partition.last_known_elr,
             adding_replicas: partition.adding_replicas,
             removing_replicas: partition.removing_replicas,
+            tiers: tiers.get(&partition.partition).copied(),
         });
         let mut partitions: Vec<PartitionEntry> = partitions.collect();
         partitions.sort_by_key(|partition| partition.partition);
@@ -137,10 +142,11 @@ impl From<DescribeTopicResponse> for TopicReport {
 
 async fn describe(context: &Context, typed: Vec<String>) -> Result<(), ClientError> {
     let mut admin = context.admin()?;
+    let mut survey = TierSurvey::default();
     for (position, topic) in selection::topic_names(&mut admin, typed).await?.into_iter().enumerate() {
-        let report = TopicReport::from(
-            admin.call(&topic, DescribeTopicRequest { name: topic.clone(), ..Default::default() }).await?,
-        );
+        let answer = admin.call(&topic, DescribeTopicRequest { name: topic.clone(), ..Default::default() }).await?;
+        let tiers = survey.read(context, &answer).await;
+        let report = TopicReport::new(answer, &tiers);
         let format = context.output;
         output::print(format, &report, |report| page(report, format).apart(position > 0))?;
     }
@@ -166,7 +172,55 @@ fn page(description: &TopicReport, format: output::OutputFormat) -> Page {
         // Rows of several topics follow each other without a heading.
         rows.iter_mut().for_each(|row| row.push(description.topic.clone()));
     }
+    let mut head = vec!["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR"];
+    if description.partitions.iter().any(|one| one.tiers.is_some()) {
+        head.extend(["LOCAL", "REMOTE", "UPLOAD LAG"]);
+        for (row, partition) in rows.iter_mut().zip(&description.partitions) {
+            row.extend(tier_cells(partition.tiers.unwrap_or_default(), format));
+        }
+    }
     let alarms = description.partitions.iter().map(|one| one.leader.is_none() || one.isr.len() < one.replicas.len());
     Page::of(format!("topic {}  id {}  configs: {configs}", description.topic, description.topic_id))
-        .table(Table::new(&["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR"], rows).alarms(alarms))
+        .table(Table::new(&head, rows).alarms(alarms))
+}
+
+fn tier_cells(tiers: PartitionTiers, format: output::OutputFormat) -> [String; 3] {
+    let size = |bytes: Option<u64>| output::number(bytes.map(|bytes| format.bytes(bytes)));
+    let remote_bytes = tiers.remote_bytes.map(i64::unsigned_abs);
+    [size(tiers.local_bytes), size(remote_bytes), output::number(tiers.upload_lag_records)]
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_proto::admin::PartitionDescription;
+
+    use super::*;
+
+    fn report(tiers: Option<PartitionTiers>) -> TopicReport {
+        let partition = PartitionDescription { leader: 1, replicas: vec![1], isr: vec![1], ..Default::default() };
+        let answer = DescribeTopicResponse { partitions: vec![partition], ..Default::default() };
+        TopicReport::new(answer, &tiers.map(|tiers| (0, tiers)).into_iter().collect())
+    }
+
+    /// The rows of the text, with single spaces.
+    fn table(report: &TopicReport) -> Vec<String> {
+        let text = page(report, output::OutputFormat::Text).plain();
+        text.lines().skip(1).map(|line| Vec::from_iter(line.split_whitespace()).join(" ")).collect()
+    }
+
+    #[test]
+    fn only_a_tiered_topic_is_described_with_its_tiers() {
+        let json = |report: &TopicReport| serde_json::to_value(report).expect("JSON")["partitions"][0].clone();
+        let plain = report(None);
+        assert_eq!(table(&plain), ["PARTITION LEADER EPOCH REPLICAS ISR ELR", "0 1 0 1 1 -"]);
+        assert_eq!(json(&plain).get("remote_bytes"), None);
+
+        let tiers = PartitionTiers { remote_bytes: Some(900), upload_lag_records: Some(40), ..Default::default() };
+        let tiered = report(Some(tiers));
+        let head = "PARTITION LEADER EPOCH REPLICAS ISR ELR LOCAL REMOTE UPLOAD LAG";
+        assert_eq!(table(&tiered), [head, "0 1 0 1 1 - - 900 B 40"]);
+        let json = json(&tiered);
+        assert_eq!([&json["remote_bytes"], &json["upload_lag_records"]], [900, 40]);
+        assert_eq!(json.get("local_bytes"), Some(&serde_json::Value::Null));
+    }
 }

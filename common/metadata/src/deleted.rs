@@ -138,8 +138,9 @@ impl Image {
 
     pub(crate) fn replay_purge_topic(&mut self, record: &proto::PurgeTopicRecord) -> Result<(), ReplayError> {
         let id = uuid("topic_id", &record.topic_id)?;
-        self.kept_topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
+        let kept = self.kept_topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
         self.removed_topics.insert(id);
+        self.remote.note_removal(&kept.topic);
         Ok(())
     }
 }

@@ -46,6 +46,8 @@ pub struct Delta {
     pub quotas: bool,
     /// SCRAM credentials or delegation tokens.
     pub credentials: bool,
+    /// The claim on the object store, or the pending purges. A partition with a new head is in `topics`.
+    pub remote: bool,
 }
 
 impl Delta {
@@ -61,6 +63,7 @@ impl Delta {
             && !self.acls
             && !self.quotas
             && !self.credentials
+            && !self.remote
     }
 
     /// Compares two images. Parts that they share are skipped.
@@ -72,6 +75,7 @@ impl Delta {
             acls: !before.has_same_acls(after),
             quotas: !before.has_same_quotas(after),
             credentials: !before.security.has_same_credentials(&after.security),
+            remote: before.remote != after.remote,
             ..Delta::default()
         };
         for topic in after.topics.values() {
@@ -174,6 +178,7 @@ impl DeltaTracker {
             acls: !before.has_same_acls(&after),
             quotas: !before.has_same_quotas(&after),
             credentials: std::mem::take(&mut self.credentials),
+            remote: before.remote != after.remote,
             before,
             after,
         }
@@ -189,6 +194,9 @@ impl DeltaTracker {
                 topic.partitions.insert(PartitionIndex(record.partition));
             }),
             Kind::PartitionChange(record) => self.touch(&record.topic_id, |topic| {
+                topic.partitions.insert(PartitionIndex(record.partition));
+            }),
+            Kind::RemoteHead(record) => self.touch(&record.topic_id, |topic| {
                 topic.partitions.insert(PartitionIndex(record.partition));
             }),
             Kind::RemoveTopic(record) => self.note_removal(&record.topic_id, before),
@@ -216,6 +224,8 @@ impl DeltaTracker {
             | Kind::RemoveDelegationToken(_) => self.credentials = true,
             // The images have versions of their ACLs and quotas.
             Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
+            // The publication compares the images.
+            Kind::RemoteClaim(_) | Kind::RemotePurge(_) => {}
             Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
         }
     }

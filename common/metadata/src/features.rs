@@ -22,8 +22,10 @@ pub const RECORDS: &str = "odradek.metadata.records";
 pub const SECURITY_RECORD_LEVEL: i16 = 1;
 /// The level that adds deleted topics which can be restored. Controllers that read it also support `kraft.version` 1.
 pub const UNDELETE_RECORD_LEVEL: i16 = 2;
+/// The level that adds tiered storage: the heads of partitions, the claim on the store, and the purges of removed topics.
+pub const REMOTE_RECORD_LEVEL: i16 = 3;
 /// The highest level of records that this version reads.
-pub const RECORD_LEVEL: i16 = UNDELETE_RECORD_LEVEL;
+pub const RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
 
 /// The only level of `metadata.version` that release 0.1.0 supports.
 pub const FIRST_METADATA_VERSION: i16 = 30;

@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
 use crate::deleted::KeptTopic;
+use crate::remote::RemoteTables;
 use crate::removed::RemovedTopics;
 use crate::security::SecurityTables;
 use crate::types::{
@@ -36,6 +37,7 @@ pub struct Image {
     pub(crate) controllers: Arc<BTreeMap<ControllerId, ControllerRegistration>>,
     pub(crate) next_producer_id: i64,
     pub(crate) security: Arc<SecurityTables>,
+    pub(crate) remote: RemoteTables,
 }
 
 impl Default for Image {
@@ -54,6 +56,7 @@ impl Default for Image {
             controllers: Arc::default(),
             next_producer_id: 0,
             security: Arc::default(),
+            remote: RemoteTables::default(),
         }
     }
 }

@@ -4,6 +4,7 @@ use odradek_common::{PartitionIndex, TopicId};
 use odradek_proto::metadata::{self as proto, Record, record::Kind};
 
 use crate::deleted::restoration_records;
+use crate::remote::head_record;
 use crate::types::{BrokerRegistration, DirectoryId, PartitionRegistration, Replicas, directory};
 use crate::{ConfigResource, Configs, Image, Topic};
 
@@ -43,6 +44,7 @@ impl Image {
             .chain(controllers)
             .chain(brokers)
             .chain(self.removed_topics.to_records())
+            .chain(self.remote.to_records())
             .chain(self.kept_topic_records())
             .chain(topics)
             .chain(configs)
@@ -56,7 +58,10 @@ pub(crate) fn topic_records(topic: &Topic) -> impl Iterator<Item = Kind> + Send 
     let head = Kind::Topic(proto::TopicRecord { name: topic.name.to_string(), topic_id: topic.id.0.to_vec() });
     let partitions =
         topic.partitions().map(|(index, partition)| Kind::Partition(partition_record(topic.id, index, partition)));
-    std::iter::once(head).chain(partitions).chain(restoration_records(topic))
+    let remote_heads = topic
+        .partitions()
+        .filter_map(|(index, partition)| Some(head_record(topic.id, index, partition.remote.as_ref()?)));
+    std::iter::once(head).chain(partitions).chain(remote_heads).chain(restoration_records(topic))
 }
 
 pub(crate) fn config_records(resource: ConfigResource, configs: &Configs) -> impl Iterator<Item = Kind> + Send {
@@ -70,7 +75,7 @@ pub(crate) fn config_records(resource: ConfigResource, configs: &Configs) -> imp
     })
 }
 
-/// The record with the whole state of a partition.
+/// The record with the whole state of a partition, except for its remote head.
 pub fn partition_record(
     topic_id: TopicId,
     partition: PartitionIndex,
@@ -126,6 +131,7 @@ pub fn register_broker_record(broker: &BrokerRegistration) -> proto::RegisterBro
         decommissioning: broker.decommissioning,
         fenced_by_operator: broker.fenced_by_operator,
         log_dirs: directory_bytes(&broker.log_dirs),
+        has_remote_storage: broker.has_remote_storage,
     }
 }
 

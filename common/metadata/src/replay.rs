@@ -13,6 +13,7 @@ use odradek_common::{
 use odradek_proto::metadata::{self as proto, Batch, Record, record::Kind};
 use smallvec::SmallVec;
 
+use crate::remote::RemoteHeadError;
 use crate::types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange, LeaderRecoveryState,
     PartitionRegistration, Replicas, ResourceType, Topic,
@@ -58,6 +59,8 @@ pub enum ReplayError {
     QuotaEntity,
     #[error("a quota is not a finite number")]
     QuotaValue,
+    #[error(transparent)]
+    RemoteHead(#[from] RemoteHeadError),
 }
 
 impl Image {
@@ -71,6 +74,7 @@ impl Image {
             Kind::RemoveTopic(record) => {
                 let (topic, _) = self.take_topic(&record.topic_id)?;
                 self.removed_topics.insert(topic.id);
+                self.remote.note_removal(&topic);
             }
             Kind::Partition(record) => self.replay_partition(record)?,
             Kind::PartitionChange(record) => self.replay_partition_change(record)?,
@@ -97,6 +101,9 @@ impl Image {
             Kind::KeptReplicas(record) => self.replay_kept_replicas(record)?,
             Kind::RestoreTopic(record) => self.replay_restore_topic(record)?,
             Kind::PurgeTopic(record) => self.replay_purge_topic(record)?,
+            Kind::RemoteHead(record) => self.replay_remote_head(record)?,
+            Kind::RemoteClaim(record) => self.replay_remote_claim(record)?,
+            Kind::RemotePurge(record) => self.replay_remote_purge(record)?,
         }
         assert_eq!(self.topics.len(), self.topics_by_name.len(), "each topic has one name");
         self.offset = offset;
@@ -135,12 +142,14 @@ impl Image {
         }
         let name: Arc<str> = record.name.as_str().into();
         self.removed_topics.remove(id);
+        self.remote.cancel_purge(id);
         self.topics_by_name.insert(name.clone(), id);
         self.topics.insert(id, Arc::new(Topic { name, id, restored_epoch: None, partitions: imbl::Vector::new() }));
         Ok(())
     }
 
-    /// Removes a topic without deleting it, from the first image of a recovered quorum. Its brokers set its logs aside.
+    /// Removes a topic without deleting it, from the first image of a recovered quorum. Its brokers set its logs aside, and its
+    /// objects stay in the store.
     ///
     /// # Errors
     /// The topic does not exist.
@@ -174,6 +183,7 @@ impl Image {
             leader_recovery_state: recovery_state(record.leader_recovery_state)?,
             leader_epoch: LeaderEpoch(record.leader_epoch),
             partition_epoch: PartitionEpoch(record.partition_epoch),
+            remote: self.partition(id, partition.partition).and_then(|old| old.remote.clone()),
         });
         let topic = Arc::make_mut(self.topics.get_mut(&id).ok_or(ReplayError::UnknownTopic(id))?);
         let index = usize::try_from(record.partition).map_err(|_| ReplayError::UnknownPartition(partition))?;
@@ -217,6 +227,7 @@ impl Image {
             decommissioning: record.decommissioning,
             fenced_by_operator: record.fenced_by_operator,
             log_dirs,
+            has_remote_storage: record.has_remote_storage,
         };
         self.brokers.insert(registration.id, Arc::new(registration));
         Ok(())
@@ -342,6 +353,7 @@ impl PartitionRegistration {
             },
             leader_epoch: LeaderEpoch(raised(self.leader_epoch.0, change.leader.is_some())?),
             partition_epoch: PartitionEpoch(raised(self.partition_epoch.0, true)?),
+            remote: self.remote.clone(),
         })
     }
 }

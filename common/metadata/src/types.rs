@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use odradek_common::config::SecurityProtocol;
+use odradek_common::remote::RemoteHead;
 use odradek_common::{BrokerEpoch, BrokerId, ControllerId, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid};
 use odradek_proto::metadata as proto;
 use smallvec::SmallVec;
@@ -78,6 +79,8 @@ pub struct PartitionRegistration {
     pub leader_recovery_state: LeaderRecoveryState,
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
+    /// The records in the object store. `None`: the partition has never been tiered. A new head raises no epoch.
+    pub remote: Option<Box<RemoteHead>>,
 }
 
 impl PartitionRegistration {
@@ -190,6 +193,8 @@ pub struct BrokerRegistration {
     pub fenced_by_operator: bool,
     /// The online directories, ascending.
     pub log_dirs: Vec<DirectoryId>,
+    /// It runs with `remote.log.storage.system.enable`.
+    pub has_remote_storage: bool,
 }
 
 impl BrokerRegistration {

@@ -6,6 +6,8 @@ mod broker_copy;
 mod generator;
 #[path = "main/properties.rs"]
 mod properties;
+#[path = "main/remote.rs"]
+mod remote;
 #[path = "main/replay.rs"]
 mod replay;
 #[path = "main/security.rs"]

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::dynamic::DynamicConfigs;
+use super::ignored::IgnoredConfig;
 use super::invalid::InvalidConfig;
 use super::listener::{self, HostPort, Listener, Voter};
 use super::logging::LoggingConfig;
@@ -15,6 +16,7 @@ use super::node::{
 use super::properties::Properties;
 use super::providers::{ConfigProviders, LoginFile};
 use super::reader::{ConfigError, ConfigErrors, ConfigReader, ConfigWarning};
+use super::remote::{RemoteConfig, store_settings};
 use super::sections::{
     CleanerConfig, GroupConfig, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,
     ReplicationConfig, TopicCreationConfig, TransactionConfig,
@@ -24,6 +26,7 @@ use super::topic::TopicDefaults;
 use super::update_mode::listener_config;
 use super::values::ConfigValues;
 use super::warnings::stray_lines;
+use crate::remote::StoreSettings;
 use crate::security::Secret;
 use crate::security::{NodeKind, NodeName};
 use crate::types::BrokerId;
@@ -58,6 +61,7 @@ pub struct BrokerConfig {
     pub log: LogManagerConfig,
     pub cleaner: CleanerConfig,
     pub replication: ReplicationConfig,
+    pub remote: RemoteConfig,
     pub topic_creation: TopicCreationConfig,
     pub groups: GroupConfig,
     pub offsets: OffsetsConfig,
@@ -73,6 +77,7 @@ pub struct BrokerConfig {
     pub effective: ConfigValues,
     /// The dynamic configs that are part of `effective`.
     pub dynamic: DynamicConfigs,
+    pub(super) store: Option<StoreSettings>,
     pub(super) jvm_options: super::jvm_options::JvmOptions,
     pub(super) providers: ConfigProviders,
     /// The dynamic values whose placeholders are filled, each with its filled form.
@@ -87,6 +92,20 @@ impl BrokerConfig {
     }
 
     pub fn from_properties(properties: &Properties) -> Result<(Self, Vec<ConfigWarning>), ConfigErrors> {
+        let (config, warnings) = Self::read(properties)?;
+        // Only a file is refused for this. A conflict with dynamic configs must not cost a topic its retention.
+        let mut conflicts = config.topics.config().conflicts_of_defaults().into_iter();
+        match conflicts.find(|conflict| config.remote.system_enable && conflict.name.starts_with("log.local.")) {
+            Some(IgnoredConfig { name, problem, .. }) => {
+                let position = properties.get(&name).map(|entry| entry.position.clone());
+                Err(ConfigError { name, position, problem: problem.to_string() }.into())
+            }
+            None => Ok((config, warnings)),
+        }
+    }
+
+    /// Reads the properties of a file, with or without dynamic configs on top.
+    pub(super) fn read(properties: &Properties) -> Result<(Self, Vec<ConfigWarning>), ConfigErrors> {
         let mut reader = ConfigReader::new(properties);
         check_role(&mut reader, "broker", "odradek-broker")?;
         let warnings = reader.check_all();
@@ -98,6 +117,7 @@ impl BrokerConfig {
         let advertised = advertised_listeners.iter().find(|listener| listener.name == inter_broker_listener);
         let host = advertised.map_or("", |listener| &listener.address.host);
         let node = NodeName { kind: NodeKind::Broker, id: node_id.0 };
+        let log_dirs = log_dirs(&mut reader);
         let config = Self {
             node_id,
             rack: reader.value("broker.rack"),
@@ -109,7 +129,8 @@ impl BrokerConfig {
             advertised_listeners,
             controllers: controllers(&mut reader, &voters),
             voters: voters.clone(),
-            log_dirs: log_dirs(&mut reader),
+            store: store_settings(&mut reader, &log_dirs),
+            log_dirs,
             metrics_listener: metrics_listener(&mut reader),
             metrics: MetricsConfig::read(&mut reader),
             otlp: otlp(&mut reader),
@@ -119,6 +140,7 @@ impl BrokerConfig {
             log: LogManagerConfig::read(&mut reader),
             cleaner: CleanerConfig::read(&mut reader),
             replication: ReplicationConfig::read(&mut reader),
+            remote: RemoteConfig::read(&mut reader),
             topic_creation: TopicCreationConfig::read(&mut reader),
             groups: GroupConfig::read(&mut reader),
             offsets: OffsetsConfig::read(&mut reader),
@@ -139,6 +161,11 @@ impl BrokerConfig {
         }
         check_together(&mut reader, &config);
         reader.finish(config, warnings)
+    }
+
+    /// The way to the object store. `Some` exactly if `remote.log.storage.system.enable` is true.
+    pub fn remote_store(&self) -> Option<StoreSettings> {
+        self.store.clone()
     }
 
     /// Whether metrics leave this broker, by scrapes or by pushes.

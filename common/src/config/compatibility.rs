@@ -84,6 +84,7 @@ fn all_configs_listed_as_honoured_are_read() {
         LogManagerConfig::NAMES,
         CleanerConfig::NAMES,
         ReplicationConfig::NAMES,
+        RemoteConfig::NAMES,
         TopicCreationConfig::NAMES,
         GroupConfig::NAMES,
         OffsetsConfig::NAMES,
@@ -101,6 +102,7 @@ fn all_configs_listed_as_honoured_are_read() {
     ];
     let mut read: BTreeSet<&str> = groups.concat().into_iter().collect();
     read.extend(TopicConfig::NAMES.iter().flat_map(|name| broker_synonym(name)));
+    read.extend(remote::STORE_CONFIGS.iter().map(|(name, _)| *name));
     for name in &read {
         assert!(broker_definition(name).is_some(), "{name} is read but not defined");
     }

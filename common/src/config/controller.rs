@@ -13,6 +13,7 @@ use super::node::{
 use super::properties::Properties;
 use super::providers::ConfigProviders;
 use super::reader::{ConfigErrors, ConfigReader, ConfigWarning, settings};
+use super::remote::skip_store;
 use super::sections::TopicCreationConfig;
 use super::security::{QuotaSettings, SecurityConfig};
 use super::topic::TopicDefaults;
@@ -143,6 +144,7 @@ impl ControllerConfig {
         let quotas = QuotaSettings::read(&mut reader);
         // Only checked: `Properties::resolve` has used them.
         ConfigProviders::read(&mut reader);
+        skip_store(&mut reader);
         let has_peers = voters.len().max(bootstrap_servers.len()) > 1;
         let node = NodeName { kind: NodeKind::Controller, id: node_id.0 };
         let advertised = advertised.or_else(|| Some(advertised_address(&mut reader, listener.as_ref()?)));

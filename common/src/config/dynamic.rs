@@ -30,8 +30,16 @@ use super::values::ConfigValues;
 use crate::seeded_bugs::{Bug, active};
 
 /// Sizes of thread pools. A change may at most double or halve them.
-const THREAD_POOLS: &[&str] =
-    &["num.io.threads", "num.replica.fetchers", "num.recovery.threads.per.data.dir", "background.threads"];
+const THREAD_POOLS: &[&str] = &[
+    "num.io.threads",
+    "num.replica.fetchers",
+    "num.recovery.threads.per.data.dir",
+    "background.threads",
+    "remote.log.manager.copier.thread.pool.size",
+    "remote.log.manager.expiration.thread.pool.size",
+    "remote.log.manager.follower.thread.pool.size",
+    "remote.log.reader.threads",
+];
 
 /// Warnings about configs without effect: unknown names, and configs that Odradek does not use.
 pub fn without_effect(overrides: &Overrides, source: &str) -> Vec<ConfigWarning> {
@@ -241,12 +249,17 @@ impl BrokerConfig {
         let is_changed = |name: &str| former.get(name) != proposed.get(name);
         let changed = proposed.iter().filter(|(name, _)| is_changed(name));
         check_dynamic(changed.map(|(name, value)| (name.as_str(), value.as_str())), is_cluster)?;
-        let (_, known) = self.with_dynamic(&before.cluster, &before.own);
+        let (former_config, known) = self.with_dynamic(&before.cluster, &before.own);
         let (config, ignored_configs) = self.with_dynamic(&after.cluster, &after.own);
         let is_new = |ignored: &IgnoredConfig| {
             is_changed(&ignored.name) || !known.iter().any(|known| known.name == ignored.name)
         };
         if let Some(new) = ignored_configs.into_iter().find(is_new) {
+            return Err(new.problem);
+        }
+        let known = former_config.topics.config().conflicts_of_defaults();
+        let mut conflicts = config.topics.config().conflicts_of_defaults().into_iter();
+        if let Some(new) = conflicts.find(|conflict| self.remote.system_enable && !known.contains(conflict)) {
             return Err(new.problem);
         }
         for pool in THREAD_POOLS {
@@ -272,7 +285,7 @@ impl BrokerConfig {
         properties.jvm_options.clone_from(&self.jvm_options);
         properties.login_file.clone_from(&self.login_file);
         self.fill_dynamic(&mut properties, dynamic);
-        match Self::from_properties(&properties) {
+        match Self::read(&properties) {
             Ok((config, _)) => Ok(Self {
                 written: self.written.clone(),
                 effective: ConfigValues(merged),

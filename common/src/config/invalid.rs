@@ -19,6 +19,12 @@ pub enum ValueProblem {
     Above(i64),
     #[error("Value must be between {min} and {max} or equal to {or}")]
     Outside { min: i64, max: i64, or: i64 },
+    #[error("Value must not be -1 as {other} value is set as {limit}.")]
+    UnlimitedBeside { other: &'static str, limit: i64 },
+    #[error("Value must not be more than {other} property value: {limit}")]
+    AboveOther { other: &'static str, limit: i64 },
+    #[error("Value must not exceed {other} (effective value: {limit})")]
+    AboveEffective { other: &'static str, limit: i64 },
     #[error("String must be non-empty")]
     Empty,
     #[error("Configuration '{name}' values must not be empty.")]
@@ -65,10 +71,27 @@ pub enum InvalidConfig {
     CompactionLags { min: i64, max: i64 },
     #[error("{value} is less than {other}, {least}")]
     BelowOther { value: i64, other: &'static str, least: i64 },
+    /// The controller returns it, because it knows the brokers.
     #[error(
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage."
     )]
     RemoteStorage,
+    #[error(
+        "Remote log storage only supports topics with cleanup.policy=delete or cleanup.policy being an empty list."
+    )]
+    RemoteCompaction,
+    #[error(
+        "When `remote.log.copy.disable` is set to true, the `{local}` and `{total}` must be set to the identical value \
+         because there will be no more logs copied to the remote storage."
+    )]
+    RemoteCopyDisabled { local: &'static str, total: &'static str },
+    #[error(
+        "It is invalid to disable remote storage without deleting remote data. If you want to keep the remote data and \
+         turn to read only, please set `remote.storage.enable=true,remote.log.copy.disable=true`. If you want to disable \
+         remote storage and delete all remote data, please set \
+         `remote.storage.enable=false,remote.log.delete.on.disable=true`."
+    )]
+    RemoteDisabledWithoutDeletion,
     #[error("{name} must be in the range {least} to {greatest} inclusive.")]
     OutsideBounds { name: &'static str, least: i64, greatest: i64 },
     #[error("{name} must be less than or equal to {greatest}")]

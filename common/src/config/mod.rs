@@ -28,10 +28,12 @@ mod own;
 mod properties;
 mod providers;
 mod reader;
+mod remote;
 mod sections;
 mod security;
 mod support;
 mod threads;
+mod tiering;
 mod topic;
 mod update_mode;
 mod values;
@@ -59,6 +61,7 @@ pub use metrics::{MetricsConfig, OtlpConfig};
 pub use properties::{Properties, Property, PropertyPosition};
 pub use providers::ConfigSources;
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};
+pub use remote::RemoteConfig;
 pub use sections::{
     CleanerConfig, GroupConfig, IpOverride, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,
     ReplicaSelector, ReplicationConfig, TopicCreationConfig, TransactionConfig,
@@ -77,6 +80,7 @@ pub use security::{
 pub use security::{CertificateDemand, TlsDuty};
 pub use security::{DependentLogins, UnusableSecurityConfig, is_security_config};
 pub use support::{ConfigOwner, Support, broker_support, documentation, topic_support};
+pub use tiering::check_remote_change;
 pub use topic::{
     CleanupPolicy, CompressionType, EffectiveTopicConfig, MessageTimestampType, TopicConfig, TopicDefaults,
     broker_synonym, validate_topic_config,

@@ -4,6 +4,9 @@
 
 use super::definition::{ConfigDefinition, ConfigType};
 
+/// Kafka's configs that have another default here. `docs/COMPATIBILITY.md` gives the reasons.
+pub(super) const DEFAULTS: &[(&str, &str)] = &[("follower.fetch.last.tiered.offset.enable", "true")];
+
 /// By name.
 pub(super) const CONFIGS: &[ConfigDefinition] = &[
     own(
@@ -326,6 +329,112 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "[sled, segments]",
         "The store of the controllers' Raft log: sled, or segments, which are files of Odradek's own format. It \
          cannot change while a log exists.",
+    ),
+    own("odradek.remote.access.key.id", ConfigType::Password, "", "", "The id of the access key for an s3:// store."),
+    own(
+        "odradek.remote.addressing.style",
+        ConfigType::String,
+        "auto",
+        "[auto, path, virtual]",
+        "Where requests to an s3:// store name the bucket: in the path, or in the host's name (virtual). auto is path \
+         with odradek.remote.endpoint or for a bucket whose name is no label of a host, and virtual otherwise.",
+    ),
+    own(
+        "odradek.remote.authority.file",
+        ConfigType::String,
+        "",
+        "",
+        "A PEM file with the authorities that may sign the store's certificate. Empty stands for those of the system.",
+    ),
+    own("odradek.remote.azure.account", ConfigType::String, "", "", "The storage account of an az:// store."),
+    own(
+        "odradek.remote.cache.bytes",
+        ConfigType::Long,
+        "1073741824",
+        "[67108864,...]",
+        "The disk space that a broker may fill with records that it has downloaded from the store.",
+    ),
+    own(
+        "odradek.remote.credentials",
+        ConfigType::String,
+        "",
+        "",
+        "The one source of the store's credentials: keys, environment, web-identity or instance-role. No other is tried. \
+         It may be empty for a file:// store, and where odradek.remote.secret.key is set.",
+    ),
+    own(
+        "odradek.remote.credentials.endpoint",
+        ConfigType::String,
+        "",
+        "",
+        "The URL that replaces the cloud's token service for web-identity, or its metadata service for instance-role.",
+    ),
+    own(
+        "odradek.remote.delete.delay.ms",
+        ConfigType::Long,
+        "5000",
+        "[0,...]",
+        "How long objects that were replaced or have expired stay in the store, for reads that have begun.",
+    ),
+    own(
+        "odradek.remote.encryption",
+        ConfigType::String,
+        "bucket-default",
+        "[bucket-default, sse-s3, sse-kms]",
+        "The server-side encryption that uploads to an s3:// store request. bucket-default requests none, so the setting \
+         of the bucket applies.",
+    ),
+    own(
+        "odradek.remote.encryption.kms.key.id",
+        ConfigType::String,
+        "",
+        "",
+        "The key for sse-kms. Empty stands for the account's default key.",
+    ),
+    own(
+        "odradek.remote.endpoint",
+        ConfigType::String,
+        "",
+        "",
+        "The URL of the store's server, as https://HOST:PORT. Empty stands for the cloud's own.",
+    ),
+    own("odradek.remote.region", ConfigType::String, "", "", "The region of an s3:// store."),
+    own(
+        "odradek.remote.request.timeout.ms",
+        ConfigType::Long,
+        "30000",
+        "[1,...]",
+        "The time limit of one request to the store.",
+    ),
+    own(
+        "odradek.remote.secret.key",
+        ConfigType::Password,
+        "",
+        "",
+        "The secret of the access key (s3://), the service account's key as JSON (gs://), or the storage account's key \
+         (az://). No log, report or response shows it.",
+    ),
+    own(
+        "odradek.remote.session.token",
+        ConfigType::Password,
+        "",
+        "",
+        "The token of a temporary access key for an s3:// store.",
+    ),
+    own(
+        "odradek.remote.upload.buffer.bytes",
+        ConfigType::Long,
+        "33554432",
+        "[8388608,...]",
+        "The memory that all of a broker's uploads to the store may take together.",
+    ),
+    own(
+        "odradek.remote.url",
+        ConfigType::String,
+        "",
+        "",
+        "The object store of tiered storage: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or \
+         file:///DIRECTORY. All brokers need the same store, and remote.log.storage.system.enable.",
     ),
     own(
         "odradek.topic.undelete.ms",

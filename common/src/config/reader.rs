@@ -93,6 +93,8 @@ pub(super) struct ConfigReader<'a> {
     warnings: Vec<ConfigWarning>,
     /// The security configs that were read. The others have no effect.
     used: BTreeSet<&'a str>,
+    /// The configs that this node does not use, so that their placeholders may stay unfilled.
+    skipped: BTreeSet<&'static str>,
     /// Only the configs in `used` matter.
     is_of_client: bool,
 }
@@ -105,6 +107,7 @@ impl<'a> ConfigReader<'a> {
             jvm_errors: Vec::new(),
             warnings: Vec::new(),
             used: BTreeSet::new(),
+            skipped: BTreeSet::new(),
             is_of_client: false,
         }
     }
@@ -123,6 +126,10 @@ impl<'a> ConfigReader<'a> {
 
     pub fn mark_used(&mut self, entry: &'a Property) {
         self.used.insert(&entry.name);
+    }
+
+    pub fn skip(&mut self, name: &'static str) {
+        self.skipped.insert(name);
     }
 
     /// Runs `read`, and returns its errors instead of recording them.
@@ -249,7 +256,7 @@ impl<'a> ConfigReader<'a> {
         for entry in self.properties.counting() {
             match security_definition(&entry.name) {
                 _ if self.used.contains(entry.name.as_str()) => self.check_filled(entry),
-                _ if self.is_of_client => {}
+                _ if self.is_of_client || self.skipped.contains(entry.name.as_str()) => {}
                 Some(definition) => warnings.extend(unused(entry, definition)),
                 None if broker_support(&entry.name) == Support::Honoured => self.check_filled(entry),
                 None => {}

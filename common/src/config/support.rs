@@ -25,7 +25,10 @@ pub enum Support {
 use Support::{Honoured, Refused, WithoutEffect};
 
 const BUFFERS: &str = "the system sizes the buffers of sockets by need";
-const TIERED: &str = "tiered storage is not served yet";
+const REMOTE_PLUGIN: &str = "no plugin is loaded; odradek.remote.url names the store";
+const REMOTE_METADATA: &str = "the controllers and the store hold the metadata of remote segments, without a plugin";
+const REMOTE_POOLS: &str = "requests to the store are asynchronous, and occupy no thread of a pool";
+const REMOTE_QUOTA: &str = "requests to the store are paced evenly, without windows";
 const SHARE: &str = "share groups are not served yet";
 const STREAMS: &str = "streams groups are not served yet";
 const COORDINATOR: &str = "requests of groups are handled, and appended, where they are read";
@@ -171,8 +174,6 @@ const BROKER: &[SupportRow] = &[
     ("max.decompressed.message.bytes", Honoured, ""),
     ("compression.*", Honoured, ""),
     ("log.preallocate", Honoured, ""),
-    ("log.local.retention.*", WithoutEffect(TIERED), ""),
-    ("log.remote.copy.*", WithoutEffect(TIERED), ""),
     ("log.dir.failure.timeout.ms", WithoutEffect("every heartbeat names the failed directories"), ""),
     ("log.retention.check.interval.ms", Honoured, "The time between two checks for segments to delete."),
     ("log.*", Honoured, ""),
@@ -229,10 +230,35 @@ const BROKER: &[SupportRow] = &[
     // Without these, a cluster would be less protected than its configuration says.
     ("create.topic.policy.class.name", Refused(JAVA), ""),
     ("alter.config.policy.class.name", Refused(JAVA), ""),
-    ("remote.log.storage.system.enable", Refused(TIERED), ""),
+    // Tiered storage.
+    (
+        "remote.log.storage.system.enable",
+        Honoured,
+        "Whether topics may keep records in the store of odradek.remote.url.",
+    ),
+    ("remote.fetch.max.wait.ms", Honoured, "How long a fetch waits for records from remote storage."),
+    ("remote.list.offsets.request.timeout.ms", Honoured, "How long ListOffsets waits for a search in remote storage."),
+    ("remote.log.manager.task.interval.ms", Honoured, "The time between two checks for segments to copy or to expire."),
+    ("remote.log.manager.copier.thread.pool.size", Honoured, "The number of partitions that a broker uploads at once."),
+    ("remote.log.manager.copy.max.bytes.per.second", Honoured, "Bytes a second for a broker's uploads."),
+    ("remote.log.manager.fetch.max.bytes.per.second", Honoured, "Bytes a second for a broker's remote reads."),
+    ("remote.log.manager.copy.quota.*", WithoutEffect(REMOTE_QUOTA), ""),
+    ("remote.log.manager.fetch.quota.*", WithoutEffect(REMOTE_QUOTA), ""),
+    ("remote.log.manager.*", WithoutEffect(REMOTE_POOLS), ""),
+    ("remote.log.reader.*", WithoutEffect(REMOTE_POOLS), ""),
+    ("remote.log.storage.manager.*", WithoutEffect(REMOTE_PLUGIN), ""),
+    ("remote.log.metadata.*", WithoutEffect(REMOTE_METADATA), ""),
+    (
+        "remote.log.index.file.cache.total.size.bytes",
+        WithoutEffect("indexes are part of the objects, and have no cache of files of their own"),
+        "",
+    ),
+    (
+        "follower.fetch.last.tiered.offset.enable",
+        Honoured,
+        "Whether an empty replica copies only the records that are not in remote storage yet.",
+    ),
     // The rest.
-    ("remote.*", WithoutEffect(TIERED), ""),
-    ("follower.fetch.last.tiered.offset.enable", WithoutEffect(TIERED), ""),
     ("replication.quota.*", WithoutEffect(MOVES_QUOTA), ""),
     ("kafka.metrics.*", WithoutEffect(JVM), ""),
     ("metric.reporters", WithoutEffect(JVM), ""),
@@ -244,32 +270,32 @@ const TOPIC: &[SupportRow] = &[
     ("preallocate", Honoured, "Whether a new segment gets its whole size on disk."),
     (
         "local.retention.bytes",
-        WithoutEffect(TIERED),
-        "The size to which local disks keep a log that is also in remote storage.",
+        Honoured,
+        "The size to which local disks keep a log that is also in remote storage; -2: as retention.bytes.",
     ),
     (
         "local.retention.ms",
-        WithoutEffect(TIERED),
-        "How long local disks keep segments that are also in remote storage.",
+        Honoured,
+        "How long local disks keep segments that are also in remote storage; -2: as retention.ms.",
     ),
-    ("remote.log.copy.disable", WithoutEffect(TIERED), "Stops the copies to remote storage."),
-    (
-        "remote.log.delete.on.disable",
-        WithoutEffect(TIERED),
-        "Deletes the segments in remote storage when it is disabled.",
-    ),
+    ("remote.log.copy.disable", Honoured, "Stops the copies to remote storage, whose records stay readable."),
+    ("remote.log.delete.on.disable", Honoured, "Deletes the segments in remote storage when it is disabled."),
     (
         "remote.copy.lag.bytes",
-        WithoutEffect(TIERED),
-        "The bytes of closed segments that may wait for their copy to remote storage.",
+        Honoured,
+        "A closed segment is copied when so many bytes follow it, or after remote.copy.lag.ms; -1: the local retention.",
     ),
-    ("remote.copy.lag.ms", WithoutEffect(TIERED), "How long a closed segment may wait for its copy to remote storage."),
+    (
+        "remote.copy.lag.ms",
+        Honoured,
+        "A closed segment is copied at this age, or after remote.copy.lag.bytes; -1: the local retention.",
+    ),
     (
         "errors.deadletterqueue.group.enable",
         WithoutEffect(SHARE),
         "Whether share groups may write rejected records to this topic.",
     ),
-    ("remote.storage.enable", Refused(TIERED), "Whether closed segments are copied to remote storage."),
+    ("remote.storage.enable", Honoured, "Whether closed segments are copied to remote storage."),
     (
         "follower.replication.throttled.replicas",
         Honoured,

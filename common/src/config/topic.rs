@@ -15,6 +15,7 @@ use super::ignored::{IgnoredConfig, KEEPING, MAX_COMPACTION_LAG, MIN_COMPACTION_
 use super::invalid::InvalidConfig;
 use super::properties::Properties;
 use super::reader::ConfigReader;
+use super::tiering;
 
 const MINUTE_MS: i64 = 60 * 1000;
 const HOUR_MS: i64 = 60 * MINUTE_MS;
@@ -142,9 +143,9 @@ topic_config! {
     index_interval_bytes: i32 = "index.interval.bytes",
     /// Overrides `segment.bytes`, without its lower bound.
     internal_segment_bytes: Option<i32> = "internal.segment.bytes",
-    /// -2: as `retention.bytes`.
+    /// -2: as `retention.bytes`. [`Self::effective_local_retention_bytes`] resolves it.
     local_retention_bytes: i64 = "local.retention.bytes",
-    /// -2: as `retention.ms`.
+    /// -2: as `retention.ms`. [`Self::effective_local_retention_ms`] resolves it.
     local_retention_ms: i64 = "local.retention.ms",
     max_compaction_lag_ms: i64 = "max.compaction.lag.ms",
     /// The largest record of a compressed batch.
@@ -158,7 +159,9 @@ topic_config! {
     min_compaction_lag_ms: i64 = "min.compaction.lag.ms",
     min_insync_replicas: i32 = "min.insync.replicas",
     preallocate: bool = "preallocate",
+    /// -1: as the local retention. [`Self::effective_remote_copy_lag_bytes`] resolves it.
     remote_copy_lag_bytes: i64 = "remote.copy.lag.bytes",
+    /// -1: as the local retention. [`Self::effective_remote_copy_lag_ms`] resolves it.
     remote_copy_lag_ms: i64 = "remote.copy.lag.ms",
     remote_log_copy_disable: bool = "remote.log.copy.disable",
     remote_log_delete_on_disable: bool = "remote.log.delete.on.disable",
@@ -180,12 +183,6 @@ impl TopicConfig {
         self.internal_segment_bytes.unwrap_or(self.segment_bytes)
     }
 
-    /// Checks the rules between several configs.
-    fn check(&self) -> Result<(), InvalidConfig> {
-        self.check_lags()?;
-        if self.remote_storage_enable { Err(InvalidConfig::RemoteStorage) } else { Ok(()) }
-    }
-
     fn check_lags(&self) -> Result<(), InvalidConfig> {
         if self.min_compaction_lag_ms <= self.max_compaction_lag_ms {
             return Ok(());
@@ -193,8 +190,6 @@ impl TopicConfig {
         Err(InvalidConfig::CompactionLags { min: self.min_compaction_lag_ms, max: self.max_compaction_lag_ms })
     }
 }
-
-const REMOTE_STORAGE: &str = "remote.storage.enable";
 
 impl Default for TopicConfig {
     fn default() -> Self {
@@ -252,7 +247,7 @@ impl TopicDefaults {
             Some((_, value)) => Some(value.clone()),
             None => topic_definition(name)?.default.map(str::to_owned),
         });
-        if let Err(problem) = config.check() {
+        if let Err(problem) = config.check_lags() {
             reader.refuse("log.cleaner.min.compaction.lag.ms", problem);
         }
         Self { config, set }
@@ -273,19 +268,21 @@ impl TopicDefaults {
             return Ok(self.config.clone());
         }
         overrides.iter().try_for_each(|(name, value)| validate_topic_config(name, value))?;
-        let config = TopicConfig::read(|name| match overrides.get(name) {
+        let mut config = TopicConfig::read(|name| match overrides.get(name) {
             Some(value) => Some((*value).to_owned()),
             None => self.get(name).map(|(value, _)| value.to_owned()),
         });
-        config.check()?;
-        Ok(config)
+        config.check_lags()?;
+        let conflict = config.settle_tiering().into_iter().next();
+        conflict.map_or(Ok(config), |conflict| Err(conflict.problem))
     }
 
     /// The configs in force for a topic with these overrides, valid or not, and the overrides that are ignored.
     ///
     /// The broker's default replaces an ignored value, with two exceptions that protect records. If the value determines
     /// which records are deleted, none are deleted. If `max.compaction.lag.ms` contradicts `min.compaction.lag.ms`, the
-    /// maximum is ignored, even if it is the topic's own and the minimum is not.
+    /// maximum is ignored, even if it is the topic's own and the minimum is not. A tiered topic stays tiered, and
+    /// ignores the values that contradict it.
     pub fn effective_config<'a>(
         &self,
         overrides: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -294,7 +291,6 @@ impl TopicDefaults {
         let mut counting = BTreeMap::new();
         for (name, value) in overrides {
             let problem = match validate_topic_config(name, value) {
-                Ok(()) if name == REMOTE_STORAGE && bool::read(Some(value)) => InvalidConfig::RemoteStorage,
                 Ok(()) => {
                     counting.insert(name, value);
                     continue;
@@ -314,6 +310,7 @@ impl TopicDefaults {
             config.max_compaction_lag_ms = i64::MAX;
             ignored_configs.push(IgnoredConfig::new(MAX_COMPACTION_LAG, problem, Some(UNLIMITED)));
         }
+        ignored_configs.extend(config.settle_tiering());
         EffectiveTopicConfig { config, ignored_configs }
     }
 
@@ -324,10 +321,13 @@ impl TopicDefaults {
         after: impl IntoIterator<Item = (&'a str, &'a str)>,
         changed: impl Fn(&str) -> bool,
     ) -> Result<(), InvalidConfig> {
+        let EffectiveTopicConfig { config, ignored_configs } = self.effective_config(after);
         let is_new = |ignored: &IgnoredConfig| {
-            changed(&ignored.name) || ignored.name == MAX_COMPACTION_LAG && changed(MIN_COMPACTION_LAG)
+            changed(&ignored.name)
+                || ignored.name == MAX_COMPACTION_LAG && changed(MIN_COMPACTION_LAG)
+                || config.remote_storage_enable && tiering::is_caused_by(ignored, &changed)
         };
-        let ignored = self.effective_config(after).ignored_configs.into_iter().find(is_new);
+        let ignored = ignored_configs.into_iter().find(is_new);
         ignored.map_or(Ok(()), |ignored| Err(ignored.problem))
     }
 
@@ -508,14 +508,13 @@ mod tests {
             // Written by Kafka 3.9, and smaller than 4.x allows.
             ("message.downconversion.enable", "false", "message.downconversion.enable"),
             ("segment.bytes", "500000", "segment.bytes"),
-            ("remote.storage.enable", "true", "remote.storage.enable"),
         ] {
             let effective = broker.effective_config(kept.into_iter().chain([(ignored, value)]));
             assert_eq!(names(&effective), [expected]);
             let config = &effective.config;
             assert_eq!((config.retention_ms, config.min_insync_replicas), (-1, 2), "{ignored}");
             assert_eq!(config.cleanup_policy, CleanupPolicy { delete: false, compact: true }, "{ignored}");
-            assert_eq!((config.segment_bytes, config.remote_storage_enable), (2_000_000, false), "{ignored}");
+            assert_eq!(config.segment_bytes, 2_000_000, "{ignored}");
         }
         let effective = broker.effective_config([("min.compaction.lag.ms", "200")]);
         assert_eq!((effective.config.min_compaction_lag_ms, effective.config.max_compaction_lag_ms), (200, i64::MAX));

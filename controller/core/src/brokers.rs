@@ -13,6 +13,7 @@ use crate::effective::TopicSettingsCache;
 use crate::features;
 use crate::liveness::Verdict;
 use crate::settings::Settings;
+use crate::tiering::check_broker_without_store;
 
 /// A broker's registration request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,7 @@ pub struct RegisterBroker {
     pub log_dirs: Vec<DirectoryId>,
     /// The epoch of the registration before this one if the last stop was clean, else -1 (KIP-966).
     pub previous_broker_epoch: BrokerEpoch,
+    pub has_remote_storage: bool,
 }
 
 impl Decider {
@@ -58,6 +60,7 @@ impl Decider {
             decommissioning: existing.as_ref().is_some_and(|existing| existing.decommissioning),
             fenced_by_operator: existing.as_ref().is_some_and(|existing| existing.fenced_by_operator),
             log_dirs: request.log_dirs.clone(),
+            has_remote_storage: request.has_remote_storage,
         };
         wanted.log_dirs.sort_unstable();
         let mut draft = self.draft(context);
@@ -130,6 +133,9 @@ impl Decider {
         }
         features::check_broker(id, &request.features, self.overlay.features())?;
         self.check_record_level(id, &request.features)?;
+        if !request.has_remote_storage {
+            check_broker_without_store(&self.overlay, id)?;
+        }
         if let Some(existing) = self.overlay.broker(id)
             && existing.incarnation != request.incarnation
             && self.is_living(existing, request, context)

@@ -15,7 +15,7 @@ use odradek_metadata::{ConfigResource, Image, ResourceType};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
-use crate::settings::Settings;
+use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
 use crate::topics::too_large;
 
@@ -186,13 +186,19 @@ impl Decider {
             ResourceType::Topic => {
                 check_topic_resource(&resource.name)?;
                 self.check_config_readers(set.map(|(name, _)| name))?;
-                self.settings.topics.check_change(after, |name| wanted.contains_key(name)).map_err(invalid_config)?;
+                let after = after.iter().map(|(name, value)| (*name, *value));
+                let is_changed = |name: &str| wanted.contains_key(name);
+                self.settings.topics.check_change(after.clone(), is_changed).map_err(invalid_config)?;
+                self.check_tiering(&draft.image, &resource.name, after)?;
             }
             ResourceType::Broker => {
                 check_broker_resource(&resource.name)?;
                 check_dynamic(set, resource.name.is_empty())
                     .map_err(|problem| ApiError::new(ErrorCode::InvalidRequest, problem.to_string()))?;
                 check_min_insync_of_brokers(&draft.image, resource, &wanted)?;
+                if let Some(policy) = wanted.get(LOG_CLEANUP_POLICY) {
+                    self.check_default_policy(&draft.image, resource, policy.as_deref())?;
+                }
             }
             ResourceType::Group if resource.name.is_empty() => {
                 return Err(ApiError::new(ErrorCode::InvalidRequest, "Default group resources are not allowed."));
@@ -231,21 +237,30 @@ pub(crate) fn config_record(resource: &ConfigResource, name: &str, value: Option
     })
 }
 
-/// Checks the configs of a new topic, and returns those to write.
-pub(crate) fn check_topic_configs(
-    settings: &Settings,
-    configs: &[(String, Option<String>)],
-) -> Result<BTreeMap<String, String>, ApiError> {
-    let nulls: Vec<&str> = configs.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| name.as_str()).collect();
-    if !nulls.is_empty() {
-        return Err(invalid_config(format!("Null value not supported for topic configs: {}", nulls.join(","))));
+impl Decider {
+    /// Checks the configs of a new topic, and returns those to write.
+    pub(crate) fn check_topic_configs(
+        &self,
+        image: &Image,
+        name: &str,
+        configs: &[(String, Option<String>)],
+    ) -> Result<BTreeMap<String, String>, ApiError> {
+        let nulls: Vec<&str> =
+            configs.iter().filter(|(_, value)| value.is_none()).map(|(name, _)| name.as_str()).collect();
+        if !nulls.is_empty() {
+            return Err(invalid_config(format!("Null value not supported for topic configs: {}", nulls.join(","))));
+        }
+        let configs: BTreeMap<String, String> =
+            configs.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
+        configs.values().try_for_each(|value| check_value_size(value)).map_err(invalid_config)?;
+        let pairs = configs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        self.settings.topics.resolve(pairs.clone()).map_err(invalid_config)?;
+        self.check_config_readers(configs.keys().map(String::as_str))?;
+        if !configs.is_empty() {
+            self.check_tiering(image, name, pairs)?;
+        }
+        Ok(configs)
     }
-    let configs: BTreeMap<String, String> =
-        configs.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))).collect();
-    configs.values().try_for_each(|value| check_value_size(value)).map_err(invalid_config)?;
-    let pairs = configs.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    settings.topics.resolve(pairs).map_err(invalid_config)?;
-    Ok(configs)
 }
 
 fn check_topic_resource(name: &str) -> Result<(), ApiError> {
@@ -359,6 +374,6 @@ fn edited(kind: ResourceType, name: &str, current: Option<&str>, adds: bool, ite
     }
 }
 
-fn invalid_config(problem: impl ToString) -> ApiError {
+pub(crate) fn invalid_config(problem: impl ToString) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, problem.to_string())
 }

@@ -7,11 +7,12 @@
 //!
 //! - [`topics`], [`create_partitions`], [`configs`], [`elect_leaders`], [`reassignment`],
 //!   [`decommission`], [`fencing`], [`plan`], [`guards`], [`tokens`], [`restore`]: requests of administrators
-//! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`]: requests of brokers
+//! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`], [`remote`]: requests of brokers
 //! - `liveness`, `witnesses`: when a silent broker counts as dead
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
+//! - `tiering`: the guards of tiered topics
 //! - [`formation`], [`starts`]: the formation of the quorum, and copies of a controller's directory
 //! - [`features`], [`bootstrap`], [`update_features`]: the first records of a cluster, and feature levels
 //! - [`queries`], [`quorum`]: summaries of the metadata and of the quorum
@@ -51,12 +52,14 @@ pub mod quorum;
 pub mod reassignment;
 mod record_level;
 pub mod recovery;
+pub mod remote;
 mod replica_index;
 pub mod request_outcomes;
 pub mod restore;
 mod room;
 mod settings;
 pub mod starts;
+mod tiering;
 pub mod tokens;
 pub mod topic_name;
 pub mod topics;

@@ -5,6 +5,9 @@
 //! replica with the longest log leads (the balanced unclean recovery of KIP-966). Until then an administrator can elect a replica
 //! uncleanly, which is the one with the longest log among those that have reported.
 //!
+//! A tiered partition needs no other rule. Every leader knows the heads before its election, so a log that continues the head has a
+//! greater end than any that does not. Among the others the choice is free: such a leader restarts at the head's end by itself.
+//!
 //! Reports are soft state: brokers repeat them while the partition has no leader.
 
 use std::collections::BTreeMap;

@@ -11,7 +11,8 @@ use odradek_common::api_error::ApiError;
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::FeatureRange;
 use odradek_metadata::features::{
-    RECORD_LEVEL, RECORDS, SECURITY_RECORD_LEVEL, SupportedFeature, max_level_of_controller, record_level,
+    RECORD_LEVEL, RECORDS, REMOTE_RECORD_LEVEL, SECURITY_RECORD_LEVEL, SupportedFeature, max_level_of_controller,
+    record_level,
 };
 
 use crate::decider::Decider;
@@ -72,6 +73,15 @@ impl Decider {
             "ACLs, SCRAM credentials, delegation tokens and quotas need level {SECURITY_RECORD_LEVEL} of {RECORDS}. {REMEDY}"
         );
         Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
+    }
+
+    /// # Errors
+    /// `code` below the record level of tiered storage.
+    pub(crate) fn check_remote_readers(&self, code: ErrorCode) -> Result<(), ApiError> {
+        if self.overlay.record_level() >= REMOTE_RECORD_LEVEL {
+            return Ok(());
+        }
+        Err(ApiError::new(code, format!("Tiered storage needs level {REMOTE_RECORD_LEVEL} of {RECORDS}. {REMEDY}")))
     }
 
     /// # Errors

@@ -16,7 +16,7 @@ use odradek_metadata::proto::{KeepTopicRecord, ProducerIdsRecord, RestoreTopicRe
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_record, scram_record};
 use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
-use crate::configs::{check_topic_configs, config_record};
+use crate::configs::config_record;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::topic_name;
 use crate::topics::{check_assignment, manual_partition, place, too_large};
@@ -91,9 +91,8 @@ impl Decider {
         let existing = draft.image.topic(topic.id).map(|existing| existing.partitions().count());
         let configs = match existing {
             Some(_) => BTreeMap::new(),
-            None => check_topic_configs(&self.settings, &topic.configs)?,
+            None => self.check_topic_configs(&draft.image, &topic.name, &topic.configs)?,
         };
-        self.check_config_readers(configs.keys().map(String::as_str))?;
         let first = existing.unwrap_or(0);
         let count = topic.partitions.saturating_sub(existing.unwrap_or(0));
         if draft.records.len() + 1 + configs.len() + count > RECORDS_PER_REQUEST_MAX {
@@ -185,6 +184,10 @@ fn check_identity(image: &Image, topic: &RestoredTopic) -> Result<(), ApiError> 
         (None, None) if image.existing_or_kept_topic(topic.id).is_some() => {
             "The cluster keeps this topic as a deleted one. `odradek topic undelete` restores it with its records."
                 .to_owned()
+        }
+        // The broker that deletes the objects would take those of the restored topic too.
+        (None, None) if image.has_remote_purge(topic.id) && image.brokers().any(|broker| broker.has_remote_storage) => {
+            "The brokers still delete the objects that this topic had in remote storage. Try again later.".to_owned()
         }
         _ => return Ok(()),
     };

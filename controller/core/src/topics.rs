@@ -26,7 +26,7 @@ pub use self::expiry::{check_undelete_level, undelete_period};
 pub use self::kept_replicas::lost_partitions;
 pub use self::restoration::TopicRestoration;
 use crate::access::Access;
-use crate::configs::{check_topic_configs, config_record};
+use crate::configs::config_record;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::placement::{self, Candidate};
 use crate::topic_name;
@@ -120,8 +120,7 @@ impl Decider {
         }
         // Two new topics of one request may collide with each other, as in Kafka.
         topic_name::check_collision(&self.overlay, &topic.name)?;
-        let configs = check_topic_configs(&self.settings, &topic.configs)?;
-        self.check_config_readers(configs.keys().map(String::as_str))?;
+        let configs = self.check_topic_configs(&draft.image, &topic.name, &topic.configs)?;
         let assignments = if topic.assignments.is_empty() {
             self.place_topic(&draft.image, context, topic)?
         } else {

@@ -38,6 +38,8 @@ mod reassignment;
 mod recovery;
 #[path = "main/registration.rs"]
 mod registration;
+#[path = "main/remote.rs"]
+mod remote;
 #[path = "main/room.rs"]
 mod room;
 #[path = "main/security.rs"]

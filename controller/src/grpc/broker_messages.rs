@@ -12,6 +12,7 @@ use odradek_controller_core::alter_partition::{IsrChange, IsrResult};
 use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::heartbeat::{Heartbeat, HeartbeatReply};
 use odradek_controller_core::losses::{LogEnd, LogReport};
+use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
 use odradek_controller_core::request_outcomes::Attempt;
 use odradek_metadata::{Endpoint, FeatureRange, LeaderRecoveryState, SecurityProtocol};
 use odradek_proto::broker as proto;
@@ -56,6 +57,7 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
         rack: request.rack,
         log_dirs: uuids(&request.log_dirs, "log_dirs")?,
         previous_broker_epoch: BrokerEpoch(previous),
+        has_remote_storage: request.has_remote_storage,
     })
 }
 
@@ -144,5 +146,26 @@ pub(super) fn log_report(report: &proto::LogReport) -> Result<LogReport, Status>
         partition: TopicIdPartition { topic_id, partition },
         has_lost: report.has_lost,
         end: LogEnd { last_epoch: LeaderEpoch(report.last_epoch), log_end: Offset(report.log_end) },
+    })
+}
+
+pub(super) fn remote_commit(request: proto::CommitRemoteRequest) -> Result<CommitRemote, Status> {
+    let claim = Some(&request.claimed_incarnation).filter(|bytes| !bytes.is_empty());
+    Ok(CommitRemote {
+        broker_id: BrokerId(request.broker_id),
+        broker_epoch: BrokerEpoch(request.broker_epoch),
+        claimed_incarnation: claim.map(|bytes| uuid(bytes, "claimed_incarnation")).transpose()?,
+        purged_topics: uuids(&request.purged_topics, "purged_topics")?,
+        heads: request.heads.into_iter().map(head_change).collect::<Result<_, _>>()?,
+    })
+}
+
+fn head_change(change: proto::RemoteHeadChange) -> Result<RemoteHeadChange, Status> {
+    let topic_id = uuid(&change.topic_id, "topic_id")?;
+    Ok(RemoteHeadChange {
+        partition: TopicIdPartition { topic_id, partition: PartitionIndex(change.partition) },
+        leader_epoch: LeaderEpoch(change.leader_epoch),
+        // The decision refuses a missing head for its generation 0.
+        head: change.head.unwrap_or_default(),
     })
 }

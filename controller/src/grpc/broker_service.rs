@@ -1,5 +1,5 @@
-//! The gRPC service for brokers: their registration, liveness and metadata, ISR changes, producer ids, and the requests that
-//! their clients send to the controller. It only translates; the decider decides.
+//! The gRPC service for brokers: their registration, liveness and metadata, ISR changes, heads of tiered partitions, producer ids,
+//! and the requests that their clients send to the controller. It only translates; the decider decides.
 //!
 //! A broker whose metadata belongs to another history gets no decision (`history_guard`). A broker with a certificate speaks only
 //! for its own id. It vouches for the clients of forwarded requests, as in Kafka.
@@ -24,7 +24,7 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::admin::lists::until;
-use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, uuid};
+use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, remote_commit, uuid};
 use super::gate::CallGrant;
 use super::history_guard::{HistoryGuard, named_position};
 use super::liveness_stream::LivenessStream;
@@ -224,6 +224,23 @@ impl BrokerService for BrokerApi {
                 proto::ReportLogsResponse { error_code: 0, results: results.into_iter().map(result).collect() }
             }
             Err(error) => proto::ReportLogsResponse { error_code: i32::from(error.code.code()), results: Vec::new() },
+        }))
+    }
+
+    async fn commit_remote(
+        &self,
+        request: Request<proto::CommitRemoteRequest>,
+    ) -> Result<Response<proto::CommitRemoteResponse>, Status> {
+        let wanted = remote_commit(self.of_follower(request, |request| request.broker_id).await?)?;
+        let decided = self.decider.decide(move |decider, context| decider.commit_remote(context, &wanted)).await?;
+        let code = |result: Result<(), ErrorCode>| result.err().map_or(0, |code| i32::from(code.code()));
+        Ok(Response::new(match decided {
+            Ok(results) => {
+                proto::CommitRemoteResponse { error_code: 0, head_errors: results.into_iter().map(code).collect() }
+            }
+            Err(error) => {
+                proto::CommitRemoteResponse { error_code: i32::from(error.code.code()), head_errors: Vec::new() }
+            }
         }))
     }
 

@@ -46,6 +46,7 @@ const BROKERS: MethodTable = &[
     ("AlterPartition", Broker),
     ("AssignDirectories", Broker),
     ("ReportLogs", Broker),
+    ("CommitRemote", Broker),
     ("AllocateProducerIds", Broker),
     // The metadata contains the users' credentials.
     ("Metadata", Node),

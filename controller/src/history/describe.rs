@@ -145,6 +145,8 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
             let new_value = Some(new.to_string());
             Change { old_value, new_value, ..change(ChangeKind::FeatureChanged, format!("feature/{name}"), summary) }
         }
+        // Each upload commits a head. These records would displace all other changes of the cluster.
+        Kind::RemoteHead(_) => return None,
         other => super::security::of_record(other, before, after)?,
     })
 }

@@ -311,6 +311,29 @@ mod tests {
     }
 
     #[test]
+    fn the_commits_of_tiered_storage_are_no_changes() {
+        use proto::record::Kind;
+        let id = odradek_common::Uuid([1; 16]);
+        let batch = |kinds: Vec<Kind>| {
+            let records = kinds.into_iter().map(|kind| proto::Record { kind: Some(kind) }).collect();
+            Batch { records, ..Batch::default() }
+        };
+        let topic = Kind::Topic(proto::TopicRecord { name: "orders".to_owned(), topic_id: id.0.to_vec() });
+        let partition = proto::PartitionRecord { topic_id: id.0.to_vec(), replicas: vec![1], ..Default::default() };
+        let mut before = Image::new();
+        before.apply(&batch(vec![topic, Kind::Partition(partition)]), 1).expect("fits");
+        let head = odradek_common::remote::RemoteHead::empty(1, odradek_common::Offset(0));
+        let commit = batch(vec![
+            Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: vec![2; 16] }),
+            odradek_metadata::remote::head_record(id, odradek_common::PartitionIndex(0), &head),
+            Kind::RemotePurge(proto::RemotePurgeRecord { topic_id: vec![3; 16], is_pending: false }),
+        ]);
+        let mut after = before.clone();
+        after.apply(&commit, 2).expect("fits");
+        assert_eq!(derive(&commit, &before, &after), (vec![], None));
+    }
+
+    #[test]
     fn the_oldest_calls_are_forgotten() {
         let mut history = MetadataHistory::default();
         (0..=CALLS_MAX)

@@ -25,6 +25,13 @@
 {{- end -}}
 {{- end -}}
 
+{{/* The Secrets that the nodes of a role mount, as JSON: (list $ ROLE). The reused values of an earlier chart lack tieredStorage. */}}
+{{- define "odradek.secrets" -}}
+{{- $values := (first .).Values -}}
+{{- $store := ternary (default dict $values.tieredStorage) dict (eq (last .) "broker") -}}
+{{- append $values.secrets $store.secret | compact | uniq | toJson -}}
+{{- end -}}
+
 {{/* The config of all nodes of a role. Of two lines with one name, the last counts. */}}
 {{- define "odradek.config" -}}
 {{- $ := first . -}}
@@ -72,10 +79,23 @@ odradek.node.certificates=true
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 {{- include "odradek.properties" (list "" (dict "super.users" (join ";" $.Values.security.superUsers))) }}
 {{- end }}
-{{- if $.Values.secrets }}
+{{- if include "odradek.secrets" (list $ $role) | fromJsonArray }}
 config.providers=secrets
 config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
 config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
+{{- end }}
+{{- $store := default dict $.Values.tieredStorage }}
+{{- if and $store.url (eq $role "broker") }}
+remote.log.storage.system.enable=true
+{{- range $name := list "url" "endpoint" "region" "credentials" }}
+{{- with get $store $name }}{{ include "odradek.properties" (list "odradek.remote." (dict $name .)) }}{{ end }}
+{{- end }}
+{{- with $store.secret }}
+{{- if hasPrefix "s3:" (lower $store.url) }}
+odradek.remote.access.key.id=${secrets:/etc/odradek/secrets/{{ . }}:access.key.id}
+{{- end }}
+odradek.remote.secret.key=${secrets:/etc/odradek/secrets/{{ . }}:secret.key}
+{{- end }}
 {{- end }}
 {{- include "odradek.properties" (list "" $.Values.config) }}
 {{- include "odradek.properties" (list "" $values.config) }}

@@ -11,6 +11,17 @@
 {{- fail "security.brokerSecret and security.controllerSecret protect nothing without security.enabled=true" }}
 {{- end }}
 {{- end }}
+{{- with .Values.tieredStorage }}
+{{- if not .url }}
+{{- if or .endpoint .region .credentials .secret }}
+{{- fail "the other values of tieredStorage have no effect without tieredStorage.url" }}
+{{- end }}
+{{- else if not (regexMatch "^(?i)(s3|gs|az)://[^@?]+$" .url) }}
+{{- fail "tieredStorage.url takes s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, without keys; pods share no directory" }}
+{{- else if ne (eq (default "keys" .credentials) "keys") (not (empty .secret)) }}
+{{- fail "tieredStorage needs either a secret with keys, or the credentials environment, web-identity or instance-role" }}
+{{- end }}
+{{- end }}
 {{- with .Values.external }}
 {{- if and .firstNodePort (ne .type "NodePort") }}
 {{- fail "external.firstNodePort needs external.type=NodePort" }}

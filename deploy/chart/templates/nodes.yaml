@@ -9,6 +9,7 @@
 {{- $host := printf "%s-%s-$(POD_INDEX).%s" $name $role (include "odradek.headless" (list $ $role)) }}
 {{- /* The probes wait, because drains ignore the StatefulSet's minReadySeconds, and so do its updates before Kubernetes 1.34. */}}
 {{- $wait := ternary 0 (int $values.minReadySeconds) (eq (int $values.replicas) 1) }}
+{{- $secrets := include "odradek.secrets" (list $ $role) | fromJsonArray }}
 {{- $locates := and $isBroker (or $.Values.rack.label $.Values.external.type) }}
 ---
 apiVersion: v1
@@ -160,7 +161,7 @@ spec:
             {{- if $.Values.security.enabled }}
             - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
             {{- end }}
-            {{- range $index, $secret := $.Values.secrets }}
+            {{- range $index, $secret := $secrets }}
             - { name: secret-{{ $index }}, mountPath: /etc/odradek/secrets/{{ $secret }}, readOnly: true }
             {{- end }}
       volumes:
@@ -174,7 +175,7 @@ spec:
         {{- if $.Values.security.enabled }}
         - { name: tls, secret: { secretName: {{ get $.Values.security (printf "%sSecret" $role) | quote }} } }
         {{- end }}
-        {{- range $index, $secret := $.Values.secrets }}
+        {{- range $index, $secret := $secrets }}
         - { name: secret-{{ $index }}, secret: { secretName: {{ quote $secret }} } }
         {{- end }}
   # Immutable, so it has no label that changes with the version. The hook replaces the StatefulSet for a new size.

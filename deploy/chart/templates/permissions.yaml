@@ -6,6 +6,9 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- $metadata | nindent 2 }}
+  {{- with (default dict .Values.tieredStorage).serviceAccountAnnotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 automountServiceAccountToken: false
 {{- if or .Values.rack.label (and (eq .Values.external.type "NodePort") (not .Values.external.host)) }}
 {{- $role := printf "odradek:%s:%s" .Release.Namespace $name }}

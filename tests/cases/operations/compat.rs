@@ -246,7 +246,7 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         cluster.wait_served()?;
         compare().context("after the second start")?;
         if released.is_none() {
-            upgrade_features(cluster, &expected, kind)?;
+            upgrade_features(cluster, &expected)?;
         }
         continue_clients(cluster, kind)?;
         if kind.is_first { Ok(()) } else { later::undelete(cluster) }
@@ -270,16 +270,16 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
 }
 
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
-fn upgrade_features(cluster: &Cluster, expected: &str, kind: ArchiveKind) -> anyhow::Result<()> {
+fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
     let update = FeatureUpdateKey { feature: "kraft.version".into(), max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;
     let report = cluster.broker_cli().json("quorum features upgrade --execute")?;
-    ensure!(report["changed"] == true || !kind.is_first, "{report}");
+    ensure!(report["changed"] == true, "{report}");
     let is_feature = |line: &&str| line.starts_with("feature ");
     wait_for("the new levels beside the recorded content", LIMIT, || {
         let found = content(cluster)?;
-        for level in ["kraft.version 1", "metadata.version 33", "odradek.metadata.records 2"] {
+        for level in ["kraft.version 1", "metadata.version 33", "odradek.metadata.records 3"] {
             ensure!(found.contains(&format!("feature {level}\n")), "{level} is missing");
         }
         ensure!(found.lines().skip_while(is_feature).eq(expected.lines().skip_while(is_feature)), "{found}");

@@ -65,6 +65,7 @@ pages! {
     controllers: "controllers.md",
     reassignment: "reassignment.md",
     storage: "storage.md",
+    tiered_storage: "tiered-storage.md",
     tuning: "tuning.md",
     diagnostics: "diagnostics.md",
     monitoring: "monitoring.md",
@@ -73,8 +74,8 @@ pages! {
 }
 
 /// The tests of the frameworks run the first page, those of the log check the second, those of `cli/filter` run the third, and
-/// [`securing`] runs the next two. Two more have only tables. The cases of the same names run the last three.
-const RUN_ELSEWHERE: [&str; 10] = [
+/// [`securing`] runs the next two. Three more have only tables. The cases of the same names run the last three.
+const RUN_ELSEWHERE: [&str; 11] = [
     "integrations.md",
     "troubleshooting.md",
     "searching.md",
@@ -82,6 +83,7 @@ const RUN_ELSEWHERE: [&str; 10] = [
     "authority.md",
     "security-reference.md",
     "health.md",
+    "object-stores.md",
     "kerberos.md",
     "disasters.md",
     "upgrading.md",

@@ -153,6 +153,10 @@ fn wrong_values_are_refused() -> anyhow::Result<()> {
         ("--set=external.firstNodePort=30000", "needs external.type=NodePort"),
         ("--set=external.type=LoadBalancer,external.host=a.example.org", "needs {id}"),
         ("--set=console.enabled=true,clients.protocol=SASL_PLAINTEXT", "needs console.clientSecret"),
+        ("--set=tieredStorage.secret=a", "without tieredStorage.url"),
+        ("--set=tieredStorage.url=file:///a", "pods share no directory"),
+        ("--set=tieredStorage.url=s3://a", "needs either a secret"),
+        ("--set=tieredStorage.url=s3://a,tieredStorage.secret=a,tieredStorage.credentials=environment", "needs either"),
     ] {
         let refused = run(home.template(&[flag]), LIMIT)?;
         ensure!(!refused.status.success() && refused.output.contains(reason), "{flag}: {}", refused.output);
@@ -173,6 +177,8 @@ fn only_a_changed_config_restarts_nodes() -> anyhow::Result<()> {
         ("brokers.replicas=5,brokers.storage.size=1Ti", [false, false]),
         ("brokers.config.log.retention.hours=1", [false, true]),
         ("config.num.partitions=3", [true, true]),
+        ("tieredStorage.url=gs://a,tieredStorage.secret=a", [false, true]),
+        ("tieredStorage=null", [false, false]),
     ] {
         let changed: Vec<bool> = checksums(settings)?.iter().zip(&before).map(|(new, old)| new != old).collect();
         ensure!(changed == expected, "{settings}: {changed:?}");

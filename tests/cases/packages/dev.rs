@@ -253,6 +253,29 @@ fn a_directory_is_reopened_after_a_stop_and_after_a_kill_by_one_process() -> any
 }
 
 #[test]
+fn each_cluster_in_memory_tiers_into_its_own_part_of_one_store() -> anyhow::Result<()> {
+    let _permit = Permit::take();
+    let store = tempfile::tempdir()?;
+    for _ in 0..2 {
+        let mut command = dev("--set remote.log.storage.system.enable=true --set log.retention.check.interval.ms=100");
+        command.args(["--set", "remote.log.manager.task.interval.ms=100", "--set"]);
+        command.arg(format!("odradek.remote.url=file://{}", store.path().display()));
+        let (_process, ready) = DevProcess::ready(command)?;
+        odradek(&ready, "topic create old --config remote.storage.enable=true --config local.retention.ms=1")?;
+        Client::new(bootstrap(&ready)).produce("old", 0, &[b"uploaded".to_vec()])?;
+        let own = store.path().join(format!("dev-{}", ready["cluster_id"].as_str().unwrap_or_default()));
+        wait_for("an object has the record", LIMIT, || {
+            let mut search = Command::new("grep");
+            search.args(["-rq", "uploaded"]).arg(&own);
+            Ok(run(search, LIMIT)?.status.success().then_some(()))
+        })?;
+        assert_eq!(stored(&ready, "old")?, ["uploaded"]);
+    }
+    assert_eq!(fs::read_dir(store.path())?.count(), 2);
+    Ok(())
+}
+
+#[test]
 fn mistakes_are_refused_in_one_line_before_anything_is_written() -> anyhow::Result<()> {
     let taken = TcpListener::bind("127.0.0.1:0")?;
     let dir = tempfile::tempdir()?;

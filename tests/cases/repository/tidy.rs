@@ -91,6 +91,8 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-terminal", &["odradek-client"]),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
+        ("odradek-remote", &["odradek-common", "odradek-broker-storage"]),
+        ("odradek-stores", &["odradek-common"]),
         (
             "odradek-controller",
             &[
@@ -121,6 +123,8 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-commit",
                 "odradek-broker-core",
                 "odradek-broker-storage",
+                "odradek-remote",
+                "odradek-stores",
             ],
         ),
         (
@@ -144,6 +148,9 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-controller-core",
                 // For the files of a log that no broker has open.
                 "odradek-broker-storage",
+                // For the objects of tiered storage.
+                "odradek-remote",
+                "odradek-stores",
                 "odradek-doctor",
                 "odradek-launch",
             ],
@@ -164,7 +171,10 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-controller",
             ],
         ),
-        ("odradek-doctor", &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage"]),
+        (
+            "odradek-doctor",
+            &["odradek-common", "odradek-node", "odradek-tls", "odradek-broker-storage", "odradek-stores"],
+        ),
         (
             "odradek-tests",
             &[
@@ -383,6 +393,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("fetcher_load", &[]),
             ("log_fate", &[]),
             ("log_source", &[]),
+            ("tiering", &[]),
             ("partition", &[]),
             ("peer_silence", &[]),
             ("purgatory", &[]),
@@ -404,7 +415,9 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("open_files", &[]),
             ("origin", &[]),
             ("scan", &[]),
+            ("timestamp_lookup", &[]),
             ("write_back", &[]),
+            ("chunk", &["scan", "timestamp_lookup"]),
             ("descriptors", &["open_files"]),
             ("error", &["names"]),
             ("log_dir", &["checkpoints", "disk_calls", "error", "open_files", "write_back"]),
@@ -471,6 +484,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                 "log",
                 &[
                     "checkpoints",
+                    "chunk",
                     "cleaner",
                     "config",
                     "error",
@@ -489,6 +503,7 @@ const ARROWS: &[(&str, Arrows)] = &[
                     "scan",
                     "segment",
                     "time_index",
+                    "timestamp_lookup",
                     "txn_index",
                     "validate",
                 ],

@@ -10,6 +10,7 @@ mod liveness;
 mod people;
 mod power;
 mod quorum;
+mod tiers;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_odradek-sim");
 

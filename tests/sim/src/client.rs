@@ -19,7 +19,10 @@ mod operator;
 mod quorum;
 mod transactions;
 
-pub use data::{BatchOptions, EARLIEST, FetchPosition, FetchResult, FetchedRecord, LATEST, PROBE, RecordToSend};
+pub use data::{
+    BatchOptions, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, FetchPosition, FetchResult, FetchedRecord, LATEST,
+    LATEST_TIERED, MAX_TIMESTAMP, PROBE, RecordToSend,
+};
 pub use groups::{CommittedOffset, CoordinatorType, Membership};
 pub use transactions::Transactional;
 

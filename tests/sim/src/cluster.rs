@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odradek_broker::BrokerOptions;
 use odradek_common::config::{BrokerConfig, ControllerConfig};
 use odradek_common::meta_properties::format_all;
 use odradek_common::rng::{Rng, SplitMix64};
@@ -17,6 +18,7 @@ use self::security::ClusterAuthority;
 use crate::linux_fs::LinuxFs;
 use crate::oracle::quorum::QuorumOracle;
 use crate::slow_disk::SlowDisk;
+use crate::store::{self, SimStore};
 use crate::workload::History;
 use crate::world::NodeWorld;
 
@@ -96,6 +98,8 @@ pub struct Cluster<'a> {
     failure: Arc<Mutex<Option<String>>>,
     pub history: Arc<History>,
     pub rng: SplitMix64,
+    /// Brokers use it if their configs turn tiered storage on.
+    pub store: SimStore,
     /// Number of faults so far, by kind.
     pub faults: BTreeMap<String, u64>,
     /// Nodes whose records may be damaged. Their logs may differ from those of other replicas, but they must never serve or
@@ -130,6 +134,11 @@ impl<'a> Cluster<'a> {
         Self::build(seed, shape, settings, None)
     }
 
+    /// As `of_shape`, with tiered storage.
+    pub fn tiered(seed: u64, shape: Shape, settings: &[&str]) -> Self {
+        Self::of_shape(seed, shape, &[store::SETTINGS, settings].concat())
+    }
+
     /// As `of_shape`, with TLS, SASL and an authorizer. Clients are super users, unless they take other credentials.
     pub fn secured(seed: u64, shape: Shape, settings: &[&str]) -> Self {
         Self::build(seed, shape, settings, Some(ClusterAuthority::new()))
@@ -157,6 +166,7 @@ impl<'a> Cluster<'a> {
             failure: Arc::default(),
             history: Arc::default(),
             rng: SplitMix64::new(seed),
+            store: SimStore::new(seed),
             faults: BTreeMap::new(),
             damaged: BTreeSet::new(),
             busy: BTreeSet::new(),
@@ -232,11 +242,13 @@ impl<'a> Cluster<'a> {
             self.common,
             names.join(",")
         );
+        let store = self.store.clone();
         self.add_node(name, id, fs, dirs, move |world, shutdown, settings| {
             let loaded = BrokerConfig::load(&text, "simulated", &settings);
+            let options = BrokerOptions { remote_store: Some(Arc::new(store.clone())), ..BrokerOptions::default() };
             async move {
                 let (config, _) = loaded?;
-                odradek_broker::run(world, config, shutdown).await
+                odradek_broker::run_with(world, config, options, shutdown).await
             }
         });
     }
@@ -367,6 +379,7 @@ impl<'a> Cluster<'a> {
         if let Err(error) = self.sim.step() {
             self.fail(&format!("a host failed: {error}"));
         }
+        self.store.advance(self.sim.elapsed());
         self.end_stopped();
         self.renew_certificates();
         if self.sim.elapsed() >= self.quorum_checked_at + quorum::CHECK_INTERVAL {
@@ -375,7 +388,8 @@ impl<'a> Cluster<'a> {
         }
         let failure = self.failure.lock().clone();
         let broken = self.history.broken.lock().first().cloned();
-        if let Some(text) = failure.or(broken).or_else(crate::oracle::erasures::broken) {
+        if let Some(text) = failure.or(broken).or_else(crate::oracle::erasures::broken).or_else(|| self.store.broken())
+        {
             self.fail(&text);
         }
     }

@@ -8,6 +8,7 @@
 //!   `cluster/copies` puts one back from a copy, and
 //!   `cluster/security` secures them. `addresses` tracks the controllers' ports, `linux_fs` returns the errors of Linux,
 //!   `slow_disk` delays file system calls, and `stall` fills sockets.
+//! - `store` is the object store of tiered storage, with its faults.
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
 //!   faults of all kinds. `quorum_changes` is the operator of a changing quorum, and `lost_history` makes
 //!   mistakes with all controllers. `report` is the result of a run.
@@ -51,5 +52,6 @@ pub mod scenario;
 pub mod scripts;
 pub mod slow_disk;
 pub mod stall;
+pub mod store;
 pub mod workload;
 pub mod world;

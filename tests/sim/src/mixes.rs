@@ -11,7 +11,7 @@ use odradek_common::rng::Rng;
 
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
-use crate::oracle::{liveness, metadata::Metadata, replicas};
+use crate::oracle::{liveness, metadata::Metadata, replicas, store};
 use crate::quorum_changes;
 use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
@@ -32,6 +32,7 @@ use crate::workload::relocations::Relocations;
 use crate::workload::restores::Restores;
 use crate::workload::settings::Settings;
 use crate::workload::steady::Steady;
+use crate::workload::store_faults::StoreFaults;
 use crate::workload::transactions::Transactions;
 use crate::workload::{self, Job, JobContext, Topic, Workload};
 
@@ -76,6 +77,25 @@ const KEPT: Topic = topic(
         ("min.insync.replicas", "2"),
         ("retention.ms", "-1"),
         ("min.compaction.lag.ms", "600000"),
+        ("internal.segment.bytes", "3000"),
+    ],
+);
+const TIERED_CONFIGS: &[(&str, &str)] = &[
+    ("min.insync.replicas", "2"),
+    ("remote.storage.enable", "true"),
+    ("local.retention.ms", "1000"),
+    ("internal.segment.bytes", "3000"),
+];
+const TIERED: Topic = topic("tiered", -1, TIERED_CONFIGS);
+const TIERED_WHOLE: Topic = Topic { partitions: 3, ..topic("tiered-whole", -1, TIERED_CONFIGS) };
+const TIERED_AGING: Topic = topic(
+    "tiered-aging",
+    -1,
+    &[
+        ("min.insync.replicas", "2"),
+        ("remote.storage.enable", "true"),
+        ("retention.ms", "12000"),
+        ("local.retention.ms", "1000"),
         ("internal.segment.bytes", "3000"),
     ],
 );
@@ -150,6 +170,12 @@ pub fn history(cluster: &mut Cluster<'_>) {
 
 pub fn restore(cluster: &mut Cluster<'_>) {
     play(cluster, mix_restore);
+}
+
+pub fn tiered(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_tiered);
+    assert!(cluster.store.keys().iter().any(|key| key.ends_with(".segment")), "liveness: nothing was uploaded");
+    store::until_tidy(cluster);
 }
 
 pub fn all(cluster: &mut Cluster<'_>) {
@@ -287,6 +313,17 @@ fn mix_restore(mix: &mut Mix<'_, '_>) {
     mix.usual = &Fault::OF_QUORUM;
     mix.produce(1, 100);
     mix.with(&[], Rc::new(Restores::default()));
+}
+
+fn mix_tiered(mix: &mut Mix<'_, '_>) {
+    mix.with(&[TIERED], Rc::new(Produce { topic: TIERED, producers: 2, pace: Duration::from_millis(100) }));
+    if mix.draws(2) {
+        mix.with(&[TIERED_WHOLE], Transactions::new(TIERED_WHOLE, 2));
+    } else {
+        mix.with(&[TIERED_AGING], Aging::new(TIERED_AGING, RETENTION_MS, Duration::from_millis(100)));
+    }
+    let store = mix.cluster.store.clone();
+    mix.with(&[], Rc::new(StoreFaults(store)));
 }
 
 fn mix_all(mix: &mut Mix<'_, '_>) {
@@ -441,7 +478,7 @@ const SERVED_AGAIN_MAX: Duration = Duration::from_secs(90);
 /// The faults that these topics survive. No topic is flushed, so not all brokers may lose power at once. Retention
 /// depends on the brokers' clocks, so a topic with retention excludes faults of clocks.
 fn admissible(topics: &[Topic]) -> Vec<Fault> {
-    let has_retention = topics.contains(&AGING);
+    let has_retention = topics.contains(&AGING) || topics.contains(&TIERED_AGING);
     let is_clock = |fault: &Fault| matches!(fault, Fault::ClockForward | Fault::ClockBackward | Fault::ClockDrift);
     let all = Fault::ALL.iter().copied().filter(|fault| fault.cost() != FaultCost::AllUnsynced);
     all.filter(|fault| !(has_retention && is_clock(fault))).collect()

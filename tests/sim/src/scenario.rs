@@ -105,6 +105,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: mixes::restore,
     },
     Scenario {
+        name: "tiered",
+        about: "tiered topics with transactions and retention, and a store that fails in every way",
+        brokers: 3,
+        start: Cluster::tiered,
+        run: mixes::tiered,
+    },
+    Scenario {
         name: "all",
         about: "some of everything, as the seed draws it",
         brokers: 4,

@@ -41,6 +41,11 @@ impl ReadQueue {
         }
     }
 
+    /// Moves partitions to the end that have received their records only after they were put back.
+    pub fn move_back(&mut self, slots: BTreeSet<SessionSlot>) {
+        self.order.make_contiguous().sort_by_key(|slot| slots.contains(slot));
+    }
+
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
@@ -63,5 +68,8 @@ mod tests {
         queue.add(SessionSlot(2));
         queue.add(SessionSlot(3));
         assert_eq!(queue.take(), [SessionSlot(1), SessionSlot(2), SessionSlot(0), SessionSlot(3)]);
+        queue.put_back(vec![SessionSlot(1), SessionSlot(2), SessionSlot(0)], Vec::new());
+        queue.move_back([SessionSlot(1)].into());
+        assert_eq!(queue.take(), [SessionSlot(2), SessionSlot(0), SessionSlot(1)]);
     }
 }

@@ -91,6 +91,8 @@ pub enum FetchStep {
     Truncate(EpochEnd),
     /// Look up the leader's ends, then call [`out_of_range`].
     AskOffsets,
+    /// The next records are in tiered storage alone: start again at the end of those.
+    Restart,
     /// The leader is not ready for this follower, has a problem, or is in a later epoch, which the metadata will bring:
     /// retry after a pause.
     RetryLater,
@@ -102,6 +104,7 @@ pub fn on_fetched(error: ErrorCode, diverging: Option<EpochEnd>) -> FetchStep {
         (ErrorCode::None, Some(leader)) => FetchStep::Truncate(leader),
         (ErrorCode::None, None) => FetchStep::Append,
         (ErrorCode::OffsetOutOfRange, _) => FetchStep::AskOffsets,
+        (ErrorCode::OffsetMovedToTieredStorage, _) => FetchStep::Restart,
         _ => FetchStep::RetryLater,
     }
 }
@@ -173,6 +176,7 @@ mod tests {
         check(ErrorCode::None, None, FetchStep::Append);
         check(ErrorCode::None, Some(end(1, 2)), FetchStep::Truncate(end(1, 2)));
         check(ErrorCode::OffsetOutOfRange, None, FetchStep::AskOffsets);
+        check(ErrorCode::OffsetMovedToTieredStorage, None, FetchStep::Restart);
         for error in [
             ErrorCode::FencedLeaderEpoch,
             ErrorCode::UnknownLeaderEpoch,

@@ -38,6 +38,7 @@ use tokio::sync::Notify;
 
 use super::followed::FollowedPartitions;
 use super::lost_leaders::LostLeaders;
+use super::restart_requests::RestartRequests;
 use crate::replica::background::BackgroundTasks;
 use crate::replica::contacts::PeerContacts;
 use crate::replica::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
@@ -90,6 +91,7 @@ pub struct Fetchers {
     /// Extra fetchers raise the number of a leader's fetchers up to this.
     cores: usize,
     map: Mutex<FetcherMap>,
+    restart_requests: RestartRequests,
 }
 
 #[derive(Debug, Default)]
@@ -104,17 +106,30 @@ struct FetcherMap {
 impl Fetchers {
     pub fn new(context: FetcherContext) -> Self {
         let count = AtomicUsize::new(context.config.replication.fetchers.max(1));
-        Self { cores: context.world.cores(), context: Arc::new(context), count, map: Mutex::default() }
+        Self {
+            cores: context.world.cores(),
+            context: Arc::new(context),
+            count,
+            map: Mutex::default(),
+            restart_requests: RestartRequests::default(),
+        }
     }
 
     /// A partition has another role, or a new position in its role.
     pub fn on_role_changed(self: &Arc<Self>, partition: &Arc<Partition>, effects: PartitionEffects) {
+        if effects.is_behind_head {
+            self.restart_requests.push(partition.id, None);
+        }
         self.context.flusher.carry_out(partition, effects);
         self.refetch(partition);
     }
 
+    pub fn restart_requests(&self) -> &RestartRequests {
+        &self.restart_requests
+    }
+
     /// Applies the latest metadata to a partition. It may have arrived while the partition could not apply it.
-    fn apply_metadata(self: &Arc<Self>, partition: &Arc<Partition>) {
+    pub fn apply_metadata(self: &Arc<Self>, partition: &Arc<Partition>) {
         let registry = &self.context.registry;
         let image = registry.image();
         match image.partition(partition.id.topic_id, partition.id.partition) {

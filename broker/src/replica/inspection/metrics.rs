@@ -4,6 +4,7 @@
 //! A collection takes each partition's lock once, for a moment, and never waits for a disk.
 
 mod partitions;
+mod remote;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -49,6 +50,7 @@ impl ReplicaManager {
         metrics.extend(self.replication_metrics());
         metrics.extend(self.directory_metrics(&replicas));
         metrics.extend(self.upkeep_metrics());
+        metrics.extend(self.remote_metrics());
         metrics.extend(self.topic_traffic_metrics(config.metrics.topics_max));
         metrics.push(topics::sizes(&replicas, config.metrics.topics_max));
         metrics.extend(self.partition_metrics(&replicas, config.metrics.partitions_max));

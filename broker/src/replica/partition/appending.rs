@@ -194,7 +194,7 @@ impl PartitionState {
         let (leader, log) = self.leader(append.leader_epoch).map_err(refused)?;
         if let Err(error) = leader.check_append(append.acks) {
             let result = AppendResult::from(PartitionError::new(ErrorCode::NotEnoughReplicas, error.to_string()));
-            return Err(AppendFailure::Refused(AppendResult { log_start: log.log_start(), ..result }));
+            return Err(AppendFailure::Refused(AppendResult { log_start: self.log_start(log), ..result }));
         }
         let refused_from = if append.origin.is_client() { Room::Little } else { Room::None };
         check_room(log, self.checkpoint_owed, refused_from)
@@ -213,7 +213,7 @@ impl PartitionState {
         };
         let log = self.log.as_ref();
         let faults = error.faults().iter().map(|fault| (fault.batch_index, fault.message.clone()));
-        let log_start = log.filter(|_| error.is_of_single_records()).map_or(Offset::NONE, Log::log_start);
+        let log_start = log.filter(|_| error.is_of_single_records()).map_or(Offset::NONE, |log| self.log_start(log));
         let result = AppendResult {
             message: Some(error.to_string()),
             record_errors: faults.collect(),
@@ -251,7 +251,8 @@ impl PartitionState {
         context: PartitionContext<'_>,
     ) -> (AppendOutcome, PartitionEffects) {
         let effects = self.on_appended(info, context);
-        let result = AppendResult::appended(info);
+        let log_start = odradek_broker_core::tiering::log_start(self.head(), info.log_start);
+        let result = AppendResult { log_start, ..AppendResult::appended(info) };
         let acknowledged = match (&self.role, &self.log) {
             (Role::Leader(leader), _) if acks == ALL => leader.acknowledged(result.next_offset),
             (_, Some(log)) if acks == 1 && self.config.acknowledged_end(log) < result.next_offset => None,

@@ -9,6 +9,8 @@ pub(in crate::replica) struct PartitionConfig {
     pub min_insync_replicas: usize,
     pub leader_throttled: Throttled,
     pub follower_throttled: Throttled,
+    /// `None` without `remote.storage.enable`.
+    pub tiering: Option<TieringConfig>,
 }
 
 impl PartitionConfig {

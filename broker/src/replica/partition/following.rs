@@ -31,7 +31,7 @@ pub(in crate::replica) struct FetchedFrom {
 }
 
 impl FetchedFrom {
-    fn is_current(self, log: &Log) -> bool {
+    pub(super) fn is_current(self, log: &Log) -> bool {
         let position = position(log, false);
         position.log_end == self.fetch_offset && position.last_epoch == self.last_epoch
     }
@@ -73,7 +73,7 @@ impl FollowError {
 }
 
 /// How a follower's log is to be cut.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::replica) enum Cut {
     /// At the end of the common history; `leader` is the diverging epoch in the response to a fetch from
     /// `fetched_from`.
@@ -82,6 +82,8 @@ pub(in crate::replica) enum Cut {
     To(Offset),
     /// Completely, as the leader has deleted all of these records.
     StartAt(Offset),
+    /// Completely, as the records up to the head's end are in tiered storage.
+    AtHead(Box<HeadCut>),
 }
 
 impl Partition {
@@ -239,6 +241,15 @@ impl Partition {
                     "starting at the leader's log start"
                 );
                 log.truncate_fully_and_start_at(to, now)?;
+            }
+            Cut::AtHead(cut) if !cut.applies_to(log) => return Ok(false),
+            Cut::AtHead(cut) => {
+                let to = cut.head.end;
+                tracing::info!(
+                    event = "log.truncated", partition = %self.name, %from, %to,
+                    "starting at the end of the records in the store"
+                );
+                log.restart_with_producers(to, &cut.producers, now)?;
             }
         }
         self.save(log);

@@ -106,7 +106,12 @@ impl PartitionState {
     /// Assumes the role of the registration.
     pub(super) fn assume_role(&mut self, name: &TopicPartition, context: PartitionContext<'_>) -> PartitionEffects {
         let registration = self.registration.clone();
-        if registration.leader != context.local {
+        let is_behind_head = !self.continues_head();
+        if !is_behind_head {
+            self.follow_head_start();
+        }
+        // A new leader that is behind its head counts as a follower of itself until it has started there.
+        if registration.leader != context.local || is_behind_head {
             let leader = registration.leader;
             let epoch = registration.leader_epoch;
             let is_known =
@@ -116,7 +121,7 @@ impl PartitionState {
                 let _ = log.truncate_to(log.high_watermark(), context.now.wall);
             }
             self.role = Role::Follower { leader, epoch };
-            return PartitionEffects { wake, ..PartitionEffects::default() };
+            return PartitionEffects { wake, is_behind_head, ..PartitionEffects::default() };
         }
         let Some(log) = &mut self.log else { return PartitionEffects::default() };
         let now = context.now.instant;
@@ -202,7 +207,7 @@ impl PartitionState {
     /// The least log start of the living replicas; `None` when this one does not lead.
     pub(super) fn low_watermark(&self, context: PartitionContext<'_>) -> Option<Offset> {
         let (Role::Leader(leader), Some(log)) = (&self.role, &self.log) else { return None };
-        Some(leader.low_watermark(log.log_start(), context.image))
+        Some(leader.low_watermark(self.log_start(log), context.image))
     }
 
     pub(super) fn complete_deletions(&mut self, context: PartitionContext<'_>, effects: &mut PartitionEffects) {

@@ -84,10 +84,20 @@ impl Partition {
 
     /// Runs an upkeep operation on the open log, on the disk pool. A storage error takes the partition offline.
     pub fn with_log<T>(&self, work: impl FnOnce(&mut Log) -> Result<T, LogError>) -> Option<T> {
+        self.with_log_and(|_| (), |log, ()| work(log))
+    }
+
+    /// As [`Partition::with_log`], with a `fact` about the partition at the same moment.
+    pub(super) fn with_log_and<F, T>(
+        &self,
+        fact: impl FnOnce(&PartitionState) -> F,
+        work: impl FnOnce(&mut Log, F) -> Result<T, LogError>,
+    ) -> Option<T> {
         let mut guard = self.lock_end();
+        let fact = fact(&guard);
         let log = guard.log.as_mut()?;
         let log_start = log.log_start();
-        match work(log) {
+        match work(log, fact) {
             Ok(value) => {
                 self.save(log);
                 if log.log_start() != log_start {

@@ -28,18 +28,26 @@ impl PartitionState {
         reader: Reader,
     ) -> Result<Listed, PartitionError> {
         let (leader_epoch, log) = self.looked_up(current_leader_epoch, reader)?;
+        let at = |offset| {
+            let leader_epoch = log.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
+            ListedOffset { offset, leader_epoch, ..ListedOffset::NONE }
+        };
+        let uploaded = self.head().filter(|head| !head.is_empty());
         let known = match wanted {
             timestamp::LATEST => {
                 self.check_offsets_available(reader)?;
                 let offset = self.bound(log, reader);
                 ListedOffset { offset, leader_epoch, ..ListedOffset::NONE }
             }
-            timestamp::EARLIEST | timestamp::EARLIEST_LOCAL => {
-                let offset = log.log_start();
-                let leader_epoch = log.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
-                ListedOffset { offset, leader_epoch, ..ListedOffset::NONE }
-            }
-            timestamp::LATEST_TIERED => ListedOffset::NONE,
+            timestamp::EARLIEST => at(self.log_start(log)),
+            timestamp::EARLIEST_LOCAL => at(log.log_start().max(self.log_start(log))),
+            timestamp::LATEST_TIERED => uploaded.map_or(ListedOffset::NONE, |head| ListedOffset {
+                offset: head.end.plus(-1),
+                leader_epoch: head.last_epoch,
+                ..ListedOffset::NONE
+            }),
+            timestamp::EARLIEST_PENDING_UPLOAD if self.config.tiering.is_none() => ListedOffset::NONE,
+            timestamp::EARLIEST_PENDING_UPLOAD => at(uploaded.map_or(self.log_start(log), |head| head.end)),
             _ => return Ok(Listed::InFiles(Box::new(log.view()))),
         };
         Ok(Listed::Known(known))
@@ -152,15 +160,18 @@ impl Partition {
     }
 
     /// DeleteRecords: moves the log start to `offset` (-1: to the high watermark). `waiter` is settled when all living
-    /// replicas have followed; if that takes longer, its id is returned.
+    /// replicas have followed; if that takes longer, its id is returned. The start of a tiered partition is in its head, and
+    /// `commit_start` has it committed there.
     pub fn delete_records(
         &self,
         offset: Offset,
         waiter: DeleteWaiter,
+        commit_start: impl FnOnce(Offset),
         context: PartitionContext<'_>,
     ) -> Result<Option<WaiterId>, PartitionError> {
         let mut guard = self.inner.lock();
         guard.leader(LeaderEpoch::NONE)?;
+        let is_tiered = guard.head().is_some_and(|head| !head.is_empty() || guard.config.tiering.is_some());
         let Some(log) = &mut guard.log else { return Err(ErrorCode::KafkaStorageError.into()) };
         // An empty policy protects records from retention, not from DeleteRecords.
         if log.config().cleanup_compact && !log.config().cleanup_delete {
@@ -173,9 +184,13 @@ impl Partition {
         if offset < Offset::ZERO {
             return Err(PartitionError::new(ErrorCode::OffsetOutOfRange, format!("offset {offset} is negative")));
         }
-        let moved = log.delete_records_before(offset);
-        moved.map_err(|error| PartitionError::new(error.code(), error.to_string()))?;
-        self.save(log);
+        if is_tiered && offset <= log.high_watermark() {
+            commit_start(offset);
+        } else {
+            let moved = log.delete_records_before(offset);
+            moved.map_err(|error| PartitionError::new(error.code(), error.to_string()))?;
+            self.save(log);
+        }
         let inner = &mut *guard;
         inner.notify_quietly();
         let low_watermark = inner.low_watermark(context).unwrap_or(Offset::NONE);
@@ -224,7 +239,7 @@ impl Partition {
             index: self.name.partition.0,
             is_leader,
             leader_epoch,
-            log_start: log.log_start(),
+            log_start: inner.log_start(log),
             log_end: log.log_end(),
             high_watermark: log.high_watermark(),
             last_stable_offset: log.last_stable_offset(),

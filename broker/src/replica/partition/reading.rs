@@ -160,7 +160,7 @@ impl PartitionState {
             error: ErrorCode::None,
             high_watermark: self.bound(log, Reader::Client(Isolation::ReadUncommitted)),
             last_stable_offset: log.last_stable_offset(),
-            log_start: log.log_start(),
+            log_start: self.log_start(log),
             bound,
             read_to: self.appended_bytes,
             ..FetchResult::failed(ErrorCode::None)
@@ -178,6 +178,10 @@ impl PartitionState {
                     return Ok((result, log.log_end()));
                 }
             }
+        }
+        if let Some(remote) = self.remote_read(log, entry, params)? {
+            result.remote = Some(Box::new(remote));
+            return Ok((result, log.log_end()));
         }
         let own = log.leader_epoch_end_offset(entry.last_fetched_epoch);
         let own = if own != EpochEndOffset::UNKNOWN {

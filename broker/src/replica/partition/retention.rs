@@ -12,12 +12,18 @@ impl Partition {
     /// Makes damaged indexes anew, then drops some of the segments that retention no longer keeps. `None`: there are none.
     pub fn delete_old_segments(&self, now: Timestamp) -> Option<DeferredDelete> {
         self.rebuild_damaged_indexes()?;
-        let view = self.view()?;
-        let count = self.settle(&view, view.count_old(now, SEGMENTS_AT_ONCE))?;
+        let (view, limits) = {
+            let inner = self.inner.lock();
+            (inner.log.as_ref()?.view(), inner.retention_limits())
+        };
+        let count = self.settle(&view, view.count_old(limits, now, SEGMENTS_AT_ONCE))?;
         if count == 0 {
             return None;
         }
-        let mut removal = self.with_log(|log| log.begin_removal(&view, count, now)).flatten()?;
+        // Tiering may have been switched on or off meanwhile, and then other segments are the only copies.
+        let begin =
+            |log: &mut Log, current| if current == limits { log.begin_removal(&view, count, now) } else { Ok(None) };
+        let mut removal = self.with_log_and(PartitionState::retention_limits, begin).flatten()?;
         let result = removal.run();
         self.with_log(|log| {
             let deferred = log.complete_removal(removal);

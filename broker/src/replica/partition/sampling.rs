@@ -54,7 +54,7 @@ impl Partition {
             dir: Some(log.log_dir().id),
             size_bytes: log.size_bytes(),
             segments: log.segment_count(),
-            log_start: log.log_start().0,
+            log_start: inner.log_start(log).0,
             log_end: log.log_end().0,
             unstable_records: log.high_watermark().0 - log.last_stable_offset().0,
             retention_bytes: log.config().retention_bytes,

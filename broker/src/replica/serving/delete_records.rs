@@ -46,7 +46,9 @@ impl ReplicaManager {
             let waiter = DeleteWaiter { join: join.clone(), part };
             let deleted = match self.registry.required(id) {
                 Ok(partition) => {
-                    let deleted = partition.delete_records(offset, waiter, self.registry.context(&image));
+                    let commit_start =
+                        |start| self.remote.iter().for_each(|remote| remote.delete_records(partition.clone(), start));
+                    let deleted = partition.delete_records(offset, waiter, commit_start, self.registry.context(&image));
                     if let Ok(Some(id)) = deleted {
                         guard.waiters.push((partition, id));
                     }

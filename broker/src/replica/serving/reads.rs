@@ -1,6 +1,8 @@
 //! Fetches, by clients and by followers: partitions are read in order until the response is full; a fetch that found
 //! too little waits for more.
 
+mod remote;
+
 use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
@@ -18,6 +20,7 @@ use crate::replica::logs::LogFlusher;
 use crate::replica::partition::subscribers::Subscription;
 use crate::replica::partition::{Partition, PartitionContext, PartitionRead};
 use crate::replica::registry::{PartitionRegistry, absent_result};
+use crate::replica::remote::RemoteReader;
 use crate::replica::standing_timer::StandingTimer;
 use crate::replica::throttle::{Quotas, ReplicationSide};
 use crate::replica::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
@@ -45,6 +48,8 @@ pub struct Reads {
     pub flusher: Arc<LogFlusher>,
     pub quotas: Arc<Quotas>,
     pub fetchers: Arc<Fetchers>,
+    /// `None` on a broker without a store.
+    pub remote: Option<Arc<RemoteReader>>,
 }
 
 /// Copies of [`Reads`], of which each thread uses one. Every fetch holds a reference, and a single count of them would be
@@ -80,7 +85,7 @@ impl Reads {
         for (entry, partition) in entries.iter().zip(partitions) {
             results.push(self.read_entry(partition.as_ref(), entry, &params, &mut room, true, None, context));
         }
-        let is_cold = results.iter().any(|result| result.cold.is_some());
+        let is_cold = results.iter().any(|result| result.cold.is_some() || result.remote.is_some());
         let is_complete = entries.is_empty() || params.wait_max.is_zero() || is_enough(results.iter(), &params);
         if is_complete && !is_cold {
             return Outcome::Done(results);
@@ -107,7 +112,7 @@ impl Reads {
     ) -> Outcome<Vec<SessionResult>> {
         let mut fetch = Fetch::begin(self, params, set, named, forgotten);
         fetch.read(true);
-        if fetch.cold.is_empty() && fetch.is_complete() {
+        if fetch.cold.is_empty() && fetch.is_complete() && !fetch.has_remote() {
             return Outcome::Done(fetch.results);
         }
         Outcome::Waiting(Box::pin(fetch.run()))
@@ -255,7 +260,13 @@ impl Fetch {
 
     /// Continues after the first reading until there is enough, or the time is up.
     async fn run(mut self) -> Vec<SessionResult> {
-        if !self.read_cold().await || self.is_complete() {
+        if !self.read_cold().await {
+            return self.results;
+        }
+        if self.has_remote() {
+            return Box::pin(self.run_remote()).await;
+        }
+        if self.is_complete() {
             return self.results;
         }
         let mut timer = std::mem::take(&mut self.set.table().timer);

@@ -129,7 +129,7 @@ async fn offsets_are_looked_up_by_time_while_the_partition_serves() {
         let manager = manager.clone();
         tokio::spawn(async move {
             let reader = Reader::Client(Isolation::ReadUncommitted);
-            manager.look_up_offset(partition, reader, LeaderEpoch::NONE, time).await.expect("told").offset
+            manager.look_up_offset(partition, reader, LeaderEpoch::NONE, time, None).await.expect("told").offset
         })
     };
     let found = look_up(BEGIN_MS);

@@ -133,7 +133,7 @@ impl Cluster {
             }
         };
         let client = Arc::new(BrokerClient { controller: self.controller.clone(), broker: id });
-        let manager = ReplicaManager::start(self.world.clone(), Arc::new(config), Arc::new(dirs), client).await;
+        let manager = ReplicaManager::start(self.world.clone(), Arc::new(config), Arc::new(dirs), client, None).await;
         let connections = node.connections.clone();
         let served = Arc::new(FollowerServer {
             world: self.world.clone(),

@@ -190,4 +190,9 @@ impl ControllerChannel for BrokerClient {
             Ok(logs.iter().map(|report| controller.take_report(broker, report)).collect())
         })
     }
+
+    /// These brokers have no store. The simulation tests tiered storage.
+    fn commit_remote(&self, _: crate::replica::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+        Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
+    }
 }

@@ -85,7 +85,7 @@ async fn a_topic_that_is_yet_to_be_published_is_an_unknown_partition_in_every_re
     let codes = [
         cluster.produced(1, at, batch(&["x"]), -1).await.error,
         done(cluster.fetch(1, vec![entry(at, 0)], 0, 1)).remove(0).error,
-        manager.look_up_offset(at, CLIENT, none, timestamp::LATEST).await.expect_err("no such partition").code,
+        manager.look_up_offset(at, CLIENT, none, timestamp::LATEST, None).await.expect_err("no such partition").code,
         manager.epoch_end_offset(at, none, LeaderEpoch(0)).expect_err("no such partition").code,
         manager.active_producers(at).expect_err("no such partition").code,
         manager.delete_records(vec![(at, Offset(0))], Duration::ZERO).wait().await.remove(0).error,

@@ -67,6 +67,9 @@ impl Retention {
 
     /// Drops some of the segments that retention no longer keeps. `None`: there are none. Call it on the disk pool.
     pub fn delete_old_segments(&self, partition: &Arc<Partition>, now: Timestamp) -> Option<DeferredDelete> {
+        if partition.close_old_segment(now) {
+            self.flusher.flush_later(partition);
+        }
         let deferred = partition.delete_old_segments(now)?;
         // A flush that ended meanwhile may have been in vain.
         if partition.owes_flush() {

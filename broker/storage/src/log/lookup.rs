@@ -1,16 +1,18 @@
 //! Reads, which return ranges of segment files. A [`LogView`](crate::LogView) looks up offsets by timestamp.
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use odradek_common::Offset;
 use odradek_common::fs::{File, is_full};
-use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 use parking_lot::Mutex;
 
 use crate::error::LogError;
 use crate::log::{Log, retention};
+use crate::partition_dir::PartitionDir;
 use crate::read_mode::{ColdRange, ReadMode};
 use crate::recovery;
 use crate::segment::{BatchPosition, Segment};
@@ -62,18 +64,6 @@ pub enum ReadOutcome {
     Slice(ReadSlice),
     Cold(ColdRange),
 }
-
-/// Result of a lookup by timestamp.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TimestampOffset {
-    pub timestamp: Timestamp,
-    pub offset: Offset,
-    /// Leader epoch of the record's batch.
-    pub leader_epoch: LeaderEpoch,
-}
-
-/// Result of a lookup by timestamp; `None`: no such record.
-pub type TimestampLookup = Option<TimestampOffset>;
 
 /// Runs a lookup without waiting for the disk.
 fn now(look_up: impl FnOnce(ReadMode<'_>) -> Result<ReadSlice, LogError>) -> Result<ReadOutcome, LogError> {
@@ -285,19 +275,7 @@ impl Log {
         }
         let index = self.segment_index(slice.segment_base);
         let upper = self.upper_bound(index, slice);
-        let mut aborted = Vec::new();
-        for (index, segment) in self.segments.iter().enumerate().skip(index) {
-            for txn in self.aborted_in(mode, index, segment)? {
-                if txn.last_offset >= slice.from && txn.first_offset < upper {
-                    aborted.push(txn);
-                }
-                // Transactions that end after this marker have started after the range.
-                if txn.last_stable_offset >= upper {
-                    return Ok(aborted);
-                }
-            }
-        }
-        Ok(aborted)
+        aborted_between(&self.dir, &self.segments, mode, index, slice.from..upper)
     }
 
     /// An upper bound for the offsets of the range, as low as the index allows.
@@ -308,24 +286,6 @@ impl Log {
         let entry = segment.offset_index.first_at_or_behind(&self.dir, end);
         // Without the index the bound is higher, and the result may have unnecessary transactions.
         entry.ok().flatten().map_or(next, |entry| Offset(entry.offset).min(next))
-    }
-
-    /// The aborted transactions that end in segment number `index`. Reads them from the batches if the transaction index is
-    /// damaged.
-    fn aborted_in(&self, mode: ReadMode<'_>, index: usize, segment: &Segment) -> Result<Vec<AbortedTxn>, LogError> {
-        match segment.txn_index.entries_with(&self.dir, mode) {
-            Err(error) if !is_full(&error) && error.kind() != ErrorKind::WouldBlock => {
-                tracing::warn!(
-                    event = "index.damaged",
-                    "{}: {error}; reading the batches",
-                    self.dir.file(segment.base, txn_index::SUFFIX).display()
-                );
-                segment.index_is_damaged.store(true, Ordering::Relaxed);
-                let snapshots = retention::snapshot_offsets(&self.dir)?.into_iter().collect();
-                recovery::aborted_in(&self.dir, &self.segments, index, &snapshots)
-            }
-            result => segment.guard_txn_index(&self.dir, result),
-        }
     }
 
     /// Checks the CRC of all batches. The error has file, position and offset of the first damaged one. Reads the whole log.
@@ -359,4 +319,40 @@ impl Log {
         }
         Ok(())
     }
+}
+
+/// The aborted transactions with records among `offsets`, which start in segment number `first`.
+pub(super) fn aborted_between(
+    dir: &PartitionDir,
+    segments: &[Arc<Segment>],
+    mode: ReadMode<'_>,
+    first: usize,
+    offsets: Range<Offset>,
+) -> Result<Vec<AbortedTxn>, LogError> {
+    let mut aborted = Vec::new();
+    for (index, segment) in segments.iter().enumerate().skip(first) {
+        let ending_here = match segment.txn_index.entries_with(dir, mode) {
+            Err(error) if !is_full(&error) && error.kind() != ErrorKind::WouldBlock => {
+                tracing::warn!(
+                    event = "index.damaged",
+                    "{}: {error}; reading the batches",
+                    dir.file(segment.base, txn_index::SUFFIX).display()
+                );
+                segment.index_is_damaged.store(true, Ordering::Relaxed);
+                let snapshots = retention::snapshot_offsets(dir)?.into_iter().collect();
+                recovery::aborted_in(dir, segments, index, &snapshots)?
+            }
+            result => segment.guard_txn_index(dir, result)?,
+        };
+        for txn in ending_here {
+            if txn.last_offset >= offsets.start && txn.first_offset < offsets.end {
+                aborted.push(txn);
+            }
+            // Transactions that end after this marker have started after the range.
+            if txn.last_stable_offset >= offsets.end {
+                return Ok(aborted);
+            }
+        }
+    }
+    Ok(aborted)
 }

@@ -13,8 +13,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use odradek_common::fs::{Fs, is_full};
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{Offset, time::Timestamp};
 
+use crate::config::LogConfig;
 use crate::error::{LogError, StorageError};
 use crate::log::{Log, LogView};
 use crate::log_dir::LogDir;
@@ -64,17 +66,31 @@ impl DeferredDelete {
     }
 }
 
+/// What retention keeps of a log's segments. `-1`: no limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RetentionLimits {
+    pub ms: i64,
+    pub bytes: i64,
+    /// In a tiered partition: the end of the records in the store. Later ones stay, whatever their age.
+    pub uploaded_end: Option<Offset>,
+}
+
+impl RetentionLimits {
+    /// The limits of a partition that is not tiered.
+    pub fn of(config: &LogConfig) -> Self {
+        let limit = |limit| if config.cleanup_delete { limit } else { -1 };
+        Self { ms: limit(config.retention_ms), bytes: limit(config.retention_bytes), uploaded_end: None }
+    }
+}
+
 impl LogView {
-    /// How many whole segments retention no longer keeps: below the high watermark, older than `retention.ms`, beyond
-    /// `retention.bytes`, or below the log's start. No more than `count_max` are counted.
-    pub fn count_old(&self, now: Timestamp, count_max: usize) -> Result<usize, LogError> {
+    /// How many whole segments retention no longer keeps: below the high watermark, and beyond the limits or below the log's
+    /// start. No more than `count_max` are counted.
+    pub fn count_old(&self, limits: RetentionLimits, now: Timestamp, count_max: usize) -> Result<usize, LogError> {
         self.dir.check()?;
-        let config = &self.config;
         let size: u64 = self.segments.iter().map(|segment| segment.size).sum();
-        let mut excess = match config.retention_bytes {
-            limit @ 0.. if config.cleanup_delete => size.saturating_sub(limit as u64),
-            _ => 0,
-        };
+        let mut excess = u64::try_from(limits.bytes).map_or(0, |limit| size.saturating_sub(limit));
+        let uploaded_end = limits.uploaded_end.filter(|_| !active(Bug::EarlyLocalDeletion));
         let mut count = 0;
         for (index, segment) in self.segments.iter().enumerate().take(count_max) {
             let is_active = index + 1 == self.segments.len();
@@ -84,7 +100,8 @@ impl LogView {
             }
             let by_size = excess > 0 && excess >= segment.size;
             let below_start = !is_active && end <= self.log_start.0;
-            if !(by_size || below_start || self.is_too_old(segment, now)?) {
+            let is_only_copy = uploaded_end.is_some_and(|uploaded| end > uploaded.0);
+            if !below_start && (is_only_copy || !(by_size || self.is_too_old(segment, limits, now)?)) {
                 break;
             }
             // The log shrinks, whatever the reason for the removal.
@@ -94,16 +111,41 @@ impl LogView {
         Ok(count)
     }
 
-    fn is_too_old(&self, segment: &Segment, now: Timestamp) -> Result<bool, LogError> {
-        if !self.config.cleanup_delete || self.config.retention_ms < 0 {
+    /// Whether the active segment alone is beyond the limits. A tiered partition then closes it, so that it is uploaded.
+    pub fn is_active_segment_old(&self, limits: RetentionLimits, now: Timestamp) -> Result<bool, LogError> {
+        self.dir.check()?;
+        let Some(last) = self.segments.last().filter(|last| last.size > 0) else { return Ok(false) };
+        Ok(limits.bytes == 0 || self.is_too_old(last, limits, now)?)
+    }
+
+    fn is_too_old(&self, segment: &Segment, limits: RetentionLimits, now: Timestamp) -> Result<bool, LogError> {
+        if limits.ms < 0 {
             return Ok(false);
         }
-        let newest = match segment.max_timestamp(&self.dir)?.0 {
-            max @ 0.. => max,
-            // No record has a timestamp: the time of the file counts, as in Kafka.
-            _ => segment.file(&self.dir)?.modified().unwrap_or(segment.created).0,
+        let newest = match limits.uploaded_end {
+            Some(_) => self.local_timestamp(segment, now)?,
+            None => self.retention_timestamp(segment)?,
         };
-        Ok(now.0.saturating_sub(newest) > self.config.retention_ms)
+        Ok(now.0.saturating_sub(newest.0) > limits.ms)
+    }
+
+    /// The largest timestamp of a segment. If no record has one, the time of the file counts, as in Kafka.
+    pub(super) fn retention_timestamp(&self, segment: &Segment) -> Result<Timestamp, LogError> {
+        match segment.max_timestamp(&self.dir)?.0 {
+            max @ 0.. => Ok(Timestamp(max)),
+            _ => self.modified(segment),
+        }
+    }
+
+    /// As [`LogView::retention_timestamp`], for decisions that lose no record. A timestamp in the future would keep the segment
+    /// and all later ones on the disk (KAFKA-20609).
+    pub(super) fn local_timestamp(&self, segment: &Segment, now: Timestamp) -> Result<Timestamp, LogError> {
+        let newest = self.retention_timestamp(segment)?;
+        if newest > now { self.modified(segment) } else { Ok(newest) }
+    }
+
+    fn modified(&self, segment: &Segment) -> Result<Timestamp, LogError> {
+        Ok(segment.file(&self.dir)?.modified().unwrap_or(segment.created))
     }
 }
 
@@ -193,7 +235,7 @@ impl Log {
         self.check_online()?;
         self.rebuild_damaged_indexes()?;
         let view = self.view();
-        let count = view.count_old(now, usize::MAX)?;
+        let count = view.count_old(RetentionLimits::of(&self.config), now, usize::MAX)?;
         let Some(mut removal) = self.begin_removal(&view, count, now)? else {
             return Ok(DeferredDelete { dir: self.dir.clone(), files: Vec::new(), renamed: None, delay_ms: 0 });
         };

@@ -91,6 +91,25 @@ impl Log {
         self.begin_anew(offset, now).inspect_err(|error| self.end_after(error))
     }
 
+    /// As [`Log::truncate_fully_and_start_at`], for a replica whose earlier records are in tiered storage. `producer_snapshot` is
+    /// the producer state at `offset`. Without a valid one the log knows no producers.
+    pub fn restart_with_producers(
+        &mut self,
+        offset: Offset,
+        producer_snapshot: &[u8],
+        now: Timestamp,
+    ) -> Result<(), LogError> {
+        self.truncate_fully_and_start_at(offset, now)?;
+        let Some(producers) = producer_snapshot::decode(producer_snapshot).filter(|_| !self.dir.is_gone()) else {
+            return Ok(());
+        };
+        // No batch of this log could restore the state, so this snapshot is synced.
+        let written = producer_snapshot::write(&self.dir, offset.0, &producers).and_then(|file| file.sync_data());
+        self.producers.load(producers, offset.0, now);
+        self.dir.guard("writing", || self.dir.file(offset.0, producer_snapshot::SUFFIX), written)?;
+        Ok(self.dir.sync_dir()?)
+    }
+
     fn begin_anew(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         let dir = self.dir.clone();
         let mut no_cleaning = dir.begin_truncation();

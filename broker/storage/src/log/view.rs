@@ -9,13 +9,14 @@
 use std::sync::Arc;
 
 use odradek_common::{Offset, TopicPartition, time::Timestamp};
-use odradek_records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX};
+use odradek_records::{Batch, BatchHeader};
 
 use crate::config::LogConfig;
 use crate::error::LogError;
-use crate::log::{Log, TimestampLookup, TimestampOffset, gaps};
+use crate::log::{Log, gaps};
 use crate::partition_dir::PartitionDir;
 use crate::segment::Segment;
+use crate::timestamp_lookup::{TimestampLookup, first_record};
 
 /// A log at the time of [`Log::view`].
 #[derive(Clone, Debug)]
@@ -182,17 +183,10 @@ impl LogView {
         segment: &Segment,
         position: u64,
         header: &BatchHeader,
-        mut wanted: impl FnMut(Timestamp, Offset) -> bool,
+        wanted: impl FnMut(Timestamp, Offset) -> bool,
     ) -> Result<TimestampLookup, LogError> {
-        let leader_epoch = header.leader_epoch;
         let batch = Batch { header: *header, bytes: segment.read_batch(&self.dir, position, header)? };
-        let damaged = |reason: String| segment.corruption(&self.dir, position, header.base_offset.0, reason);
-        for record in batch.records(DECOMPRESSED_BYTES_MAX).map_err(|error| damaged(error.to_string()))? {
-            let record = record.map_err(|error| damaged(error.to_string()))?;
-            if wanted(record.timestamp, record.offset) {
-                return Ok(Some(TimestampOffset { timestamp: record.timestamp, offset: record.offset, leader_epoch }));
-            }
-        }
-        Ok(None)
+        first_record(&batch, wanted)
+            .map_err(|error| segment.corruption(&self.dir, position, header.base_offset.0, error.to_string()))
     }
 }

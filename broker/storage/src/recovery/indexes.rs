@@ -77,16 +77,26 @@ fn rebuild(
     Ok(())
 }
 
-/// Finds the aborted transactions that end in segment `number`, from the batches. They may have started in earlier segments,
-/// so the search starts at a producer snapshot, which has the open ones.
+/// Finds the aborted transactions that end in segment `number`, from the batches.
 pub(crate) fn aborted_in<S: Borrow<Segment>>(
     dir: &PartitionDir,
     segments: &[S],
     number: usize,
     snapshots: &BTreeSet<i64>,
 ) -> Result<Vec<AbortedTxn>, LogError> {
+    Ok(replay_through(dir, segments, number, snapshots)?.1)
+}
+
+/// Returns the producer state behind segment `number`, and the aborted transactions that end in it. These may have started in
+/// earlier segments, so the replay starts at a producer snapshot, which has the open ones.
+pub(crate) fn replay_through<S: Borrow<Segment>>(
+    dir: &PartitionDir,
+    segments: &[S],
+    number: usize,
+    snapshots: &BTreeSet<i64>,
+) -> Result<(ProducerStates, Vec<AbortedTxn>), LogError> {
     let segment_at = |number: usize| -> Option<&Segment> { segments.get(number).map(Borrow::borrow) };
-    let (Some(first), Some(last)) = (segment_at(0), segment_at(number)) else { return Ok(Vec::new()) };
+    let (Some(first), Some(last)) = (segment_at(0), segment_at(number)) else { return Ok(Default::default()) };
     let mut from = first.base;
     let mut producers = ProducerStates::new(ProducerStateConfig::default(), from);
     for offset in snapshots.range(from..=last.base).rev() {
@@ -118,5 +128,5 @@ pub(crate) fn aborted_in<S: Borrow<Segment>>(
         }
         producers.on_high_watermark(i64::MAX);
     }
-    Ok(aborted)
+    Ok((producers, aborted))
 }

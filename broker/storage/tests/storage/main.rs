@@ -19,6 +19,7 @@ mod recovery;
 mod reuse;
 mod summaries;
 mod support;
+mod tiering;
 mod validation;
 mod verify;
 mod write_back;

@@ -132,6 +132,7 @@ fn sound_node(node: Node) -> NodeFacts {
         ports,
         stores: Vec::new(),
         kerberos: Default::default(),
+        remote: Default::default(),
         exposed_files: Vec::new(),
         log_file_fault: None,
         running: None,

@@ -42,7 +42,7 @@ impl DevCluster {
         let mut runs = Vec::new();
         for config in brokers {
             let (on_serving, serving) = oneshot::channel();
-            let options = BrokerOptions { is_for_development: true, on_serving: Some(on_serving) };
+            let options = BrokerOptions { is_for_development: true, on_serving: Some(on_serving), remote_store: None };
             runs.push((config.node_id, odradek_broker::run_with(world.clone(), config, options, shutdown.clone())));
             starting.push(serving);
         }

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use odradek_common::config::{HostPort, Properties, property_line};
 
+use crate::combined::STORE_URL;
+
 /// Above the ids of all brokers.
 const CONTROLLER_ID: i32 = 101;
 
@@ -31,6 +33,17 @@ const FIXED: [(&[&str], &str); 6] = [
 
 /// Configs whose value suits only one broker.
 const OF_ONE_BROKER: [&str; 2] = ["advertised.listeners", "odradek.metrics.listener"];
+
+/// Moves the store in `sets` below `dev-CLUSTER_ID`. A cluster in memory is new at each start, and a store serves one cluster.
+pub fn with_own_store(sets: &[String], cluster_id: &str) -> Vec<String> {
+    let moved = sets.iter().map(|set| match set.split_once('=') {
+        Some((name, url)) if name.trim() == STORE_URL && !url.trim().is_empty() => {
+            format!("{STORE_URL}={}/dev-{cluster_id}", url.trim().trim_end_matches('/'))
+        }
+        _ => set.clone(),
+    });
+    moved.collect()
+}
 
 /// The places of a cluster's nodes.
 pub struct ClusterLayout {
@@ -143,6 +156,17 @@ mod tests {
             assert_eq!(last.log_dirs, [broker_dir(&layout(count).root, count)]);
             assert_eq!(last.advertised_listeners[0].to_string(), format!("PLAINTEXT://h:{count}"));
         }
+        Ok(())
+    }
+
+    #[test]
+    fn a_cluster_in_memory_has_its_own_part_of_the_store() -> anyhow::Result<()> {
+        let sets =
+            ["remote.log.storage.system.enable=true", " odradek.remote.url = file:///store/ "].map(str::to_owned);
+        let (controller, brokers) = layout(1).properties(&with_own_store(&sets, "ID"))?;
+        assert_eq!(ControllerConfig::from_properties(&controller)?.1, []);
+        let store = BrokerConfig::from_properties(&brokers[0])?.0.remote_store();
+        assert_eq!(store.map(|store| store.location.to_string()).as_deref(), Some("file:///store/dev-ID"));
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use odradek_common::config::{BrokerConfig, ConfigWarning, ControllerConfig, Host
 use odradek_common::fs::RealFs;
 use odradek_common::meta_properties;
 use odradek_common::meta_properties::MetaPropertiesError;
+use odradek_common::remote::StoreLocation;
 use odradek_node::diagnostics::memory;
 use odradek_node::program::{NodeProgram, config_sources};
 use odradek_node::runtime::NodeRuntime;
@@ -18,7 +19,7 @@ use tokio::sync::oneshot;
 
 use super::args::DevArgs;
 use super::cluster::DevCluster;
-use super::config::ClusterLayout;
+use super::config::{ClusterLayout, with_own_store};
 use super::directory::DevDirectory;
 use super::memory_fs::MemoryFs;
 use super::ports::ReservingNet;
@@ -39,6 +40,8 @@ pub struct DevPlan {
     pub is_exposed: bool,
     /// Absolute. `None`: in memory.
     pub dir: Option<PathBuf>,
+    /// The id of the cluster, unless its directories have one.
+    new_cluster_id: String,
     programs: Vec<NodeProgram>,
     controller: ControllerConfig,
     brokers: Vec<BrokerConfig>,
@@ -84,7 +87,9 @@ impl DevPlan {
             controller: net.reserve_for_controller().await?,
             advertised_host: if ip.is_unspecified() { String::new() } else { args.host.clone() },
         };
-        let (of_controller, of_brokers) = layout.properties(&args.set)?;
+        let new_cluster_id = world.random_uuid().to_string();
+        let sets = if layout.is_in_memory { with_own_store(&args.set, &new_cluster_id) } else { args.set };
+        let (of_controller, of_brokers) = layout.properties(&sets)?;
         let resolved = [of_controller].into_iter().chain(of_brokers).map(|node| node.resolve(&config_sources(&RealFs)));
         let properties: Vec<Properties> = resolved.collect::<Result<_, _>>()?;
         let (program, controller) = odradek_controller::load(&properties[0])?;
@@ -113,7 +118,25 @@ impl DevPlan {
         let bootstrap = layout.brokers.iter().map(|bound| HostPort { host: host.clone(), port: bound.port }).collect();
         let admin = layout.controller;
         let is_exposed = !ip.is_loopback();
-        Ok(Self { world, warnings, bootstrap, admin, is_exposed, dir, programs, controller, brokers, lock })
+        Ok(Self {
+            world,
+            warnings,
+            bootstrap,
+            admin,
+            is_exposed,
+            dir,
+            new_cluster_id,
+            programs,
+            controller,
+            brokers,
+            lock,
+        })
+    }
+
+    /// The place where a cluster in memory leaves objects that no later cluster reads.
+    pub fn temporary_store(&self) -> Option<StoreLocation> {
+        let store = self.brokers.first()?.remote_store().filter(|_| self.dir.is_none())?;
+        Some(store.location)
     }
 
     /// Formats the directories that lack `meta.properties`, and returns the cluster's id: that of the formatted directories, or a new
@@ -128,7 +151,7 @@ impl DevPlan {
                 cluster_id = Some(found.cluster_id);
             }
         }
-        let cluster_id = cluster_id.unwrap_or_else(|| self.world.random_uuid().to_string());
+        let cluster_id = cluster_id.unwrap_or_else(|| self.new_cluster_id.clone());
         let mut rng = self.world.rng();
         for (node_id, dirs) in nodes {
             meta_properties::format_all(fs, dirs, &cluster_id, node_id, true, &mut rng)?;

@@ -225,9 +225,11 @@ impl Inspection {
             ));
         }
         for (resource, configs) in image.configs().filter(|(resource, _)| resource.kind == ResourceType::Topic) {
-            if configs.get("remote.storage.enable").is_some_and(|value| &**value == "true") {
+            if configs.get("remote.storage.enable").is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
                 self.impossible.push(format!(
-                    "topic {} keeps records in remote storage (remote.storage.enable), which is not served here",
+                    "topic {} keeps records in Kafka's remote storage, whose objects cannot be read here. In Kafka, copy \
+                     its records to a topic without remote.storage.enable and delete it, or give up its remote records \
+                     with remote.storage.enable=false and remote.log.delete.on.disable=true. Tier it after the adoption",
                     resource.name
                 ));
             }

@@ -9,10 +9,12 @@ use odradek_client::error::ClientError;
 use odradek_common::Offset;
 use odradek_common::fs::{Fs, read_file};
 use odradek_records::DECOMPRESSED_BYTES_MAX;
+use odradek_remote::ObjectKind;
 use odradek_schemas::internal::InternalTopic;
 
 use super::super::Context;
 use super::decoders;
+use super::objects::{self, ChunkRow, ObjectRow};
 use super::printer::RowPrinter;
 use super::rows::{BatchRow, CheckpointRow, ControlRow, DamageRow, FileEntry, RecordRow, pairs};
 use crate::args::LogDumpArgs;
@@ -25,8 +27,14 @@ pub fn execute(context: &Context, command: &LogDumpArgs) -> Result<(), ClientErr
     let mut printer = RowPrinter::new(context.output);
     let mut dump = FileDumper { fs, command, printer: &mut printer, damaged: 0 };
     for path in &command.paths {
-        for (path, kind) in dump.files(path)? {
-            dump.file(&path, kind)?;
+        let objects = dump.objects(path);
+        for (path, kind) in &objects {
+            dump.object(path, *kind)?;
+        }
+        if objects.is_empty() {
+            for (path, kind) in dump.files(path)? {
+                dump.file(&path, kind)?;
+            }
         }
     }
     let damaged = dump.damaged;
@@ -72,11 +80,68 @@ impl FileDumper<'_> {
                 Some(kind) => Ok(vec![(path.to_owned(), kind)]),
                 None => Err(ClientError::usage(format!(
                     "{}: not a log file by its name; the command reads .log, .index, .timeindex, .txnindex, .snapshot and \
-                     .checkpoint files and those of a log directory",
+                     .checkpoint files, those of a log directory, and .segment, .manifest and .page objects",
                     path.display()
                 ))),
             },
             Err(error) => Err(ClientError::of_path(path, error)),
+        }
+    }
+
+    /// The objects of tiered storage that `path` is or has. None for a directory with log files.
+    fn objects(&self, path: &Path) -> Vec<(PathBuf, ObjectKind)> {
+        let paths = match self.fs.read_dir(path) {
+            Ok(entries) => entries.into_iter().filter(|one| !one.is_dir).map(|one| path.join(one.name)).collect(),
+            Err(_) => vec![path.to_owned()],
+        };
+        if paths.iter().any(|path| FileKind::of(path).is_some()) {
+            return Vec::new();
+        }
+        paths.into_iter().filter_map(|path| objects::kind_of(&path).map(|kind| (path, kind))).collect()
+    }
+
+    fn object(&mut self, path: &Path, kind: ObjectKind) -> Result<(), ClientError> {
+        self.printer.begin(&path.display().to_string())?;
+        if kind == ObjectKind::Segment {
+            return self.tiered_segment(path);
+        }
+        let Some(manifest) = self.intact(path, objects::read_manifest(self.fs, path, kind))? else { return Ok(()) };
+        for page in &manifest.pages {
+            self.printer.row(&ObjectRow::of_page(page))?;
+        }
+        for segment in &manifest.segments {
+            if self.wants(segment.start, Offset(segment.end.0.saturating_sub(1))) {
+                self.printer.row(&ObjectRow::of_segment(segment))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn tiered_segment(&mut self, path: &Path) -> Result<(), ClientError> {
+        // The batches do not need the footer.
+        let Some(footer) = self.intact(path, objects::read_footer(self.fs, path))? else {
+            return self.batches(path, false, u64::MAX);
+        };
+        let end = footer.chunks.last().map_or(0, |chunk| chunk.position.saturating_add(chunk.bytes.into()));
+        self.batches(path, false, end)?;
+        for chunk in &footer.chunks {
+            if self.wants(chunk.start, Offset(chunk.end.0.saturating_sub(1))) {
+                self.printer.row(&ChunkRow::new(chunk))?;
+            }
+        }
+        for txn in footer.aborted {
+            if self.wants(txn.first_offset, txn.last_offset) {
+                FileEntry::Aborted(txn).print(self.printer)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// `None`: the file is damaged, and that has been printed.
+    fn intact<T>(&mut self, path: &Path, read: io::Result<T>) -> Result<Option<T>, ClientError> {
+        match read {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => self.damage(None, &error).map(|()| None),
+            result => result.map(Some).map_err(|error| ClientError::of_path(path, error)),
         }
     }
 
@@ -88,8 +153,8 @@ impl FileDumper<'_> {
     fn file(&mut self, path: &Path, kind: FileKind) -> Result<(), ClientError> {
         self.printer.begin(&path.display().to_string())?;
         let read = match kind {
-            FileKind::Log { .. } => return self.batches(path, false),
-            FileKind::MetadataSnapshot { .. } => return self.batches(path, true),
+            FileKind::Log { .. } => return self.batches(path, false, u64::MAX),
+            FileKind::MetadataSnapshot { .. } => return self.batches(path, true, u64::MAX),
             FileKind::OffsetIndex { base } => files::read_offset_index(self.fs, path, base).map(|index| {
                 let rows =
                     index.entries.into_iter().filter(|entry| self.wants(Offset(entry.offset), Offset(entry.offset)));
@@ -119,10 +184,7 @@ impl FileDumper<'_> {
                 read_file(self.fs, path, SMALL_BYTES_MAX).map(|bytes| (pairs(kind, &bytes), 0))
             }
         };
-        let (entries, torn_bytes): (Vec<FileEntry>, usize) = match read {
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => return self.damage(None, &error),
-            result => result.map_err(|error| ClientError::of_path(path, error))?,
-        };
+        let Some((entries, torn_bytes)) = self.intact::<(Vec<FileEntry>, usize)>(path, read)? else { return Ok(()) };
         for entry in &entries {
             entry.print(self.printer)?;
         }
@@ -137,13 +199,14 @@ impl FileDumper<'_> {
         self.printer.row(&DamageRow { position, damage: what.to_string() })
     }
 
-    fn batches(&mut self, path: &Path, is_snapshot: bool) -> Result<(), ClientError> {
+    /// Prints the batches before the position `end`.
+    fn batches(&mut self, path: &Path, is_snapshot: bool, end: u64) -> Result<(), ClientError> {
         let failed = |error| ClientError::of_path(path, error);
         let decoder = match decoders::of_file(self.command.decoders, path) {
             None if is_snapshot && !self.command.decoders.no_decoder => Some(InternalTopic::Metadata),
             decoder => decoder,
         };
-        let file = BatchFile::open(self.fs, path).map_err(failed)?;
+        let file = BatchFile::open(self.fs, path).map_err(failed)?.until(end);
         for found in file.batches(0) {
             let found = match found {
                 Ok(found) => found,

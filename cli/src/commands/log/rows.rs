@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::printer::{FileRow, RowPrinter};
 
-fn time(milliseconds: i64) -> String {
+pub fn time(milliseconds: i64) -> String {
     if milliseconds < 0 { "-".to_owned() } else { odradek_client::text::time::format(milliseconds) }
 }
 

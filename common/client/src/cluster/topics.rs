@@ -3,6 +3,7 @@
 pub mod changes;
 pub mod deleted;
 pub mod logs;
+pub mod tiers;
 
 use std::collections::BTreeMap;
 

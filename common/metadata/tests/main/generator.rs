@@ -46,6 +46,7 @@ pub fn broker(number: i32, epoch: i64) -> Record {
         decommissioning: number % 5 == 0,
         fenced_by_operator: number % 6 == 0,
         log_dirs: vec![id(2), id(1)],
+        has_remote_storage: number == 4,
     }))
 }
 
@@ -62,7 +63,8 @@ pub fn config(kind: i32, resource: &str, name: &str, value: Option<&str>) -> Rec
 pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
     let small = |modulo: u32| (number >> 8) % modulo;
     let existing = image.topics().nth((number >> 16) as usize % image.topic_count().max(1)).cloned();
-    match (number % 16, existing) {
+    match (number % 19, existing) {
+        (16.., _) => crate::remote::next(image, number),
         (12.., _) => record(crate::security::next(image, number)),
         (0, _) | (_, None) => {
             *next_topic += 1;

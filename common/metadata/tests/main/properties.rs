@@ -80,6 +80,9 @@ proptest! {
             prop_assert!(!compared.producer_ids || delta.producer_ids);
             prop_assert!(!compared.credentials || delta.credentials);
             let [before, after] = [&delta.before, &delta.after];
+            let has_same_claim = before.remote_incarnation() == after.remote_incarnation();
+            prop_assert_eq!(delta.remote, !has_same_claim || !before.remote_purges().eq(after.remote_purges()));
+            prop_assert!(after.remote_purges().all(|id| after.existing_or_kept_topic(id).is_none()));
             prop_assert_eq!(delta.acls, !before.acls().map(|acl| acl.1).eq(after.acls().map(|acl| acl.1)));
             prop_assert_eq!(delta.quotas, !before.all_quotas().eq(after.all_quotas()));
             known = delta.after;

@@ -35,7 +35,7 @@ pub(crate) use ports::stop_waiting_for_ports;
 pub use real::cores;
 pub(crate) use serving::ServingThreads;
 pub use serving::{ServingLoad, ServingThreadCount};
-pub use socket::{Socket, SocketReader, SocketWriter, send_file, send_vectored};
+pub use socket::{Socket, SocketReader, SocketWriter, send_file, send_slices, send_vectored};
 pub use stream::SocketCutter;
 
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;

@@ -89,15 +89,22 @@ pub async fn send_file(
 /// Sends all buffers by vectored writes.
 pub async fn send_vectored(writer: &mut dyn SocketWriter, buffers: &[&[u8]]) -> io::Result<()> {
     let mut slices: Vec<IoSlice<'_>> = buffers.iter().map(|buffer| IoSlice::new(buffer)).collect();
-    let mut left = slices.as_mut_slice();
-    // With only empty buffers in front, a write returns 0, as for a closed socket.
+    send_slices(writer, &mut slices).await
+}
+
+/// Sends all slices. A single one goes by `send`, which bypasses the kernel's layer of files that `writev` passes.
+pub async fn send_slices(writer: &mut dyn SocketWriter, mut left: &mut [IoSlice<'_>]) -> io::Result<()> {
+    // With only empty slices in front, a write returns 0, as for a closed socket.
     IoSlice::advance_slices(&mut left, 0);
     while !left.is_empty() {
-        let sent = std::future::poll_fn(|cx| Pin::new(&mut *writer).poll_write_vectored(cx, left)).await?;
-        if sent == 0 {
-            return Err(io::ErrorKind::WriteZero.into());
+        let write = std::future::poll_fn(|cx| match &*left {
+            [single] => Pin::new(&mut *writer).poll_write(cx, single),
+            several => Pin::new(&mut *writer).poll_write_vectored(cx, several),
+        });
+        match write.await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            sent => IoSlice::advance_slices(&mut left, sent),
         }
-        IoSlice::advance_slices(&mut left, sent);
     }
     Ok(())
 }

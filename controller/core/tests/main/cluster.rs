@@ -27,6 +27,8 @@ pub struct Cluster {
     pub records: Vec<Record>,
     /// Logs have lost records: a partition may have nobody who is known to have all of them.
     pub has_losses: bool,
+    /// Whether the brokers that register from now on have remote storage.
+    pub has_remote_storage: bool,
     /// What another controller would remember.
     pub request_outcomes: RequestOutcomes,
     next_offset: i64,
@@ -50,6 +52,7 @@ impl Cluster {
             events: Vec::new(),
             records: Vec::new(),
             has_losses: false,
+            has_remote_storage: false,
             request_outcomes: RequestOutcomes::starting_after(-1),
             next_offset: 5,
             // Those of the other cluster are not used again.
@@ -118,6 +121,7 @@ impl Cluster {
             rack: None,
             log_dirs: vec![Uuid([100 + id as u8; 16])],
             previous_broker_epoch: BrokerEpoch::NONE,
+            has_remote_storage: self.has_remote_storage,
         }
     }
 
@@ -303,6 +307,9 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::KeptReplicas(_) => "kept replicas",
         Kind::RestoreTopic(_) => "restore topic",
         Kind::PurgeTopic(_) => "purge topic",
+        Kind::RemoteHead(_) => "remote head",
+        Kind::RemoteClaim(_) => "remote claim",
+        Kind::RemotePurge(_) => "remote purge",
     }
 }
 
@@ -332,7 +339,11 @@ fn check_invariants(before: &Image, after: &Image, has_losses: bool) {
         if let Some(old) = before.partition(topic.id, index) {
             assert!(partition.partition_epoch >= old.partition_epoch, "partition epoch of {at}");
             assert!(partition.leader_epoch >= old.leader_epoch, "leader epoch of {at}");
-            if partition != old {
+            let generation = |partition: &PartitionRegistration| partition.remote.as_ref().map(|head| head.generation);
+            assert!(partition.remote == old.remote || generation(partition) > generation(old), "head of {at}");
+            if (PartitionRegistration { remote: old.remote.clone(), ..PartitionRegistration::clone(partition) })
+                != **old
+            {
                 assert!(partition.partition_epoch > old.partition_epoch, "changed at the same epoch: {at}");
             }
             if partition.leader != old.leader {

@@ -141,10 +141,10 @@ fn eligible_leader_replicas_depend_on_a_metadata_version() {
 
 #[test]
 fn a_new_cluster_starts_at_the_levels_of_its_oldest_controller() {
-    assert_eq!(levels(&Cluster::new(settings(&[]))), [2, 1, 33]);
+    assert_eq!(levels(&Cluster::new(settings(&[]))), [3, 1, 33]);
     assert_eq!(levels(&Cluster::beside_old_controller(None)), [0, 0, 30]);
     let adopted = Cluster::beside_old_controller(None).image;
-    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [2, 1, 30]);
+    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [3, 1, 30]);
 }
 
 #[test]

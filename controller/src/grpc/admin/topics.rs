@@ -5,8 +5,9 @@ use std::mem::take;
 use std::sync::Arc;
 
 use odradek_client::relay::status::{outcome, status, status_at, status_of_state};
+use odradek_common::remote::keys::ObjectKind;
 use odradek_common::security::{Operation, Resource};
-use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
+use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::access::Access;
 use odradek_controller_core::create_partitions::NewPartitions;
 use odradek_controller_core::topics::{NewTopic, TopicRef};
@@ -114,7 +115,7 @@ fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
         internal: topic.is_internal(),
-        partitions: topic.partitions().map(|(index, registration)| partition(index, registration)).collect(),
+        partitions: topic.partitions().map(|(index, registration)| partition(topic, index, registration)).collect(),
         configs: configs
             .into_iter()
             .flat_map(|configs| configs.iter())
@@ -283,7 +284,8 @@ fn new_partitions(request: proto::CreatePartitionsRequest) -> Result<NewPartitio
     Ok(NewPartitions { topic: request.name, count: request.partitions, assignments })
 }
 
-fn partition(index: PartitionIndex, partition: &PartitionRegistration) -> proto::PartitionDescription {
+fn partition(topic: &Topic, index: PartitionIndex, partition: &PartitionRegistration) -> proto::PartitionDescription {
+    let at = TopicIdPartition { topic_id: topic.id, partition: index };
     proto::PartitionDescription {
         partition: index.0,
         leader: partition.leader.0,
@@ -295,6 +297,14 @@ fn partition(index: PartitionIndex, partition: &PartitionRegistration) -> proto:
         last_known_elr: ids(&partition.last_known_elr),
         adding_replicas: ids(&partition.adding),
         removing_replicas: ids(&partition.removing),
+        remote: partition.remote.as_ref().map(|head| proto::RemoteRecords {
+            start_offset: head.start.0,
+            end_offset: head.end.0,
+            bytes: i64::try_from(head.bytes).unwrap_or(i64::MAX),
+            segments: head.segments.into(),
+            manifest_key: head.manifest.map(|id| ObjectKind::Manifest.key(at, id).to_string()).unwrap_or_default(),
+            generation: head.generation.into(),
+        }),
     }
 }
 

@@ -8,6 +8,7 @@ metadata:
     app.kubernetes.io/name: odradek
     app.kubernetes.io/instance: "shop"
     app.kubernetes.io/component: broker
+  annotations: {"example.org/role":"brokers"}
 automountServiceAccountToken: false
 ---
 apiVersion: v1
@@ -119,6 +120,12 @@ data:
     config.providers=secrets
     config.providers.secrets.class=org.apache.kafka.common.config.provider.DirectoryConfigProvider
     config.providers.secrets.param.allowed.paths=/etc/odradek/secrets
+    remote.log.storage.system.enable=true
+    odradek.remote.url=s3://logs/shop
+    odradek.remote.endpoint=https://store.example.org
+    odradek.remote.region=eu-central-1
+    odradek.remote.access.key.id=${secrets:/etc/odradek/secrets/store:access.key.id}
+    odradek.remote.secret.key=${secrets:/etc/odradek/secrets/store:secret.key}
     log.cleanup.policy=compact,delete
     log.segment.bytes=1073741824
     odradek.metrics.password=${secrets:/etc/odradek/secrets/metrics:password}
@@ -410,7 +417,7 @@ spec:
         app.kubernetes.io/name: odradek
         team: "123"
       annotations:
-        checksum/config: acdddf46eaa7cb5cd9ee189dc65049cec6b52debdb7a06bf19d9ed78631d8caa
+        checksum/config: 58b9ba838deccedadd5bd3cefb0986070626a5d870a13f2ec3e350362be78b5b
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -488,6 +495,7 @@ spec:
             - { name: state, mountPath: /run/odradek }
             - { name: tls, mountPath: /etc/odradek/tls, readOnly: true }
             - { name: secret-0, mountPath: /etc/odradek/secrets/metrics, readOnly: true }
+            - { name: secret-1, mountPath: /etc/odradek/secrets/store, readOnly: true }
       volumes:
         - { name: config, configMap: { name: shop-odradek-broker } }
         - { name: state, emptyDir: { medium: Memory, sizeLimit: 1Mi } }
@@ -499,6 +507,7 @@ spec:
               - downwardAPI: { items: [{ path: namespace, fieldRef: { fieldPath: metadata.namespace } }] }
         - { name: tls, secret: { secretName: "brokers" } }
         - { name: secret-0, secret: { secretName: "metrics" } }
+        - { name: secret-1, secret: { secretName: "store" } }
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

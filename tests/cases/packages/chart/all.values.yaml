@@ -20,6 +20,12 @@ brokers:
   nodeSelector: { disk: nvme }
   podLabels: { team: "123", app.kubernetes.io/component: other }
   env: [{ name: RUST_LOG, value: info }]
+tieredStorage:
+  url: s3://logs/shop
+  endpoint: https://store.example.org
+  region: eu-central-1
+  secret: store
+  serviceAccountAnnotations: { example.org/role: brokers }
 rack: { label: "" }
 external:
   type: LoadBalancer

@@ -54,6 +54,11 @@ class InventoryTest(unittest.TestCase):
             ("[host broker-1]", "f:1: broker-1 is the name of a node"),
             ("[host a]\n[console]\nhost = b", "f:3: [console] takes host = NAME"),
             ("[host a]\nrack = a\0", "f:2: the line contains a control character"),
+            ("[host a]\n[store]\nregion = r", "f:2: [store] needs a url"),
+            ("[host a]\n[store]\nurl = s3://id:key@b", "f:3: url takes s3://BUCKET/PREFIX"),
+            ("[host a]\n[store]\nurl = s3://b", "f:2: [store] needs either a keys-file"),
+            ("[host a]\n[store]\nurl = s3://b\nkeys-file = /k\ncredentials = environment", "f:2: [store] needs either"),
+            ("[host a]\n[store]\nkeys-file = /a:b", "f:3: keys-file takes a path without"),
             ("[all]", "f has no section [host NAME]"),
         ]:
             with self.subTest(text), self.assertRaises(UsageError) as caught:
@@ -114,6 +119,23 @@ class NewClusterTest(unittest.TestCase):
     def test_brokers_skip_the_ids_of_controllers(self) -> None:
         placed = placement.place_new(read("".join(f"[host n{n}]\n" for n in range(120))), {})
         self.assertEqual(len({node.entry.id for node in placed.nodes}), 123)
+
+    def test_only_brokers_get_the_store_and_their_files_have_no_key(self) -> None:
+        store = "[store]\nurl = s3://b/p\nregion = r\nkeys-file = /k\nodradek.remote.encryption = sse-s3\n"
+        found = read(f"[all]\nconfig.providers = env\n{store}[host a]")
+        placed = placement.place_new(found, {})
+        files = {node.role: assignments(configs.server_properties(found, placed, node, None)) for node in placed.nodes}
+        expected = {
+            "remote.log.storage.system.enable": "true",
+            "odradek.remote.url": "s3://b/p",
+            "odradek.remote.region": "r",
+            "odradek.remote.encryption": "sse-s3",
+            "odradek.remote.access.key.id": "${store:/k:access.key.id}",
+            "odradek.remote.secret.key": "${store:/k:secret.key}",
+        }
+        self.assertEqual({name: value for name, value in files[BROKER].items() if "remote" in name}, expected)
+        self.assertEqual([name for name in files[CONTROLLER] if "remote" in name], [])
+        self.assertEqual([files[role]["config.providers"] for role in (BROKER, CONTROLLER)], ["store,env", "env"])
 
     def test_text_stays_text_in_configs_and_units(self) -> None:
         found = read('[all]\na.b = 1\n[brokers]\na.b = 2\n[host a]\nrack = x\\y\ndir = /a "b" $c %d\naddress = ::1')

@@ -81,6 +81,8 @@ fn configs_of_topics_groups_and_subscriptions_are_valid_where_they_are_in_kafka(
     all.extend(
         questions("TOPIC", topic_definitions()).into_iter().filter(|asked| asked[1] != "internal.segment.bytes"),
     );
+    // Only the controller knows whether the brokers have a store. A differential case has that refusal.
+    all.retain(|asked| asked[1] != "remote.storage.enable" || !asked[2].trim().eq_ignore_ascii_case("true"));
     let topics = TopicDefaults::default();
     let groups = GroupLimits::default();
     compare(&all, |asked, of_kafka| {
@@ -137,6 +139,7 @@ const OWN_REFUSALS: &[&str] = &[
     "Value must be at least 1, or -1 for no limit",
     "must not be longer than group.max.session.timeout.ms",
     "default.replication.factor: Not a number",
+    "needs a store: set odradek.remote.url",
 ];
 
 #[test]

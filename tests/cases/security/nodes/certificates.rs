@@ -52,7 +52,7 @@ fn nodes_speak_only_for_themselves_and_operators_log_in() {
 }
 
 /// The outcome of each call of the broker service in the name of this broker.
-fn broker_calls(caller: &TestCaller, cluster_id: &str, id: i32) -> [Code; 8] {
+fn broker_calls(caller: &TestCaller, cluster_id: &str, id: i32) -> [Code; 9] {
     caller.on_channel(async |channel| {
         let mut client = BrokerServiceClient::new(channel);
         let heartbeat = message!(broker::LivenessRequest { broker_id: id });
@@ -65,6 +65,7 @@ fn broker_calls(caller: &TestCaller, cluster_id: &str, id: i32) -> [Code; 8] {
             code_of(client.alter_partition(message!(broker::AlterPartitionRequest { broker_id: id })).await),
             code_of(client.assign_directories(message!(broker::AssignDirectoriesRequest { broker_id: id })).await),
             code_of(client.report_logs(message!(broker::ReportLogsRequest { broker_id: id })).await),
+            code_of(client.commit_remote(message!(broker::CommitRemoteRequest { broker_id: id })).await),
             code_of(client.allocate_producer_ids(message!(broker::AllocateProducerIdsRequest { broker_id: id })).await),
             code_of(client.forward(message!(broker::ForwardRequest { broker_id: id })).await),
         ]
@@ -74,7 +75,7 @@ fn broker_calls(caller: &TestCaller, cluster_id: &str, id: i32) -> [Code; 8] {
 fn a_broker_speaks_only_for_itself(cluster: &Cluster, controller: &Node) -> anyhow::Result<()> {
     cluster.secured().issue("stolen", &Holder::node(NodeName { kind: NodeKind::Broker, id: 7 }, &["127.0.0.1"]))?;
     let stolen = TestCaller::certified(cluster, controller, "stolen");
-    assert_eq!(broker_calls(&stolen, &cluster.cluster_id, 1), [Code::PermissionDenied; 8]);
+    assert_eq!(broker_calls(&stolen, &cluster.cluster_id, 1), [Code::PermissionDenied; 9]);
     let own = broker_calls(&stolen, &cluster.cluster_id, 7);
     ensure!(!own.contains(&Code::PermissionDenied) && own.contains(&Code::Ok), "{own:?}");
     ensure_eq!(code_of(stolen.ask(message!(FenceBrokerRequest { broker_id: 1, force: true }))), Code::PermissionDenied);
@@ -85,7 +86,7 @@ fn only_nodes_call_as_nodes(cluster: &Cluster, controller: &Node) -> anyhow::Res
     // Neither a super user nor CLUSTER_ACTION replaces a certificate.
     for user in ["admin", "bob"] {
         let calls = broker_calls(&TestCaller::certified(cluster, controller, user), &cluster.cluster_id, 1);
-        assert_eq!(calls, [Code::PermissionDenied; 8], "{user}");
+        assert_eq!(calls, [Code::PermissionDenied; 9], "{user}");
     }
     for (name, is_refused) in [("broker-1", true), ("admin", true), ("controller-1", false)] {
         let codes = TestCaller::certified(cluster, controller, name).on_channel(async |channel| {

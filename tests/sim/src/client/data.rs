@@ -18,6 +18,14 @@ use super::{Client, Producer, RequestFailure, TIMEOUT};
 pub const EARLIEST: i64 = -2;
 /// The timestamp for which ListOffsets returns the offset after the last record.
 pub const LATEST: i64 = -1;
+/// The timestamp for which ListOffsets returns the record with the highest timestamp.
+pub const MAX_TIMESTAMP: i64 = -3;
+/// The timestamp for which ListOffsets returns the first offset on the leader's disk.
+pub const EARLIEST_LOCAL: i64 = -4;
+/// The timestamp for which ListOffsets returns the last offset in the store.
+pub const LATEST_TIERED: i64 = -5;
+/// The timestamp for which ListOffsets returns the offset after the last one in the store.
+pub const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 /// Key and value of a record that only tests a partition. [`Client::read`] leaves it out.
 pub const PROBE: &[u8] = b"probe";
@@ -300,7 +308,7 @@ impl Client {
         Ok(reading)
     }
 
-    /// The first offset (`EARLIEST`) or the next one (`LATEST`) according to the leader.
+    /// The offset for a time, or for a constant such as `EARLIEST`, according to the leader.
     pub async fn offset_of(&mut self, topic: &str, partition: i32, which: i64) -> Result<i64, RequestFailure> {
         let leader = *self.leaders.get(&partition).ok_or(RequestFailure::Kafka(ErrorCode::LeaderNotAvailable))?;
         let requested = ListOffsetsPartition {
@@ -311,7 +319,8 @@ impl Client {
         };
         let requested = ListOffsetsTopic { name: Str::from(topic), partitions: vec![requested], ..Default::default() };
         let request = ListOffsetsRequest { replica_id: -1, topics: vec![requested], ..Default::default() };
-        let response = self.ask(leader.broker, 7, &request).await?;
+        let version = if which < MAX_TIMESTAMP { 11 } else { 7 };
+        let response = self.ask(leader.broker, version, &request).await?;
         let result = response.topics.first().and_then(|topic| topic.partitions.first());
         let result = result.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
         RequestFailure::check(result.error_code)?;

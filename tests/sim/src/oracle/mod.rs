@@ -8,6 +8,7 @@
 //! - `linear`: some order of the administrators' calls explains all responses.
 //! - `replicas`: the replicas on the brokers' disks agree.
 //! - `erasures`: no log is erased unless a client has asked for that.
+//! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `liveness`: full service within a bound after the last fault.
 
 pub mod committed;
@@ -17,4 +18,5 @@ pub mod liveness;
 pub mod metadata;
 pub mod quorum;
 pub mod replicas;
+pub mod store;
 pub mod visible;

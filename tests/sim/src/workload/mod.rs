@@ -13,6 +13,7 @@
 //!   brokers with fetches.
 //! - `keyed`: compaction. `aging`: retention. `moves`: reassignments and elections. `relocations`: moves between log
 //!   directories.
+//! - `store_faults`: makes the object store fail in one way after the other.
 //! - `restores`: restores a backup, and takes new ones.
 //! - `access`: an allowed user, a denied one, and one with a quota.
 
@@ -48,6 +49,7 @@ pub mod relocations;
 pub mod restores;
 pub mod settings;
 pub mod steady;
+pub mod store_faults;
 pub mod transactions;
 
 pub use produce::{check, create_topic, lost, produce, read_all, watch};

@@ -135,6 +135,11 @@ impl FetcherTask {
                 return FollowUp::Diverging(partition, following, Cut::Diverging { fetched_from, leader });
             }
             FetchStep::AskOffsets => return FollowUp::OutOfRange(partition, following),
+            FetchStep::Restart => {
+                self.fetchers.restart_requests().push(id, Some(fetched_from));
+                self.pause_partition(id, following);
+                return FollowUp::Done;
+            }
             FetchStep::RetryLater => {
                 if error == ErrorCode::TopicAuthorizationFailed {
                     log_refusal(self.fetcher.id.leader, error);

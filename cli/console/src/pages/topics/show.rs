@@ -1,11 +1,12 @@
 //! The page of one topic: its health, charts, partitions, groups, producers and configs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_client::cluster::topics::logs;
+use odradek_client::cluster::topics::tiers::{self, PartitionTiers, ReportedLog};
 use odradek_client::insight::evidence::{BrokerState, NodeStates, PartitionState, StoredPartition};
-use odradek_proto::admin::{OffsetPosition, PartitionProducers};
+use odradek_proto::admin::{DescribeTopicRequest, OffsetPosition, PartitionProducers};
 
 use super::configs::policy::LogPolicy;
 use super::configs::{self, ConfigScope};
@@ -42,7 +43,9 @@ pub async fn show(v: &Visit) -> PageResult {
         partition.start_offset = starts.get(&at).copied().flatten();
         partition.end_offset = ends.get(&at).copied().flatten();
     }
-    let policy = LogPolicy::of(&rows.iter().filter_map(|row| Some((row.name.clone(), row.value.clone()?))).collect());
+    let values: BTreeMap<_, _> = rows.iter().filter_map(|row| Some((row.name.clone(), row.value.clone()?))).collect();
+    let policy = LogPolicy::of(&values);
+    let tiers = read_tiers(&chosen.client, &topic, &values).await;
     let measures = [SeriesMeasure::BytesIn, SeriesMeasure::BytesOut, SeriesMeasure::RecordsIn, SeriesMeasure::Size];
     let charts = SubjectCharts::read(v, SeriesSubject::topic(&topic))
         .await
@@ -52,7 +55,7 @@ pub async fn show(v: &Visit) -> PageResult {
     let body = html! {
         (buttons(v, &topic))
         (charts)
-        (partitions(v, &topic, &policy, &chosen.snapshot.nodes))
+        (partitions(v, &topic, &policy, &tiers, &chosen.snapshot.nodes))
         div.two { (groups(v, &topic, &chosen.snapshot)) (producers(v, &topic, &chosen.snapshot, &states)) }
         @if rows.is_empty() {
             @let english = "The configs need the permission `DESCRIBE_CONFIGS` on this topic.";
@@ -64,7 +67,25 @@ pub async fn show(v: &Visit) -> PageResult {
         (ui::section(v.t("What changed", "最近变更"), "", changes))
     };
     let page = Page::new(&topic.name, headline(v, &topic, &policy, &chosen.snapshot.nodes)).style(super::STYLE);
-    Ok(page.lead(summary(v, &topic, (!rows.is_empty()).then_some(&policy))).body(body))
+    Ok(page.lead(summary(v, &topic, &tiers, (!rows.is_empty()).then_some(&policy))).body(body))
+}
+
+/// The figures of each partition in its order. Empty unless the topic is tiered.
+async fn read_tiers(client: &Client, topic: &TopicSummary, configs: &BTreeMap<String, String>) -> Vec<PartitionTiers> {
+    // The configs are empty if the user may not read them. Otherwise the page of a plain topic waits for no controller.
+    if !configs.is_empty() && !tiers::is_enabled(configs) {
+        return Vec::new();
+    }
+    let Ok(mut admin) = client.within(LEADER_WAIT_MAX).admin() else { return Vec::new() };
+    let request = DescribeTopicRequest { name: topic.name.clone(), min_metadata_offset: Some(0) };
+    let Some(described) = admin.call(&topic.name, request).await.ok().filter(tiers::is_tiered) else {
+        return Vec::new();
+    };
+    let figures = described.partitions.iter().zip(&topic.partitions).map(|(described, log)| {
+        let log = ReportedLog { log_start: log.start_offset, high_watermark: log.end_offset, local_bytes: log.bytes };
+        PartitionTiers::new(described, log)
+    });
+    figures.collect()
 }
 
 fn state(partition: &PartitionSummary, policy: &LogPolicy, nodes: &NodeStates) -> PartitionState {
@@ -116,16 +137,23 @@ fn headline(v: &Reader, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeSt
     html! { (ui::name(&topic.name)) " " (text) }
 }
 
-fn summary(v: &Reader, topic: &TopicSummary, policy: Option<&LogPolicy>) -> Markup {
+fn summary(v: &Reader, topic: &TopicSummary, tiers: &[PartitionTiers], policy: Option<&LogPolicy>) -> Markup {
     let partitions = v.counted(topic.partitions.len(), "partition", "个分区");
     let counts = || topic.partitions.iter().map(|partition| partition.replicas.len());
     let least = counts().min().unwrap_or(0);
     let most = counts().max().unwrap_or(0);
     let from = if least < most { tr!(v, "{least} to ", "{least} 至 ") } else { String::new() };
     let replicas = from + &v.counted(most, "replica", "个副本");
+    let remote_bytes = tiers.iter().filter_map(|tiers| tiers.remote_bytes).reduce(i64::saturating_add);
     html! {
         (tr!(v, "{partitions} with {replicas}", "{partitions}，{replicas}"))
-        @if let Some(size) = topic.bytes.map(|bytes| v.bytes(bytes)) { (tr!(v, ", {size} in all", "，共 {size}")) }
+        @if let Some(size) = topic.bytes.map(|bytes| v.bytes(bytes)) {
+            @if tiers.is_empty() { (tr!(v, ", {size} in all", "，共 {size}")) }
+            @else { (tr!(v, ", {size} on disks", "，磁盘上共 {size}")) }
+        }
+        @if let Some(size) = remote_bytes.map(|bytes| v.bytes(bytes)) {
+            (tr!(v, ", {size} in remote storage", "，远程存储中 {size}"))
+        }
         (v.t(". ", "。"))
         @if let Some(policy) = policy { (policy.retention_text(v)) " " }
         @if topic.is_internal { (v.t("The cluster keeps its own state here. ", "集群把自身状态保存在这里。")) }
@@ -153,7 +181,13 @@ fn buttons(v: &Visit, topic: &TopicSummary) -> Markup {
     }
 }
 
-fn partitions(v: &Visit, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeStates) -> Markup {
+fn partitions(
+    v: &Visit,
+    topic: &TopicSummary,
+    policy: &LogPolicy,
+    tiers: &[PartitionTiers],
+    nodes: &NodeStates,
+) -> Markup {
     let rows: Vec<(usize, &PartitionSummary)> = topic.partitions.iter().enumerate().collect();
     let number = |number: Option<i64>| number.map(|number| v.number(number)).unwrap_or_default();
     let replicas = |index: usize, partition: &PartitionSummary| {
@@ -167,7 +201,10 @@ fn partitions(v: &Visit, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeS
             @if !v.console.is_read_only { " " a.aside href=(url) { (v.t("Move…", "迁移…")) } }
         }
     };
-    let table = Table::new(v, v.t("Partitions", "分区"), &rows)
+    let size = if tiers.is_empty() { v.t("Size", "大小") } else { v.t("Local size", "本地大小") };
+    let remote_bytes = |index: usize| tiers.get(index).and_then(|tiers| tiers.remote_bytes);
+    let upload_lag = |index: usize| tiers.get(index).and_then(|tiers| tiers.upload_lag_records);
+    let mut table = Table::new(v, v.t("Partitions", "分区"), &rows)
         .text(v.t("Partition", "分区"), |row| row.0)
         .sort("partition", |row| row.0)
         .text(v.t("State", "状态"), |row| state_tag(v, state(row.1, policy, nodes)))
@@ -178,11 +215,18 @@ fn partitions(v: &Visit, topic: &TopicSummary, policy: &LogPolicy, nodes: &NodeS
         .number(v.t("End offset", "末尾位移"), |row| number(row.1.end_offset))
         .number(v.t("Records", "记录数"), |row| number(records(row.1)))
         .sort("records", |row| records(row.1))
-        .number(v.t("Size", "大小"), |row| row.1.bytes.map(|bytes| v.bytes(bytes)).unwrap_or_default())
-        .sort("size", |row| row.1.bytes)
-        .sorted("state")
-        .page_size(25);
-    ui::section(v.t("Partitions", "分区"), "", table.render())
+        .number(size, |row| row.1.bytes.map(|bytes| v.bytes(bytes)).unwrap_or_default())
+        .sort("size", |row| row.1.bytes);
+    if !tiers.is_empty() {
+        table = table
+            .number(v.t("Remote size", "远程大小"), |row| {
+                remote_bytes(row.0).map(|bytes| v.bytes(bytes)).unwrap_or_default()
+            })
+            .sort("remote", |row| remote_bytes(row.0))
+            .number(v.t("Records to upload", "待上传记录数"), |row| number(upload_lag(row.0)))
+            .sort("upload", |row| upload_lag(row.0));
+    }
+    ui::section(v.t("Partitions", "分区"), "", table.sorted("state").page_size(25).render())
 }
 
 fn groups(v: &Visit, topic: &TopicSummary, snapshot: &ClusterSnapshot) -> Markup {

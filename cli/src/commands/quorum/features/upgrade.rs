@@ -24,6 +24,7 @@ const PROBE_MAX: Duration = Duration::from_secs(2);
 const LEVELS: &[(&str, i16, &str)] = &[
     (RECORDS, features::SECURITY_RECORD_LEVEL, "users, ACLs, delegation tokens and quotas"),
     (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
+    (RECORDS, features::REMOTE_RECORD_LEVEL, "topics can be tiered to an object store"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
 ];
@@ -120,7 +121,7 @@ fn page(report: &FeatureUpgradeReport, is_dry_run: bool) -> Page {
         return page.line("The upgrade is complete. No node can return to an older version.");
     }
     let instead = if is_dry_run { " instead of --dry-run" } else { "" };
-    page.line("This cannot be undone: no node can return to release 0.1.0 afterwards, and no level can be lowered.")
+    page.line("This cannot be undone: no node can return to an older release afterwards, and no level can be lowered.")
         .line(format!("All nodes are ready. Nothing is changed yet. Repeat with --execute{instead}."))
 }
 

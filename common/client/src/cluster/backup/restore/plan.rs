@@ -10,6 +10,7 @@ use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetsEntry, TopicEntry, UserEntry};
 use super::{BackupPart, RestoreOptions};
 use crate::admin::PAGE;
+use crate::cluster::topics::tiers;
 use crate::cluster::unserved::StrayHolders;
 use crate::error::{ClientError, ErrorKind};
 use crate::text::{counted, ids, some_of};
@@ -163,6 +164,7 @@ impl RestorePlan {
             self.notes
                 .push(format!("Brokers have set logs of {adopted} aside, and take them back with their records."));
         }
+        self.notes.extend(tiering_note(&self.missing.topics));
         self.batches = batches(pieces);
         Ok(())
     }
@@ -254,6 +256,19 @@ impl RestorePlan {
     }
 }
 
+/// A backup has no heads, so a restored topic knows none of its former objects.
+fn tiering_note(topics: &[TopicEntry]) -> Option<String> {
+    let tiered =
+        Vec::from_iter(topics.iter().filter(|topic| tiers::is_enabled(&topic.configs)).map(|topic| &topic.name));
+    let count = counted(tiered.len(), "tiered topic");
+    (!tiered.is_empty()).then(|| {
+        format!(
+            "Tiered records are not part of a backup. The restore leaves out those of {count}: {}.",
+            some_of(tiered)
+        )
+    })
+}
+
 /// Whether a config or a quota is written. The file replaces the defaults of a new cluster, and no value of one in use.
 fn is_due<T: PartialEq>(options: &RestoreOptions, present: Option<&T>, saved: &T) -> bool {
     present.is_none_or(|present| present != saved && !options.merge)
@@ -303,4 +318,32 @@ fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
         }
     }
     batches
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_preview_names_the_topics_whose_tiered_records_are_left_out() {
+        let topic = |name: &str, enable: &str| TopicEntry {
+            name: name.to_owned(),
+            id: name.to_owned(),
+            replicas: vec![vec![1]],
+            configs: [("remote.storage.enable".to_owned(), enable.to_owned())].into(),
+        };
+        let notes = |topics| {
+            let options = RestoreOptions { dry_run: true, zero_offsets: false, reduce_replicas: false, merge: false };
+            let saved = ClusterContents { topics, ..Default::default() };
+            let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+            RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
+                .expect("a plan")
+                .notes
+        };
+        assert_eq!(notes(vec![topic("local", "false")]), [""; 0]);
+        assert_eq!(
+            notes(vec![topic("local", "false"), topic("years", "true")]),
+            ["Tiered records are not part of a backup. The restore leaves out those of 1 tiered topic: years."]
+        );
+    }
 }

@@ -1,0 +1,226 @@
+//! A partition with a remote head: where it starts, what local retention may remove, and the facts for its uploads.
+//!
+//! The head is part of the registration, so it changes under the partition's lock, in the order of the metadata.
+
+use bytes::Bytes;
+use odradek_broker_core::tiering::{self, TotalRetention};
+use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
+use odradek_common::remote::RemoteHead;
+
+use super::*;
+use crate::replica::types::RemoteRead;
+
+/// The configs of a topic with `remote.storage.enable`. `-1`: no limit.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct TieringConfig {
+    /// `remote.log.copy.disable` is not set.
+    pub copies: bool,
+    pub local_retention_ms: i64,
+    pub local_retention_bytes: i64,
+    pub copy_lag_ms: i64,
+    pub copy_lag_bytes: i64,
+}
+
+/// The state of a partition that this broker leads, and that is tiered or has been.
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct LedTiers {
+    pub epoch: LeaderEpoch,
+    pub head: Option<RemoteHead>,
+    pub config: Option<TieringConfig>,
+    pub retention: TotalRetention,
+    pub local_start: Offset,
+    pub last_stable_offset: Offset,
+    /// The local segments that the store lacks.
+    pub pending: ClosedSegments,
+}
+
+impl LedTiers {
+    /// The first offset that the next upload contains.
+    pub fn upload_start(&self) -> Offset {
+        self.head.map_or(self.local_start, |head| head.end.max(self.local_start))
+    }
+
+    /// The size of the partition. A local segment that the store has in part is left out, so that nothing expires early.
+    pub fn total_bytes(&self) -> u64 {
+        self.head.map_or(0, |head| head.bytes) + self.pending.bytes + self.pending.active_bytes
+            - self.pending.straddling_bytes
+    }
+
+    pub fn copies(&self) -> bool {
+        self.config.is_some_and(|config| config.copies)
+    }
+
+    /// Whether a closed segment without open transactions waits for its upload.
+    pub fn has_pending_upload(&self) -> bool {
+        self.copies() && self.pending.first.is_some_and(|(end, _)| end <= self.last_stable_offset)
+    }
+}
+
+/// A replica that has to give up its log, and start at the end of the head.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct RemoteRestart {
+    pub following: Following,
+    pub head: RemoteHead,
+}
+
+/// Replaces a log by an empty one at the end of a head.
+#[derive(Clone, Debug)]
+pub(in crate::replica) struct HeadCut {
+    pub head: RemoteHead,
+    /// The producer snapshot of that offset.
+    pub producers: Bytes,
+    pub refused: Option<FetchedFrom>,
+}
+
+impl HeadCut {
+    /// Whether the log is still useless. One that has caught up meanwhile may hold acknowledged records that the store lacks.
+    pub(super) fn applies_to(&self, log: &Log) -> bool {
+        !continues(&self.head, log) || self.refused.is_some_and(|fetched_from| fetched_from.is_current(log))
+    }
+}
+
+fn continues(head: &RemoteHead, log: &Log) -> bool {
+    let last = head.end.plus(-1);
+    tiering::continues(head, log.log_end(), log.epoch_at(last).filter(|_| last >= log.log_start()))
+}
+
+impl Partition {
+    /// The head, if it has records.
+    pub fn remote_records(&self) -> Option<RemoteHead> {
+        self.inner.lock().head().copied().filter(|head| !head.is_empty())
+    }
+
+    /// `None`: this replica does not lead, or the partition has never been tiered.
+    pub fn led_tiers(&self) -> Option<LedTiers> {
+        self.inner.lock().led_tiers()
+    }
+
+    /// As [`Partition::led_tiers`], with a view of the log at the same moment.
+    pub fn led_tiers_with_view(&self) -> Option<(LedTiers, LogView)> {
+        let inner = self.inner.lock();
+        Some((inner.led_tiers()?, inner.log.as_ref()?.view()))
+    }
+
+    /// The leader epoch of a local record.
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        self.inner.lock().log.as_ref()?.epoch_at(offset)
+    }
+
+    /// Whether this replica has to start at the head. `refused` is a fetch that got OFFSET_MOVED_TO_TIERED_STORAGE. Without
+    /// one a follower can also copy all from its leader, and does so unless it `skips_uploaded`.
+    pub fn remote_restart(
+        &self,
+        local: BrokerId,
+        refused: Option<FetchedFrom>,
+        skips_uploaded: bool,
+    ) -> Option<RemoteRestart> {
+        let inner = self.inner.lock();
+        let Role::Follower { leader, epoch } = inner.role else { return None };
+        let head = *inner.head()?;
+        let log = inner.log.as_ref()?;
+        let is_there = log.log_start() == head.end && log.log_end() == head.end;
+        let is_refused = refused.is_some_and(|fetched_from| fetched_from.is_current(log));
+        let is_wanted = !inner.continues_head() && (leader == local || (skips_uploaded && !head.is_empty()));
+        (is_wanted || (is_refused && !is_there))
+            .then_some(RemoteRestart { following: Following { leader, epoch }, head })
+    }
+
+    /// Closes the active segment if local retention would remove it, so that it is uploaded. Returns whether it did. Call it on the
+    /// disk pool.
+    pub fn close_old_segment(&self, now: Timestamp) -> bool {
+        let (view, limits) = {
+            let inner = self.inner.lock();
+            let copies = inner.config.tiering.is_some_and(|config| config.copies);
+            let Some(log) = inner.log.as_ref().filter(|_| copies) else { return false };
+            (log.view(), inner.retention_limits())
+        };
+        view.is_active_segment_old(limits, now).unwrap_or(false)
+            && self.with_log(|log| Ok(log.roll(None, now)?)).is_some()
+    }
+}
+
+impl PartitionState {
+    pub(super) fn head(&self) -> Option<&RemoteHead> {
+        self.registration.remote.as_deref()
+    }
+
+    /// The first offset of the partition, in either tier.
+    pub(super) fn log_start(&self, log: &Log) -> Offset {
+        tiering::log_start(self.head(), log.log_start())
+    }
+
+    /// Whether the log continues the records in the store. If not, this replica serves nobody.
+    pub(super) fn continues_head(&self) -> bool {
+        self.head().zip(self.log.as_ref()).is_none_or(|(head, log)| continues(head, log))
+    }
+
+    /// Moves the local start up to that of the head, which DeleteRecords and retention of both tiers raise.
+    pub(super) fn follow_head_start(&mut self) {
+        let (Some(start), Some(log)) = (self.registration.remote.as_ref().map(|head| head.start), &mut self.log) else {
+            return;
+        };
+        // Its only error is that of a log that has ended, which other operations report.
+        let _ = log.delete_records_before(start.min(log.high_watermark()));
+    }
+
+    /// Decides about a read of a partition with a head. `Some`: its records are in the store alone.
+    pub(super) fn remote_read(
+        &self,
+        log: &Log,
+        entry: &FetchEntry,
+        params: &FetchParams,
+    ) -> Result<Option<RemoteRead>, PartitionError> {
+        let Some(head) = self.head() else { return Ok(None) };
+        if !self.continues_head() && matches!(self.role, Role::Follower { .. }) {
+            return Err(self.refusal());
+        }
+        if entry.fetch_offset < self.log_start(log) {
+            return Err(PartitionError::new(ErrorCode::OffsetOutOfRange, "the offset is before the partition's start"));
+        }
+        if head.is_empty() {
+            return Ok(None);
+        }
+        let is_local = entry.fetch_offset >= log.log_start();
+        if params.replica.is_some() {
+            let first_epoch = log.epoch_entries().first().map(|first| first.epoch);
+            if is_local && tiering::can_compare(head, entry.fetch_offset, entry.last_fetched_epoch, first_epoch) {
+                return Ok(None);
+            }
+            return Err(ErrorCode::OffsetMovedToTieredStorage.into());
+        }
+        Ok((!is_local).then(|| RemoteRead { head: *head, entry: entry.clone() }))
+    }
+
+    /// What retention keeps on this broker's disk.
+    pub(super) fn retention_limits(&self) -> RetentionLimits {
+        let total = RetentionLimits::of(&self.config.log);
+        let uploaded_end = self.head().filter(|head| !head.is_empty()).map(|head| head.end);
+        match self.config.tiering.filter(|config| config.copies) {
+            Some(config) => RetentionLimits {
+                ms: config.local_retention_ms,
+                bytes: config.local_retention_bytes,
+                uploaded_end: uploaded_end.or(Some(Offset::ZERO)),
+            },
+            // Without uploads, local records expire once the older ones in the store have.
+            None => RetentionLimits { uploaded_end, ..total },
+        }
+    }
+
+    pub(super) fn led_tiers(&self) -> Option<LedTiers> {
+        let (Role::Leader(leader), Some(log)) = (&self.role, &self.log) else { return None };
+        let head = self.head().copied();
+        if head.is_none() && self.config.tiering.is_none() {
+            return None;
+        }
+        let RetentionLimits { ms, bytes, .. } = RetentionLimits::of(&self.config.log);
+        Some(LedTiers {
+            epoch: leader.leader_epoch(),
+            head,
+            config: self.config.tiering,
+            retention: TotalRetention { ms, bytes },
+            local_start: log.log_start(),
+            last_stable_offset: log.last_stable_offset(),
+            pending: log.closed_from(head.map_or(Offset::ZERO, |head| head.end).max(log.log_start())),
+        })
+    }
+}

@@ -1,0 +1,104 @@
+//! Tiered storage on a broker (KIP-405). `docs/decisions/0033-tiered-storage.md` has the design.
+//!
+//! - `bucket` is the store with timeouts, counters and alarms, and `claim` ties it to this cluster.
+//! - `cache` shares downloads and keeps their results; `reader` finds records and timestamps through it.
+//! - `commits` sends heads to the controller.
+//! - `leader` expires the segments of one partition and has `upload` write new ones; `sweep` deletes what no head reaches.
+//! - `schedule` gives that work to the partitions, and `restarts` starts replicas at the end of their head.
+//!
+//! **Invariant:** only the readers of remote records wait for the store, and a new leader whose log contradicts the head. Producers,
+//! followers that their leader can serve, and DeleteRecords do not.
+
+mod bucket;
+mod cache;
+mod claim;
+mod commits;
+mod leader;
+mod reader;
+mod restarts;
+mod schedule;
+mod sweep;
+mod upload;
+
+use std::sync::Arc;
+
+use odradek_broker_storage::LogDirs;
+use odradek_common::Offset;
+use odradek_common::remote::RemoteStore;
+use odradek_metadata::Image;
+use odradek_node::World;
+use tokio::sync::watch;
+
+use self::bucket::Bucket;
+pub(super) use self::bucket::{RemoteCounters, RemoteError};
+use self::claim::StoreClaim;
+use self::commits::HeadCommits;
+pub(super) use self::reader::{RemotePlace, RemoteReader};
+pub(super) use self::restarts::RemoteRestarts;
+use self::schedule::TierSchedule;
+use self::sweep::TopicPurges;
+use self::upload::Uploads;
+use super::background::BackgroundTasks;
+use super::config::ReplicaConfigs;
+use super::controller::ControllerChannel;
+use super::following::Fetchers;
+use super::logs::DirectoryCheckpoints;
+use super::partition::Partition;
+use super::registry::PartitionRegistry;
+
+/// What tiered storage uses of the broker's other parts.
+#[derive(Clone)]
+pub(super) struct RemoteContext {
+    pub world: World,
+    pub dirs: Arc<LogDirs>,
+    pub registry: Arc<PartitionRegistry>,
+    pub configs: Arc<ReplicaConfigs>,
+    pub fetchers: Arc<Fetchers>,
+    pub checkpoints: Arc<DirectoryCheckpoints>,
+    /// The last metadata that the partitions have received.
+    pub applied: watch::Receiver<Option<Arc<Image>>>,
+}
+
+/// The owners of tiered storage. A broker without a store has none.
+pub(super) struct RemoteTier {
+    context: RemoteContext,
+    bucket: Arc<Bucket>,
+    pub reader: Arc<RemoteReader>,
+    commits: HeadCommits,
+    uploads: Uploads,
+    claim: StoreClaim,
+    schedule: TierSchedule,
+}
+
+impl RemoteTier {
+    pub fn new(context: RemoteContext, store: Arc<dyn RemoteStore>) -> Self {
+        let RemoteContext { world, dirs, configs, .. } = &context;
+        let bucket = Arc::new(Bucket::new(world.clone(), store, configs.clone()));
+        Self {
+            reader: Arc::new(RemoteReader::new(bucket.clone(), dirs.clone())),
+            commits: HeadCommits::default(),
+            uploads: Uploads::new(&configs.live()),
+            claim: StoreClaim::default(),
+            schedule: TierSchedule::default(),
+            bucket,
+            context,
+        }
+    }
+
+    pub fn spawn_tasks(self: &Arc<Self>, tasks: &BackgroundTasks, controller: &Arc<dyn ControllerChannel>) {
+        tasks.spawn("remote downloads", self.reader.clone().run());
+        tasks.spawn("remote heads", self.clone().send_commits(controller.clone()));
+        tasks.spawn("remote uploads", self.clone().run_schedule());
+        tasks.spawn("remote purges", TopicPurges(self.clone()).run(controller.clone()));
+        tasks.spawn("remote claim", self.clone().keep_claim(controller.clone()));
+    }
+
+    pub fn counters(&self) -> &RemoteCounters {
+        &self.bucket.counters
+    }
+
+    /// Commits a later start for a partition that this broker leads.
+    pub fn delete_records(&self, partition: Arc<Partition>, start: Offset) {
+        self.schedule.delete_records(partition, start);
+    }
+}

@@ -1,0 +1,270 @@
+//! The store as this broker uses it: each request has a timeout, and each failure is counted and raises an alarm with its remedy.
+//!
+//! A timeout is a time without progress, so a large download on a slow link completes.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_common::config::BrokerConfig;
+use odradek_common::remote::{RemoteStore, StoreDownload, StoreError, StoreErrorKind};
+use odradek_node::metrics::Counter;
+use odradek_node::{World, log};
+use odradek_remote::{FormatError, ObjectKey};
+use parking_lot::Mutex;
+
+use crate::replica::config::ReplicaConfigs;
+
+/// The most keys in one request, as S3 limits them.
+const DELETED_AT_ONCE: usize = 1_000;
+/// No manifest, footer or producer snapshot is larger. A larger object is somebody else's.
+const LOADED_BYTES_MAX: usize = 1 << 30;
+
+/// Why remote work has failed. It is repeated later.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(in crate::replica) enum RemoteError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("the object {key} is missing or damaged: {reason}")]
+    Object { key: Box<ObjectKey>, reason: String },
+    /// A local disk has failed, or the local log is damaged.
+    #[error("{0}")]
+    Local(String),
+    /// The leadership, the head or the topic's configs have changed meanwhile.
+    #[error("the partition has changed")]
+    Superseded,
+}
+
+impl RemoteError {
+    pub(super) fn damaged(key: ObjectKey, reason: impl ToString) -> Self {
+        Self::Object { key: Box::new(key), reason: reason.to_string() }
+    }
+
+    pub(super) fn local(error: impl ToString) -> Self {
+        Self::Local(error.to_string())
+    }
+}
+
+/// Requests, failures and bytes of one kind of work.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct WorkCounters {
+    pub requests: Counter,
+    pub errors: Counter,
+    pub bytes: Counter,
+}
+
+impl WorkCounters {
+    pub(super) fn count<T>(&self, result: &Result<T, RemoteError>) {
+        self.requests.increment();
+        if result.as_ref().is_err_and(|error| !matches!(error, RemoteError::Superseded)) {
+            self.errors.increment();
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(in crate::replica) struct RemoteCounters {
+    pub copies: WorkCounters,
+    pub fetches: WorkCounters,
+    pub deletions: WorkCounters,
+    pub restarts: WorkCounters,
+    /// As of the last scan of the partitions.
+    pub deletion_lag: Mutex<DeletionLag>,
+}
+
+/// Segments that have expired and are still in the store.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::replica) struct DeletionLag {
+    pub segments: u64,
+    pub bytes: u64,
+}
+
+impl std::iter::Sum for DeletionLag {
+    fn sum<I: Iterator<Item = Self>>(parts: I) -> Self {
+        parts.fold(Self::default(), |sum, part| Self {
+            segments: sum.segments + part.segments,
+            bytes: sum.bytes + part.bytes,
+        })
+    }
+}
+
+/// The kinds of requests that a store permits separately. Each has an alarm of its own.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum StoreAccess {
+    Read,
+    Write,
+    List,
+    Delete,
+}
+
+impl StoreAccess {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Write => "write",
+            Self::List => "list",
+            Self::Delete => "delete",
+        }
+    }
+
+    fn effect(self) -> &'static str {
+        match self {
+            Self::Read => "readers of remote records wait",
+            Self::Write => "segments stay on the local disks, which fill up",
+            Self::List | Self::Delete => "expired objects stay in the store",
+        }
+    }
+}
+
+pub(super) struct Bucket {
+    pub world: World,
+    pub store: Arc<dyn RemoteStore>,
+    pub counters: RemoteCounters,
+    configs: Arc<ReplicaConfigs>,
+}
+
+impl Bucket {
+    pub fn new(world: World, store: Arc<dyn RemoteStore>, configs: Arc<ReplicaConfigs>) -> Self {
+        Self { world, store, counters: RemoteCounters::default(), configs }
+    }
+
+    pub fn config(&self) -> Arc<BrokerConfig> {
+        self.configs.live()
+    }
+
+    /// The time after which a write that was given up is expected to have landed, if it lands at all.
+    pub fn landing_time(&self) -> Duration {
+        self.config().remote.request_timeout * 2
+    }
+
+    /// Waits for one request.
+    pub async fn ask<T>(
+        &self,
+        access: StoreAccess,
+        request: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, StoreError> {
+        let result = self.timed(request).await;
+        let name = access.name();
+        match &result {
+            // The caller knows whether that object should exist.
+            Err(StoreError { kind: StoreErrorKind::NotFound, .. }) if matches!(access, StoreAccess::Read) => {}
+            Err(error) => alarm(access, error),
+            Ok(_) => log::ended("remote.unavailable", name, format_args!("the store answers requests to {name} again")),
+        }
+        result
+    }
+
+    async fn timed<T>(&self, request: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
+        let answered = self.world.timeout(self.config().remote.request_timeout, request).await;
+        answered.unwrap_or_else(|elapsed| Err(StoreError::new(StoreErrorKind::Unavailable, elapsed.to_string())))
+    }
+
+    pub async fn put(&self, key: &str, body: Vec<u8>) -> Result<(), StoreError> {
+        self.ask(StoreAccess::Write, self.store.put(key, body.into())).await
+    }
+
+    /// Starts to read an object that a head reaches.
+    pub async fn open(&self, key: ObjectKey, range: Option<Range<u64>>) -> Result<Box<dyn StoreDownload>, RemoteError> {
+        match self.ask(StoreAccess::Read, self.store.get(&key.to_string(), range)).await {
+            Err(error) if error.kind == StoreErrorKind::NotFound => Err(RemoteError::damaged(key, error)),
+            result => Ok(result?),
+        }
+    }
+
+    /// The next piece of a download.
+    pub async fn receive(&self, download: &mut dyn StoreDownload) -> Result<Option<Bytes>, StoreError> {
+        self.timed(download.next()).await.inspect_err(|error| alarm(StoreAccess::Read, error))
+    }
+
+    /// The rest of a download.
+    pub async fn receive_all(&self, mut download: Box<dyn StoreDownload>) -> Result<Vec<u8>, StoreError> {
+        let mut bytes = Vec::new();
+        while bytes.len() <= LOADED_BYTES_MAX
+            && let Some(piece) = self.receive(&mut *download).await?
+        {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    }
+
+    /// Reads an object, or a range of it, into memory.
+    pub async fn load(&self, key: ObjectKey, range: Option<Range<u64>>) -> Result<Vec<u8>, RemoteError> {
+        Ok(self.receive_all(self.open(key, range).await?).await?)
+    }
+
+    /// Reads a manifest, a page or a footer.
+    pub async fn load_decoded<T>(
+        &self,
+        key: ObjectKey,
+        range: Option<Range<u64>>,
+        decode: fn(&[u8]) -> Result<T, FormatError>,
+    ) -> Result<T, RemoteError> {
+        let bytes = self.load(key, range).await;
+        let decoded = bytes.and_then(|bytes| decode(&bytes).map_err(|error| RemoteError::damaged(key, error)));
+        decoded.inspect_err(|_| self.counters.fetches.errors.increment())
+    }
+
+    /// Lists the keys below a directory, and returns those that `select` accepts.
+    pub async fn list<T>(&self, prefix: &str, select: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, StoreError> {
+        let mut listing = self.store.list(prefix);
+        let mut selected = Vec::new();
+        loop {
+            let objects = self.ask(StoreAccess::List, listing.next()).await?;
+            if objects.is_empty() {
+                return Ok(selected);
+            }
+            selected.extend(objects.iter().filter_map(|object| select(&object.key)));
+        }
+    }
+
+    pub async fn delete(&self, keys: &[ObjectKey]) -> Result<(), RemoteError> {
+        for some in keys.chunks(DELETED_AT_ONCE) {
+            let request = self.store.delete(some.iter().map(ObjectKey::to_string).collect());
+            let result = self.ask(StoreAccess::Delete, request).await.map_err(RemoteError::from);
+            self.counters.deletions.count(&result);
+            result?;
+        }
+        Ok(())
+    }
+}
+
+fn alarm(access: StoreAccess, error: &StoreError) {
+    let remedy = match error.kind {
+        StoreErrorKind::Denied => {
+            "renew the credentials, or grant the permission that `odradek doctor --config FILE` names"
+        }
+        StoreErrorKind::Throttled => "raise the store's limits, or set remote.log.manager.*.max.bytes.per.second",
+        StoreErrorKind::NotFound | StoreErrorKind::Misconfigured => {
+            "correct odradek.remote.*; `odradek doctor --config FILE` tries them"
+        }
+        StoreErrorKind::Unavailable => {
+            "check the store and the network to it; `odradek doctor --config FILE` tries them"
+        }
+    };
+    tracing::error!(
+        event = "remote.unavailable", ongoing = access.name(), grace_ms = 5_000, %error, remedy,
+        "requests to {} fail at the store: {}", access.name(), access.effect()
+    );
+}
+
+/// Logs a failure that has not raised the store's alarm.
+pub(super) fn report(error: &RemoteError) {
+    match error {
+        // An object that expires while it is read is missing once. One that is lost stays missing.
+        RemoteError::Object { key, reason } => tracing::error!(
+            event = "remote.object_lost", recurring = "", grace_ms = 3_000, %key, reason,
+            remedy = "put the object back from a version or a backup of the bucket; `odradek remote verify` names its topic and offsets",
+            "an object in the store is missing or damaged: its readers wait, and for a manifest also the uploads"
+        ),
+        RemoteError::Local(reason) => tracing::error!(
+            event = "remote.local_failure",
+            recurring = "",
+            grace_ms = 3_000,
+            reason,
+            remedy = "check the log directories; if the log is damaged, move its leadership to another replica",
+            "an upload or a remote read fails on this broker's disk"
+        ),
+        RemoteError::Store(_) | RemoteError::Superseded => {}
+    }
+}

@@ -1,0 +1,238 @@
+//! Downloads that all readers share, and their results within a limit of bytes.
+//!
+//! A download runs on the task of [`Downloads`], so it outlives the fetch that began it. Objects never change, so no entry is ever
+//! out of date. A failure is kept for a moment, so that waiting readers do not flood a store that is in trouble.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use odradek_common::time::Instant;
+use odradek_node::World;
+use odradek_node::world::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::RemoteError;
+use super::bucket::report;
+
+/// How long a failure is returned instead of trying again.
+const FAILURE_KEPT: Duration = Duration::from_millis(500);
+
+/// Runs downloads.
+#[derive(Default)]
+pub(super) struct Downloads {
+    begun: Mutex<Vec<BoxFuture<()>>>,
+    notify: Notify,
+}
+
+impl Downloads {
+    /// Runs for as long as the broker. Dropping it ends all downloads.
+    pub async fn run(&self) {
+        let mut running = FuturesUnordered::new();
+        loop {
+            running.extend(std::mem::take(&mut *self.begun.lock()));
+            tokio::select! {
+                biased;
+                () = self.notify.notified() => {}
+                Some(()) = running.next() => {}
+            }
+        }
+    }
+}
+
+type LoadResult<V> = Result<Arc<V>, RemoteError>;
+
+/// The result of one download, now or later.
+pub(super) struct Loading<V>(watch::Receiver<Option<LoadResult<V>>>);
+
+impl<V> Loading<V> {
+    /// Is ready at once if the download has ended.
+    pub async fn wait(mut self) -> LoadResult<V> {
+        loop {
+            if let Some(result) = self.0.borrow_and_update().clone() {
+                return result;
+            }
+            self.0.changed().await.map_err(|_| RemoteError::Superseded)?;
+        }
+    }
+}
+
+struct CacheEntry<V> {
+    result: watch::Receiver<Option<LoadResult<V>>>,
+    bytes: u64,
+    /// The last use, or the time of the failure.
+    used_at: Instant,
+    /// Loaded in advance, and no reader has asked for it yet.
+    is_ahead: bool,
+    was_ahead: bool,
+}
+
+impl<V> CacheEntry<V> {
+    fn is_loading(&self) -> bool {
+        self.result.borrow().is_none()
+    }
+
+    fn has_failed(&self) -> bool {
+        matches!(*self.result.borrow(), Some(Err(_)))
+    }
+}
+
+struct CacheState<K, V> {
+    entries: BTreeMap<K, CacheEntry<V>>,
+    /// Invariant: the sums over `entries`, the last two over those that load and those that are ahead.
+    bytes: u64,
+    loading: usize,
+    ahead_bytes: u64,
+}
+
+/// The limits of a cache at this moment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CacheLimits {
+    pub bytes: u64,
+    pub entries: usize,
+    /// Downloads at once. Half of them are kept for readers that wait.
+    pub downloads: usize,
+}
+
+/// One use of a cache.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CacheUse<K> {
+    pub key: K,
+    /// The size of the value, or an estimate.
+    pub bytes: u64,
+    /// No reader waits for it yet.
+    pub is_ahead: bool,
+    pub limits: CacheLimits,
+}
+
+pub(super) struct DownloadCache<K, V> {
+    world: World,
+    state: Mutex<CacheState<K, V>>,
+    /// Notified when a download has ended, which makes room for another one.
+    ended: Notify,
+}
+
+impl<K: Copy + Ord + Send + 'static, V: Send + Sync + 'static> DownloadCache<K, V> {
+    pub fn new(world: World) -> Arc<Self> {
+        let state = CacheState { entries: BTreeMap::new(), bytes: 0, loading: 0, ahead_bytes: 0 };
+        Arc::new(Self { world, state: Mutex::new(state), ended: Notify::new() })
+    }
+
+    /// Returns the value, and downloads it if nobody has.
+    pub async fn get<F>(
+        self: &Arc<Self>,
+        wanted: CacheUse<K>,
+        downloads: &Downloads,
+        load: impl Fn() -> F,
+    ) -> LoadResult<V>
+    where
+        F: Future<Output = Result<V, RemoteError>> + Send + 'static,
+    {
+        loop {
+            let ended = self.ended.notified();
+            match self.begin(wanted, downloads, &load) {
+                Some(loading) => return loading.wait().await,
+                None => ended.await,
+            }
+        }
+    }
+
+    /// Finds or starts the download. `None`: the limits allow none now.
+    pub fn begin<F>(
+        self: &Arc<Self>,
+        wanted: CacheUse<K>,
+        downloads: &Downloads,
+        load: impl FnOnce() -> F,
+    ) -> Option<Loading<V>>
+    where
+        F: Future<Output = Result<V, RemoteError>> + Send + 'static,
+    {
+        let CacheUse { key, bytes, is_ahead, limits } = wanted;
+        let now = self.world.instant();
+        // Declared before the lock, so that they are dropped after it.
+        let mut evicted = Vec::new();
+        let mut guard = self.state.lock();
+        let state = &mut *guard;
+        if let Some(entry) = state.entries.get_mut(&key) {
+            let has_failed = entry.has_failed();
+            if !has_failed || now < entry.used_at + FAILURE_KEPT {
+                if !has_failed {
+                    entry.used_at = now;
+                }
+                if !is_ahead && std::mem::take(&mut entry.is_ahead) {
+                    state.ahead_bytes -= entry.bytes;
+                }
+                return Some(Loading(entry.result.clone()));
+            }
+            evicted.extend(state.remove(key));
+        }
+        let is_crowded = state.loading >= limits.downloads / 2 || state.ahead_bytes + bytes > limits.bytes / 2;
+        if state.loading >= limits.downloads || (is_ahead && is_crowded) {
+            return None;
+        }
+        while state.bytes + bytes > limits.bytes || state.entries.len() >= limits.entries {
+            // What was read goes before what is about to be read.
+            let loaded = state.entries.iter().filter(|(_, entry)| !entry.is_loading());
+            match loaded.min_by_key(|(_, entry)| (entry.is_ahead, entry.used_at)).map(|(key, _)| *key) {
+                Some(oldest) => evicted.extend(state.remove(oldest)),
+                // A value that is larger than the cache passes through it alone.
+                None if state.loading == 0 => break,
+                None => return None,
+            }
+        }
+        let (sender, result) = watch::channel(None);
+        let entry = CacheEntry { result: result.clone(), bytes, used_at: now, is_ahead, was_ahead: is_ahead };
+        state.entries.insert(key, entry);
+        state.bytes += bytes;
+        state.loading += 1;
+        state.ahead_bytes += if is_ahead { bytes } else { 0 };
+        drop(guard);
+        let own = self.clone();
+        let loading = load();
+        downloads.begun.lock().push(Box::pin(async move {
+            let loaded = loading.await.inspect_err(report).map(Arc::new);
+            own.on_ended(key);
+            sender.send_replace(Some(loaded));
+            own.ended.notify_waiters();
+        }));
+        downloads.notify.notify_one();
+        Some(Loading(result))
+    }
+
+    fn on_ended(&self, key: K) {
+        let mut state = self.state.lock();
+        state.loading -= 1;
+        if let Some(entry) = state.entries.get_mut(&key) {
+            entry.used_at = self.world.instant();
+        }
+    }
+
+    /// Whether the value was loaded before a reader asked for it.
+    pub fn was_ahead(&self, key: K) -> bool {
+        self.state.lock().entries.get(&key).is_some_and(|entry| entry.was_ahead)
+    }
+
+    /// Removes the values that nobody has used for `idle`. A reader that holds one can finish.
+    pub fn evict_idle(&self, idle: Duration) {
+        let now = self.world.instant();
+        let evicted: Vec<_> = {
+            let mut state = self.state.lock();
+            let is_idle = |entry: &CacheEntry<V>| !entry.is_loading() && now >= entry.used_at + idle;
+            let keys: Vec<K> = state.entries.iter().filter(|(_, entry)| is_idle(entry)).map(|(key, _)| *key).collect();
+            keys.into_iter().filter_map(|key| state.remove(key)).collect()
+        };
+        drop(evicted);
+    }
+}
+
+impl<K: Ord, V> CacheState<K, V> {
+    fn remove(&mut self, key: K) -> Option<CacheEntry<V>> {
+        let entry = self.entries.remove(&key)?;
+        self.bytes -= entry.bytes;
+        self.ahead_bytes -= if entry.is_ahead { entry.bytes } else { 0 };
+        Some(entry)
+    }
+}

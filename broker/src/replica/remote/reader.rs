@@ -1,0 +1,265 @@
+//! Finds records in the store: from the head to the manifest, to the segment's footer, to a chunk.
+//!
+//! A chunk is downloaded into a file without a name in a log directory, so it is sent like a local segment, and a crash leaves
+//! nothing behind. Every future here is ready at once if the caches have what it needs, and may be dropped at any time.
+
+mod download;
+mod lookups;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use odradek_broker_storage::{AbortedTxn, CHUNK_BYTES, ChunkEntry, ChunkError, ChunkFile, LogDirs, Room};
+use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::{Offset, TopicIdPartition};
+use odradek_node::world::{DiskWork, Lane};
+use odradek_remote::{Manifest, ManifestPage, ObjectKey, ObjectKind, PageEntry, SegmentEntry, SegmentFooter};
+
+use self::download::ChunkDownloads;
+use super::RemoteError;
+use super::bucket::Bucket;
+use super::cache::{CacheLimits, CacheUse, DownloadCache, Downloads};
+use crate::replica::types::{AnswerRoom, FileRange};
+
+/// For manifests, for pages and for footers, each.
+const INDEX_LIMITS: CacheLimits = CacheLimits { bytes: 4 << 20, entries: 2_048, downloads: 32 };
+/// The memory of one entry of a manifest or page, and the most entries of one.
+const ENTRY_BYTES: u64 = size_of::<SegmentEntry>() as u64;
+const ENTRIES_MAX: u64 = 1_024;
+/// Each cached chunk holds a descriptor.
+const CHUNKS_MAX: usize = 512;
+const CHUNK_DOWNLOADS_MAX: usize = 32;
+/// The size of the cache while a log directory is short of room.
+const CRAMPED_CACHE_BYTES: u64 = 16 << 20;
+/// The chunks that are loaded ahead of a reader that reads on. At 100 ms for each, they carry 500 MiB/s.
+const CHUNKS_AHEAD: usize = 10;
+/// A value that nobody has used for this time leaves its cache.
+const IDLE: Duration = Duration::from_secs(60);
+const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A downloaded chunk.
+pub(super) struct CachedChunk {
+    chunk: ChunkFile,
+    lane: Lane,
+}
+
+/// The chunk that has a reader's next records.
+pub(in crate::replica) struct RemotePlace {
+    cached: Arc<CachedChunk>,
+    footer: Arc<SegmentFooter>,
+    entry: ChunkEntry,
+    key: ObjectKey,
+}
+
+pub(in crate::replica) struct RemoteReader {
+    bucket: Arc<Bucket>,
+    downloads: Downloads,
+    chunk_downloads: Arc<ChunkDownloads>,
+    manifests: Arc<DownloadCache<ObjectKey, Manifest>>,
+    pages: Arc<DownloadCache<ObjectKey, ManifestPage>>,
+    footers: Arc<DownloadCache<ObjectKey, SegmentFooter>>,
+    /// By object and position.
+    chunks: Arc<DownloadCache<(ObjectKey, u64), CachedChunk>>,
+}
+
+impl RemoteReader {
+    pub(super) fn new(bucket: Arc<Bucket>, dirs: Arc<LogDirs>) -> Self {
+        let world = &bucket.world;
+        Self {
+            downloads: Downloads::default(),
+            manifests: DownloadCache::new(world.clone()),
+            pages: DownloadCache::new(world.clone()),
+            footers: DownloadCache::new(world.clone()),
+            chunks: DownloadCache::new(world.clone()),
+            chunk_downloads: Arc::new(ChunkDownloads::new(bucket.clone(), dirs)),
+            bucket,
+        }
+    }
+
+    /// Runs the downloads and tidies the caches, for as long as the broker.
+    pub(super) async fn run(self: Arc<Self>) {
+        let tidy = async {
+            loop {
+                self.bucket.world.sleep(TIDY_INTERVAL).await;
+                self.manifests.evict_idle(IDLE);
+                self.pages.evict_idle(IDLE);
+                self.footers.evict_idle(IDLE);
+                self.chunks.evict_idle(if self.is_cramped() { TIDY_INTERVAL } else { IDLE });
+            }
+        };
+        futures::join!(self.downloads.run(), tidy);
+    }
+
+    /// `remote.fetch.max.wait.ms`.
+    pub fn fetch_wait_max(&self) -> Duration {
+        self.bucket.config().remote.fetch_wait_max
+    }
+
+    /// Finds the first chunk with offsets from `from` on. `None`: compaction has left none in the store.
+    pub async fn find(
+        &self,
+        partition: TopicIdPartition,
+        head: RemoteHead,
+        mut from: Offset,
+    ) -> Result<Option<RemotePlace>, RemoteError> {
+        while from < head.end {
+            let segments = self.segments_from(partition, &head, from).await?;
+            let Some(segment) = segments.first() else { break };
+            let footer = self.footer(partition, segment).await?;
+            if let Some(entry) = footer.chunks_from(from).first().copied() {
+                let place = self.place(partition, segment, footer, entry).await?;
+                // One read may be a look at a single record. The reader of a second chunk probably wants them all.
+                let count = if self.chunks.was_ahead((place.key, entry.position)) { CHUNKS_AHEAD } else { 1 };
+                self.read_ahead(partition, &head, entry.end, count);
+                return Ok(Some(place));
+            }
+            from = segment.end;
+        }
+        Ok(None)
+    }
+
+    /// The range of a chunk for a fetch, and the aborted transactions in it. The error is the offset at which to go on, if the chunk
+    /// has only batches that compaction has emptied. Waits for the local disk only.
+    pub async fn read(
+        &self,
+        place: RemotePlace,
+        from: Offset,
+        room: AnswerRoom,
+    ) -> Result<Result<(FileRange, Vec<AbortedTxn>), Offset>, RemoteError> {
+        let found = self.in_chunk(&place, move |chunk| chunk.locate(from, room.bytes, room.min_one)).await?;
+        let Some(range) = found else { return Ok(Err(place.entry.end)) };
+        let file = place.cached.chunk.file.clone();
+        let records = FileRange { file, position: range.start, len: (range.end - range.start) as usize, stream: None };
+        Ok(Ok((records, place.footer.aborted_in(from..place.entry.end))))
+    }
+
+    /// Starts the downloads of the chunks from `from` on, as far as the limits allow.
+    fn read_ahead(&self, partition: TopicIdPartition, head: &RemoteHead, from: Offset, mut count: usize) {
+        let Some(Ok(segments)) = self.segments_from(partition, head, from).now_or_never() else { return };
+        for segment in &segments {
+            let Some(Ok(footer)) = self.footer(partition, segment).now_or_never() else {
+                count = count.saturating_sub(segment.record_bytes.div_ceil(CHUNK_BYTES).max(1) as usize);
+                if count == 0 { return } else { continue }
+            };
+            let key = ObjectKind::Segment.key(partition, segment.id);
+            for entry in footer.chunks_from(from).iter().take(count) {
+                let load = || self.chunk_downloads.clone().download(key, *entry, false);
+                self.chunks.begin(self.chunk_use(key, entry, true), &self.downloads, load);
+                count -= 1;
+            }
+            if count == 0 {
+                return;
+            }
+        }
+    }
+
+    /// The next few segments that end behind `from`. Empty: there are none.
+    pub(super) async fn segments_from(
+        &self,
+        partition: TopicIdPartition,
+        head: &RemoteHead,
+        from: Offset,
+    ) -> Result<Vec<SegmentEntry>, RemoteError> {
+        let following = |segments: &[SegmentEntry]| {
+            let first = segments.partition_point(|segment| segment.end <= from);
+            segments.iter().skip(first).take(CHUNKS_AHEAD).copied().collect()
+        };
+        let manifest = self.manifest(partition, head).await?;
+        match manifest.pages.iter().find(|page| page.end > from) {
+            Some(page) => Ok(following(&self.page(partition, page).await?.segments)),
+            None => Ok(following(&manifest.segments)),
+        }
+    }
+
+    /// The manifest of a head. That of an empty head has no segments.
+    pub(super) async fn manifest(
+        &self,
+        partition: TopicIdPartition,
+        head: &RemoteHead,
+    ) -> Result<Arc<Manifest>, RemoteError> {
+        let Some(id) = head.manifest else {
+            return Ok(Arc::new(Manifest { start: head.start, ..Manifest::default() }));
+        };
+        let key = ObjectKind::Manifest.key(partition, id);
+        let load = || {
+            let bucket = self.bucket.clone();
+            async move { bucket.load_decoded(key, None, Manifest::decode).await }
+        };
+        self.manifests
+            .get(index_use(key, ENTRY_BYTES * ENTRIES_MAX.min(head.segments.into())), &self.downloads, load)
+            .await
+    }
+
+    /// Keeps a manifest that this broker has written.
+    pub(super) fn remember(&self, partition: TopicIdPartition, id: RemoteObjectId, manifest: Manifest) {
+        let wanted = index_use(ObjectKind::Manifest.key(partition, id), ENTRY_BYTES * manifest.segments.len() as u64);
+        self.manifests.begin(wanted, &self.downloads, || std::future::ready(Ok(manifest)));
+    }
+
+    pub(super) async fn page(
+        &self,
+        partition: TopicIdPartition,
+        page: &PageEntry,
+    ) -> Result<Arc<ManifestPage>, RemoteError> {
+        let key = ObjectKind::Page.key(partition, page.id);
+        let load = || {
+            let bucket = self.bucket.clone();
+            async move { bucket.load_decoded(key, None, ManifestPage::decode).await }
+        };
+        self.pages.get(index_use(key, ENTRY_BYTES * ENTRIES_MAX), &self.downloads, load).await
+    }
+
+    async fn footer(
+        &self,
+        partition: TopicIdPartition,
+        segment: &SegmentEntry,
+    ) -> Result<Arc<SegmentFooter>, RemoteError> {
+        let key = ObjectKind::Segment.key(partition, segment.id);
+        let load = || {
+            let bucket = self.bucket.clone();
+            let range = segment.footer_range();
+            async move { bucket.load_decoded(key, Some(range), SegmentFooter::decode).await }
+        };
+        self.footers.get(index_use(key, segment.footer_bytes.into()), &self.downloads, load).await
+    }
+
+    async fn place(
+        &self,
+        partition: TopicIdPartition,
+        segment: &SegmentEntry,
+        footer: Arc<SegmentFooter>,
+        entry: ChunkEntry,
+    ) -> Result<RemotePlace, RemoteError> {
+        let key = ObjectKind::Segment.key(partition, segment.id);
+        let load = || self.chunk_downloads.clone().download(key, entry, true);
+        let cached = self.chunks.get(self.chunk_use(key, &entry, false), &self.downloads, load).await?;
+        Ok(RemotePlace { cached, footer, entry, key })
+    }
+
+    /// Reads in a chunk's file, on the disk pool.
+    async fn in_chunk<T: Send + 'static>(
+        &self,
+        place: &RemotePlace,
+        read: impl FnOnce(&ChunkFile) -> Result<T, ChunkError> + Send + 'static,
+    ) -> Result<T, RemoteError> {
+        let cached = place.cached.clone();
+        let lane = Lane { work: DiskWork::Request, ..cached.lane };
+        let read = self.bucket.world.on_lane(lane, move || read(&cached.chunk)).await;
+        read.map_err(|error| download::chunk_error(place.key, error)).inspect_err(super::bucket::report)
+    }
+
+    fn chunk_use(&self, key: ObjectKey, entry: &ChunkEntry, is_ahead: bool) -> CacheUse<(ObjectKey, u64)> {
+        let bytes = if self.is_cramped() { CRAMPED_CACHE_BYTES } else { self.bucket.config().remote.cache_bytes };
+        let limits = CacheLimits { bytes, entries: CHUNKS_MAX, downloads: CHUNK_DOWNLOADS_MAX };
+        CacheUse { key: (key, entry.position), bytes: entry.bytes.into(), is_ahead, limits }
+    }
+
+    fn is_cramped(&self) -> bool {
+        self.chunk_downloads.dirs.online().any(|dir| dir.room() != Room::Enough)
+    }
+}
+
+fn index_use(key: ObjectKey, bytes: u64) -> CacheUse<ObjectKey> {
+    CacheUse { key, bytes, is_ahead: false, limits: INDEX_LIMITS }
+}

@@ -1,0 +1,280 @@
+//! Gives turns to the tiered partitions that this broker leads. A partition has one turn at a time, and at most
+//! `remote.log.manager.copier.thread.pool.size` run at once.
+//!
+//! Every `remote.log.manager.task.interval.ms` all partitions are compared with their heads, without a request to the store. In between,
+//! a partition gets a turn when it has more to do, when a deletion is due, and after the pause that follows a failure.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use odradek_broker_core::tiering;
+use odradek_common::time::Instant;
+use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
+use odradek_node::world::Backoff;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use super::bucket::{DeletionLag, report};
+use super::leader::{LeaderMemory, LeaderTurn};
+use super::{RemoteError, RemoteTier};
+use crate::replica::partition::Partition;
+
+/// New leaders sweep at this distance from each other on average, so that a start or a failover does not list the whole store.
+const SWEEP_DISTANCE: Duration = Duration::from_millis(100);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+
+/// The starts that DeleteRecords has asked for.
+#[derive(Debug, Default)]
+pub(super) struct TierSchedule {
+    starts: Mutex<BTreeMap<TopicIdPartition, (Arc<Partition>, Offset)>>,
+    notify: Notify,
+}
+
+impl TierSchedule {
+    pub fn delete_records(&self, partition: Arc<Partition>, start: Offset) {
+        let mut starts = self.starts.lock();
+        let (_, known) = starts.entry(partition.id).or_insert((partition, start));
+        *known = start.max(*known);
+        self.notify.notify_one();
+    }
+}
+
+/// A partition that this broker leads.
+struct ScheduledPartition {
+    partition: Arc<Partition>,
+    /// `None` during its turn.
+    memory: Option<LeaderMemory>,
+    is_queued: bool,
+    /// It gets no turn before this time, after a failure.
+    paused_until: Instant,
+    /// Its entry in `timers`.
+    timer: Option<Instant>,
+    /// DeleteRecords has left objects that are to be swept at this time.
+    sweep_at: Option<Instant>,
+    /// As of its last turn.
+    deletion_lag: DeletionLag,
+}
+
+#[derive(Default)]
+struct TurnQueue {
+    partitions: BTreeMap<TopicIdPartition, ScheduledPartition>,
+    ready: VecDeque<TopicIdPartition>,
+    timers: BTreeSet<(Instant, TopicIdPartition)>,
+}
+
+impl RemoteTier {
+    /// Runs for as long as the broker.
+    pub(super) async fn run_schedule(self: Arc<Self>) {
+        let world = &self.context.world;
+        let queue = Mutex::new(TurnQueue::default());
+        let changed = Notify::new();
+        let scans = async {
+            loop {
+                world.sleep(self.bucket.config().remote.task_interval.max(self.context.registry.pass_interval())).await;
+                self.scan(&queue).await;
+                changed.notify_one();
+            }
+        };
+        let turns = async {
+            let mut turns = FuturesUnordered::new();
+            let mut deletions = FuturesUnordered::new();
+            loop {
+                let starts = std::mem::take(&mut *self.schedule.starts.lock());
+                deletions.extend(starts.into_values().map(|(partition, start)| self.move_start(partition, start)));
+                let next_timer = {
+                    let mut queue = queue.lock();
+                    queue.fire_timers(world.instant());
+                    while turns.len() < self.bucket.config().remote.uploads_max
+                        && let Some((partition, memory)) = queue.begin_turn()
+                    {
+                        turns.push(self.turn(partition, memory));
+                    }
+                    queue.timers.first().map(|(at, _)| world.clock.sleep_until(*at))
+                };
+                tokio::select! {
+                    biased;
+                    () = self.schedule.notify.notified() => {}
+                    Some(partition) = deletions.next() => self.sweep_soon(&mut queue.lock(), &partition),
+                    Some((id, memory, result)) = turns.next() => self.end_turn(&mut queue.lock(), id, memory, result),
+                    () = changed.notified() => {}
+                    Some(()) = futures::future::OptionFuture::from(next_timer) => {}
+                }
+            }
+        };
+        futures::join!(scans, turns);
+    }
+
+    async fn scan(&self, queue: &Mutex<TurnQueue>) {
+        let registry = &self.context.registry;
+        let now = self.context.world.instant();
+        let wall = registry.deletion_time();
+        let count = registry.all().len();
+        let visit = |partition: &Arc<Partition>| {
+            let mut queue = queue.lock();
+            let Some(tiers) = partition.led_tiers() else { return queue.forget(partition.id) };
+            let known = self.enter(&mut queue, partition, tiers.epoch, count);
+            if known.paused_until <= now
+                && known.memory.as_ref().is_some_and(|memory| memory.has_work(&tiers, now, wall))
+            {
+                queue.push(partition.id);
+            }
+        };
+        registry.visit_all(visit).await;
+        let mut queue = queue.lock();
+        let gone: Vec<_> = queue.partitions.keys().copied().filter(|id| registry.get(*id).is_none()).collect();
+        gone.into_iter().for_each(|id| queue.forget(id));
+        *self.counters().deletion_lag.lock() = queue.partitions.values().map(|known| known.deletion_lag).sum();
+    }
+
+    /// The entry of a partition that is led in this epoch, as one of `count`.
+    fn enter<'a>(
+        &self,
+        queue: &'a mut TurnQueue,
+        partition: &Arc<Partition>,
+        epoch: LeaderEpoch,
+        count: usize,
+    ) -> &'a mut ScheduledPartition {
+        let world = &self.context.world;
+        let new_memory = || {
+            let place = world.entropy.next_u64() % count.max(1) as u64;
+            let landed_at = world.instant() + self.bucket.landing_time();
+            let sweep_at = landed_at + SWEEP_DISTANCE * place as u32;
+            LeaderMemory {
+                epoch,
+                garbage: Vec::new(),
+                expired: Vec::new(),
+                sweep_at,
+                landed_at,
+                oldest_bytes: 0,
+                backoff: RETRY,
+            }
+        };
+        let known = queue.partitions.entry(partition.id).or_insert_with(|| ScheduledPartition {
+            partition: partition.clone(),
+            memory: Some(new_memory()),
+            is_queued: false,
+            paused_until: Instant::default(),
+            timer: None,
+            sweep_at: None,
+            deletion_lag: DeletionLag::default(),
+        });
+        known.partition = partition.clone();
+        if let Some(memory) = known.memory.as_mut().filter(|memory| memory.epoch != epoch) {
+            let LeaderMemory { garbage, expired, .. } = std::mem::replace(memory, new_memory());
+            memory.garbage = garbage;
+            memory.expired = expired;
+        }
+        known
+    }
+
+    async fn turn(
+        &self,
+        partition: Arc<Partition>,
+        mut memory: LeaderMemory,
+    ) -> (TopicIdPartition, LeaderMemory, Result<bool, RemoteError>) {
+        let incarnation = self.claim.incarnation().await;
+        let result = LeaderTurn { tier: self, partition: &partition, memory: &mut memory, incarnation }.run().await;
+        (partition.id, memory, result)
+    }
+
+    fn end_turn(
+        &self,
+        queue: &mut TurnQueue,
+        id: TopicIdPartition,
+        mut memory: LeaderMemory,
+        result: Result<bool, RemoteError>,
+    ) {
+        let now = self.context.world.instant();
+        let Some(known) = queue.partitions.get_mut(&id) else { return };
+        let is_led = known.partition.led_tiers().is_some_and(|tiers| tiers.epoch == memory.epoch);
+        let next = match &result {
+            Ok(has_more) => {
+                memory.backoff.reset();
+                if *has_more { now } else { memory.due_at() }
+            }
+            Err(error) => {
+                if is_led {
+                    report(error);
+                }
+                known.paused_until = now + memory.backoff.next_pause();
+                known.paused_until
+            }
+        };
+        known.deletion_lag = memory.expired.iter().map(|(_, lag)| *lag).sum();
+        known.memory = Some(memory);
+        let next = known.sweep_at.map_or(next, |at| next.min(at)).max(known.paused_until);
+        // Otherwise the next scan finds its new epoch, or forgets it.
+        if is_led {
+            queue.set_timer(id, next);
+        }
+    }
+
+    /// Commits the start that DeleteRecords asks for. It takes no turn, because a turn may wait for the store.
+    async fn move_start(&self, partition: Arc<Partition>, start: Offset) -> Arc<Partition> {
+        let mut backoff = Backoff::PEER;
+        while let Some(tiers) = partition.led_tiers()
+            && let Some(head) = tiers.head.filter(|head| head.start < start)
+        {
+            if self.commit(&partition, tiers.epoch, tiering::with_start(&head, start)).await.is_err() {
+                self.context.world.back_off(&mut backoff).await;
+            }
+        }
+        partition
+    }
+
+    fn sweep_soon(&self, queue: &mut TurnQueue, partition: &Arc<Partition>) {
+        let Some(tiers) = partition.led_tiers() else { return };
+        let now = self.context.world.instant();
+        let known = self.enter(queue, partition, tiers.epoch, 1);
+        known.sweep_at = Some(now);
+        let at = now.max(known.paused_until);
+        queue.set_timer(partition.id, at);
+    }
+}
+
+impl TurnQueue {
+    fn push(&mut self, id: TopicIdPartition) {
+        if let Some(known) = self.partitions.get_mut(&id).filter(|known| known.memory.is_some() && !known.is_queued) {
+            known.is_queued = true;
+            self.ready.push_back(id);
+        }
+    }
+
+    fn begin_turn(&mut self) -> Option<(Arc<Partition>, LeaderMemory)> {
+        while let Some(id) = self.ready.pop_front() {
+            let Some(known) = self.partitions.get_mut(&id) else { continue };
+            known.is_queued = false;
+            let Some(mut memory) = known.memory.take() else { continue };
+            memory.sweep_at = known.sweep_at.take().map_or(memory.sweep_at, |at| at.min(memory.sweep_at));
+            return Some((known.partition.clone(), memory));
+        }
+        None
+    }
+
+    fn set_timer(&mut self, id: TopicIdPartition, at: Instant) {
+        let Some(known) = self.partitions.get_mut(&id) else { return };
+        if let Some(former) = known.timer.replace(at) {
+            self.timers.remove(&(former, id));
+        }
+        self.timers.insert((at, id));
+    }
+
+    fn fire_timers(&mut self, now: Instant) {
+        while let Some((_, id)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
+            self.timers.pop_first();
+            self.push(id);
+        }
+    }
+
+    /// A partition stays during its turn, so that it never has two.
+    fn forget(&mut self, id: TopicIdPartition) {
+        if self.partitions.get(&id).is_some_and(|known| known.memory.is_some())
+            && let Some(at) = self.partitions.remove(&id).and_then(|known| known.timer)
+        {
+            self.timers.remove(&(at, id));
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! ListOffsets of one partition, in both tiers. Look-ups by time take turns with others on the disk pool.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::FutureExt;
+use odradek_broker_core::partition::Reader;
+use odradek_common::remote::RemoteHead;
+use odradek_common::time::Timestamp;
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
+use odradek_node::world::DiskWork;
+
+use crate::replica::ReplicaManager;
+use crate::replica::partition::{OldestUnread, Partition};
+use crate::replica::remote::{RemoteError, RemoteReader};
+use crate::replica::types::{ListedOffset, PartitionError, timestamp};
+
+/// One ListOffsets of one partition.
+struct OffsetLookup {
+    partition: Arc<Partition>,
+    reader: Reader,
+    current_leader_epoch: LeaderEpoch,
+    wanted: i64,
+}
+
+impl ReplicaManager {
+    /// `wanted` is a timestamp or one of [`timestamp`]. `timeout` replaces `remote.list.offsets.request.timeout.ms`.
+    pub async fn look_up_offset(
+        &self,
+        id: TopicIdPartition,
+        reader: Reader,
+        current_leader_epoch: LeaderEpoch,
+        wanted: i64,
+        timeout: Option<Duration>,
+    ) -> Result<ListedOffset, PartitionError> {
+        let partition = self.registry.required(id)?;
+        if let Some(listed) = partition.list_offset_now(current_leader_epoch, wanted, reader)? {
+            return Ok(listed);
+        }
+        let lookup = Arc::new(OffsetLookup { partition, reader, current_leader_epoch, wanted });
+        // The local log first: what retention removes from it meanwhile is in the head that is read next.
+        let local = self.look_up_locally(&lookup).await;
+        let (Some(remote), Some(head)) = (&self.remote, lookup.partition.remote_records()) else { return local };
+        if local.as_ref().is_err_and(|error| error.code != ErrorCode::OffsetNotAvailable) {
+            return local;
+        }
+        let timeout = timeout.unwrap_or(self.configs.live().remote.list_offsets_timeout);
+        match self.world.timeout(timeout, look_up_remotely(&remote.reader, &lookup, &head, &local)).await {
+            Ok(Ok(found)) => found.map_or(local, Ok),
+            Ok(Err(error)) => Err(PartitionError::new(ErrorCode::KafkaStorageError, error.to_string())),
+            Err(elapsed) => Err(PartitionError::new(ErrorCode::RequestTimedOut, elapsed.to_string())),
+        }
+    }
+
+    async fn look_up_locally(&self, lookup: &Arc<OffsetLookup>) -> Result<ListedOffset, PartitionError> {
+        let lane = lookup.partition.lane(DiskWork::Request);
+        loop {
+            let on = lookup.clone();
+            let piece = move || on.partition.list_offset_piece(on.current_leader_epoch, on.wanted, on.reader);
+            if let Some(listed) = self.world.on_lane(lane, piece).await? {
+                return Ok(listed);
+            }
+        }
+    }
+
+    /// The first record at or above an offset that a client may be given. It reads from disks. The time of a remote record is an
+    /// estimate, and is not available before its segment's footer has arrived.
+    pub fn oldest_unread(
+        &self,
+        id: TopicIdPartition,
+        current_leader_epoch: LeaderEpoch,
+        offset: Offset,
+    ) -> Result<OldestUnread, PartitionError> {
+        let partition = self.registry.required(id)?;
+        let local = partition.oldest_unread(current_leader_epoch, offset)?;
+        let (Some(remote), Some(head), Some(tiers)) = (&self.remote, partition.remote_records(), partition.led_tiers())
+        else {
+            return Ok(local);
+        };
+        let offset = offset.max(head.start);
+        if offset >= tiers.local_start {
+            return Ok(local);
+        }
+        match remote.reader.estimate_timestamp(id, &head, offset).now_or_never() {
+            Some(Ok(estimate)) => Ok(estimate.map_or(local, OldestUnread::At)),
+            _ => Err(PartitionError::new(ErrorCode::OffsetNotAvailable, "the record is in the store: try again")),
+        }
+    }
+}
+
+/// `None`: the `local` result stands.
+async fn look_up_remotely(
+    reader: &RemoteReader,
+    lookup: &OffsetLookup,
+    head: &RemoteHead,
+    local: &Result<ListedOffset, PartitionError>,
+) -> Result<Option<ListedOffset>, RemoteError> {
+    let id = lookup.partition.id;
+    let mut time = Timestamp(lookup.wanted);
+    if lookup.wanted == timestamp::MAX {
+        time = reader.max_timestamp(id, head).await?;
+        if time.0 < 0 || local.as_ref().map_or(true, |local| local.timestamp > time) {
+            return Ok(None);
+        }
+    }
+    let found = reader.offset_for_timestamp(id, head, time).await?;
+    Ok(found.map(|found| ListedOffset {
+        timestamp: found.timestamp,
+        offset: found.offset,
+        leader_epoch: found.leader_epoch,
+    }))
+}

@@ -1,0 +1,178 @@
+//! The part of a fetch that reads from tiered storage.
+//!
+//! All remote partitions of a fetch download at once. The fetch ends as soon as it has enough from any partition, local or remote, and
+//! the downloads go on for the next one. Without records it waits for them up to `remote.fetch.max.wait.ms`, even if its own wait is
+//! shorter. A failure is KAFKA_STORAGE_ERROR, which clients retry; it does not end the wait, so they do not spin.
+
+use std::pin::Pin;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use odradek_broker_core::partition::{Isolation, Reader};
+use odradek_common::remote::RemoteHead;
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
+
+use super::{COLD_ROUNDS_MAX, Fetch, Reads, SessionResult, warm};
+use crate::replica::partition::{Partition, PartitionRead};
+use crate::replica::remote::{RemoteError, RemotePlace, RemoteReader};
+use crate::replica::traffic::Recipient;
+use crate::replica::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, RemoteRead};
+
+type PlaceSearch<'a> = Pin<Box<dyn Future<Output = Result<Option<RemotePlace>, RemoteError>> + Send + 'a>>;
+
+/// The remote partitions of a fetch after one round.
+#[derive(Default)]
+struct RemoteRound<'a> {
+    waiting: Vec<PlaceSearch<'a>>,
+    /// Places in the results.
+    failed: Vec<usize>,
+    served: Vec<usize>,
+}
+
+/// The state of one partition in a round.
+enum RemoteProgress<'a> {
+    Served,
+    Waiting(PlaceSearch<'a>),
+    /// The store has no records from the fetch offset on, because of compaction before the topic was tiered.
+    Local,
+}
+
+impl Fetch {
+    pub(super) fn has_remote(&self) -> bool {
+        self.results.iter().any(|(_, _, result)| result.remote.is_some())
+    }
+
+    /// As [`Fetch::run`], with remote partitions.
+    pub(super) async fn run_remote(mut self) -> Vec<SessionResult> {
+        let reads = self.reads.clone();
+        let Some(reader) = &reads.remote else {
+            // The controllers do not register such a broker.
+            self.results.iter_mut().filter(|(_, _, result)| result.remote.is_some()).for_each(fail);
+            return self.results;
+        };
+        let world = &reads.world;
+        let began = world.instant();
+        let round = loop {
+            let mut round = self.read_remote(reader).await;
+            let is_waiting = !round.waiting.is_empty() && self.results.iter().all(|(_, _, result)| result.is_empty());
+            let wait =
+                if is_waiting { self.params.wait_max.max(reader.fetch_wait_max()) } else { self.params.wait_max };
+            let notifications = self.set.notifications().clone();
+            let is_over =
+                world.instant() >= began + wait || self.is_unsubscribed || notifications.is_ended(self.request);
+            // A read never spans chunks, so waiting would not bring more of a partition.
+            if is_over || self.is_enough() || !round.served.is_empty() {
+                break round;
+            }
+            let bytes: usize = self.results.iter().map(|(_, _, result)| result.len()).sum();
+            if let Some(notify) = notifications.wait(self.request, self.params.bytes_min.saturating_sub(bytes as u64)) {
+                let downloaded = async {
+                    if round.waiting.is_empty() {
+                        std::future::pending::<()>().await;
+                    }
+                    drop(futures::future::select_all(std::mem::take(&mut round.waiting)).await);
+                };
+                tokio::select! {
+                    biased;
+                    () = notify.notified() => {}
+                    () = downloaded => {}
+                    () = world.clock.sleep_until(began + wait) => {}
+                }
+            }
+            if !self.read(false) || !self.read_cold().await {
+                return self.results;
+            }
+        };
+        round.failed.iter().for_each(|place| fail(&mut self.results[*place]));
+        self.set.table().queue.move_back(round.served.iter().map(|place| self.results[*place].0).collect());
+        self.results
+    }
+
+    /// Fills the results whose chunks are here, and starts the other downloads.
+    async fn read_remote<'a>(&mut self, reader: &'a RemoteReader) -> RemoteRound<'a> {
+        let mut round = RemoteRound::default();
+        let mut room = AnswerRoom::new(&self.params, self.results.iter().map(|(_, _, result)| result.len()).sum());
+        let is_committed = self.params.reader == Reader::Client(Isolation::ReadCommitted);
+        for (place, (_, id, result)) in self.results.iter_mut().enumerate() {
+            let Some(RemoteRead { head, entry }) = result.remote.as_deref().cloned() else { continue };
+            let room_here = AnswerRoom { bytes: room.bytes.min(entry.bytes_max), ..room };
+            if room_here.bytes == 0 && !room.min_one {
+                continue;
+            }
+            match fill(reader, *id, head, entry.fetch_offset, room_here, result).await {
+                Ok(RemoteProgress::Served) => {
+                    result.aborted.take_if(|_| !is_committed);
+                    result.counted_in = self.reads.registry.get(*id).map(|partition| (partition, Recipient::Consumer));
+                }
+                Ok(RemoteProgress::Waiting(search)) => round.waiting.push(search),
+                Ok(RemoteProgress::Local) => {
+                    let Some(partition) = self.reads.registry.get(*id) else { continue };
+                    *result = read_behind_gap(&self.reads, partition, head, entry, &self.params, room_here).await;
+                }
+                Err(_) => round.failed.push(place),
+            }
+            if !result.is_empty() {
+                room.take(result.len());
+                round.served.push(place);
+            }
+        }
+        round
+    }
+}
+
+/// Puts the remote records from `from` on into a result, if their chunk is here.
+async fn fill<'a>(
+    reader: &'a RemoteReader,
+    id: TopicIdPartition,
+    head: RemoteHead,
+    mut from: Offset,
+    room: AnswerRoom,
+    result: &mut FetchResult,
+) -> Result<RemoteProgress<'a>, RemoteError> {
+    loop {
+        let mut search: PlaceSearch<'a> = Box::pin(reader.find(id, head, from));
+        let Some(found) = (&mut search).now_or_never() else { return Ok(RemoteProgress::Waiting(search)) };
+        let Some(place) = found? else { return Ok(RemoteProgress::Local) };
+        match reader.read(place, from, room).await? {
+            Ok((records, aborted)) => {
+                result.records = Some(records).filter(|records| records.len > 0);
+                result.aborted = Some(aborted);
+                return Ok(RemoteProgress::Served);
+            }
+            Err(next) => from = next,
+        }
+    }
+}
+
+/// Reads from the start of the local log, for a reader whose offset no tier has any more. Only a leader whose
+/// `head` is still current knows that.
+async fn read_behind_gap(
+    reads: &Reads,
+    partition: Arc<Partition>,
+    head: RemoteHead,
+    entry: FetchEntry,
+    params: &FetchParams,
+    room: AnswerRoom,
+) -> FetchResult {
+    let Some(tiers) = partition.led_tiers().filter(|tiers| tiers.head == Some(head)) else {
+        return FetchResult::failed(ErrorCode::NotLeaderOrFollower);
+    };
+    let entry = FetchEntry { fetch_offset: tiers.local_start, last_fetched_epoch: LeaderEpoch::NONE, ..entry };
+    let read = || {
+        let image = reads.registry.image();
+        let read = PartitionRead { entry: &entry, params, room, counts: false, subscription: None };
+        partition.read(read, reads.registry.context(&image)).0
+    };
+    for _ in 0..COLD_ROUNDS_MAX {
+        let mut result = read();
+        match result.cold.take() {
+            Some(range) => warm(&reads.world, vec![range]).await,
+            None => return result,
+        }
+    }
+    read()
+}
+
+fn fail((_, _, result): &mut SessionResult) {
+    *result = FetchResult::failed(ErrorCode::KafkaStorageError);
+}

@@ -1,0 +1,166 @@
+//! Chunks: runs of whole batches, in which a tiered segment is described, downloaded and checked.
+//!
+//! A [`ChunkEntry`] is all the index that a tiered segment has. A [`ChunkFile`] is a downloaded chunk. It is checked against its
+//! entry before anything is read from it, and finds its batches by an index in memory.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use odradek_common::fs::File;
+use odradek_common::{Offset, time::Timestamp};
+use odradek_records::{Batch, BatchHeader};
+
+use crate::scan::{LOOKUP_BUFFER_BYTES, RECOVERY_BUFFER_BYTES, Scan, ScanError};
+use crate::timestamp_lookup::{TimestampLookup, first_record};
+
+/// A chunk ends with the batch that reaches this size.
+pub const CHUNK_BYTES: u64 = 5 << 20;
+
+/// The distance between the entries of a chunk's index in memory.
+const INDEX_INTERVAL_BYTES: u64 = 32 << 10;
+
+/// One chunk of a tiered segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ChunkEntry {
+    /// Its position in the segment's object.
+    pub position: u64,
+    pub bytes: u32,
+    /// The CRC-32C of its bytes. That of a batch does not cover its offset and its leader epoch.
+    pub crc: u32,
+    /// The base offset of its first batch, and the offset behind its last one.
+    pub start: Offset,
+    pub end: Offset,
+    /// The largest timestamp of its first batch, and of all batches.
+    pub first_timestamp: Timestamp,
+    pub max_timestamp: Timestamp,
+}
+
+/// A chunk's file cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum ChunkError {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Damaged(String),
+}
+
+impl From<ScanError> for ChunkError {
+    fn from(error: ScanError) -> Self {
+        match error {
+            ScanError::Io(error) => Self::Io(error),
+            ScanError::Batch(position, error) => Self::Damaged(format!("at byte {position} of the chunk: {error}")),
+        }
+    }
+}
+
+/// A file with exactly the bytes of one chunk. All its methods may wait for the disk.
+#[derive(Debug)]
+pub struct ChunkFile {
+    pub file: Arc<dyn File>,
+    bytes: u64,
+    /// Base offsets and positions of some batches, ascending.
+    index: Vec<(Offset, u64)>,
+}
+
+impl ChunkFile {
+    /// Reads the whole file, and compares it with its entry.
+    pub fn check(file: Arc<dyn File>, entry: &ChunkEntry) -> Result<Self, ChunkError> {
+        let bytes = u64::from(entry.bytes);
+        let mut buffer = vec![0; RECOVERY_BUFFER_BYTES];
+        let mut crc = 0;
+        for position in (0..bytes).step_by(RECOVERY_BUFFER_BYTES) {
+            buffer.truncate((bytes - position) as usize);
+            file.read_exact_at(&mut buffer, position)?;
+            crc = crc32c::crc32c_append(crc, &buffer);
+        }
+        if crc != entry.crc {
+            let Range { start, end } = entry.start..entry.end;
+            return Err(ChunkError::Damaged(format!("the offsets from {start} up to {end} fail their checksum")));
+        }
+        let mut index: Vec<(Offset, u64)> = Vec::new();
+        let mut scan = Scan::new(&*file, 0, bytes, LOOKUP_BUFFER_BYTES);
+        while let Some((position, header)) = scan.next()? {
+            if index.last().is_none_or(|(_, last)| position >= last + INDEX_INTERVAL_BYTES) {
+                index.push((header.base_offset, position));
+            }
+        }
+        Ok(Self { file, bytes, index })
+    }
+
+    /// The range of the file from the first batch with records at or after `from`. It has at most `bytes_max` bytes, and with
+    /// `min_one` at least that batch. `None`: the chunk has no such batch.
+    pub fn locate(&self, from: Offset, bytes_max: usize, min_one: bool) -> Result<Option<Range<u64>>, ChunkError> {
+        self.visit_from(from, |position, header| {
+            let bytes = if header.size <= bytes_max {
+                bytes_max as u64
+            } else if min_one {
+                header.size as u64
+            } else {
+                0
+            };
+            Ok((header.record_count > 0).then(|| position..self.bytes.min(position.saturating_add(bytes))))
+        })
+    }
+
+    /// The first record at or after `from` with at least this timestamp.
+    pub fn first_since(&self, from: Offset, timestamp: Timestamp) -> Result<TimestampLookup, ChunkError> {
+        self.visit_from(from, |position, header| {
+            if header.max_timestamp < timestamp {
+                return Ok(None);
+            }
+            self.first_record(position, header, |time, offset| time >= timestamp && offset >= from)
+        })
+    }
+
+    /// The largest timestamp of the records at or after `from`.
+    pub fn max_timestamp(&self, from: Offset) -> Result<Timestamp, ChunkError> {
+        let mut max = Timestamp::NONE;
+        self.visit_from(from, |position, header| {
+            if header.base_offset >= from {
+                max = max.max(header.max_timestamp);
+                return Ok(None);
+            }
+            self.first_record(position, header, |time, offset| {
+                if offset >= from {
+                    max = max.max(time);
+                }
+                false
+            })
+        })?;
+        Ok(max)
+    }
+
+    /// Visits the batches from the one that contains `from` on, until `visit` returns a value.
+    fn visit_from<T>(
+        &self,
+        from: Offset,
+        mut visit: impl FnMut(u64, &BatchHeader) -> Result<Option<T>, ChunkError>,
+    ) -> Result<Option<T>, ChunkError> {
+        let before = self.index.partition_point(|(base, _)| *base <= from).saturating_sub(1);
+        let start = self.index.get(before).map_or(0, |(_, position)| *position);
+        let mut scan = Scan::new(&*self.file, start, self.bytes, LOOKUP_BUFFER_BYTES);
+        while let Some((position, header)) = scan.next()? {
+            if header.last_offset() >= from
+                && let Some(found) = visit(position, &header)?
+            {
+                return Ok(Some(found));
+            }
+        }
+        Ok(None)
+    }
+
+    fn first_record(
+        &self,
+        position: u64,
+        header: &BatchHeader,
+        wanted: impl FnMut(Timestamp, Offset) -> bool,
+    ) -> Result<TimestampLookup, ChunkError> {
+        let mut bytes = vec![0; header.size];
+        self.file.read_exact_at(&mut bytes, position)?;
+        first_record(&Batch { header: *header, bytes: bytes.into() }, wanted)
+            .map_err(|error| ChunkError::Damaged(format!("the batch at offset {}: {error}", header.base_offset)))
+    }
+}

@@ -1,0 +1,183 @@
+//! Tiered storage in the metadata: the head of each tiered partition, the cluster's claim on the store, and the removed topics whose
+//! objects are still there.
+//!
+//! Only a `RemoteHeadRecord` changes a head. Every other record of a partition keeps it, so no decision can lose a head by omission.
+//! A broker deletes all objects of a topic only if [`Image::remote_purges`] names it. The absence of a topic proves nothing: the
+//! metadata may be older than the store.
+
+#![deny(clippy::unwrap_used, clippy::indexing_slicing)]
+
+use std::sync::Arc;
+
+use imbl::OrdSet;
+use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::time::Timestamp;
+use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
+use odradek_proto::metadata::{self as proto, record::Kind};
+
+use crate::replay::uuid;
+use crate::{Image, ReplayError, Topic};
+
+/// A head that breaks an invariant of [`RemoteHead`].
+#[derive(Debug, thiserror::Error, PartialEq, Eq)]
+pub enum RemoteHeadError {
+    #[error("a remote head is missing, or has the generation 0")]
+    NoGeneration,
+    #[error("a remote head starts at {start} and ends at {end}")]
+    Range { start: i64, end: i64 },
+    #[error("a remote head has records but no manifest")]
+    NoManifest,
+    #[error("a remote head without records has a manifest, bytes, segments or an epoch")]
+    NotEmpty,
+    #[error("the incarnation of a manifest has {0} bytes where an id has 16")]
+    IncarnationLength(usize),
+}
+
+/// The part of an image that concerns the store as a whole.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub(crate) struct RemoteTables {
+    incarnation: Option<Uuid>,
+    /// Invariant: no id of a topic that exists or is kept.
+    purges: OrdSet<TopicId>,
+}
+
+impl Image {
+    /// The cluster's claim on the store. It never changes once it is set.
+    pub fn remote_incarnation(&self) -> Option<Uuid> {
+        self.remote.incarnation
+    }
+
+    /// The topics that had a head when they were deleted for good, and whose objects no broker has reported as deleted. Ascending.
+    pub fn remote_purges(&self) -> impl Iterator<Item = TopicId> {
+        self.remote.purges.iter().copied()
+    }
+
+    /// Whether [`Image::remote_purges`] names the topic.
+    pub fn has_remote_purge(&self, id: TopicId) -> bool {
+        self.remote.purges.contains(&id)
+    }
+
+    pub(crate) fn replay_remote_head(&mut self, record: &proto::RemoteHeadRecord) -> Result<(), ReplayError> {
+        let id = uuid("topic_id", &record.topic_id)?;
+        let head = head_from_proto(record.head.as_ref().ok_or(RemoteHeadError::NoGeneration)?)?;
+        let at = TopicIdPartition { topic_id: id, partition: PartitionIndex(record.partition) };
+        let topic = self.topics.get_mut(&id).ok_or(ReplayError::UnknownPartition(at))?;
+        let index = usize::try_from(record.partition).map_err(|_| ReplayError::UnknownPartition(at))?;
+        let partition = Arc::make_mut(topic).partitions.get_mut(index).ok_or(ReplayError::UnknownPartition(at))?;
+        Arc::make_mut(partition).remote = Some(Box::new(head));
+        Ok(())
+    }
+
+    pub(crate) fn replay_remote_claim(&mut self, record: &proto::RemoteClaimRecord) -> Result<(), ReplayError> {
+        self.remote.incarnation.get_or_insert(uuid("incarnation", &record.incarnation)?);
+        Ok(())
+    }
+
+    pub(crate) fn replay_remote_purge(&mut self, record: &proto::RemotePurgeRecord) -> Result<(), ReplayError> {
+        let id = uuid("topic_id", &record.topic_id)?;
+        if !record.is_pending {
+            self.remote.cancel_purge(id);
+        } else if let Some(topic) = self.existing_or_kept_topic(id) {
+            return Err(ReplayError::TopicExists { name: topic.name.to_string(), id });
+        } else {
+            self.remote.purges.insert(id);
+        }
+        Ok(())
+    }
+}
+
+impl Topic {
+    /// Whether a partition has records in the store.
+    pub fn has_remote_records(&self) -> bool {
+        self.partitions.iter().any(|partition| partition.remote.as_ref().is_some_and(|head| !head.is_empty()))
+    }
+}
+
+impl RemoteTables {
+    /// The topic is deleted for good. An empty head counts too, because objects outlive the head that named them.
+    pub fn note_removal(&mut self, topic: &Topic) {
+        if topic.partitions.iter().any(|partition| partition.remote.is_some()) {
+            self.purges.insert(topic.id);
+        }
+    }
+
+    pub fn cancel_purge(&mut self, id: TopicId) {
+        if self.purges.contains(&id) {
+            self.purges.remove(&id);
+        }
+    }
+
+    /// These records follow those of removed topics, which would cancel the purges.
+    pub fn to_records(&self) -> impl Iterator<Item = Kind> + Send {
+        let claim = self.incarnation.map(|id| proto::RemoteClaimRecord { incarnation: id.0.to_vec() });
+        let purges =
+            self.purges.iter().map(|id| proto::RemotePurgeRecord { topic_id: id.0.to_vec(), is_pending: true });
+        claim.map(Kind::RemoteClaim).into_iter().chain(purges.map(Kind::RemotePurge))
+    }
+}
+
+/// The record that sets the head of a partition.
+pub fn head_record(topic_id: TopicId, partition: PartitionIndex, head: &RemoteHead) -> Kind {
+    Kind::RemoteHead(proto::RemoteHeadRecord {
+        topic_id: topic_id.0.to_vec(),
+        partition: partition.0,
+        head: Some(head_to_proto(head)),
+    })
+}
+
+pub fn head_to_proto(head: &RemoteHead) -> proto::RemoteHead {
+    proto::RemoteHead {
+        generation: head.generation,
+        start: head.start.0,
+        end: head.end.0,
+        last_epoch: head.last_epoch.0,
+        bytes: head.bytes,
+        segments: head.segments,
+        oldest_timestamp_ms: head.oldest_timestamp.0,
+        manifest: head.manifest.map(|id| proto::RemoteObjectId {
+            incarnation: id.incarnation.0.to_vec(),
+            generation: id.generation,
+            leader_epoch: id.leader_epoch.0,
+            random: id.random,
+        }),
+    }
+}
+
+/// # Errors
+/// The head breaks an invariant that needs no earlier head to check.
+pub fn head_from_proto(head: &proto::RemoteHead) -> Result<RemoteHead, RemoteHeadError> {
+    if head.generation == 0 {
+        return Err(RemoteHeadError::NoGeneration);
+    }
+    if head.start < 0 || head.start > head.end {
+        return Err(RemoteHeadError::Range { start: head.start, end: head.end });
+    }
+    if head.start < head.end && head.manifest.is_none() {
+        return Err(RemoteHeadError::NoManifest);
+    }
+    let last_epoch = LeaderEpoch(head.last_epoch);
+    let has_content = head.manifest.is_some() || head.bytes > 0 || head.segments > 0 || last_epoch != LeaderEpoch::NONE;
+    if head.start == head.end && has_content {
+        return Err(RemoteHeadError::NotEmpty);
+    }
+    Ok(RemoteHead {
+        generation: head.generation,
+        start: Offset(head.start),
+        end: Offset(head.end),
+        last_epoch,
+        bytes: head.bytes,
+        segments: head.segments,
+        oldest_timestamp: Timestamp(head.oldest_timestamp_ms),
+        manifest: head.manifest.as_ref().map(object_id).transpose()?,
+    })
+}
+
+fn object_id(id: &proto::RemoteObjectId) -> Result<RemoteObjectId, RemoteHeadError> {
+    let wrong_length = |_| RemoteHeadError::IncarnationLength(id.incarnation.len());
+    Ok(RemoteObjectId {
+        incarnation: Uuid(id.incarnation.as_slice().try_into().map_err(wrong_length)?),
+        generation: id.generation,
+        leader_epoch: LeaderEpoch(id.leader_epoch),
+        random: id.random,
+    })
+}

@@ -1,0 +1,226 @@
+//! A broker's configs of tiered storage (KIP-405): its limits, and the way to the object store.
+//!
+//! Nothing here contacts the store or searches for credentials. A config that cannot apply to the store prevents the start,
+//! because its author expects an effect such as encryption. Messages never repeat a URL, which may hold a secret by mistake.
+//! `tiering` has the rules of a topic's configs.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::reader::{ConfigReader, settings};
+use crate::remote::{StoreCredentials, StoreEncryption, StoreLocation, StoreSettings};
+
+#[cfg(test)]
+mod tests;
+mod url;
+
+settings! {
+    /// Tiered storage of all logs together. `TopicConfig` has the configs of a single log.
+    pub struct RemoteConfig {
+        system_enable: bool = "remote.log.storage.system.enable",
+        /// How long a fetch waits for remote records.
+        fetch_wait_max: Duration = "remote.fetch.max.wait.ms",
+        /// For a ListOffsets that states no timeout.
+        list_offsets_timeout: Duration = "remote.list.offsets.request.timeout.ms",
+        /// Interval between a leader's checks for segments to upload or to delete.
+        task_interval: Duration = "remote.log.manager.task.interval.ms",
+        /// Partitions uploaded at the same time.
+        uploads_max: usize = "remote.log.manager.copier.thread.pool.size",
+        /// `i64::MAX`: no limit.
+        copy_bytes_per_second_max: u64 = "remote.log.manager.copy.max.bytes.per.second",
+        /// `i64::MAX`: no limit.
+        fetch_bytes_per_second_max: u64 = "remote.log.manager.fetch.max.bytes.per.second",
+        /// An empty follower starts behind the last uploaded offset, and not at the leader's local start (KIP-1023).
+        follower_last_tiered_offset_enable: bool = "follower.fetch.last.tiered.offset.enable",
+        /// Disk space for downloaded records.
+        cache_bytes: u64 = "odradek.remote.cache.bytes",
+        /// Memory for the parts of all uploads.
+        upload_buffer_bytes: u64 = "odradek.remote.upload.buffer.bytes",
+        /// For one request to the store.
+        request_timeout: Duration = "odradek.remote.request.timeout.ms",
+        /// How long replaced objects stay for readers.
+        delete_delay: Duration = "odradek.remote.delete.delay.ms",
+    }
+}
+
+const SYSTEM: &str = "remote.log.storage.system.enable";
+const URL: &str = "odradek.remote.url";
+const ENDPOINT: &str = "odradek.remote.endpoint";
+const REGION: &str = "odradek.remote.region";
+const STYLE: &str = "odradek.remote.addressing.style";
+const ACCOUNT: &str = "odradek.remote.azure.account";
+const AUTHORITY: &str = "odradek.remote.authority.file";
+const ENCRYPTION: &str = "odradek.remote.encryption";
+const KMS_KEY: &str = "odradek.remote.encryption.kms.key.id";
+const CREDENTIALS: &str = "odradek.remote.credentials";
+const CREDENTIALS_ENDPOINT: &str = "odradek.remote.credentials.endpoint";
+const KEY_ID: &str = "odradek.remote.access.key.id";
+const SECRET_KEY: &str = "odradek.remote.secret.key";
+const SESSION_TOKEN: &str = "odradek.remote.session.token";
+
+const CLOUDS: &[&str] = &["s3", "gs", "az"];
+
+/// The configs behind [`StoreSettings`], each with the schemes of the URLs to which it applies.
+pub(super) const STORE_CONFIGS: &[(&str, &[&str])] = &[
+    (URL, &["s3", "gs", "az", "file"]),
+    (ENDPOINT, CLOUDS),
+    (REGION, &["s3"]),
+    (STYLE, &["s3"]),
+    (ACCOUNT, &["az"]),
+    (AUTHORITY, CLOUDS),
+    (ENCRYPTION, &["s3"]),
+    (KMS_KEY, &["s3"]),
+    (CREDENTIALS, CLOUDS),
+    (CREDENTIALS_ENDPOINT, CLOUDS),
+    (KEY_ID, &["s3"]),
+    (SECRET_KEY, CLOUDS),
+    (SESSION_TOKEN, &["s3"]),
+];
+
+/// For a node that uses no store. It starts although it cannot fill the placeholders of the store's keys.
+pub(super) fn skip_store(reader: &mut ConfigReader<'_>) {
+    STORE_CONFIGS.iter().for_each(|(name, _)| reader.skip(name));
+}
+
+/// `None` if tiered storage is off, or if the URL is refused.
+pub(super) fn store_settings(reader: &mut ConfigReader<'_>, log_dirs: &[PathBuf]) -> Option<StoreSettings> {
+    if !reader.value::<bool>(SYSTEM) {
+        if changed(reader, URL).is_some() {
+            reader.warn(URL, format!("has no effect without {SYSTEM}=true"), false);
+        }
+        skip_store(reader);
+        return None;
+    }
+    let location = location(reader, log_dirs)?;
+    let scheme = url::scheme(&location);
+    let mut foreign = STORE_CONFIGS.to_vec();
+    foreign.retain(|(name, schemes)| !schemes.contains(&scheme) && changed(reader, name).is_some());
+    for (name, schemes) in &foreign {
+        let schemes = schemes.join(":// or ");
+        reader.refuse(name, format!("applies only if {URL} begins with {schemes}://, and not {scheme}://; remove it"));
+    }
+    let endpoint = endpoint(reader, ENDPOINT);
+    let is_directory = matches!(location, StoreLocation::Directory(_));
+    Some(StoreSettings {
+        is_path_style: is_path_style(reader, &location, endpoint.is_some()),
+        endpoint,
+        region: changed(reader, REGION).map(str::to_owned),
+        authority_file: changed(reader, AUTHORITY).map(PathBuf::from),
+        encryption: encryption(reader),
+        credentials: if is_directory { None } else { credentials(reader, &location) },
+        location,
+    })
+}
+
+/// The value of a config, unless it is the default.
+fn changed<'a>(reader: &ConfigReader<'a>, name: &str) -> Option<&'a str> {
+    let default = super::broker_definition(name)?.default;
+    reader.text(name).filter(|text| Some(*text) != default)
+}
+
+fn location(reader: &mut ConfigReader<'_>, log_dirs: &[PathBuf]) -> Option<StoreLocation> {
+    let Some(text) = changed(reader, URL) else {
+        reader.refuse(SYSTEM, format!("needs a store: set {URL} to {}", url::FORMS));
+        return None;
+    };
+    let account = changed(reader, ACCOUNT).unwrap_or_default();
+    let location = url::parse(text, account).map_err(|problem| reader.refuse(URL, problem)).ok()?;
+    match &location {
+        StoreLocation::Directory(directory) => {
+            if let Some(log_dir) = log_dirs.iter().find(|log_dir| is_inside(directory, log_dir)) {
+                let log_dir = log_dir.display();
+                reader.refuse(URL, format!("is inside the log directory {log_dir}; choose a directory outside of it"));
+            }
+        }
+        StoreLocation::Azure { .. } if account.is_empty() => {
+            reader.refuse(ACCOUNT, "is missing: name the storage account that has the container");
+        }
+        StoreLocation::Azure { .. } if !account.bytes().all(|byte| byte.is_ascii_alphanumeric()) => {
+            reader.refuse(
+                ACCOUNT,
+                format!("takes the account's name, of letters and digits; a URL goes into {ENDPOINT}"),
+            );
+        }
+        StoreLocation::S3 { .. } | StoreLocation::Google { .. } | StoreLocation::Azure { .. } => {}
+    }
+    Some(location)
+}
+
+/// Compares names, and follows no links.
+fn is_inside(directory: &Path, log_dir: &Path) -> bool {
+    std::path::absolute(log_dir).is_ok_and(|log_dir| directory.starts_with(log_dir))
+}
+
+fn endpoint(reader: &mut ConfigReader<'_>, name: &str) -> Option<String> {
+    url::endpoint(changed(reader, name)?).map_err(|problem| reader.refuse(name, problem)).ok()
+}
+
+fn is_path_style(reader: &ConfigReader<'_>, location: &StoreLocation, has_endpoint: bool) -> bool {
+    let StoreLocation::S3 { bucket, .. } = location else { return false };
+    match changed(reader, STYLE) {
+        Some(style) => style == "path",
+        // A certificate's wildcard covers one label, and only some names of buckets are valid labels.
+        None => has_endpoint || bucket.contains(|c: char| c == '.' || c == '_' || c.is_ascii_uppercase()),
+    }
+}
+
+fn encryption(reader: &mut ConfigReader<'_>) -> StoreEncryption {
+    let key = changed(reader, KMS_KEY).map(str::to_owned);
+    let kind = changed(reader, ENCRYPTION);
+    if key.is_some() && kind != Some("sse-kms") {
+        reader.refuse(KMS_KEY, format!("needs {ENCRYPTION}=sse-kms"));
+    }
+    match kind {
+        Some("sse-s3") => StoreEncryption::Managed,
+        Some("sse-kms") => StoreEncryption::Kms(key),
+        _ => StoreEncryption::BucketDefault,
+    }
+}
+
+fn credentials(reader: &mut ConfigReader<'_>, location: &StoreLocation) -> Option<StoreCredentials> {
+    let has_keys = [KEY_ID, SECRET_KEY].iter().any(|name| changed(reader, name).is_some());
+    let source = changed(reader, CREDENTIALS).or(has_keys.then_some("keys"));
+    let endpoint = endpoint(reader, CREDENTIALS_ENDPOINT);
+    let (credentials, unread): (_, &[&str]) = match source {
+        Some("keys") => (keys(reader, location), &[CREDENTIALS_ENDPOINT]),
+        Some("environment") => {
+            (StoreCredentials::Environment, &[CREDENTIALS_ENDPOINT, KEY_ID, SECRET_KEY, SESSION_TOKEN])
+        }
+        Some("web-identity") => {
+            (StoreCredentials::WebIdentity { token_endpoint: endpoint }, &[KEY_ID, SECRET_KEY, SESSION_TOKEN])
+        }
+        Some("instance-role") => {
+            (StoreCredentials::InstanceRole { metadata_endpoint: endpoint }, &[KEY_ID, SECRET_KEY, SESSION_TOKEN])
+        }
+        _ => {
+            let problem = "must name the source of the store's credentials, because none is searched for: keys (with \
+                           odradek.remote.secret.key), environment, web-identity or instance-role";
+            reader.refuse(CREDENTIALS, problem);
+            return None;
+        }
+    };
+    for name in unread {
+        if changed(reader, name).is_some() {
+            let source = source.unwrap_or_default();
+            reader.refuse(name, format!("does not apply to {CREDENTIALS}={source}; remove it, or change the source"));
+        }
+    }
+    Some(credentials)
+}
+
+fn keys(reader: &mut ConfigReader<'_>, location: &StoreLocation) -> StoreCredentials {
+    let id = changed(reader, KEY_ID).map(str::to_owned);
+    if id.is_none() && matches!(location, StoreLocation::S3 { .. }) {
+        reader.refuse(KEY_ID, "is missing: set it to the id of the access key");
+    }
+    let secret = changed(reader, SECRET_KEY).unwrap_or_default().to_owned();
+    if secret.is_empty() {
+        let what = match location {
+            StoreLocation::Google { .. } => "the service account's key, as JSON",
+            StoreLocation::Azure { .. } => "the key of the storage account",
+            StoreLocation::S3 { .. } | StoreLocation::Directory(_) => "the secret of the access key",
+        };
+        reader.refuse(SECRET_KEY, format!("is missing: set it to {what}"));
+    }
+    StoreCredentials::Keys { id, secret, session_token: changed(reader, SESSION_TOKEN).map(str::to_owned) }
+}

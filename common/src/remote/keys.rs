@@ -1,0 +1,109 @@
+//! The keys of objects, below the prefix of `odradek.remote.url`. Ids are in hexadecimal digits, because a directory's names may
+//! ignore case.
+//!
+//! ```text
+//! owners/INCARNATION                                        the claim of a cluster
+//! INCARNATION/TOPIC_ID/PARTITION/GENERATION-EPOCH-RANDOM.segment | .manifest | .page
+//! ```
+
+use std::fmt;
+
+use super::RemoteObjectId;
+use crate::{LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition, Uuid};
+
+/// The directory of the claims.
+pub const OWNERS: &str = "owners/";
+
+pub fn owner_key(incarnation: Uuid) -> String {
+    format!("{OWNERS}{}", hex(incarnation))
+}
+
+/// The inverse of [`owner_key`].
+pub fn owner_incarnation(key: &str) -> Option<Uuid> {
+    key.strip_prefix(OWNERS).and_then(uuid)
+}
+
+/// The content of a claim.
+pub fn owner_text(cluster_id: &str) -> String {
+    format!("version=1\ncluster.id={cluster_id}\n")
+}
+
+pub fn incarnation_prefix(incarnation: Uuid) -> String {
+    format!("{}/", hex(incarnation))
+}
+
+pub fn topic_prefix(incarnation: Uuid, topic: TopicId) -> String {
+    format!("{}{}/", incarnation_prefix(incarnation), hex(topic))
+}
+
+pub fn partition_prefix(incarnation: Uuid, partition: TopicIdPartition) -> String {
+    format!("{}{}/", topic_prefix(incarnation, partition.topic_id), partition.partition.0)
+}
+
+fn hex(id: Uuid) -> String {
+    format!("{:032x}", u128::from_be_bytes(id.0))
+}
+
+fn uuid(digits: &str) -> Option<Uuid> {
+    u128::from_str_radix(digits, 16).ok().map(|id| Uuid(id.to_be_bytes()))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum ObjectKind {
+    Segment,
+    Manifest,
+    Page,
+}
+
+impl ObjectKind {
+    fn suffix(self) -> &'static str {
+        match self {
+            Self::Segment => "segment",
+            Self::Manifest => "manifest",
+            Self::Page => "page",
+        }
+    }
+
+    pub fn of_suffix(suffix: &str) -> Option<Self> {
+        [Self::Segment, Self::Manifest, Self::Page].into_iter().find(|kind| kind.suffix() == suffix)
+    }
+
+    /// The last part of a key.
+    pub fn name(self, id: RemoteObjectId) -> String {
+        format!("{:010}-{}-{:016x}.{}", id.generation, id.leader_epoch.0, id.random, self.suffix())
+    }
+
+    pub fn key(self, partition: TopicIdPartition, id: RemoteObjectId) -> ObjectKey {
+        ObjectKey { partition, id, kind: self }
+    }
+}
+
+/// The key of an object of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct ObjectKey {
+    pub partition: TopicIdPartition,
+    pub id: RemoteObjectId,
+    pub kind: ObjectKind,
+}
+
+impl ObjectKey {
+    /// `None`: no broker writes such a key, so its object is somebody else's.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(['/', '-', '.']);
+        let incarnation = uuid(parts.next()?)?;
+        let topic_id = uuid(parts.next()?)?;
+        let partition = PartitionIndex(parts.next()?.parse().ok()?);
+        let generation = parts.next()?.parse().ok()?;
+        let leader_epoch = LeaderEpoch(parts.next()?.parse().ok()?);
+        let random = u64::from_str_radix(parts.next()?, 16).ok()?;
+        let kind = ObjectKind::of_suffix(parts.next()?)?;
+        let id = RemoteObjectId { incarnation, generation, leader_epoch, random };
+        Some(kind.key(TopicIdPartition { topic_id, partition }, id)).filter(|key| key.to_string() == text)
+    }
+}
+
+impl fmt::Display for ObjectKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", partition_prefix(self.id.incarnation, self.partition), self.kind.name(self.id))
+    }
+}

@@ -1,0 +1,199 @@
+//! The store in a cloud's bucket. It joins keys to the prefix, and runs the requests of `object_store` on its own threads.
+
+use std::fmt::{self, Debug};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, StreamExt, TryChunksError, TryStreamExt};
+use object_store::multipart::{MultipartStore, PartId};
+use object_store::path::Path;
+use object_store::{GetOptions, GetRange, MultipartId, ObjectMeta, ObjectStore, PutOptions};
+use odradek_common::remote::{
+    RemoteStore, StoreDownload, StoreError, StoreFuture, StoreListing, StoreUpload, StoredObject,
+};
+
+use crate::PAGE_OBJECTS;
+use crate::failure::{self, misconfigured, of_request};
+use crate::keys::{check_key, check_range, directory_key};
+use crate::runtime::StoreRuntime;
+
+/// For discarding the parts of a dropped upload. No caller limits that request.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub trait BucketClient: ObjectStore + MultipartStore {}
+
+impl<T: ObjectStore + MultipartStore> BucketClient for T {}
+
+pub struct BucketStore {
+    client: Arc<dyn BucketClient>,
+    runtime: StoreRuntime,
+    /// Invariant: empty, or a key and a `/`.
+    prefix: String,
+    url: String,
+}
+
+impl BucketStore {
+    pub fn new(client: Arc<dyn BucketClient>, prefix: &str, url: String) -> Result<Self, StoreError> {
+        let prefix = directory_key(prefix)?.map(|key| format!("{key}/")).unwrap_or_default();
+        Ok(Self { client, runtime: StoreRuntime::default(), prefix, url })
+    }
+
+    fn path(&self, key: &str) -> Result<Path, StoreError> {
+        check_key(key)?;
+        parse(&format!("{}{key}", self.prefix))
+    }
+}
+
+fn parse(path: &str) -> Result<Path, StoreError> {
+    Path::parse(path).map_err(|error| misconfigured(error.to_string()))
+}
+
+/// The client's own form shows credentials.
+impl Debug for BucketStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.url)
+    }
+}
+
+impl RemoteStore for BucketStore {
+    fn put(&self, key: &str, body: Bytes) -> StoreFuture<()> {
+        let client = self.client.clone();
+        let path = self.path(key);
+        let action = format!("put {key}");
+        self.runtime.run(async move {
+            let result = client.put_opts(&path?, body.into(), PutOptions::default()).await;
+            result.map(drop).map_err(|error| of_request(&action, &error))
+        })
+    }
+
+    fn begin_upload(&self, key: &str) -> StoreFuture<Box<dyn StoreUpload>> {
+        let client = self.client.clone();
+        let runtime = self.runtime.clone();
+        let path = self.path(key);
+        let key = key.to_owned();
+        self.runtime.run(async move {
+            let path = path?;
+            let id = client.create_multipart(&path).await;
+            let id = id.map_err(|error| of_request(&format!("begin the upload of {key}"), &error))?;
+            let target = Arc::new(UploadTarget { client, key, path, id });
+            Ok(Box::new(BucketUpload { runtime, target, parts: Vec::new(), is_complete: false })
+                as Box<dyn StoreUpload>)
+        })
+    }
+
+    fn get(&self, key: &str, range: Option<Range<u64>>) -> StoreFuture<Box<dyn StoreDownload>> {
+        let client = self.client.clone();
+        let runtime = self.runtime.clone();
+        let path = self.path(key);
+        let action = format!("get {key}");
+        self.runtime.run(async move {
+            check_range(range.as_ref())?;
+            let options = GetOptions { range: range.map(GetRange::Bounded), ..GetOptions::default() };
+            let body = match client.get_opts(&path?, options).await {
+                Ok(response) => response.into_stream(),
+                Err(error) if failure::is_range_behind_object(&error) => stream::empty().boxed(),
+                Err(error) => return Err(of_request(&action, &error)),
+            };
+            let body = body.map_err(move |error| of_request(&action, &error));
+            Ok(Box::new(runtime.feed(body)) as Box<dyn StoreDownload>)
+        })
+    }
+
+    fn list(&self, prefix: &str) -> Box<dyn StoreListing> {
+        let client = self.client.clone();
+        let directory =
+            directory_key(prefix).and_then(|key| key.map_or_else(|| parse(&self.prefix), |key| self.path(key)));
+        let root = self.prefix.clone();
+        let action = format!("list {}/{prefix}", self.url.trim_end_matches('/'));
+        let pages = async move {
+            let directory = directory?;
+            let inside = if directory.as_ref().is_empty() { String::new() } else { format!("{directory}/") };
+            // The library strips the `/` of a folder's marker, which then names no object below the directory.
+            let own = move |object: ObjectMeta| {
+                let key = Some(object.location.as_ref()).filter(|key| key.starts_with(&inside));
+                let key = key.and_then(|key| key.strip_prefix(&root));
+                std::future::ready(Ok(key.map(|key| StoredObject { key: key.to_owned(), bytes: object.size })))
+            };
+            let pages = client.list(Some(&directory)).try_filter_map(own).try_chunks(PAGE_OBJECTS);
+            Ok::<_, StoreError>(pages.map_err(move |TryChunksError(_, error)| of_request(&action, &error)))
+        };
+        Box::new(self.runtime.feed(stream::once(pages).try_flatten()))
+    }
+
+    fn delete(&self, keys: Vec<String>) -> StoreFuture<()> {
+        let client = self.client.clone();
+        let paths: Result<Vec<Path>, StoreError> = keys.iter().map(|key| self.path(key)).collect();
+        let action = match keys.as_slice() {
+            [key] => format!("delete {key}"),
+            keys => format!("delete {} objects", keys.len()),
+        };
+        self.runtime.run(async move {
+            let mut results = client.delete_stream(stream::iter(paths?).map(Ok).boxed());
+            while let Some(result) = results.next().await {
+                if let Err(error) = result
+                    && !failure::is_missing_object(&error)
+                {
+                    return Err(of_request(&action, &error));
+                }
+            }
+            Ok(())
+        })
+    }
+}
+
+struct UploadTarget {
+    client: Arc<dyn BucketClient>,
+    key: String,
+    path: Path,
+    id: MultipartId,
+}
+
+struct BucketUpload {
+    runtime: StoreRuntime,
+    target: Arc<UploadTarget>,
+    /// Each is set when its part has been written.
+    parts: Vec<Arc<OnceLock<PartId>>>,
+    is_complete: bool,
+}
+
+impl StoreUpload for BucketUpload {
+    fn put_part(&mut self, part: Bytes) -> StoreFuture<()> {
+        let target = self.target.clone();
+        let index = self.parts.len();
+        let receipt = Arc::new(OnceLock::new());
+        self.parts.push(receipt.clone());
+        self.runtime.run(async move {
+            let id = target.client.put_part(&target.path, &target.id, index, part.into()).await;
+            let id = id.map_err(|error| of_request(&format!("put part {} of {}", index + 1, target.key), &error))?;
+            receipt.get_or_init(|| id);
+            Ok(())
+        })
+    }
+
+    fn complete(mut self: Box<Self>) -> StoreFuture<()> {
+        self.runtime.clone().run(async move {
+            let UploadTarget { client, key, path, id } = &*self.target;
+            let parts: Option<Vec<PartId>> = self.parts.iter().map(|part| part.get().cloned()).collect();
+            let parts = parts.ok_or_else(|| failure::unfinished_parts(key))?;
+            let result = client.complete_multipart(path, id, parts).await;
+            result.map_err(|error| of_request(&format!("complete {key}"), &error))?;
+            self.is_complete = true;
+            Ok(())
+        })
+    }
+}
+
+impl Drop for BucketUpload {
+    fn drop(&mut self) {
+        if self.is_complete {
+            return;
+        }
+        let target = self.target.clone();
+        self.runtime.detach(async move {
+            // If this fails, the bucket's lifecycle rule removes the parts.
+            let _ = tokio::time::timeout(ABORT_TIMEOUT, target.client.abort_multipart(&target.path, &target.id)).await;
+        });
+    }
+}

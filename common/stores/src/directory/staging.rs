@@ -1,0 +1,126 @@
+//! Writes and removes the files of a directory store. Every function here blocks.
+//!
+//! An object is written under a random name in the root, synced, and renamed. Then each directory of its key is synced.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::is_absence;
+use crate::keys::STAGING_PREFIX;
+
+/// A staging file without a write for so long is left from a crash. If its writer lives after all, its rename fails.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// A deletion may remove a new directory before the object has arrived in it.
+const RENAME_ATTEMPTS: usize = 16;
+
+pub struct StoreRoot {
+    pub path: PathBuf,
+    is_prepared: AtomicBool,
+}
+
+impl StoreRoot {
+    pub fn new(path: PathBuf) -> Self {
+        Self { path, is_prepared: AtomicBool::new(false) }
+    }
+
+    /// Creates the root and removes abandoned files, before the first write. A root that vanishes later, as with its mount, is not
+    /// created again.
+    fn prepare(&self) -> io::Result<()> {
+        if self.is_prepared.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.path)?;
+        for parent in self.path.ancestors().skip(1) {
+            // Those that we have created can be opened and synced. Others may be closed to us, or read-only.
+            let _ = sync_directory(parent);
+        }
+        for entry in fs::read_dir(&self.path)?.flatten() {
+            let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+            if entry.file_name().to_string_lossy().starts_with(STAGING_PREFIX) && age() > Some(ABANDONED_AFTER) {
+                let _ = fs::remove_file(entry.path());
+            }
+        }
+        self.is_prepared.store(true, Ordering::Release);
+        Ok(())
+    }
+
+    /// Also removes the directories that become empty.
+    pub fn remove(&self, key: &str) -> io::Result<()> {
+        let path = self.path.join(key);
+        if let Err(error) = fs::remove_file(&path)
+            && !is_absence(&error)
+        {
+            return Err(error);
+        }
+        for directory in self.directories_of(&path).filter(|directory| *directory != self.path) {
+            if fs::remove_dir(directory).is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// From the file's own directory up to the root.
+    fn directories_of<'a>(&'a self, file: &'a Path) -> impl Iterator<Item = &'a Path> {
+        file.ancestors().skip(1).take_while(|directory| directory.starts_with(&self.path))
+    }
+}
+
+/// An object that nobody sees yet. Dropping it removes the file.
+pub struct StagedFile {
+    root: Arc<StoreRoot>,
+    file: File,
+    path: PathBuf,
+    pub target: PathBuf,
+}
+
+impl StagedFile {
+    pub fn create(root: &Arc<StoreRoot>, key: &str) -> io::Result<Self> {
+        root.prepare()?;
+        let path = root.path.join(format!("{STAGING_PREFIX}{:032x}", rand::random::<u128>()));
+        Ok(Self { file: File::create_new(&path)?, root: root.clone(), path, target: root.path.join(key) })
+    }
+
+    pub fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
+        self.file.write_all_at(bytes, position)
+    }
+
+    pub fn publish(&self) -> io::Result<()> {
+        self.file.sync_all()?;
+        let mut result = self.rename();
+        for _ in 1..RENAME_ATTEMPTS {
+            match &result {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::AlreadyExists) => {
+                    result = self.rename();
+                }
+                _ => break,
+            }
+        }
+        result?;
+        // All of them: another writer may have created one, and not synced it yet.
+        self.root.directories_of(&self.target).try_for_each(sync_directory)
+    }
+
+    fn rename(&self) -> io::Result<()> {
+        // Without the staging file, the root may be gone too.
+        fs::metadata(&self.path)?;
+        self.target.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::rename(&self.path, &self.target)
+    }
+}
+
+impl Drop for StagedFile {
+    fn drop(&mut self) {
+        // After the rename, no file has this name.
+        let _ = fs::remove_file(&self.path);
+    }
+}
+
+fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}

@@ -1,0 +1,140 @@
+//! Turns the errors of `object_store` into short ones of the right kind.
+//!
+//! Of a response, only the status and the error's code are kept. Its text may repeat the request, with a session token.
+
+use std::error::Error;
+
+use http::StatusCode;
+use object_store::RetryError;
+use object_store::client::{HttpError, HttpErrorKind};
+use odradek_common::remote::StoreErrorKind::{Denied, Misconfigured, NotFound, Throttled, Unavailable};
+use odradek_common::remote::{StoreError, StoreErrorKind};
+
+const CODE_BYTES_MAX: usize = 64;
+
+pub fn misconfigured(message: impl Into<String>) -> StoreError {
+    StoreError::new(Misconfigured, message)
+}
+
+pub fn unavailable(message: impl Into<String>) -> StoreError {
+    StoreError::new(Unavailable, message)
+}
+
+pub fn unfinished_parts(key: &str) -> StoreError {
+    unavailable(format!("cannot complete {key}: a part has not been written"))
+}
+
+/// `action` is as `put a/b`.
+pub fn of_request(action: &str, error: &object_store::Error) -> StoreError {
+    let StoreError { kind, message } = of_exchange(error).unwrap_or_else(|| of_content(error));
+    StoreError::new(kind, format!("cannot {action}: {message}"))
+}
+
+/// A failure of the source of credentials. It is never `NotFound`, which callers take for a missing object.
+pub fn of_credentials(source: &str, error: &(dyn Error + 'static)) -> StoreError {
+    // The errors of parsers quote their input.
+    let unreadable = || StoreError::new(Denied, "its token file or its response cannot be read");
+    let StoreError { kind, message } = of_exchange(error).unwrap_or_else(unreadable);
+    let kind = if kind == NotFound { Denied } else { kind };
+    StoreError::new(kind, format!("no credentials from {source}: {message}"))
+}
+
+pub fn is_missing_object(error: &object_store::Error) -> bool {
+    let code = find::<RetryError>(error).and_then(RetryError::body).and_then(code_in);
+    matches!(error, object_store::Error::NotFound { .. }) && !matches!(code, Some("NoSuchBucket" | "ContainerNotFound"))
+}
+
+pub fn is_range_behind_object(error: &object_store::Error) -> bool {
+    find::<RetryError>(error).and_then(RetryError::status) == Some(StatusCode::RANGE_NOT_SATISFIABLE)
+}
+
+/// `None` if neither the connection nor the status is at fault.
+fn of_exchange(error: &(dyn Error + 'static)) -> Option<StoreError> {
+    if let Some(own) = find::<StoreError>(error) {
+        return Some(own.clone());
+    }
+    if let Some(transport) = find::<HttpError>(error) {
+        return match transport.kind() {
+            HttpErrorKind::Decode => None,
+            HttpErrorKind::InvalidRequest => Some(misconfigured("an endpoint or a key has a forbidden character")),
+            _ => Some(unavailable(root_cause(error))),
+        };
+    }
+    let response = find::<RetryError>(error)?;
+    // The library keeps no status of a redirection that has no target.
+    let status = response.status().unwrap_or(StatusCode::MOVED_PERMANENTLY);
+    Some(of_status(status, response.body().and_then(code_in)))
+}
+
+/// A response that cannot be parsed, or one key's failure in a bulk deletion.
+fn of_content(error: &object_store::Error) -> StoreError {
+    let text = root_cause(error);
+    // The library keeps the code of such a key only in its text.
+    let code = text.rsplit_once("(code: ").and_then(|(_, rest)| rest.strip_suffix(')')).filter(|code| is_code(code));
+    match (error, code) {
+        (object_store::Error::PermissionDenied { .. }, _) => of_status(StatusCode::FORBIDDEN, None),
+        (object_store::Error::Unauthenticated { .. }, _) => of_status(StatusCode::UNAUTHORIZED, None),
+        (_, Some(code)) => match code.parse() {
+            Ok(status) => of_status(status, None),
+            Err(_) => of_status(StatusCode::OK, Some(code)),
+        },
+        (_, None) => unavailable(format!("unexpected response: {text:.200}")),
+    }
+}
+
+pub fn of_status(status: StatusCode, code: Option<&str>) -> StoreError {
+    let (kind, meaning) = meaning(status.as_u16(), code.unwrap_or_default());
+    let facts = match code {
+        Some(code) if status.is_success() => code.to_owned(),
+        Some(code) => format!("{} {code}", status.as_u16()),
+        None => status.as_u16().to_string(),
+    };
+    StoreError::new(kind, format!("{meaning} ({facts})"))
+}
+
+fn meaning(status: u16, code: &str) -> (StoreErrorKind, &'static str) {
+    match (status, code) {
+        (_, "NoSuchBucket" | "ContainerNotFound") => (NotFound, "the bucket does not exist"),
+        (_, "NoSuchUpload") => (Unavailable, "the store has discarded the upload"),
+        (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthenticationFailed" | "InvalidToken")
+        | (_, "InvalidIdentityToken")
+        | (401, _) => (Denied, "the credentials are not accepted"),
+        (_, "ExpiredToken" | "ExpiredTokenException" | "TokenRefreshRequired") => {
+            (Denied, "the credentials have expired")
+        }
+        (_, "RequestTimeTooSkewed") => (Denied, "this machine's clock differs too much from the store's"),
+        (_, "AuthorizationHeaderMalformed") | (300..400, _) => {
+            (Misconfigured, "the bucket is elsewhere; check odradek.remote.region and odradek.remote.endpoint")
+        }
+        (_, "AccessDenied") | (403, _) => (Denied, "access is denied"),
+        (_, "SlowDown" | "ServerBusy" | "Throttling") | (429, _) => (Throttled, "the store asks for fewer requests"),
+        (404, _) => (NotFound, "not found"),
+        (_, "RequestTimeout" | "IncompleteBody" | "BadDigest" | "XAmzContentSHA256Mismatch") | (408 | 409, _) => {
+            (Unavailable, "the request has not arrived intact, or has met another")
+        }
+        (400..=499 | 501, _) => (Misconfigured, "the request is refused"),
+        _ => (Unavailable, "the server has failed"),
+    }
+}
+
+/// All three clouds put the code into this element.
+fn code_in(body: &str) -> Option<&str> {
+    let (code, _) = body.split_once("<Code>")?.1.split_once("</Code>")?;
+    is_code(code).then_some(code)
+}
+
+fn is_code(text: &str) -> bool {
+    text.len() <= CODE_BYTES_MAX && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.')
+}
+
+fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    std::iter::successors(Some(error), |error| (*error).source())
+}
+
+pub fn find<'a, T: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a T> {
+    causes(error).find_map(|cause| cause.downcast_ref())
+}
+
+pub fn root_cause(error: &(dyn Error + 'static)) -> String {
+    causes(error).last().unwrap_or(error).to_string()
+}

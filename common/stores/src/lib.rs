@@ -1,0 +1,66 @@
+//! The object stores of tiered storage: a directory, S3, Google Cloud Storage and Azure Blob Storage.
+//!
+//! [`open`] returns a [`RemoteStore`] with threads of its own, so signing, TLS and file calls never run on the thread of a caller.
+//! The crate `object_store` speaks the clouds' protocols, over the connections of `transport`. Credentials come only from the
+//! source that the settings name. [`probe`] tries each kind of request, for `odradek doctor`.
+//!
+//! These stores have real clocks and sockets. The simulation has a store of its own.
+
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
+
+mod bucket;
+mod clouds;
+mod credentials;
+mod directory;
+mod failure;
+mod keys;
+mod probe;
+mod runtime;
+mod transport;
+
+use std::sync::Arc;
+
+use odradek_common::remote::{RemoteStore, StoreError, StoreLocation, StoreSettings};
+
+pub use self::probe::{ProbeFailure, ProbeStep, probe};
+use crate::bucket::BucketStore;
+use crate::directory::DirectoryStore;
+
+/// The most objects that a listing yields at once.
+const PAGE_OBJECTS: usize = 1000;
+
+/// What a store may use of the machine.
+#[derive(Clone, Copy)]
+pub struct StoreSurroundings<'a> {
+    /// Reads a variable of the environment.
+    pub variable: &'a dyn Fn(&str) -> Option<String>,
+    /// Refuses every host but a numeric loopback address, before any lookup or connection.
+    pub is_loopback_only: bool,
+}
+
+impl StoreSurroundings<'static> {
+    pub const PROCESS: Self = Self { variable: &|name| std::env::var(name).ok(), is_loopback_only: false };
+    /// For tests: no variables, and no other machine.
+    pub const LOOPBACK: Self = Self { variable: &|_| None, is_loopback_only: true };
+}
+
+/// Reads the files of authorities and keys, but contacts nobody and starts no thread. All errors are `Misconfigured`.
+pub fn open(settings: &StoreSettings) -> Result<Arc<dyn RemoteStore>, StoreError> {
+    open_in(settings, StoreSurroundings::PROCESS)
+}
+
+/// As [`open`], with another environment or reach.
+pub fn open_in(
+    settings: &StoreSettings,
+    surroundings: StoreSurroundings<'_>,
+) -> Result<Arc<dyn RemoteStore>, StoreError> {
+    let (client, prefix) = match &settings.location {
+        StoreLocation::Directory(root) => return Ok(Arc::new(DirectoryStore::new(root.clone()))),
+        StoreLocation::S3 { bucket, prefix } => (clouds::s3(bucket, settings, surroundings)?, prefix),
+        StoreLocation::Google { bucket, prefix } => (clouds::google(bucket, settings, surroundings)?, prefix),
+        StoreLocation::Azure { account, container, prefix } => {
+            (clouds::azure(account, container, settings, surroundings)?, prefix)
+        }
+    };
+    Ok(Arc::new(BucketStore::new(client, prefix, settings.location.to_string())?))
+}

@@ -1,0 +1,203 @@
+//! The HTTP client below `object_store`: pooled HTTP/1.1 connections, streamed bodies, and TLS by rustls.
+//!
+//! It follows no redirection and uses no proxy. Only connecting has a timeout, because callers limit whole requests.
+
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use futures::future::BoxFuture;
+use http::header::{CONTENT_LENGTH, USER_AGENT};
+use http::{HeaderValue, Method, Uri};
+use http_body_util::BodyExt;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector as TcpConnector};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
+    HttpService,
+};
+use odradek_common::remote::StoreError;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+use tower::{Service, ServiceExt};
+
+use crate::failure::{find, misconfigured, root_cause, unavailable};
+
+/// For the lookup, the connection and the handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// S3 closes a connection that has been idle for about 20 s.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+const IDLE_CONNECTIONS_MAX: usize = 32;
+/// A download holds up to four such buffers: one being filled, two in hyper's channel, and one in its feed.
+const READ_BUFFER_BYTES: usize = 128 << 10;
+
+#[derive(Clone, Debug)]
+pub struct StoreTransport {
+    client: Client<StoreDialer, HttpRequestBody>,
+    is_loopback_only: bool,
+}
+
+impl StoreTransport {
+    pub fn new(authority_file: Option<&Path>, is_loopback_only: bool) -> Result<Self, StoreError> {
+        let mut tcp = TcpConnector::new();
+        tcp.enforce_http(false);
+        tcp.set_nodelay(true);
+        // Divided among the addresses of a name, so that a dead one leaves time for the next.
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let dialer = StoreDialer { tcp, tls: Arc::new(tls_config(authority_file)?) };
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(IDLE_TIMEOUT)
+            .pool_max_idle_per_host(IDLE_CONNECTIONS_MAX)
+            .http1_max_buf_size(READ_BUFFER_BYTES)
+            .build(dialer);
+        Ok(Self { client, is_loopback_only })
+    }
+}
+
+impl HttpConnector for StoreTransport {
+    fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(self.clone()))
+    }
+}
+
+#[async_trait]
+impl HttpService for StoreTransport {
+    async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        let host = host_of(request.uri());
+        if self.is_loopback_only && !is_loopback(host) {
+            let refusal = misconfigured(format!("{host} is no loopback address"));
+            return Err(HttpError::new(HttpErrorKind::InvalidRequest, refusal));
+        }
+        let peer = format!("{host}{}", request.uri().port().map(|port| format!(":{port}")).unwrap_or_default());
+        // hyper states no length of an empty body, and some servers require one.
+        if [Method::PUT, Method::POST].contains(request.method()) && request.body().content_length() == 0 {
+            request.headers_mut().entry(CONTENT_LENGTH).or_insert(HeaderValue::from_static("0"));
+        }
+        let agent = HeaderValue::from_static(concat!("odradek/", env!("CARGO_PKG_VERSION")));
+        request.headers_mut().entry(USER_AGENT).or_insert(agent);
+        match self.client.request(request).await {
+            Ok(response) => {
+                Ok(response.map(|body| HttpResponseBody::new(body.map_err(move |error| broken(&peer, &error)))))
+            }
+            Err(error) if error.is_connect() => Err(unreachable(&peer, &error)),
+            Err(error) => Err(broken(&peer, &error)),
+        }
+    }
+}
+
+fn unreachable(peer: &str, error: &(dyn Error + 'static)) -> HttpError {
+    let message = format!("no connection to {peer}: {}", root_cause(error));
+    let tls = find::<io::Error>(error).and_then(io::Error::get_ref).and_then(|inner| inner.downcast_ref());
+    if let Some(rustls::Error::InvalidCertificate(_)) = tls {
+        let advice = "check odradek.remote.endpoint and odradek.remote.authority.file";
+        return HttpError::new(HttpErrorKind::InvalidRequest, misconfigured(format!("{message}; {advice}")));
+    }
+    HttpError::new(HttpErrorKind::Connect, unavailable(message))
+}
+
+/// Of the kind that the library always retries: each of our requests may be repeated.
+fn broken(peer: &str, error: &(dyn Error + 'static)) -> HttpError {
+    let message = format!("the connection to {peer} broke: {}", root_cause(error));
+    HttpError::new(HttpErrorKind::Request, unavailable(message))
+}
+
+fn host_of(uri: &Uri) -> &str {
+    uri.host().unwrap_or_default().trim_matches(['[', ']'])
+}
+
+fn is_loopback(host: &str) -> bool {
+    host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+fn tls_config(authority_file: Option<&Path>) -> Result<ClientConfig, StoreError> {
+    let mut roots = RootCertStore::empty();
+    if let Some(path) = authority_file {
+        let refuse =
+            |problem: String| misconfigured(format!("odradek.remote.authority.file {}: {problem}", path.display()));
+        let text = std::fs::read(path).map_err(|error| refuse(error.to_string()))?;
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&text).flatten());
+        if roots.is_empty() {
+            return Err(refuse("holds no certificate in PEM form".to_owned()));
+        }
+    } else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
+    let builder = builder.with_safe_default_protocol_versions().map_err(|error| misconfigured(error.to_string()))?;
+    Ok(builder.with_root_certificates(roots).with_no_client_auth())
+}
+
+#[derive(Clone, Debug)]
+struct StoreDialer {
+    tcp: TcpConnector,
+    tls: Arc<ClientConfig>,
+}
+
+type DialError = Box<dyn Error + Send + Sync>;
+
+impl StoreDialer {
+    async fn dial(self, uri: Uri) -> Result<Box<dyn StoreSocket>, DialError> {
+        let socket = self.tcp.oneshot(uri.clone()).await?.into_inner();
+        if uri.scheme_str() == Some("http") {
+            return Ok(Box::new(socket));
+        }
+        let name = ServerName::try_from(host_of(&uri).to_owned())?;
+        Ok(Box::new(TlsConnector::from(self.tls).connect(name, socket).await?))
+    }
+}
+
+impl Service<Uri> for StoreDialer {
+    type Response = TokioIo<Box<dyn StoreSocket>>;
+    type Error = DialError;
+    type Future = BoxFuture<'static, Result<Self::Response, DialError>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), DialError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let dialing = self.clone().dial(uri);
+        Box::pin(async move { Ok(TokioIo::new(tokio::time::timeout(CONNECT_TIMEOUT, dialing).await??)) })
+    }
+}
+
+trait StoreSocket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> StoreSocket for T {}
+
+impl Connection for Box<dyn StoreSocket> {
+    fn connected(&self) -> Connected {
+        Connected::new()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_numeric_loopback_addresses_are_loopback() {
+        for (url, expected) in [
+            ("http://127.0.0.1:9000/bucket", true),
+            ("https://[::1]/bucket", true),
+            ("http://localhost/", false),
+            ("http://127.0.0.1.example/", false),
+            ("http://127.0.0.1@store.example/", false),
+            ("http://192.0.2.1/", false),
+            ("/bucket", false),
+        ] {
+            assert_eq!(is_loopback(host_of(&url.parse().unwrap())), expected, "{url}");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Commits of tiered storage (KIP-405): the claim on the store, the heads of partitions, and the purges of removed topics.
+//!
+//! A leader uploads its objects, then a manifest, and then swaps the head. The swap is a compare-and-set on the generation, fenced by
+//! the broker epoch and the leader epoch. Replicas delete local files only below a committed head, so the guards here keep a faulty
+//! broker from dropping records that exist nowhere else.
+//!
+//! Heads change all the time in a large cluster. A head therefore costs no scan of topics or partitions, and causes no event.
+
+use odradek_common::api_error::ApiError;
+use odradek_common::remote::RemoteHead;
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicIdPartition, Uuid};
+use odradek_metadata::proto::{self, record::Kind};
+use odradek_metadata::remote::{head_from_proto, head_record};
+use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration};
+
+use crate::decider::{Context, Decider, Decision, Draft};
+use crate::tiering::{REMOTE_LOG_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_on};
+
+/// What a broker has changed in the store.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct CommitRemote {
+    pub broker_id: BrokerId,
+    pub broker_epoch: BrokerEpoch,
+    /// Ignored if the cluster has an incarnation.
+    pub claimed_incarnation: Option<Uuid>,
+    pub heads: Vec<RemoteHeadChange>,
+    /// Removed topics whose objects are deleted. One that waits for no purge is ignored.
+    pub purged_topics: Vec<TopicId>,
+}
+
+/// The next head of one partition.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RemoteHeadChange {
+    pub partition: TopicIdPartition,
+    pub leader_epoch: LeaderEpoch,
+    /// As the broker has sent it. The decision checks its invariants.
+    pub head: proto::RemoteHead,
+}
+
+impl Decider {
+    /// Commits a request as one entry, the claim first. Its heads do not depend on one another. A repetition of the current head
+    /// succeeds whoever leads now, because that head is committed.
+    ///
+    /// # Errors
+    /// For the whole request: STALE_BROKER_EPOCH, UNSUPPORTED_VERSION below the record level, INVALID_REQUEST for the claim of a zero
+    /// id. By head, in the order of the request: UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION; FENCED_LEADER_EPOCH,
+    /// INVALID_UPDATE_VERSION: the leader lacks newer metadata; NOT_CONTROLLER: it has newer metadata than this controller;
+    /// INVALID_REQUEST.
+    pub fn commit_remote(
+        &mut self,
+        context: &mut Context<'_>,
+        request: &CommitRemote,
+    ) -> Decision<Result<Vec<Result<(), ErrorCode>>, ApiError>> {
+        if let Err(error) = self.check_commit(request) {
+            return self.answer(Err(error));
+        }
+        let mut draft = self.draft(context);
+        if let Some(incarnation) = request.claimed_incarnation.filter(|_| draft.image.remote_incarnation().is_none()) {
+            draft.push(Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: incarnation.0.to_vec() }));
+        }
+        let results = request.heads.iter().map(|change| swap_head(&mut draft, request.broker_id, change)).collect();
+        for id in &request.purged_topics {
+            if draft.image.has_remote_purge(*id) {
+                draft.push(Kind::RemotePurge(proto::RemotePurgeRecord { topic_id: id.0.to_vec(), is_pending: false }));
+            }
+        }
+        // No record here moves a leader, so the next tick need not search the partitions of full directories again.
+        let is_room_checked = self.room_checked_at == Some(self.overlay.offset());
+        let decision = self.decide(draft, Ok(results));
+        if is_room_checked {
+            self.room_checked_at = Some(decision.offset);
+        }
+        decision
+    }
+
+    fn check_commit(&self, request: &CommitRemote) -> Result<(), ApiError> {
+        self.check_broker_epoch(request.broker_id, request.broker_epoch)?;
+        self.check_remote_readers(ErrorCode::UnsupportedVersion)?;
+        if request.claimed_incarnation == Some(Uuid::ZERO) {
+            return Err(ApiError::new(ErrorCode::InvalidRequest, "The claimed incarnation must not be zero."));
+        }
+        Ok(())
+    }
+}
+
+fn swap_head(draft: &mut Draft, broker: BrokerId, change: &RemoteHeadChange) -> Result<(), ErrorCode> {
+    let at = change.partition;
+    let image = &draft.image;
+    let topic = image.topic(at.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+    let partition = topic.partition(at.partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+    let mut head = head_from_proto(&change.head).map_err(|_| ErrorCode::InvalidRequest)?;
+    let current = partition.remote.as_deref();
+    if current == Some(&head) {
+        return Ok(());
+    }
+    let generation = current.map_or(0, |current| current.generation).checked_add(1);
+    let generation = generation.ok_or(ErrorCode::InvalidUpdateVersion)?;
+    if !active(Bug::UnfencedRemoteCommit) {
+        check_leader(partition, broker, change.leader_epoch)?;
+        if head.generation != generation {
+            return Err(ErrorCode::InvalidUpdateVersion);
+        }
+    }
+    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone())).map(|configs| &**configs);
+    if !has_own_manifest(image, current, &head, change.leader_epoch) || !is_allowed_range(configs, current, &head) {
+        return Err(ErrorCode::InvalidRequest);
+    }
+    head.generation = generation;
+    draft.push(head_record(at.topic_id, at.partition, &head));
+    Ok(())
+}
+
+fn check_leader(partition: &PartitionRegistration, broker: BrokerId, epoch: LeaderEpoch) -> Result<(), ErrorCode> {
+    if epoch > partition.leader_epoch {
+        return Err(ErrorCode::NotController);
+    }
+    if epoch < partition.leader_epoch {
+        return Err(ErrorCode::FencedLeaderEpoch);
+    }
+    if broker == partition.leader { Ok(()) } else { Err(ErrorCode::InvalidRequest) }
+}
+
+/// Whether the store is claimed, and a new manifest is that of this attempt. A sweep may delete the objects of any earlier attempt.
+fn has_own_manifest(image: &Image, current: Option<&RemoteHead>, head: &RemoteHead, epoch: LeaderEpoch) -> bool {
+    let Some(incarnation) = image.remote_incarnation() else { return false };
+    let new = head.manifest.filter(|id| current.and_then(|current| current.manifest) != Some(*id));
+    new.is_none_or(|id| id.incarnation == incarnation && id.generation == head.generation && id.leader_epoch == epoch)
+}
+
+/// Whether the topic's configs allow the step from the current offsets to the new ones.
+fn is_allowed_range(configs: Option<&Configs>, current: Option<&RemoteHead>, head: &RemoteHead) -> bool {
+    let is_enabled = is_on(configs, REMOTE_STORAGE_ENABLE);
+    let may_upload = is_enabled && !is_on(configs, REMOTE_LOG_COPY_DISABLE);
+    match current {
+        None if head.is_empty() => is_enabled,
+        None => may_upload,
+        Some(current) if head.start < current.start => false,
+        // The disks have only the records from the current end on, unless the topic gives up the store.
+        Some(current) if head.end < current.end => head.is_empty() && !is_enabled,
+        Some(current) if head.end > current.end => head.is_empty() || may_upload,
+        Some(_) => true,
+    }
+}

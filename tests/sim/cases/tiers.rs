@@ -1,0 +1,53 @@
+//! Tiered storage. `tests/sim/src/scripts/tiers.rs` describes the stories and their rules.
+
+use crate::play;
+
+#[test]
+fn a_replaced_leader_commits_no_upload() {
+    play("late-upload");
+}
+
+#[test]
+fn an_outage_of_the_store_loses_nothing_and_stops_no_producer() {
+    play("store-outage");
+}
+
+#[test]
+fn a_new_leader_keeps_the_start_of_a_tiered_log() {
+    play("tiered-failover");
+}
+
+#[test]
+fn aborted_records_in_the_store_stay_hidden() {
+    play("tiered-aborts");
+}
+
+#[test]
+fn a_new_disk_copies_only_what_the_store_lacks() {
+    play("tiered-new-disk");
+}
+
+#[test]
+fn a_leader_that_lacks_tiered_records_goes_on_behind_them() {
+    play("tiered-unclean");
+}
+
+#[test]
+fn retention_removes_tiered_records_and_their_objects() {
+    play("tiered-retention");
+}
+
+#[test]
+fn a_deleted_topic_keeps_its_objects_until_it_is_purged() {
+    play("tiered-deletion");
+}
+
+#[test]
+fn a_lost_object_is_a_retriable_error() {
+    play("lost-object");
+}
+
+#[test]
+fn the_store_of_another_cluster_is_left_alone() {
+    play("foreign-bucket");
+}

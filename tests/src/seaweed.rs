@@ -1,0 +1,113 @@
+//! A real S3 server on free loopback ports: SeaweedFS, which `interop/install` provides.
+//!
+//! The tests of `common/stores` include this file too, so it uses only the standard library and `tempfile`.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+/// The one bucket that exists.
+pub const BUCKET: &str = "odradek";
+/// The id and the secret of a key that may read, write, list and delete, but not create buckets.
+pub const WRITER: (&str, &str) = ("writer", "writer-secret");
+/// A key that may read and list.
+pub const READER: (&str, &str) = ("reader", "reader-secret");
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Ends the server when standard input closes, which also happens if the test is killed.
+const GUARD: &str = r#""$@" </dev/null & read -r _; kill -9 $!; wait"#;
+
+/// Dropping it ends the server and removes its files.
+pub struct SeaweedServer {
+    /// As `http://127.0.0.1:PORT`. Requests name the bucket in the path.
+    pub endpoint: String,
+    guard: Child,
+    ports: Vec<u16>,
+    dir: tempfile::TempDir,
+}
+
+impl SeaweedServer {
+    /// Returns when the bucket accepts writes. `tests/interop/install seaweedfs` must have succeeded.
+    pub fn start(repository: &Path) -> io::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("odradek-seaweed-").tempdir()?;
+        let user = |(id, secret): (&str, &str), actions: &str| {
+            format!(
+                r#"{{"name":"{id}","credentials":[{{"accessKey":"{id}","secretKey":"{secret}"}}],"actions":[{actions}]}}"#
+            )
+        };
+        let users = [user(WRITER, r#""Read","List","Write""#), user(READER, r#""Read","List""#)].join(",");
+        fs::write(dir.path().join("users.json"), format!(r#"{{"identities":[{users}]}}"#))?;
+        let options =
+            ["s3", "filer", "master", "volume"].map(|part| [format!("{part}.port"), format!("{part}.port.grpc")]);
+        let options = options.as_flattened();
+        let listeners = options.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
+        let ports = listeners.into_iter().map(|it| Ok(it.local_addr()?.port())).collect::<io::Result<Vec<_>>>()?;
+        let log = File::create(dir.path().join("log"))?;
+        let guard = Command::new("sh")
+            .args(["-c", GUARD, "sh"])
+            .arg(repository.join("target/interop/seaweedfs/bin/weed"))
+            .args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"])
+            .args(["-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=256"])
+            .args(["-volume.max=64", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock"])
+            .args(["-s3", "-s3.port.iceberg=0", "-s3.config=users.json", "-s3.localSocket=s3.sock"])
+            .args(options.iter().zip(&ports).map(|(option, port)| format!("-{option}={port}")))
+            .current_dir(dir.path())
+            // It would take an administrator's key from the variables of AWS, and configs from the home directory.
+            .env_clear()
+            .envs([("HOME", dir.path()), ("TMPDIR", dir.path())])
+            .stdin(Stdio::piped())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn()?;
+        let server = Self { endpoint: format!("http://127.0.0.1:{}", ports[0]), guard, ports, dir };
+        server.wait_until_writable()?;
+        Ok(server)
+    }
+
+    /// The first write creates the bucket. A new master waits 15 s before it gives the bucket volumes.
+    fn wait_until_writable(&self) -> io::Result<()> {
+        let s3 = self.ports[0];
+        let filer = self.ports[2];
+        let began = Instant::now();
+        for (port, request, body, expected) in [
+            (filer, format!("PUT /buckets/{BUCKET}/first"), "x".repeat(4096), "201"),
+            (filer, format!("DELETE /buckets/{BUCKET}/first"), String::new(), "204"),
+            (s3, format!("GET /{BUCKET}"), String::new(), "403"),
+        ] {
+            while !exchange(port, &request, &body).is_ok_and(|response| response.split(' ').nth(1) == Some(expected)) {
+                if began.elapsed() > START_TIMEOUT {
+                    let log = fs::read_to_string(self.dir.path().join("log"))?;
+                    return Err(io::Error::other(format!("SeaweedFS does not serve {request}:\n{log}")));
+                }
+                std::thread::sleep(POLL_INTERVAL);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for SeaweedServer {
+    fn drop(&mut self) {
+        // This closes its standard input.
+        let _ = self.guard.wait();
+        // No option moves these sockets.
+        for (part, port) in ["s3", "filer", "master", "volume"].iter().zip(self.ports.iter().skip(1).step_by(2)) {
+            let _ = fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{port}.sock"));
+        }
+    }
+}
+
+fn exchange(port: u16, request: &str, body: &str) -> io::Result<String> {
+    let mut socket = TcpStream::connect(("127.0.0.1", port))?;
+    socket.set_read_timeout(Some(Duration::from_secs(10)))?;
+    let length = body.len();
+    let text = format!("{request} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {length}\r\n\r\n{body}");
+    socket.write_all(text.as_bytes())?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response)?;
+    Ok(response)
+}
