@@ -52,6 +52,13 @@ unsafe extern "C" {
     static _end: u8;
 }
 
+/// Takes no lock and allocates nothing, so the allocator and the handlers can call it.
+fn abort(reason: &str) -> ! {
+    // SAFETY: the pointer and the length are those of one string.
+    unsafe { libc::write(libc::STDERR_FILENO, reason.as_ptr().cast(), reason.len()) };
+    std::process::abort()
+}
+
 /// The journal, and the start of the traced heap.
 fn memory() -> (&'static Journal, usize) {
     static START: OnceLock<usize> = OnceLock::new();
@@ -61,7 +68,7 @@ fn memory() -> (&'static Journal, usize) {
         let bytes = journal_bytes + HEAP_BYTES;
         // SAFETY: a new mapping affects no other memory.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), bytes, PROT_READ | PROT_WRITE, flags, -1, 0) };
-        if start == libc::MAP_FAILED { std::process::abort() } else { start as usize }
+        if start == libc::MAP_FAILED { abort("tracer: mmap has failed\n") } else { start as usize }
     });
     // SAFETY: the mapping is zeroed, is never removed, and holds only atomics.
     (unsafe { &*(start as *const Journal) }, start + journal_bytes)
@@ -77,7 +84,7 @@ fn set_writable(range: Range<usize>, is_writable: bool) {
     let protection = if is_writable { PROT_READ | PROT_WRITE } else { PROT_READ };
     // SAFETY: the pages stay readable, and `on_fault` lets each write pass.
     if unsafe { libc::mprotect(range.start as *mut c_void, range.len(), protection) } != 0 {
-        std::process::abort();
+        abort("tracer: mprotect has failed\n");
     }
 }
 
@@ -115,7 +122,7 @@ extern "C" fn on_fault(_: i32, info: *mut libc::siginfo_t, context: *mut c_void)
     // SAFETY: the kernel passes the facts of a SIGSEGV.
     let address = unsafe { (*info).si_addr() } as usize;
     if !traced_ranges().iter().any(|range| range.contains(&address)) {
-        std::process::abort();
+        abort("tracer: a fault outside of the traced memory\n");
     }
     let journal = memory().0;
     let page = address / PAGE_BYTES * PAGE_BYTES;
