@@ -130,8 +130,16 @@ fn open_files(dir: &std::path::Path) -> usize {
     paths.filter(|path| path.starts_with(dir) && path.parent() != Some(dir) && path != dir).count()
 }
 
-fn check(what: &str, before: isize) {
-    let each = (LIVE_BYTES.load(Ordering::Relaxed) - before) / PARTITIONS as isize;
+/// A partition leads before the job that opened it has ended, so the jobs' own memory may take a moment to be freed.
+async fn check(world: &World, what: &str, before: isize) {
+    let bytes_of_each = || (LIVE_BYTES.load(Ordering::Relaxed) - before) / PARTITIONS as isize;
+    let freed = async {
+        while bytes_of_each() > BYTES_MAX {
+            world.sleep(Duration::from_millis(2)).await;
+        }
+    };
+    let _ = world.timeout(LIMIT, freed).await;
+    let each = bytes_of_each();
     assert!((200..=BYTES_MAX).contains(&each), "{what}: {each} bytes for each partition");
     eprintln!("{what}: {each} bytes for each partition");
 }
@@ -150,7 +158,7 @@ async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
     let empty = Arc::new(Image::new());
     manager.publish(&empty, &Delta::between(&empty, &empty));
     publish(&world, &manager, &image).await;
-    check("made", before);
+    check(&world, "made", before).await;
     assert_eq!(open_files(&dir), 0);
 
     let mut batch = RecordBatchBuilder::new();
@@ -170,7 +178,7 @@ async fn an_idle_partition_costs_less_than_two_kib_and_no_descriptor() {
     let before = LIVE_BYTES.load(Ordering::Relaxed);
     let manager = start(&world, &dir).await;
     publish(&world, &manager, &image).await;
-    check("opened", before);
+    check(&world, "opened", before).await;
     assert_eq!(open_files(&dir), 0);
     manager.shut_down(None).await;
 }
