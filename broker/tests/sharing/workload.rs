@@ -24,6 +24,9 @@ const REPLICAS: [[i32; 2]; 4] = [[1, 2], [1, 3], [2, 1], [3, 1]];
 const LED: i32 = 0;
 const FOLLOWED: i32 = 2;
 
+/// Longer than a whole trace on a busy machine. While the clock is held all requests have one deadline, so the timer of an early
+/// request ends a later one.
+const WAIT_MS: i32 = 600_000;
 const FETCH_VERSION: i16 = 17;
 /// A frame of this size takes memory from the budget, and its records are sent from their file.
 const LARGE_BYTES: usize = 20_000;
@@ -187,7 +190,7 @@ async fn produce(
     let records = Some(Records::Bytes(batch.build().expect("a batch")));
     let partition_data = vec![PartitionProduceData { index, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { name: TOPIC.into(), topic_id, partition_data, ..Default::default() }];
-    let request = ProduceRequest { acks, timeout_ms: 20_000, topic_data, ..Default::default() };
+    let request = ProduceRequest { acks, timeout_ms: WAIT_MS, topic_data, ..Default::default() };
     let response = connection.call(version, &request).await.expect("an answer");
     let result = &response.responses[0].partition_responses[0];
     (result.error_code, result.base_offset)
@@ -197,7 +200,7 @@ fn fetch(topic_id: Uuid, partition: i32, fetch_offset: i64) -> FetchRequest {
     let partition = FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
     let topics = vec![FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }];
     FetchRequest {
-        max_wait_ms: 20_000,
+        max_wait_ms: WAIT_MS,
         min_bytes: 1,
         max_bytes: 1 << 20,
         session_epoch: -1,
