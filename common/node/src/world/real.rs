@@ -128,18 +128,16 @@ struct RealSpawn {
 /// Runs a task. If it panics, the process stops, and its supervisor can restart it: the node would otherwise respond without
 /// working.
 async fn or_abort(name: &'static str, task: BoxFuture<()>) {
-    struct AbortOnPanic(&'static str);
-    impl Drop for AbortOnPanic {
-        fn drop(&mut self) {
-            if std::thread::panicking() {
-                tracing::error!(event = "node.panicked", task = self.0, "a task panicked; the process stops");
-                crate::log::flush_stderr();
-                std::process::abort();
-            }
-        }
-    }
-    let _guard = AbortOnPanic(name);
-    task_table::listed(name, task).await;
+    let mut task = std::pin::pin!(task_table::listed(name, task));
+    // Only a panic within the task counts. A runtime that is dropped by another panic drops its tasks while the thread unwinds.
+    std::future::poll_fn(|context| {
+        std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| task.as_mut().poll(context))).unwrap_or_else(|_| {
+            tracing::error!(event = "node.panicked", task = name, "a task panicked; the process stops");
+            crate::log::flush_stderr();
+            std::process::abort()
+        })
+    })
+    .await;
 }
 
 impl Spawn for RealSpawn {
@@ -195,6 +193,17 @@ mod tests {
     use tokio::io::AsyncReadExt;
 
     use super::super::{World, send_file, send_vectored};
+
+    #[test]
+    fn a_panic_outside_of_a_task_does_not_stop_the_process() {
+        let outcome = std::panic::catch_unwind(|| {
+            let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+            runtime.spawn(super::or_abort("idle", Box::pin(std::future::pending())));
+            runtime.block_on(tokio::task::yield_now());
+            panic!("the runtime drops its task");
+        });
+        assert!(outcome.is_err());
+    }
 
     #[tokio::test]
     async fn header_and_file_range_arrive_in_order() {
