@@ -25,6 +25,7 @@ pub mod http;
 pub mod install;
 pub mod java;
 pub mod kafka;
+mod ports;
 pub mod preload;
 pub mod process;
 pub mod real;

@@ -1,10 +1,10 @@
 //! A real S3 server on free loopback ports: SeaweedFS, which `interop/install` provides.
 //!
-//! The tests of `common/stores` include this file too, so it uses only the standard library and `tempfile`.
+//! The tests of `common/stores` include this file too, so it uses only the standard library, `tempfile` and `ports`.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -44,8 +44,7 @@ impl SeaweedServer {
         let options =
             ["s3", "filer", "master", "volume"].map(|part| [format!("{part}.port"), format!("{part}.port.grpc")]);
         let options = options.as_flattened();
-        let listeners = options.iter().map(|_| TcpListener::bind("127.0.0.1:0")).collect::<io::Result<Vec<_>>>()?;
-        let ports = listeners.into_iter().map(|it| Ok(it.local_addr()?.port())).collect::<io::Result<Vec<_>>>()?;
+        let ports = Vec::from_iter(options.iter().map(|_| crate::ports::free_port()));
         let log = File::create(dir.path().join("log"))?;
         let guard = Command::new("sh")
             .args(["-c", GUARD, "sh"])

@@ -4,6 +4,9 @@ mod contract;
 mod credentials;
 mod directory;
 mod mock;
+#[allow(dead_code)]
+#[path = "../../../../tests/src/ports.rs"]
+mod ports;
 mod requests;
 mod s3;
 #[path = "../../../../tests/src/seaweed.rs"]
