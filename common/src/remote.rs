@@ -172,12 +172,24 @@ pub struct RemoteObjectId {
     pub random: u64,
 }
 
+/// The purpose of the records that a head reaches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RemoteHeadKind {
+    /// They are the first part of the partition's log.
+    Tier,
+    /// They are a backup of a compacted log. It follows the log, and binds no replica.
+    Backup,
+    /// They are a restored backup. A leader copies them into its log before it serves.
+    Refill,
+}
+
 /// What the metadata knows of a partition's records in the store. All else is in the manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RemoteHead {
+    pub kind: RemoteHeadKind,
     /// 1 for a partition's first head. Each commit raises it by one.
     pub generation: u32,
-    /// No record below is readable, in the store or on a disk. Invariant: it never falls.
+    /// No record below is readable, in the store or on a disk. Invariant: that of a tier never falls.
     pub start: Offset,
     /// The first offset that is not in the store. Invariant: `start <= end`.
     pub end: Offset,
@@ -186,7 +198,7 @@ pub struct RemoteHead {
     /// The bytes of the segments' records.
     pub bytes: u64,
     pub segments: u32,
-    /// The time from which retention counts for the first segment.
+    /// The time from which retention counts for the first segment. For a backup: the start of its last full upload.
     pub oldest_timestamp: Timestamp,
     /// Invariant: `None` exactly if `start == end`.
     pub manifest: Option<RemoteObjectId>,
@@ -196,6 +208,7 @@ impl RemoteHead {
     /// A head without records, for a log that starts at `start`.
     pub fn empty(generation: u32, start: Offset) -> Self {
         Self {
+            kind: RemoteHeadKind::Tier,
             generation,
             start,
             end: start,

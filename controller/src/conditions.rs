@@ -1,4 +1,4 @@
-//! The security settings that nodes cannot honour, for `odradek status`.
+//! The problems of nodes with their security settings and with the object store, for `odradek status`.
 //!
 //! Brokers report theirs in each heartbeat, and controllers when they ask each other for the quorum. So the way also works for a
 //! broker whose listeners refuse all logins. Nothing is stored or decided: a report counts until the next one, or until it is old.
@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use odradek_common::security::{NodeKind, NodeName};
 use odradek_common::time::Instant;
-use odradek_node::log::{self, SECURITY_CONDITIONS_MAX};
-use odradek_proto::admin::NodeSecurityCondition;
+use odradek_node::log::{self, NODE_CONDITIONS_MAX};
+use odradek_proto::admin::NodeCondition;
 use parking_lot::Mutex;
 
 /// Controllers report every 4 s, and brokers more often.
@@ -17,13 +17,13 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// The latest report of each node that has conditions.
 #[derive(Debug, Default)]
-pub struct ReportedConditions(Mutex<BTreeMap<NodeName, (Instant, Vec<NodeSecurityCondition>)>>);
+pub struct ReportedConditions(Mutex<BTreeMap<NodeName, (Instant, Vec<NodeCondition>)>>);
 
 impl ReportedConditions {
     /// A node speaks only for itself.
-    pub fn report(&self, node: NodeName, conditions: impl IntoIterator<Item = NodeSecurityCondition>, now: Instant) {
-        let named = |condition| NodeSecurityCondition { node: node.to_string(), ..condition };
-        let conditions = Vec::from_iter(conditions.into_iter().take(SECURITY_CONDITIONS_MAX).map(named));
+    pub fn report(&self, node: NodeName, conditions: impl IntoIterator<Item = NodeCondition>, now: Instant) {
+        let named = |condition| NodeCondition { node: node.to_string(), ..condition };
+        let conditions = Vec::from_iter(conditions.into_iter().take(NODE_CONDITIONS_MAX).map(named));
         let mut reports = self.0.lock();
         if conditions.is_empty() {
             reports.remove(&node);
@@ -33,8 +33,8 @@ impl ReportedConditions {
     }
 
     /// Those of all nodes, with the present ones of this controller.
-    pub fn all(&self, own_id: i32, now: Instant) -> Vec<NodeSecurityCondition> {
-        self.report(NodeName { kind: NodeKind::Controller, id: own_id }, log::security_conditions(), now);
+    pub fn all(&self, own_id: i32, now: Instant) -> Vec<NodeCondition> {
+        self.report(NodeName { kind: NodeKind::Controller, id: own_id }, log::node_conditions(), now);
         let mut reports = self.0.lock();
         reports.retain(|_, (at, _)| now.saturating_since(*at) < REPORT_AGE_MAX);
         reports.values().flat_map(|(_, conditions)| conditions).cloned().collect()
@@ -49,7 +49,7 @@ mod tests {
     fn a_report_names_its_sender_and_lasts_until_the_next_one_or_its_expiry() {
         let reported = ReportedConditions::default();
         let broker = |id| NodeName { kind: NodeKind::Broker, id };
-        let forged = NodeSecurityCondition { node: "broker:9".to_owned(), ..Default::default() };
+        let forged = NodeCondition { node: "broker:9".to_owned(), ..Default::default() };
         let nodes_at = |now| Vec::from_iter(reported.all(101, now).into_iter().map(|condition| condition.node));
         (1..=2).for_each(|id| reported.report(broker(id), [forged.clone()], Instant(0)));
         assert_eq!(nodes_at(Instant(0)), ["broker:1", "broker:2"]);

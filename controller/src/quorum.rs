@@ -8,7 +8,7 @@ use odradek_common::time::Instant;
 use odradek_controller_core::queries::BrokerProgress;
 use odradek_controller_core::quorum::{Controller, FollowerProgress, Observer, Quorum};
 use odradek_node::World;
-use odradek_proto::admin::NodeSecurityCondition;
+use odradek_proto::admin::NodeCondition;
 
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
@@ -64,9 +64,9 @@ pub fn describe(world: &World, node: &RaftNode, brokers: Vec<BrokerProgress>) ->
 }
 
 /// The security settings that nodes cannot honour, as far as this controller has heard of them.
-pub fn security_conditions(world: &World, node: &RaftNode) -> Vec<NodeSecurityCondition> {
+pub fn node_conditions(world: &World, node: &RaftNode) -> Vec<NodeCondition> {
     let own_id = node.raft.server_metrics().borrow_watched().id;
-    node.view.activity().security_conditions.all(number(own_id).0, world.instant())
+    node.view.activity().node_conditions.all(number(own_id).0, world.instant())
 }
 
 fn number(id: NodeId) -> ControllerId {

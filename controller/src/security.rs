@@ -22,7 +22,7 @@ use odradek_node::security::sasl::{
     AuthenticationCounters, Dialer, ImageSource, PasswordChecker, SaslServer, authentication_metrics,
 };
 use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
-use odradek_proto::admin::NodeSecurityCondition;
+use odradek_proto::admin::NodeCondition;
 use parking_lot::Mutex;
 
 use self::probation::Probation;
@@ -183,8 +183,8 @@ impl ControllerSecurity {
     }
 
     /// Takes in the conditions that a broker has reported.
-    pub fn report_conditions(&self, node: NodeName, conditions: Vec<NodeSecurityCondition>) {
-        self.view.activity().security_conditions.report(node, conditions, self.world.instant());
+    pub fn report_conditions(&self, node: NodeName, conditions: Vec<NodeCondition>) {
+        self.view.activity().node_conditions.report(node, conditions, self.world.instant());
     }
 
     /// The counters of logins and handshakes. `None` on an open listener.

@@ -38,7 +38,19 @@ pub fn can_compare(
 pub fn with_start(head: &RemoteHead, start: Offset) -> RemoteHead {
     let generation = head.generation + 1;
     let start = start.max(head.start);
-    if start >= head.end { RemoteHead::empty(generation, start) } else { RemoteHead { generation, start, ..*head } }
+    if start >= head.end {
+        RemoteHead { kind: head.kind, ..RemoteHead::empty(generation, start) }
+    } else {
+        RemoteHead { generation, start, ..*head }
+    }
+}
+
+/// Whether the backup of a compacted log may get the next segment, or has to be uploaded anew. The cleaner may drop a tombstone
+/// `delete_retention_ms` after the backup began, and the backup would then keep the deleted value. Added segments are never
+/// compacted, so they may at most double it.
+pub fn may_extend_backup(head: &RemoteHead, log_bytes: u64, delete_retention_ms: i64, now: Timestamp) -> bool {
+    let age_ms = now.0.saturating_sub(head.oldest_timestamp.0);
+    !head.is_empty() && (0..delete_retention_ms).contains(&age_ms) && head.bytes / 2 <= log_bytes
 }
 
 /// `retention.ms` and `retention.bytes`, which count for both tiers together. `-1`: no limit.
@@ -99,6 +111,14 @@ mod tests {
         assert_eq!(with_start(&head(5, 10), Offset(3)), RemoteHead { generation: 5, ..head(5, 10) });
         assert_eq!(with_start(&head(5, 10), Offset(9)), RemoteHead { generation: 5, ..head(9, 10) });
         assert_eq!(with_start(&head(5, 10), Offset(12)), RemoteHead::empty(5, Offset(12)));
+    }
+
+    #[test]
+    fn a_backup_grows_until_a_tombstone_may_be_missed_or_it_has_doubled() {
+        let backup = RemoteHead { bytes: 100, oldest_timestamp: Timestamp(1_000), ..head(0, 10) };
+        let check = |log_bytes, now| may_extend_backup(&backup, log_bytes, 500, Timestamp(now));
+        assert_eq!([check(50, 1_000), check(50, 1_499)], [true; 2]);
+        assert_eq!([check(49, 1_000), check(50, 1_500), check(50, 999)], [false; 3]);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use odradek_common::security::NodeKind;
 use odradek_common::{ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_wire::describe_producers_request::DescribeProducersRequest;
 use odradek_wire::describe_producers_response::{
@@ -43,7 +44,9 @@ impl Api {
         if let Some(problem) = topic_name::problem(name) {
             return Err(refused(ErrorCode::InvalidTopicException, &problem));
         }
-        if !self.authorize(context, ApiKey::DescribeProducers, Operation::Read, Resource::Topic(name)) {
+        // A broker names the transactional producers in the backups of the object store.
+        let is_broker = context.identity.node.is_some_and(|node| node.kind == NodeKind::Broker);
+        if !is_broker && !self.authorize(context, ApiKey::DescribeProducers, Operation::Read, Resource::Topic(name)) {
             return Err(refused(ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."));
         }
         Ok(())

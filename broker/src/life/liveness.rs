@@ -387,7 +387,7 @@ impl LivenessStream {
             offline_log_dirs: ids(&report.offline_log_dirs),
             full_log_dirs: ids(&report.full_log_dirs),
             position: self.history.position().map(Into::into),
-            security_conditions: log::security_conditions(),
+            node_conditions: log::node_conditions(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),
         }

@@ -10,7 +10,7 @@ use odradek_common::BrokerId;
 use odradek_common::config::{
     BrokerConfig, CompressionType, IgnoredConfig, MessageTimestampType, TopicConfig, broker_synonym,
 };
-use odradek_metadata::{ConfigResource, Image};
+use odradek_metadata::{ConfigResource, Image, Topic};
 use odradek_records::{Codec, Compression, TimestampType};
 use parking_lot::{Mutex, RwLock};
 
@@ -71,6 +71,7 @@ impl ReplicaConfigs {
             leader_throttled: Throttled::of(topic, ReplicationSide::Leader, self.local, image),
             follower_throttled: Throttled::of(topic, ReplicationSide::Follower, self.local, image),
             tiering: tiering_config(&resolved),
+            is_backed_up: is_backed_up(&resolved, &live) && !Topic::is_internal_name(topic),
         })
     }
 
@@ -88,6 +89,7 @@ impl ReplicaConfigs {
             leader_throttled: Throttled::None,
             follower_throttled: Throttled::None,
             tiering: None,
+            is_backed_up: is_backed_up(resolved, live),
         });
         *known = Some((live.clone(), config.clone()));
         config
@@ -125,6 +127,10 @@ fn tiering_config(topic: &TopicConfig) -> Option<TieringConfig> {
         copy_lag_ms: topic.effective_remote_copy_lag_ms(),
         copy_lag_bytes: topic.effective_remote_copy_lag_bytes(),
     })
+}
+
+fn is_backed_up(topic: &TopicConfig, broker: &BrokerConfig) -> bool {
+    topic.cleanup_policy.compact && !topic.remote_log_copy_disable && broker.remote.backup_interval().is_some()
 }
 
 fn log_config(topic: &TopicConfig) -> LogConfig {

@@ -53,6 +53,8 @@ pub struct RemoteCommit {
     pub heads: Vec<HeadChange>,
     /// Deleted topics whose objects are gone.
     pub purged: Vec<TopicId>,
+    /// The metadata offset of the oldest backup in the store; 0: no news.
+    pub oldest_backup_offset: i64,
 }
 
 /// The requests that replicas send to the active controller.

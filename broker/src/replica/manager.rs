@@ -193,6 +193,7 @@ impl ReplicaManager {
             registry: registry.clone(),
             configs: configs.clone(),
             fetchers: fetchers.clone(),
+            flusher: flusher.clone(),
             checkpoints: checkpoints.clone(),
             applied: applied.subscribe(),
         };

@@ -182,6 +182,8 @@ pub(super) struct Partition {
     future: Mutex<Option<moving::LogCopy>>,
     /// Whether there is a copy. Changed with `future` locked.
     is_moving: AtomicBool,
+    /// Whether a full backup of the log is being uploaded.
+    is_backed_up_now: AtomicBool,
     /// Its entries in the log directory's checkpoints, kept apart so that these can be written while a partition is
     /// locked. Locked after `inner`.
     saved: Mutex<Option<SavedOffsets>>,
@@ -236,6 +238,7 @@ impl Partition {
             end_is_free: Condvar::new(),
             future: Mutex::new(None),
             is_moving: AtomicBool::new(false),
+            is_backed_up_now: AtomicBool::new(false),
             saved: Mutex::new(None),
             arriving: Mutex::new(None),
             flushing: FlushState::default(),

@@ -3,16 +3,21 @@
 //! - `bucket` is the store with timeouts, counters and alarms, and `claim` ties it to this cluster.
 //! - `cache` shares downloads and keeps their results; `reader` finds records and timestamps through it.
 //! - `commits` sends heads to the controller.
-//! - `leader` expires the segments of one partition and has `upload` write new ones; `sweep` deletes what no head reaches.
+//! - `leader` expires the segments of one partition and has `upload` write new ones; `compacted` keeps the backup of a compacted one.
+//! - `garbage` has the objects that a leader has replaced, and `sweep` finds others that no head reaches.
 //! - `schedule` gives that work to the partitions, and `restarts` starts replicas at the end of their head.
+//! - `backups` writes the heads and all other metadata to the store.
 //!
 //! **Invariant:** only the readers of remote records wait for the store, and a new leader whose log contradicts the head. Producers,
 //! followers that their leader can serve, and DeleteRecords do not.
 
+mod backups;
 mod bucket;
 mod cache;
 mod claim;
 mod commits;
+mod compacted;
+mod garbage;
 mod leader;
 mod reader;
 mod restarts;
@@ -42,7 +47,7 @@ use super::background::BackgroundTasks;
 use super::config::ReplicaConfigs;
 use super::controller::ControllerChannel;
 use super::following::Fetchers;
-use super::logs::DirectoryCheckpoints;
+use super::logs::{DirectoryCheckpoints, LogFlusher};
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
 
@@ -54,6 +59,7 @@ pub(super) struct RemoteContext {
     pub registry: Arc<PartitionRegistry>,
     pub configs: Arc<ReplicaConfigs>,
     pub fetchers: Arc<Fetchers>,
+    pub flusher: Arc<LogFlusher>,
     pub checkpoints: Arc<DirectoryCheckpoints>,
     /// The last metadata that the partitions have received.
     pub applied: watch::Receiver<Option<Arc<Image>>>,
@@ -90,11 +96,24 @@ impl RemoteTier {
         tasks.spawn("remote heads", self.clone().send_commits(controller.clone()));
         tasks.spawn("remote uploads", self.clone().run_schedule());
         tasks.spawn("remote purges", TopicPurges(self.clone()).run(controller.clone()));
+        tasks.spawn("remote backups", self.clone().write_backups(controller.clone()));
         tasks.spawn("remote claim", self.clone().keep_claim(controller.clone()));
     }
 
     pub fn counters(&self) -> &RemoteCounters {
         &self.bucket.counters
+    }
+
+    /// Whether this broker does the work of the whole cluster. The active one with the lowest id does.
+    fn is_steward(&self, image: &Image) -> bool {
+        let first = image.brokers().find(|broker| broker.is_active() && broker.has_remote_storage);
+        first.is_some_and(|broker| broker.id == self.context.registry.local())
+    }
+
+    /// No backup names the objects that were given up at this metadata offset or before.
+    fn released_offset(&self) -> i64 {
+        let has_backups = self.bucket.config().remote.backup_interval().is_some();
+        if has_backups { self.context.registry.image().oldest_backup_offset() } else { i64::MAX }
     }
 
     /// Commits a later start for a partition that this broker leads.

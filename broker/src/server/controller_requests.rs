@@ -113,6 +113,7 @@ impl replica::ControllerChannel for ControllerRequests {
             claimed_incarnation: commit.claim.map(|id| id.0.to_vec()).unwrap_or_default(),
             heads: commit.heads.iter().map(head_change).collect(),
             purged_topics: commit.purged.iter().map(|id| id.0.to_vec()).collect(),
+            oldest_backup_offset: commit.oldest_backup_offset,
         };
         let client = self.client.clone();
         Box::pin(async move {

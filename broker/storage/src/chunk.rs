@@ -105,6 +105,14 @@ impl ChunkFile {
         })
     }
 
+    /// The batches with offsets from `from` on, also those that compaction has emptied.
+    pub fn batches_from(&self, from: Offset) -> Result<Vec<u8>, ChunkError> {
+        let position = self.visit_from(from, |position, _| Ok(Some(position)))?.unwrap_or(self.bytes);
+        let mut batches = vec![0; (self.bytes - position) as usize];
+        self.file.read_exact_at(&mut batches, position)?;
+        Ok(batches)
+    }
+
     /// The first record at or after `from` with at least this timestamp.
     pub fn first_since(&self, from: Offset, timestamp: Timestamp) -> Result<TimestampLookup, ChunkError> {
         self.visit_from(from, |position, header| {

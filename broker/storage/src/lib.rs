@@ -75,7 +75,7 @@ pub use offset_index::OffsetPosition;
 pub use open_files::OpenFiles;
 pub use origin::{AppendOrigin, FirstSequence};
 pub use producer_entry::{ActiveProducer, BatchMetadata};
-pub use producer_snapshot::is_producer_snapshot;
+pub use producer_snapshot::{is_producer_snapshot, snapshot_producers};
 pub use producer_state::{CompletedTxn, ProducerStates, UnverifiedBatch};
 pub use read_mode::ColdRange;
 pub use recovery::{Damage, Recovery, RecoveryReport};

@@ -20,7 +20,7 @@ use odradek_common::fs::{File, OpenMode, is_full, read_file};
 use odradek_records::header::sequence_minus;
 
 use crate::partition_dir::PartitionDir;
-use crate::producer_entry::{BatchMetadata, ProducerEntry};
+use crate::producer_entry::{ActiveProducer, BatchMetadata, ProducerEntry};
 
 pub(crate) const SUFFIX: &str = ".snapshot";
 const VERSION: i16 = 1;
@@ -111,6 +111,11 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<BTreeMap<i64, ProducerEntry>> {
 /// Whether these bytes are an intact producer snapshot.
 pub fn is_producer_snapshot(bytes: &[u8]) -> bool {
     decode(bytes).is_some()
+}
+
+/// The producers of a snapshot. `None`: it is damaged.
+pub fn snapshot_producers(bytes: &[u8]) -> Option<Vec<ActiveProducer>> {
+    Some(decode(bytes)?.iter().map(|(id, entry)| entry.describe(*id)).collect())
 }
 
 /// Writes the snapshot of `offset`, without a sync.

@@ -21,11 +21,11 @@ mod files;
 mod groups;
 mod mail;
 mod message;
+mod node_troubles;
 pub mod outbox;
 pub mod readings;
 pub mod refusal;
 pub mod rule;
-mod security;
 pub mod settings;
 pub mod state;
 mod webhook;
@@ -253,7 +253,7 @@ impl AlarmService {
         let origin = &self.origin;
         let language = channel.language;
         let reasons = |rule: &AlarmRule, name: &str| match rule.kind {
-            rule::RuleKind::Security => security::reason(&snapshot, name),
+            rule::RuleKind::Security | rule::RuleKind::Store => node_troubles::reason(&snapshot, rule.kind, name),
             _ => groups::reason(&snapshot, rule, name, language),
         };
         let message = match dispatch {

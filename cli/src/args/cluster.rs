@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 pub use odradek_client::cluster::backup::BackupPart;
 use odradek_client::text::units::seconds;
+use odradek_common::Uuid;
 use serde::{Deserialize, Serialize};
 
 use super::ArgError::{self, Expected};
@@ -19,12 +20,13 @@ Examples:
   odradek cluster backup shop.backup --without secrets,offsets        for version control
   odradek cluster backup - | gzip >shop.backup.gz")]
     Backup(BackupArgs),
-    /// Restore a backup into an empty cluster. The topics keep their ids, and have no records.
+    /// Restore a backup into an empty cluster. The topics keep their ids. Only a backup from the object store has records.
     #[command(after_help = "\
 Examples:
   odradek cluster restore shop.backup --dry-run
   odradek cluster restore shop.backup --zero-offsets
   odradek cluster restore shop.backup --reduce-replicas --without users,acls      into a small cluster for tests
+  odradek cluster restore --from-bucket s3://logs/shop --config broker.properties --dry-run
 
 The same command continues a restore that was interrupted. Start the clients after its end.")]
     Restore(RestoreArgs),
@@ -85,8 +87,28 @@ pub struct BackupSource {
 
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    #[command(flatten)]
-    pub source: BackupSource,
+    /// The backup. `-` is standard input.
+    #[arg(required_unless_present = "from_bucket")]
+    pub file: Option<PathBuf>,
+    /// Restore the newest backup in this object store, with the records of tiered and compacted topics. The brokers need the same URL
+    /// in odradek.remote.url.
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "edited", "zero_offsets"])]
+    pub from_bucket: Option<String>,
+    /// A broker's config file, for the endpoint and the credentials of the store.
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    pub config: Option<PathBuf>,
+    /// A config of the store, such as odradek.remote.region. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", conflicts_with = "file")]
+    pub set: Vec<String>,
+    /// The cluster to restore, if the store has several.
+    #[arg(long, value_name = "ID", conflicts_with = "file", value_parser = incarnation)]
+    pub incarnation: Option<Uuid>,
+    /// Leave these parts out.
+    #[arg(long, value_enum, value_name = "PART,...", value_delimiter = ',')]
+    pub without: Vec<BackupPart>,
+    /// Accept a wrong checksum, after you have changed the file.
+    #[arg(long)]
+    pub edited: bool,
     /// Check the restore, and change nothing.
     #[arg(long)]
     pub dry_run: bool,
@@ -173,4 +195,9 @@ impl RollRole {
 
 fn command(text: &str) -> Result<String, ArgError> {
     if text.trim().is_empty() { Err(Expected("the shell command that restarts one node")) } else { Ok(text.to_owned()) }
+}
+
+fn incarnation(text: &str) -> Result<Uuid, ArgError> {
+    odradek_remote::uuid(&text.trim().to_ascii_lowercase())
+        .ok_or(Expected("32 hexadecimal digits, as a name below owners/ in the store"))
 }

@@ -15,6 +15,15 @@ Examples:
 Nothing is written or deleted. The exit code is 1 if an object is missing or damaged. Orphans alone are no failure, because brokers
 delete them by themselves.")]
     Verify(RemoteVerifyArgs),
+    /// After `cluster restore --from-bucket`: make the objects of all other clusters in the store those of this one.
+    #[command(after_help = "\
+Examples:
+  odradek remote take-over --config broker.properties              shows the clusters, and what would be deleted
+  odradek remote take-over --config broker.properties --execute
+
+Until then, a restored cluster reads the objects of the former one and deletes none of them. Afterwards the other clusters can neither
+use the store nor be restored from it. A cluster that still writes backups is not taken over.")]
+    TakeOver(RemoteTakeOverArgs),
 }
 
 #[derive(Debug, Args)]
@@ -22,13 +31,28 @@ pub struct RemoteVerifyArgs {
     /// Names, or patterns with * and ?. Default: all topics, and the objects that belong to none.
     #[arg(value_name = "TOPIC")]
     pub topics: Vec<String>,
+    #[command(flatten)]
+    pub store: StoreConfigArgs,
+    /// Download all records, and compare them with their checksums.
+    #[arg(long, short)]
+    pub records: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoteTakeOverArgs {
+    #[command(flatten)]
+    pub store: StoreConfigArgs,
+    /// Take the objects over. Without it, nothing changes.
+    #[arg(long)]
+    pub execute: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct StoreConfigArgs {
     /// A broker's config file. It names the store and its credentials.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Override a config of the file. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE")]
     pub set: Vec<String>,
-    /// Download all records, and compare them with their checksums.
-    #[arg(long, short)]
-    pub records: bool,
 }

@@ -127,6 +127,7 @@ fn effect(command: &Command) -> CommandEffect {
         | User(UserCommand::Delete { .. })
         | Acl(AclCommand::Revoke(AclRevokeArgs { execute: true, .. }))
         | Records(_) => CommandEffect::Destroys,
+        Remote(crate::args::remote::RemoteCommand::TakeOver(take_over)) if take_over.execute => CommandEffect::Destroys,
         Cluster(ClusterCommand::Roll(roll)) if !roll.dry_run => CommandEffect::Destroys,
         Cluster(ClusterCommand::Restore(restore)) if !restore.dry_run => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))

@@ -15,8 +15,8 @@ use odradek_client::insight::evidence::{
     BrokerState, ControllerReport, HealthVerdict, MetadataDoubt, NodeEvidence, NodeStates, ReadingTime, RollCall,
 };
 use odradek_client::insight::health::{ClusterFacts, DataSafety, HealthFinding, TopicFacts};
+use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_client::insight::quorum::QuorumHealth;
-use odradek_client::insight::security::SecurityTrouble;
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{ConfigResourceType, OngoingReassignment, QuorumStatusRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
@@ -52,7 +52,7 @@ struct StatusReport {
 struct ControllerReading {
     cluster_id: String,
     report: ControllerReport,
-    security: Vec<SecurityTrouble>,
+    node_troubles: Vec<NodeTrouble>,
     time: ReadingTime,
 }
 
@@ -83,7 +83,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
         facts.nodes = judge_nodes(context, &controllers, metadata.as_ref());
     }
     facts.topics = metadata.map(|metadata| metadata.topics(&facts.nodes));
-    facts.security = controllers.as_ref().map(|reading| reading.security.clone()).unwrap_or_default();
+    facts.node_troubles = controllers.as_ref().map(|reading| reading.node_troubles.clone()).unwrap_or_default();
     gaps.extend(controllers.as_ref().err().cloned());
     let is_partial = gaps.iter().any(ClientError::lacks_permission);
     facts.gaps.extend(gaps.into_iter().filter(|gap| !gap.lacks_permission()).map(|gap| gap.message));
@@ -145,8 +145,8 @@ async fn from_controllers(context: &Context) -> Result<ControllerReading, Client
         }
         Err(error) => return Err(error),
     };
-    let security = SecurityTrouble::all_of(&status.security_conditions);
-    Ok(ControllerReading { cluster_id: status.cluster_id, report, security, time: just_read(context) })
+    let node_troubles = NodeTrouble::all_of(&status.node_conditions);
+    Ok(ControllerReading { cluster_id: status.cluster_id, report, node_troubles, time: just_read(context) })
 }
 
 /// The metadata of a broker that still follows the controllers.

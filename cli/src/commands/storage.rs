@@ -150,9 +150,16 @@ fn spelling(fs: &dyn Fs, given: &str, id: Uuid, nodes: &[NodeLocation]) -> Strin
 
 /// Reads a node's file, with the values of its config providers. `sets` from the command line override it.
 pub(super) fn read_properties(fs: &dyn Fs, file: &Path, sets: &[String]) -> Result<Properties, ClientError> {
-    let source = file.display().to_string();
-    let text = read_text(fs, file, CONFIG_BYTES_MAX)?;
-    let properties = Properties::load(&text, &source, sets).map_err(|error| ClientError::failed(error.to_string()))?;
+    resolved_properties(fs, &read_text(fs, file, CONFIG_BYTES_MAX)?, &file.display().to_string(), sets)
+}
+
+pub(super) fn resolved_properties(
+    fs: &dyn Fs,
+    text: &str,
+    source: &str,
+    sets: &[String],
+) -> Result<Properties, ClientError> {
+    let properties = Properties::load(text, source, sets).map_err(|error| ClientError::failed(error.to_string()))?;
     properties.resolve(&config_sources(fs)).map_err(|errors| ClientError::failed(errors.to_string()))
 }
 

@@ -41,8 +41,12 @@ pub struct Client {
 impl Client {
     /// A client without credentials.
     pub fn new(options: ClusterOptions) -> Self {
+        Self::in_world(World::real(), options)
+    }
+
+    pub fn in_world(world: World, options: ClusterOptions) -> Self {
         Self {
-            world: World::real(),
+            world,
             options,
             target: OnceLock::new(),
             listed_brokers: OnceLock::new(),

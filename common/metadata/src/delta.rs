@@ -225,7 +225,7 @@ impl DeltaTracker {
             // The images have versions of their ACLs and quotas.
             Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
             // The publication compares the images.
-            Kind::RemoteClaim(_) | Kind::RemotePurge(_) => {}
+            Kind::RemoteClaim(_) | Kind::RemotePurge(_) | Kind::RemoteBackups(_) => {}
             Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
         }
     }

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use imbl::OrdSet;
-use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
 use odradek_proto::metadata::{self as proto, record::Kind};
@@ -31,12 +31,16 @@ pub enum RemoteHeadError {
     NotEmpty,
     #[error("the incarnation of a manifest has {0} bytes where an id has 16")]
     IncarnationLength(usize),
+    #[error("a remote head has the unknown kind {0}")]
+    Kind(i32),
 }
 
 /// The part of an image that concerns the store as a whole.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct RemoteTables {
     incarnation: Option<Uuid>,
+    ancestor: Option<Uuid>,
+    oldest_backup_offset: i64,
     /// Invariant: no id of a topic that exists or is kept.
     purges: OrdSet<TopicId>,
 }
@@ -45,6 +49,16 @@ impl Image {
     /// The cluster's claim on the store. It never changes once it is set.
     pub fn remote_incarnation(&self) -> Option<Uuid> {
         self.remote.incarnation
+    }
+
+    /// The claim of the cluster from whose backup this one was restored.
+    pub fn remote_ancestor(&self) -> Option<Uuid> {
+        self.remote.ancestor
+    }
+
+    /// No backup in the store has older metadata, so none names an object that was replaced up to this offset.
+    pub fn oldest_backup_offset(&self) -> i64 {
+        self.remote.oldest_backup_offset
     }
 
     /// The topics that had a head when they were deleted for good, and whose objects no broker has reported as deleted. Ascending.
@@ -69,8 +83,13 @@ impl Image {
     }
 
     pub(crate) fn replay_remote_claim(&mut self, record: &proto::RemoteClaimRecord) -> Result<(), ReplayError> {
-        self.remote.incarnation.get_or_insert(uuid("incarnation", &record.incarnation)?);
+        let claim = if record.is_ancestor { &mut self.remote.ancestor } else { &mut self.remote.incarnation };
+        claim.get_or_insert(uuid("incarnation", &record.incarnation)?);
         Ok(())
+    }
+
+    pub(crate) fn replay_remote_backups(&mut self, record: &proto::RemoteBackupsRecord) {
+        self.remote.oldest_backup_offset = self.remote.oldest_backup_offset.max(record.oldest_offset);
     }
 
     pub(crate) fn replay_remote_purge(&mut self, record: &proto::RemotePurgeRecord) -> Result<(), ReplayError> {
@@ -87,9 +106,10 @@ impl Image {
 }
 
 impl Topic {
-    /// Whether a partition has records in the store.
+    /// Whether a partition has records that only the store may have.
     pub fn has_remote_records(&self) -> bool {
-        self.partitions.iter().any(|partition| partition.remote.as_ref().is_some_and(|head| !head.is_empty()))
+        let mut heads = self.partitions.iter().filter_map(|partition| partition.remote.as_ref());
+        heads.any(|head| !head.is_empty() && head.kind != RemoteHeadKind::Backup)
     }
 }
 
@@ -109,11 +129,18 @@ impl RemoteTables {
 
     /// These records follow those of removed topics, which would cancel the purges.
     pub fn to_records(&self) -> impl Iterator<Item = Kind> + Send {
-        let claim = self.incarnation.map(|id| proto::RemoteClaimRecord { incarnation: id.0.to_vec() });
+        let claims = [(self.incarnation, false), (self.ancestor, true)].into_iter();
+        let claims = claims.filter_map(|(id, is_ancestor)| Some(claim_record(id?, is_ancestor)));
+        let oldest_offset = self.oldest_backup_offset;
+        let backups = (oldest_offset > 0).then_some(Kind::RemoteBackups(proto::RemoteBackupsRecord { oldest_offset }));
         let purges =
             self.purges.iter().map(|id| proto::RemotePurgeRecord { topic_id: id.0.to_vec(), is_pending: true });
-        claim.map(Kind::RemoteClaim).into_iter().chain(purges.map(Kind::RemotePurge))
+        claims.chain(backups).chain(purges.map(Kind::RemotePurge))
     }
+}
+
+pub fn claim_record(incarnation: Uuid, is_ancestor: bool) -> Kind {
+    Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: incarnation.0.to_vec(), is_ancestor })
 }
 
 /// The record that sets the head of a partition.
@@ -126,7 +153,13 @@ pub fn head_record(topic_id: TopicId, partition: PartitionIndex, head: &RemoteHe
 }
 
 pub fn head_to_proto(head: &RemoteHead) -> proto::RemoteHead {
+    let kind = match head.kind {
+        RemoteHeadKind::Tier => proto::RemoteHeadKind::Tier,
+        RemoteHeadKind::Backup => proto::RemoteHeadKind::Backup,
+        RemoteHeadKind::Refill => proto::RemoteHeadKind::Refill,
+    };
     proto::RemoteHead {
+        kind: kind.into(),
         generation: head.generation,
         start: head.start.0,
         end: head.end.0,
@@ -160,7 +193,13 @@ pub fn head_from_proto(head: &proto::RemoteHead) -> Result<RemoteHead, RemoteHea
     if head.start == head.end && has_content {
         return Err(RemoteHeadError::NotEmpty);
     }
+    let kind = match proto::RemoteHeadKind::try_from(head.kind).map_err(|_| RemoteHeadError::Kind(head.kind))? {
+        proto::RemoteHeadKind::Tier => RemoteHeadKind::Tier,
+        proto::RemoteHeadKind::Backup => RemoteHeadKind::Backup,
+        proto::RemoteHeadKind::Refill => RemoteHeadKind::Refill,
+    };
     Ok(RemoteHead {
+        kind,
         generation: head.generation,
         start: Offset(head.start),
         end: Offset(head.end),

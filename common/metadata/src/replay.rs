@@ -104,6 +104,7 @@ impl Image {
             Kind::RemoteHead(record) => self.replay_remote_head(record)?,
             Kind::RemoteClaim(record) => self.replay_remote_claim(record)?,
             Kind::RemotePurge(record) => self.replay_remote_purge(record)?,
+            Kind::RemoteBackups(record) => self.replay_remote_backups(record),
         }
         assert_eq!(self.topics.len(), self.topics_by_name.len(), "each topic has one name");
         self.offset = offset;

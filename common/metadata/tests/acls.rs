@@ -196,6 +196,8 @@ fn super_users_and_nodes_keep_their_rights_against_a_deny() {
         (node("controller:1"), Operation::Alter, Resource::Cluster, true),
         (node("broker:1"), Operation::ClusterAction, Resource::Cluster, true),
         (node("broker:1"), Operation::Describe, Resource::Topic("t"), true),
+        (node("broker:1"), Operation::Describe, Resource::Group("g"), true),
+        (node("broker:1"), Operation::Read, Resource::Group("g"), false),
         (node("broker:1"), Operation::Alter, Resource::Cluster, false),
         (node("broker:1"), Operation::Write, Resource::Topic("t"), false),
         (node("none"), Operation::ClusterAction, Resource::Cluster, false),

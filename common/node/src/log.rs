@@ -15,7 +15,7 @@
 //! A subject distinguishes conditions of one name: a directory, a broker, an error code. It is never a client's text.
 //!
 //! No decision of a node depends on the log, so a simulated run is the same with any log. A node only passes its
-//! [`security_conditions()`] on to operators. A server's log never blocks the code that writes to it ([`Output`]), and neither does
+//! [`node_conditions()`] on to operators. A server's log never blocks the code that writes to it ([`Output`]), and neither does
 //! its [`audit`] trail.
 
 pub mod audit;
@@ -25,9 +25,9 @@ mod file;
 mod levels;
 mod line;
 pub mod loggers;
+mod node_conditions;
 mod output;
 mod repetitions;
-mod security_conditions;
 mod tally;
 #[cfg(test)]
 mod tests;
@@ -51,10 +51,10 @@ pub use self::file::{LogCursor, LogFile, LogFileLimits, LogPage, read_log_page};
 pub use self::levels::{ROOT, declare_loggers, level};
 use self::line::LogLine;
 pub use self::line::{LogFormat, UnknownLogFormat};
+pub use self::node_conditions::{NODE_CONDITIONS_MAX, node_conditions};
 use self::output::dropped_lines;
 pub use self::output::{Output, flush_stderr};
 use self::repetitions::Repetitions;
-pub use self::security_conditions::{SECURITY_CONDITIONS_MAX, security_conditions};
 pub use self::watches::{LogWatch, watch};
 use crate::metrics::Gauge;
 
@@ -107,7 +107,7 @@ pub fn line(level: Level, event: &str, message: &str) -> String {
 pub fn ended(event: &str, subject: impl Display, message: impl Display) {
     if let Some(log) = SERVER_LOG.get() {
         let subject = subject.to_string();
-        security_conditions::end(event, &subject);
+        node_conditions::end(event, &subject);
         log.step(|state, now| state.conditions.end(event, &subject, &message, now));
     }
 }

@@ -398,6 +398,14 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "",
         "The URL of the store's server, as https://HOST:PORT. Empty stands for the cloud's own.",
     ),
+    own(
+        "odradek.remote.max.loss.ms",
+        ConfigType::Long,
+        "3600000",
+        "[-1,...]",
+        "The age from which a restore from the store has every record of tiered and compacted topics. Segments are closed and \
+         the cluster's backup is written four times in this time. -1 stands for no backups.",
+    ),
     own("odradek.remote.region", ConfigType::String, "", "", "The region of an s3:// store."),
     own(
         "odradek.remote.request.timeout.ms",

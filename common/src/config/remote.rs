@@ -7,7 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::reader::{ConfigReader, settings};
+use super::properties::Properties;
+use super::reader::{ConfigErrors, ConfigReader, settings};
 use crate::remote::{StoreCredentials, StoreEncryption, StoreLocation, StoreSettings};
 
 #[cfg(test)]
@@ -40,8 +41,33 @@ settings! {
         request_timeout: Duration = "odradek.remote.request.timeout.ms",
         /// How long replaced objects stay for readers.
         delete_delay: Duration = "odradek.remote.delete.delay.ms",
+        /// `None`: the store gets no backups.
+        loss_max: Option<Duration> = "odradek.remote.max.loss.ms",
     }
 }
+
+impl RemoteConfig {
+    /// The time between two backups of the cluster, and the longest time for which records wait in an active segment. The other half
+    /// of `loss_max` is left for the uploads, and for a change of leader.
+    pub fn backup_interval(&self) -> Option<Duration> {
+        self.loss_max.filter(|_| self.system_enable).map(|loss| (loss / 4).max(BACKUP_INTERVAL_MIN))
+    }
+}
+
+impl StoreSettings {
+    /// Reads the store and the timeout of its requests from a broker's configs. All its other configs may be missing.
+    ///
+    /// # Errors
+    /// The configs of the store that are wrong.
+    pub fn from_properties(properties: &Properties) -> Result<Option<(Self, Duration)>, ConfigErrors> {
+        let mut reader = ConfigReader::new(properties);
+        let settings = store_settings(&mut reader, &[]);
+        let timeout = RemoteConfig::read(&mut reader).request_timeout;
+        reader.finish(settings.map(|settings| (settings, timeout)), Vec::new()).map(|(found, _)| found)
+    }
+}
+
+const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(250);
 
 const SYSTEM: &str = "remote.log.storage.system.enable";
 const URL: &str = "odradek.remote.url";

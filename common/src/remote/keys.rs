@@ -4,6 +4,8 @@
 //! ```text
 //! owners/INCARNATION                                        the claim of a cluster
 //! INCARNATION/TOPIC_ID/PARTITION/GENERATION-EPOCH-RANDOM.segment | .manifest | .page
+//! INCARNATION/backups/SEQUENCE-METADATA_OFFSET-RANDOM.backup
+//! INCARNATION/inherited/INCARNATION                         the objects of that cluster are now this one's
 //! ```
 
 use std::fmt;
@@ -40,12 +42,62 @@ pub fn partition_prefix(incarnation: Uuid, partition: TopicIdPartition) -> Strin
     format!("{}{}/", topic_prefix(incarnation, partition.topic_id), partition.partition.0)
 }
 
-fn hex(id: Uuid) -> String {
+/// The directory that names the clusters whose objects this one has taken over.
+pub fn inherited_prefix(heir: Uuid) -> String {
+    format!("{}inherited/", incarnation_prefix(heir))
+}
+
+pub fn inherited_key(heir: Uuid, former: Uuid) -> String {
+    format!("{}{}", inherited_prefix(heir), hex(former))
+}
+
+/// The inverse of [`inherited_key`].
+pub fn inherited_incarnation(heir: Uuid, key: &str) -> Option<Uuid> {
+    key.strip_prefix(&inherited_prefix(heir)).and_then(uuid)
+}
+
+pub fn backups_prefix(incarnation: Uuid) -> String {
+    format!("{}backups/", incarnation_prefix(incarnation))
+}
+
+/// An id as the keys have it.
+pub fn hex(id: Uuid) -> String {
     format!("{:032x}", u128::from_be_bytes(id.0))
 }
 
-fn uuid(digits: &str) -> Option<Uuid> {
-    u128::from_str_radix(digits, 16).ok().map(|id| Uuid(id.to_be_bytes()))
+/// The inverse of [`hex`].
+pub fn uuid(digits: &str) -> Option<Uuid> {
+    u128::from_str_radix(digits, 16).ok().map(|id| Uuid(id.to_be_bytes())).filter(|id| hex(*id) == digits)
+}
+
+/// The key of a backup of a cluster. Those of one cluster ascend with their age, even if a recovery has turned its metadata back.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct BackupKey {
+    pub incarnation: Uuid,
+    pub sequence: u32,
+    pub metadata_offset: i64,
+    pub random: u64,
+}
+
+impl BackupKey {
+    /// `None`: no broker writes such a key.
+    pub fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.split(['/', '-', '.']);
+        let key = Self {
+            incarnation: uuid(parts.next()?)?,
+            sequence: parts.nth(1)?.parse().ok()?,
+            metadata_offset: parts.next()?.parse().ok()?,
+            random: u64::from_str_radix(parts.next()?, 16).ok()?,
+        };
+        Some(key).filter(|key| key.to_string() == text)
+    }
+}
+
+impl fmt::Display for BackupKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { incarnation, sequence, metadata_offset, random } = self;
+        write!(f, "{}{sequence:010}-{metadata_offset}-{random:016x}.backup", backups_prefix(*incarnation))
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

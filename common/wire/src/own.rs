@@ -52,8 +52,8 @@ pub const REMOVE_STRAYS: u32 = 10_022;
 pub const OFFSET_COPIED_FROM: u32 = 10_011;
 /// In DescribeQuorum. The response has the ids of the brokers whose metadata belongs to another history than the controllers'.
 pub const DIVERGED_BROKERS: u32 = 10_030;
-/// In DescribeQuorum. The response has an `odradek.admin.v2.QuorumStatusResponse` with only `security_conditions`.
-pub const SECURITY_CONDITIONS: u32 = 10_031;
+/// In DescribeQuorum. The response has an `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions`.
+pub const NODE_CONDITIONS: u32 = 10_031;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

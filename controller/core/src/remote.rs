@@ -7,11 +7,11 @@
 //! Heads change all the time in a large cluster. A head therefore costs no scan of topics or partitions, and causes no event.
 
 use odradek_common::api_error::ApiError;
-use odradek_common::remote::RemoteHead;
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicId, TopicIdPartition, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::remote::{head_from_proto, head_record};
+use odradek_metadata::remote::{claim_record, head_from_proto, head_record};
 use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft};
@@ -27,6 +27,8 @@ pub struct CommitRemote {
     pub heads: Vec<RemoteHeadChange>,
     /// Removed topics whose objects are deleted. One that waits for no purge is ignored.
     pub purged_topics: Vec<TopicId>,
+    /// The metadata offset of the oldest backup in the store. Ignored unless it is later than the known one.
+    pub oldest_backup_offset: i64,
 }
 
 /// The next head of one partition.
@@ -57,7 +59,11 @@ impl Decider {
         }
         let mut draft = self.draft(context);
         if let Some(incarnation) = request.claimed_incarnation.filter(|_| draft.image.remote_incarnation().is_none()) {
-            draft.push(Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: incarnation.0.to_vec() }));
+            draft.push(claim_record(incarnation, false));
+        }
+        let oldest_offset = request.oldest_backup_offset;
+        if (draft.image.oldest_backup_offset() + 1..=self.overlay.offset()).contains(&oldest_offset) {
+            draft.push(Kind::RemoteBackups(proto::RemoteBackupsRecord { oldest_offset }));
         }
         let results = request.heads.iter().map(|change| swap_head(&mut draft, request.broker_id, change)).collect();
         for id in &request.purged_topics {
@@ -132,6 +138,21 @@ fn has_own_manifest(image: &Image, current: Option<&RemoteHead>, head: &RemoteHe
 fn is_allowed_range(configs: Option<&Configs>, current: Option<&RemoteHead>, head: &RemoteHead) -> bool {
     let is_enabled = is_on(configs, REMOTE_STORAGE_ENABLE);
     let may_upload = is_enabled && !is_on(configs, REMOTE_LOG_COPY_DISABLE);
+    match (current.map(|current| current.kind), head.kind) {
+        (_, RemoteHeadKind::Refill) => return false,
+        // The replicas have copied a restored backup.
+        (Some(RemoteHeadKind::Refill), _) => {
+            let copied = |current: &RemoteHead| (current.start, current.end, current.manifest);
+            return head.kind == RemoteHeadKind::Backup && current.map(copied) == Some(copied(head));
+        }
+        // No replica relies on a backup.
+        (Some(RemoteHeadKind::Backup), RemoteHeadKind::Backup) => return true,
+        (Some(RemoteHeadKind::Backup), RemoteHeadKind::Tier) => return head.is_empty(),
+        (_, RemoteHeadKind::Backup) => {
+            return !is_enabled && head.is_empty() && current.is_none_or(RemoteHead::is_empty);
+        }
+        (_, RemoteHeadKind::Tier) => {}
+    }
     match current {
         None if head.is_empty() => is_enabled,
         None => may_upload,

@@ -5,14 +5,18 @@
 //!
 //! A topic whose logs brokers have set aside is *adopted*. Its partitions have no leader until all replicas have taken their logs back
 //! and reported them ([`crate::losses`]), so that no empty log leads.
+//!
+//! A topic from the backup in an object store gets the heads that it had there. Its leaders start at the end of those records.
 
 use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, Uuid};
 use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL, UNDELETE_RECORD_LEVEL};
 use odradek_metadata::proto::{KeepTopicRecord, ProducerIdsRecord, RestoreTopicRecord, TopicRecord, record::Kind};
+use odradek_metadata::remote::{claim_record, head_record};
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_record, scram_record};
 use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
@@ -24,8 +28,9 @@ use crate::topics::{check_assignment, manual_partition, place, too_large};
 /// The limit of a user's name and of a salt, as in AlterUserScramCredentials.
 const TEXT_BYTES_MAX: usize = 2_048;
 
-/// Above the last epoch that strays have shown. After a power failure their records may have later ones than their files of epochs.
-const STRAY_EPOCH_GAP: i32 = 1_000;
+/// Above the last epoch that strays or a backup have shown. After a power failure the records of strays may have later ones than their
+/// files of epochs, and clients remember the elections after a backup.
+const EPOCH_GAP: i32 = 1_000;
 /// More producer ids than any metadata can have allocated for each millisecond since 1970.
 const PRODUCER_IDS_PER_MS: i64 = 1_000;
 
@@ -43,6 +48,18 @@ pub struct RestoredTopic {
     pub configs: Vec<(String, Option<String>)>,
     /// Set if brokers have stray logs of the topic: the highest leader epoch in them.
     pub stray_epoch: Option<LeaderEpoch>,
+    /// Set if the backup is from the object store.
+    pub stored: Option<StoredTopic>,
+}
+
+/// What the backup in an object store knows of the logs of a topic.
+#[derive(Clone, Debug)]
+pub struct StoredTopic {
+    /// The claim of the backup's cluster.
+    pub incarnation: Uuid,
+    /// The highest leader epoch of its partitions.
+    pub last_epoch: LeaderEpoch,
+    pub heads: BTreeMap<PartitionIndex, RemoteHead>,
 }
 
 /// A credential of a backup.
@@ -72,7 +89,7 @@ impl Decider {
                     |error: ApiError| ApiError::new(error.code, format!("topic {}: {}", topic.name, error.message));
                 partitions += self.push_missing_records(&mut draft, context, topic).map_err(named)?;
             }
-            if partitions > 0 && topics.iter().any(|topic| topic.stray_epoch.is_some()) {
+            if partitions > 0 && topics.iter().any(|topic| topic.stray_epoch.is_some() || topic.stored.is_some()) {
                 skip_producer_ids(&mut draft, context);
             }
             self.mutations.charge(&self.overlay, context, partitions)
@@ -88,6 +105,14 @@ impl Decider {
         topic: &RestoredTopic,
     ) -> Result<usize, ApiError> {
         check_identity(&draft.image, topic)?;
+        if let Some(stored) = &topic.stored {
+            context.access.authorize(&self.overlay, Operation::Alter, Resource::Cluster)?;
+            self.check_may_tier(&draft.image, &topic.name)?;
+            check_stored(topic, stored)?;
+            if draft.image.remote_ancestor().is_none() {
+                draft.push(claim_record(stored.incarnation, true));
+            }
+        }
         let existing = draft.image.topic(topic.id).map(|existing| existing.partitions().count());
         let configs = match existing {
             Some(_) => BTreeMap::new(),
@@ -95,15 +120,18 @@ impl Decider {
         };
         let first = existing.unwrap_or(0);
         let count = topic.partitions.saturating_sub(existing.unwrap_or(0));
-        if draft.records.len() + 1 + configs.len() + count > RECORDS_PER_REQUEST_MAX {
+        let heads = topic.stored.iter().flat_map(|stored| &stored.heads);
+        let heads = Vec::from_iter(heads.filter(|(index, _)| (first..topic.partitions).contains(&(index.0 as usize))));
+        if draft.records.len() + 1 + configs.len() + count + heads.len() > RECORDS_PER_REQUEST_MAX {
             return Err(too_large());
         }
         let mut partitions = new_partitions(&draft.image, context, topic, first)?;
-        let adopted_epoch = topic.stray_epoch.map(|last| LeaderEpoch(last.0.saturating_add(STRAY_EPOCH_GAP)));
-        if let Some(epoch) = adopted_epoch {
-            for partition in &mut partitions {
+        let last_epoch = topic.stray_epoch.max(topic.stored.as_ref().map(|stored| stored.last_epoch));
+        let adopted_epoch = last_epoch.map(|last| LeaderEpoch(last.0.saturating_add(EPOCH_GAP)));
+        for partition in &mut partitions {
+            partition.leader_epoch = adopted_epoch.unwrap_or(partition.leader_epoch);
+            if topic.stray_epoch.is_some() {
                 partition.leader = BrokerId::NONE;
-                partition.leader_epoch = epoch;
                 partition.isr.clear();
             }
         }
@@ -115,6 +143,9 @@ impl Decider {
         }
         for (index, partition) in (first as i32..).zip(&partitions) {
             draft.push(Kind::Partition(partition_record(topic.id, PartitionIndex(index), partition)));
+        }
+        for (index, head) in heads {
+            draft.push(head_record(topic.id, *index, head));
         }
         Ok(count)
     }
@@ -159,6 +190,17 @@ fn push_topic(draft: &mut Draft, topic: &RestoredTopic, adopted_epoch: Option<Le
             leader_epoch: epoch.0,
         }));
     }
+}
+
+fn check_stored(topic: &RestoredTopic, stored: &StoredTopic) -> Result<(), ApiError> {
+    let problem = if stored.heads.values().any(|head| head.last_epoch > stored.last_epoch) {
+        "Its remote records have a later leader epoch than the topic."
+    } else if topic.stray_epoch.is_some() && stored.heads.values().any(|head| head.kind != RemoteHeadKind::Tier) {
+        "It cannot have both stray logs and a backup of its records."
+    } else {
+        return Ok(());
+    };
+    Err(ApiError::new(ErrorCode::InvalidRequest, problem))
 }
 
 /// Adopted logs have producer ids that this metadata has not allocated. A new producer must get none of them.

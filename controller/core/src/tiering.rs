@@ -107,7 +107,7 @@ impl Decider {
             .compact
     }
 
-    fn check_may_tier(&self, image: &Image, name: &str) -> Result<(), ApiError> {
+    pub(crate) fn check_may_tier(&self, image: &Image, name: &str) -> Result<(), ApiError> {
         self.check_remote_readers(ErrorCode::InvalidConfig)?;
         // Kafka's message, and nothing else, in a cluster that has no remote storage at all.
         if !image.brokers().any(|broker| broker.has_remote_storage) {
@@ -152,7 +152,7 @@ fn tiered_topics(image: &Image) -> impl Iterator<Item = (&Topic, Option<&Configs
         image.topics().map(|topic| (topic, image.resource_configs(&ConfigResource::topic(topic.name.clone()))));
     let kept = image.kept_topics().map(|kept| (&kept.topic, Some(&kept.configs)));
     // No partition has a head before the claim, so a cluster without a store reads none of them.
-    let is_claimed = image.remote_incarnation().is_some();
+    let is_claimed = image.remote_incarnation().or(image.remote_ancestor()).is_some();
     let topics = existing.chain(kept).map(|(topic, configs)| (&**topic, configs.map(|configs| &**configs)));
     topics.filter(move |(topic, configs)| {
         is_on(*configs, REMOTE_STORAGE_ENABLE) || is_claimed && topic.has_remote_records()

@@ -156,6 +156,7 @@ pub(super) fn remote_commit(request: proto::CommitRemoteRequest) -> Result<Commi
         broker_epoch: BrokerEpoch(request.broker_epoch),
         claimed_incarnation: claim.map(|bytes| uuid(bytes, "claimed_incarnation")).transpose()?,
         purged_topics: uuids(&request.purged_topics, "purged_topics")?,
+        oldest_backup_offset: request.oldest_backup_offset,
         heads: request.heads.into_iter().map(head_change).collect::<Result<_, _>>()?,
     })
 }

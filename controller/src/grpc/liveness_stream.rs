@@ -76,7 +76,7 @@ impl LivenessStream {
         let continues = reply.is_ok();
         if continues {
             let node = NodeName { kind: NodeKind::Broker, id: broker.0 };
-            self.grant.security.report_conditions(node, request.security_conditions);
+            self.grant.security.report_conditions(node, request.node_conditions);
         }
         Ok(Some((liveness_response(reply, applied), continues)))
     }

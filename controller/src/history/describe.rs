@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_client::cluster::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
-use odradek_common::config::{ConfigType, dynamic_definition};
 use odradek_common::{BrokerId, PartitionIndex, Uuid};
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{Author, Batch, BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord};
@@ -25,12 +25,6 @@ pub fn author(user: &str, client_id: &str, address: &str, tool: &str) -> Author 
 /// A config's value, or `[hidden]` for a secret.
 pub fn shown_value<'a>(kind: ResourceType, name: &str, value: &'a str) -> &'a str {
     if is_secret(kind, name) { "[hidden]" } else { value }
-}
-
-/// An unknown config of a broker may be a secret.
-pub(super) fn is_secret(kind: ResourceType, name: &str) -> bool {
-    let name = name.rsplit_once("listener.name.").map_or(name, |(_, rest)| rest);
-    kind == ResourceType::Broker && dynamic_definition(name).is_none_or(|known| known.kind == ConfigType::Password)
 }
 
 pub(super) fn author_of(batch: &Batch) -> Option<ChangeAuthor> {

@@ -324,7 +324,7 @@ mod tests {
         before.apply(&batch(vec![topic, Kind::Partition(partition)]), 1).expect("fits");
         let head = odradek_common::remote::RemoteHead::empty(1, odradek_common::Offset(0));
         let commit = batch(vec![
-            Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: vec![2; 16] }),
+            Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: vec![2; 16], is_ancestor: false }),
             odradek_metadata::remote::head_record(id, odradek_common::PartitionIndex(0), &head),
             Kind::RemotePurge(proto::RemotePurgeRecord { topic_id: vec![3; 16], is_pending: false }),
         ]);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use odradek_client::cluster::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
 use odradek_metadata::proto::Batch;
 use odradek_metadata::proto::record::Kind;
@@ -13,7 +14,7 @@ use odradek_proto::admin::{
 };
 use prost::Message;
 
-use super::describe::{TEXT_BYTES_MAX, author_of, is_secret, reset_of};
+use super::describe::{TEXT_BYTES_MAX, author_of, reset_of};
 
 /// A larger change would displace much of the list, and exceed a response.
 const CHANGE_BYTES_MAX: usize = 2 << 20;

@@ -48,12 +48,12 @@ impl QuorumCall<'_> {
             let request = decode::<DescribeQuorumRequest>(self.version, body).map_err(ForwardError::from);
             let response = request.map(|request| {
                 let mut response = quorum::answer(&known, self.listener, self.version, &request);
-                if own::field(&request.unknown_tagged_fields, own::SECURITY_CONDITIONS).is_some() {
-                    let security_conditions = crate::quorum::security_conditions(&steward.world, &steward.node);
-                    let data = QuorumStatusResponse { security_conditions, ..Default::default() }.encode_to_vec();
+                if own::field(&request.unknown_tagged_fields, own::NODE_CONDITIONS).is_some() {
+                    let node_conditions = crate::quorum::node_conditions(&steward.world, &steward.node);
+                    let data = QuorumStatusResponse { node_conditions, ..Default::default() }.encode_to_vec();
                     response
                         .unknown_tagged_fields
-                        .push(RawTaggedField { tag: own::SECURITY_CONDITIONS, data: data.into() });
+                        .push(RawTaggedField { tag: own::NODE_CONDITIONS, data: data.into() });
                 }
                 response
             });

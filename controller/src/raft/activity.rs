@@ -44,7 +44,7 @@ pub struct ControllerActivity {
     pub snapshot_bytes: AtomicU64,
     /// The [`Instant`] at which the last snapshot was written. 0 is the start of the process.
     pub snapshot_written_at: AtomicU64,
-    pub security_conditions: ReportedConditions,
+    pub node_conditions: ReportedConditions,
     /// The last accepted heartbeat of each broker.
     heartbeats: Mutex<BTreeMap<BrokerId, Instant>>,
     /// The last refusal of each broker whose metadata belongs to another history.

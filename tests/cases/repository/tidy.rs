@@ -91,7 +91,7 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-terminal", &["odradek-client"]),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
-        ("odradek-remote", &["odradek-common", "odradek-broker-storage"]),
+        ("odradek-remote", &["odradek-common", "odradek-broker-storage", "odradek-node", "odradek-client"]),
         ("odradek-stores", &["odradek-common"]),
         (
             "odradek-controller",
@@ -123,6 +123,8 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-commit",
                 "odradek-broker-core",
                 "odradek-broker-storage",
+                // For the backups of the cluster in the object store.
+                "odradek-client",
                 "odradek-remote",
                 "odradek-stores",
             ],

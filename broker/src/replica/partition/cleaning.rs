@@ -17,15 +17,33 @@ pub(in crate::replica) struct Dirtiness {
     pub needs_flush: bool,
 }
 
+pub(in crate::replica) struct CleaningHold<'a>(&'a Partition);
+
+impl Drop for CleaningHold<'_> {
+    fn drop(&mut self) {
+        self.0.is_backed_up_now.store(false, Ordering::Release);
+    }
+}
+
 impl Partition {
     /// Whether `cleanup.policy` has `compact`.
     pub fn is_compacted(&self) -> bool {
         self.inner.lock().config.log.cleanup_compact
     }
 
-    /// Whether the log may be compacted now: not while it is copied into another directory.
+    /// Whether the log may be compacted now: not while it is copied into another directory, or to the store.
     pub fn is_cleanable(&self) -> bool {
-        self.is_compacted() && !self.is_moving()
+        self.is_compacted() && !self.is_copied()
+    }
+
+    fn is_copied(&self) -> bool {
+        self.is_moving() || self.is_backed_up_now.load(Ordering::Acquire)
+    }
+
+    /// Stops the compaction of the log until the result is dropped.
+    pub fn hold_cleaning(&self) -> CleaningHold<'_> {
+        self.is_backed_up_now.store(true, Ordering::Release);
+        CleaningHold(self)
     }
 
     pub fn dirtiness(&self, now: Timestamp) -> Result<Dirtiness, CleanError> {
@@ -86,9 +104,9 @@ impl Partition {
         })
     }
 
-    /// Works on the log unless it is being moved: a move that begins ends the cleaning that is under way.
+    /// Works on the log unless it is being copied: a copy that begins ends the cleaning that is under way.
     fn with_cleaned_log<T>(&self, work: impl FnOnce(&mut Log) -> Result<T, CleanError>) -> Result<T, CleanError> {
-        self.with_compacted_log(|log| if self.is_moving() { Err(CleanError::Superseded) } else { work(log) })
+        self.with_compacted_log(|log| if self.is_copied() { Err(CleanError::Superseded) } else { work(log) })
     }
 
     /// Works on the log while it serves and is compacted; an error of the disk takes the partition offline.

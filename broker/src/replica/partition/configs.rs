@@ -11,6 +11,8 @@ pub(in crate::replica) struct PartitionConfig {
     pub follower_throttled: Throttled,
     /// `None` without `remote.storage.enable`.
     pub tiering: Option<TieringConfig>,
+    /// The topic is compacted, and the store gets backups of its logs.
+    pub is_backed_up: bool,
 }
 
 impl PartitionConfig {

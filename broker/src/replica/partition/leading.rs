@@ -156,7 +156,9 @@ impl PartitionState {
             }
             tracing::debug!(partition = %name, %epoch, %start, "leading");
             log.assign_epoch_start(epoch, start);
-            self.restored_epoch = context.image.topic(log.topic_id()).and_then(|topic| topic.restored_epoch);
+            let restored = context.image.topic(log.topic_id()).and_then(|topic| topic.restored_epoch);
+            // The log may have started at its head, with the transactions that were open there.
+            self.restored_epoch = restored.or(registration.remote.as_ref().map(|_| LeaderEpoch::NONE));
         }
         // In a durable topic, records that it had not synced as a follower would hold the high watermark until the next
         // append.

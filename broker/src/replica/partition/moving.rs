@@ -7,7 +7,7 @@
 //! before they were copied. A copy that an earlier process has begun goes on only if the log was not compacted since then (a
 //! [`CopyMark`](odradek_broker_storage::CopyMark) in the log's directory shows that); else it is emptied and begins anew.
 
-use odradek_broker_storage::{AppendError, ColdRange, DeferredDelete, DeleteFailure};
+use odradek_broker_storage::{AppendError, ColdRange, DeferredDelete, DeleteFailure, LogView};
 use odradek_common::Uuid;
 
 use super::*;
@@ -74,8 +74,8 @@ enum CopyStep {
     Append(FileRange),
     /// Its history parts from the log's.
     Truncate(EpochEnd),
-    /// The next records were deleted.
-    StartAt(Offset),
+    /// The next records were deleted, or are only in the store. The log still knows their producers.
+    StartAt(Offset, LogView),
     /// This has to be in memory first.
     Warm(ColdRange),
     CaughtUp,
@@ -232,7 +232,7 @@ impl Partition {
                     advance(future, CopyStep::Append(range), &records, now)?;
                 }
                 CopyStep::CaughtUp => {}
-                CopyStep::Truncate(_) | CopyStep::StartAt(_) | CopyStep::Warm(_) => break,
+                CopyStep::Truncate(_) | CopyStep::StartAt(..) | CopyStep::Warm(_) => break,
             }
             future.follow_bounds(bounds.log_start, bounds.high_watermark)?;
             if is_caught_up {
@@ -277,9 +277,9 @@ impl PartitionState {
         let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
         let next = match follower::divergence(copy.last_epoch, copy.log_end, own, log.log_start()) {
             Divergence::At(end) => CopyStep::Truncate(end),
-            Divergence::OutOfRange => CopyStep::StartAt(log.log_start()),
+            Divergence::OutOfRange => CopyStep::StartAt(log.log_start(), log.view()),
             Divergence::None if copy.log_end < log.log_start() || copy.log_end > log.log_end() => {
-                CopyStep::StartAt(log.log_start())
+                CopyStep::StartAt(log.log_start(), log.view())
             }
             Divergence::None if copy.log_end == log.log_end() => CopyStep::CaughtUp,
             Divergence::None => {
@@ -315,8 +315,8 @@ fn advance(copy: &mut Log, next: CopyStep, records: &[u8], now: Timestamp) -> Re
             copy.truncate_to(to, now)?;
             Ok(false)
         }
-        CopyStep::StartAt(offset) => {
-            copy.truncate_fully_and_start_at(offset, now)?;
+        CopyStep::StartAt(offset, log) => {
+            copy.restart_with_producers(offset, &log.producers_at_start(offset)?, now)?;
             Ok(false)
         }
         CopyStep::CaughtUp | CopyStep::Warm(_) => Ok(false),

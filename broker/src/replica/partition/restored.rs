@@ -1,4 +1,5 @@
-//! Ends the transactions that were open in a restored topic when it was deleted.
+//! Ends the transactions that were open in a restored topic when it was deleted, and those at the end of remote records whose markers
+//! were lost with the disks. Readers get the outcome of remote records from the store, whatever the marker says.
 //!
 //! Their coordinators may have completed them since, without a marker for this partition. They would hold the last stable offset for
 //! ever, or the commit of the producer's next transaction would make their records visible. So a leader aborts them before it
@@ -17,10 +18,12 @@ impl PartitionState {
             return;
         };
         let epoch = leader.leader_epoch();
+        // Only the records of decided transactions are uploaded.
+        let uploaded_end = self.binding_head().filter(|head| !head.is_empty()).map_or(Offset::ZERO, |head| head.end);
         let Some(log) = &mut self.log else { return };
         let is_interrupted = |producer: &ActiveProducer| {
-            let first_epoch = producer.txn_start_offset.and_then(|first| log.epoch_at(first.max(log.log_start())));
-            first_epoch.is_some_and(|first| first < restored_epoch)
+            let is_old = |first: Offset| log.epoch_at(first.max(log.log_start())).is_some_and(|at| at < restored_epoch);
+            producer.txn_start_offset.is_some_and(|first| first < uploaded_end || is_old(first))
         };
         let interrupted: Vec<_> = log.active_producers().filter(is_interrupted).collect();
         let mut appended = None;
@@ -33,7 +36,7 @@ impl PartitionState {
             let info = log.append_as_leader(&batch, epoch, origin, context.now.wall).ok()?;
             tracing::warn!(
                 event = "transaction.interrupted", partition = %log.partition(), producer = %producer.producer_id,
-                "a transaction that was open when its topic was deleted is aborted in this partition"
+                "a transaction whose end this partition has missed is aborted in it"
             );
             bytes += info.bytes;
             appended = Some(info);

@@ -5,7 +5,7 @@
 use bytes::Bytes;
 use odradek_broker_core::tiering::{self, TotalRetention};
 use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
-use odradek_common::remote::RemoteHead;
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 
 use super::*;
 use crate::replica::types::RemoteRead;
@@ -21,14 +21,26 @@ pub(in crate::replica) struct TieringConfig {
     pub copy_lag_bytes: i64,
 }
 
-/// The state of a partition that this broker leads, and that is tiered or has been.
+impl TieringConfig {
+    pub fn copies_at_once(self) -> bool {
+        self.copy_lag_ms == 0 || (self.copy_lag_ms < 0 && self.copy_lag_bytes < 0)
+    }
+}
+
+/// The state of a partition that this broker leads, and that is tiered or backed up, or has been.
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct LedTiers {
     pub epoch: LeaderEpoch,
     pub head: Option<RemoteHead>,
     pub config: Option<TieringConfig>,
+    /// `delete.retention.ms`, if the store gets backups of the log.
+    pub backup_tombstone_ms: Option<i64>,
     pub retention: TotalRetention,
+    /// `false`: the head is a backup with records that the log has lost.
+    pub continues_head: bool,
     pub local_start: Offset,
+    pub active_base: Offset,
+    pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     /// The local segments that the store lacks.
     pub pending: ClosedSegments,
@@ -47,7 +59,18 @@ impl LedTiers {
     }
 
     pub fn copies(&self) -> bool {
-        self.config.is_some_and(|config| config.copies)
+        self.config.is_some_and(|config| config.copies) || self.backup_tombstone_ms.is_some()
+    }
+
+    /// The kind of head that the topic's configs ask for.
+    pub fn wanted_kind(&self) -> RemoteHeadKind {
+        if self.backup_tombstone_ms.is_some() { RemoteHeadKind::Backup } else { RemoteHeadKind::Tier }
+    }
+
+    /// Whether the active segment has committed records that would be uploaded if it were closed.
+    pub fn has_unsaved_records(&self) -> bool {
+        let is_prompt = self.copies() && self.config.is_none_or(TieringConfig::copies_at_once);
+        is_prompt && self.high_watermark > self.active_base.max(self.upload_start())
     }
 
     /// Whether a closed segment without open transactions waits for its upload.
@@ -56,7 +79,7 @@ impl LedTiers {
     }
 }
 
-/// A replica that has to give up its log, and start at the end of the head.
+/// A replica that has to give up its log and start at the end of the head, or to copy a restored backup.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::replica) struct RemoteRestart {
     pub following: Following,
@@ -81,7 +104,9 @@ impl HeadCut {
 
 fn continues(head: &RemoteHead, log: &Log) -> bool {
     let last = head.end.plus(-1);
-    tiering::continues(head, log.log_end(), log.epoch_at(last).filter(|_| last >= log.log_start()))
+    // Nothing else is written to a log before it has all of a restored backup.
+    let is_comparable = last >= log.log_start() && head.kind != RemoteHeadKind::Refill;
+    tiering::continues(head, log.log_end(), log.epoch_at(last).filter(|_| is_comparable))
 }
 
 impl Partition {
@@ -101,6 +126,22 @@ impl Partition {
         Some((inner.led_tiers()?, inner.log.as_ref()?.view()))
     }
 
+    /// Whether the log still has the segments of this view.
+    pub fn is_as_viewed(&self, view: &LogView) -> bool {
+        self.inner.lock().log.as_ref().is_some_and(|log| log.is_as_viewed(view))
+    }
+
+    /// The size of the local log. It takes a step for each segment.
+    pub fn local_bytes(&self) -> u64 {
+        self.inner.lock().log.as_ref().map_or(0, Log::size_bytes)
+    }
+
+    /// The end of the log, for the next append as a follower.
+    pub fn fetched_from(&self) -> Option<FetchedFrom> {
+        let position = following::position(self.inner.lock().log.as_ref()?, false);
+        Some(FetchedFrom { fetch_offset: position.log_end, last_epoch: position.last_epoch })
+    }
+
     /// The leader epoch of a local record.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.inner.lock().log.as_ref()?.epoch_at(offset)
@@ -116,11 +157,12 @@ impl Partition {
     ) -> Option<RemoteRestart> {
         let inner = self.inner.lock();
         let Role::Follower { leader, epoch } = inner.role else { return None };
-        let head = *inner.head()?;
+        let head = *inner.binding_head()?;
         let log = inner.log.as_ref()?;
         let is_there = log.log_start() == head.end && log.log_end() == head.end;
         let is_refused = refused.is_some_and(|fetched_from| fetched_from.is_current(log));
-        let is_wanted = !inner.continues_head() && (leader == local || (skips_uploaded && !head.is_empty()));
+        let may_skip = skips_uploaded && !head.is_empty() && head.kind == RemoteHeadKind::Tier;
+        let is_wanted = !inner.continues_head() && (leader == local || may_skip);
         (is_wanted || (is_refused && !is_there))
             .then_some(RemoteRestart { following: Following { leader, epoch }, head })
     }
@@ -134,14 +176,24 @@ impl Partition {
             let Some(log) = inner.log.as_ref().filter(|_| copies) else { return false };
             (log.view(), inner.retention_limits())
         };
-        view.is_active_segment_old(limits, now).unwrap_or(false)
-            && self.with_log(|log| Ok(log.roll(None, now)?)).is_some()
+        view.is_active_segment_old(limits, now).unwrap_or(false) && self.close_segment(now)
+    }
+
+    /// Returns whether it has succeeded. Call it on the disk pool.
+    pub fn close_segment(&self, now: Timestamp) -> bool {
+        self.with_log(|log| Ok(log.roll(None, now)?)).is_some()
     }
 }
 
 impl PartitionState {
+    /// The head of the remote tier.
     pub(super) fn head(&self) -> Option<&RemoteHead> {
-        self.registration.remote.as_deref()
+        self.registration.remote.as_deref().filter(|head| head.kind == RemoteHeadKind::Tier)
+    }
+
+    /// The head that the log of a leader must continue.
+    pub(super) fn binding_head(&self) -> Option<&RemoteHead> {
+        self.registration.remote.as_deref().filter(|head| head.kind != RemoteHeadKind::Backup)
     }
 
     /// The first offset of the partition, in either tier.
@@ -151,12 +203,12 @@ impl PartitionState {
 
     /// Whether the log continues the records in the store. If not, this replica serves nobody.
     pub(super) fn continues_head(&self) -> bool {
-        self.head().zip(self.log.as_ref()).is_none_or(|(head, log)| continues(head, log))
+        self.binding_head().zip(self.log.as_ref()).is_none_or(|(head, log)| continues(head, log))
     }
 
     /// Moves the local start up to that of the head, which DeleteRecords and retention of both tiers raise.
     pub(super) fn follow_head_start(&mut self) {
-        let (Some(start), Some(log)) = (self.registration.remote.as_ref().map(|head| head.start), &mut self.log) else {
+        let (Some(start), Some(log)) = (self.binding_head().map(|head| head.start), &mut self.log) else {
             return;
         };
         // Its only error is that of a log that has ended, which other operations report.
@@ -208,8 +260,9 @@ impl PartitionState {
 
     pub(super) fn led_tiers(&self) -> Option<LedTiers> {
         let (Role::Leader(leader), Some(log)) = (&self.role, &self.log) else { return None };
-        let head = self.head().copied();
-        if head.is_none() && self.config.tiering.is_none() {
+        let head = self.registration.remote.as_deref().copied();
+        let is_backed_up = self.config.is_backed_up;
+        if head.is_none() && self.config.tiering.is_none() && !is_backed_up {
             return None;
         }
         let RetentionLimits { ms, bytes, .. } = RetentionLimits::of(&self.config.log);
@@ -217,8 +270,17 @@ impl PartitionState {
             epoch: leader.leader_epoch(),
             head,
             config: self.config.tiering,
-            retention: TotalRetention { ms, bytes },
+            backup_tombstone_ms: is_backed_up.then_some(self.config.log.delete_retention_ms),
+            // A backup follows the start of its log.
+            retention: if self.head().is_some() {
+                TotalRetention { ms, bytes }
+            } else {
+                TotalRetention { ms: -1, bytes: -1 }
+            },
+            continues_head: head.is_none_or(|head| continues(&head, log)),
             local_start: log.log_start(),
+            active_base: log.active_segment_base(),
+            high_watermark: log.high_watermark(),
             last_stable_offset: log.last_stable_offset(),
             pending: log.closed_from(head.map_or(Offset::ZERO, |head| head.end).max(log.log_start())),
         })

@@ -2,6 +2,7 @@
 //!
 //! A timeout is a time without progress, so a large download on a slow link completes.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_common::config::BrokerConfig;
 use odradek_common::remote::{RemoteStore, StoreDownload, StoreError, StoreErrorKind};
+use odradek_common::time::Instant;
 use odradek_node::metrics::Counter;
 use odradek_node::{World, log};
 use odradek_remote::{FormatError, ObjectKey};
@@ -20,6 +22,9 @@ use crate::replica::config::ReplicaConfigs;
 const DELETED_AT_ONCE: usize = 1_000;
 /// No manifest, footer or producer snapshot is larger. A larger object is somebody else's.
 const LOADED_BYTES_MAX: usize = 1 << 30;
+
+/// Work that has failed is repeated within this time.
+pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Why remote work has failed. It is repeated later.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -90,7 +95,7 @@ impl std::iter::Sum for DeletionLag {
 }
 
 /// The kinds of requests that a store permits separately. Each has an alarm of its own.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StoreAccess {
     Read,
     Write,
@@ -122,11 +127,13 @@ pub(super) struct Bucket {
     pub store: Arc<dyn RemoteStore>,
     pub counters: RemoteCounters,
     configs: Arc<ReplicaConfigs>,
+    /// The last failure of each kind of request.
+    failures: Mutex<BTreeMap<StoreAccess, Instant>>,
 }
 
 impl Bucket {
     pub fn new(world: World, store: Arc<dyn RemoteStore>, configs: Arc<ReplicaConfigs>) -> Self {
-        Self { world, store, counters: RemoteCounters::default(), configs }
+        Self { world, store, counters: RemoteCounters::default(), configs, failures: Mutex::default() }
     }
 
     pub fn config(&self) -> Arc<BrokerConfig> {
@@ -149,10 +156,25 @@ impl Bucket {
         match &result {
             // The caller knows whether that object should exist.
             Err(StoreError { kind: StoreErrorKind::NotFound, .. }) if matches!(access, StoreAccess::Read) => {}
-            Err(error) => alarm(access, error),
+            Err(error) => self.fail(access, error),
             Ok(_) => log::ended("remote.unavailable", name, format_args!("the store answers requests to {name} again")),
         }
         result
+    }
+
+    fn fail(&self, access: StoreAccess, error: &StoreError) {
+        self.failures.lock().insert(access, self.world.instant());
+        alarm(access, error);
+    }
+
+    /// Ends the alarms of requests that nobody repeats, because their reader has left or their partition has moved.
+    pub fn end_stale_alarms(&self) {
+        let now = self.world.instant();
+        let quiet = self.landing_time() + RETRY_PAUSE_MAX;
+        for (access, _) in self.failures.lock().extract_if(.., |_, at| now.saturating_since(*at) > quiet) {
+            let name = access.name();
+            log::ended("remote.unavailable", name, format_args!("no request to {name} waits for the store any more"));
+        }
     }
 
     async fn timed<T>(&self, request: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
@@ -174,7 +196,7 @@ impl Bucket {
 
     /// The next piece of a download.
     pub async fn receive(&self, download: &mut dyn StoreDownload) -> Result<Option<Bytes>, StoreError> {
-        self.timed(download.next()).await.inspect_err(|error| alarm(StoreAccess::Read, error))
+        self.timed(download.next()).await.inspect_err(|error| self.fail(StoreAccess::Read, error))
     }
 
     /// The rest of a download.

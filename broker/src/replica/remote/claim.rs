@@ -3,6 +3,9 @@
 //! The first broker with tiered work picks a random *incarnation*, writes `owners/INCARNATION`, and commits the incarnation to the
 //! metadata. All keys of the cluster start with it, so not even a cluster with the same id can touch them. Every broker then looks
 //! for that object: a store without it is the wrong one.
+//!
+//! A restored cluster shares the store with its ancestor, and reads the objects of that one in place. It deletes none of them before
+//! `odradek remote take-over` has said so by an object below `inherited/`.
 
 use std::sync::Arc;
 
@@ -10,7 +13,7 @@ use odradek_common::Uuid;
 use odradek_common::remote::{StoreError, StoreErrorKind};
 use odradek_node::log;
 use odradek_node::world::Backoff;
-use odradek_remote::{OWNERS, owner_key, owner_text};
+use odradek_remote::{OWNERS, inherited_incarnation, inherited_prefix, owner_key, owner_text};
 use tokio::sync::{Notify, watch};
 
 use super::RemoteTier;
@@ -27,7 +30,7 @@ pub(super) struct StoreClaim {
 enum ClaimError {
     #[error(transparent)]
     Store(#[from] StoreError),
-    #[error("it lacks the object {0}, which this cluster has written to its store")]
+    #[error("it lacks the object {0}, which is in the store of this cluster")]
     Missing(String),
     #[error("another cluster has claimed it by the object {0}")]
     Foreign(String),
@@ -66,7 +69,8 @@ impl RemoteTier {
                 Ok(None) | Err(ClaimError::Store(_)) => {}
                 Err(error) => tracing::error!(
                     event = "remote.wrong_store", ongoing = "", %error,
-                    remedy = "give all brokers the same odradek.remote.url, with a prefix that no other cluster uses",
+                    remedy = "give all brokers the same odradek.remote.url, with a prefix that no other cluster uses; \
+                              `odradek cluster restore --from-bucket` continues that other cluster",
                     "this broker does not use its store: segments stay on the local disks"
                 ),
             }
@@ -81,6 +85,16 @@ impl RemoteTier {
         }
     }
 
+    /// The incarnations whose objects this cluster may delete, its own first.
+    pub(super) async fn owned_incarnations(&self) -> Result<Vec<Uuid>, StoreError> {
+        let own = self.claim.incarnation().await;
+        let mut owned = vec![own];
+        if self.context.registry.image().remote_ancestor().is_some() {
+            owned.extend(self.bucket.list(&inherited_prefix(own), |key| inherited_incarnation(own, key)).await?);
+        }
+        Ok(owned)
+    }
+
     async fn confirm(&self, incarnation: Uuid) -> Result<(), ClaimError> {
         let key = owner_key(incarnation);
         self.read_claim(&key).await?.map(drop).ok_or(ClaimError::Missing(key))
@@ -93,9 +107,13 @@ impl RemoteTier {
         controller: &dyn ControllerChannel,
     ) -> Result<(), ClaimError> {
         let own = owner_text(self.context.dirs.cluster_id());
-        for key in self.bucket.list(OWNERS, |key| Some(key.to_owned())).await? {
-            if self.read_claim(&key).await?.is_some_and(|text| text != own.as_bytes()) {
-                return Err(ClaimError::Foreign(key));
+        if let Some(ancestor) = self.context.registry.image().remote_ancestor() {
+            self.confirm(ancestor).await?;
+        } else {
+            for key in self.bucket.list(OWNERS, |key| Some(key.to_owned())).await? {
+                if self.read_claim(&key).await?.is_some_and(|text| text != own.as_bytes()) {
+                    return Err(ClaimError::Foreign(key));
+                }
             }
         }
         *is_proposed = true;

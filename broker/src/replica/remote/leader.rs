@@ -4,19 +4,21 @@
 //! only as the successor of the current head, so a replaced leader changes nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use odradek_broker_core::tiering;
 use odradek_broker_storage::{LogError, LogView, SegmentExport};
-use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Timestamp};
-use odradek_common::{LeaderEpoch, Uuid};
+use odradek_common::{LeaderEpoch, Offset, Uuid};
 use odradek_node::world::{Backoff, DiskWork};
 use odradek_remote::{Manifest, ObjectKey, ObjectKind, SegmentEntry};
 
 use super::bucket::DeletionLag;
+use super::garbage::{GarbageLot, PartitionGarbage};
 use super::{RemoteError, RemoteTier};
-use crate::replica::partition::{LedTiers, Partition, TieringConfig};
+use crate::replica::partition::{LedTiers, Partition};
 
 /// Segments that expire in one commit.
 const EXPIRED_AT_ONCE: usize = 1_000;
@@ -25,35 +27,68 @@ const EXPIRED_AT_ONCE: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct LeaderMemory {
     pub epoch: LeaderEpoch,
-    /// Replaced objects, and when they may be deleted. Ascending by that.
-    pub garbage: Vec<(Instant, ObjectKey)>,
-    /// The expired segments among them, in the same order.
-    pub expired: Vec<(Instant, DeletionLag)>,
+    pub garbage: PartitionGarbage,
     pub sweep_at: Instant,
     /// Writes that were given up, also by a former leader, may land until then. An earlier sweep is repeated.
     pub landed_at: Instant,
     /// The size of the oldest remote segment, for `retention.bytes`; 0: unknown.
     pub oldest_bytes: u64,
+    /// The base offset of the active segment, and when it is closed for the sake of `odradek.remote.max.loss.ms`.
+    pub closing: Option<(Offset, Instant)>,
+    /// The number of clusters that were taken over, as far as `sweep_at` allows for them.
+    pub inherited: usize,
     pub backoff: Backoff,
 }
 
+/// The facts that all partitions of one scan share.
+pub(super) struct ScanFacts {
+    pub now: Instant,
+    /// The time for retention.
+    pub wall: Timestamp,
+    pub incarnation: Option<Uuid>,
+    pub released_offset: i64,
+    pub backup_interval: Option<Duration>,
+}
+
 impl LeaderMemory {
-    /// Whether a turn would do anything now.
-    pub fn has_work(&self, tiers: &LedTiers, now: Instant, wall: Timestamp) -> bool {
-        let Some(head) = &tiers.head else { return true };
-        let is_switched_off = tiers.config.is_none() && !head.is_empty();
-        is_switched_off || tiers.has_pending_upload() || self.may_expire(tiers, head, wall) || self.due_at() <= now
+    /// Notes since when the active segment has records that the store lacks.
+    pub fn watch_active_segment(&mut self, tiers: &LedTiers, scan: &ScanFacts) {
+        let known = self.closing.filter(|(base, _)| *base == tiers.active_base);
+        let interval = scan.backup_interval.filter(|_| tiers.has_unsaved_records());
+        self.closing = interval.map(|interval| known.unwrap_or((tiers.active_base, scan.now + interval)));
     }
 
-    /// When the next deletion is due.
-    pub fn due_at(&self) -> Instant {
-        self.garbage.first().map_or(self.sweep_at, |(at, _)| self.sweep_at.min(*at))
+    /// Whether a turn would do anything now.
+    pub fn has_work(&self, tiers: &LedTiers, scan: &ScanFacts) -> bool {
+        let Some(head) = &tiers.head else { return true };
+        let is_inherited = head.manifest.is_some_and(|id| Some(id.incarnation) != scan.incarnation);
+        let is_outdated = head.kind == RemoteHeadKind::Backup
+            && !head.is_empty()
+            && (head.start < tiers.local_start || !tiers.continues_head);
+        is_unwanted(tiers, head)
+            || is_inherited
+            || is_outdated
+            || tiers.has_pending_upload()
+            || self.may_expire(tiers, head, scan.wall)
+            || self.due_at(scan.released_offset) <= scan.now
+    }
+
+    /// When the next deletion is due, or the closing of the active segment.
+    pub fn due_at(&self, released_offset: i64) -> Instant {
+        let others = [self.garbage.due_at(released_offset), self.closing.map(|(_, at)| at)];
+        others.into_iter().flatten().fold(self.sweep_at, Instant::min)
     }
 
     fn may_expire(&self, tiers: &LedTiers, head: &RemoteHead, now: Timestamp) -> bool {
         !head.is_empty()
             && tiers.retention.has_expired(head.oldest_timestamp, self.oldest_bytes, tiers.total_bytes(), now)
     }
+}
+
+/// Whether the topic's configs ask for another kind of head, or for no records in the store.
+fn is_unwanted(tiers: &LedTiers, head: &RemoteHead) -> bool {
+    head.kind != tiers.wanted_kind()
+        || (head.kind == RemoteHeadKind::Tier && tiers.config.is_none() && !head.is_empty())
 }
 
 /// One turn of a partition.
@@ -70,20 +105,83 @@ impl LeaderTurn<'_> {
         let tiers = self.tiers()?;
         let Some(head) = tiers.head else {
             // Before any object: only a topic with a head is purged from the store.
-            return self.commit(RemoteHead::empty(1, tiers.local_start)).await.map(|()| true);
+            let first = RemoteHead { kind: tiers.wanted_kind(), ..RemoteHead::empty(1, tiers.local_start) };
+            return self.commit(first).await.map(|()| true);
         };
-        let is_inherited = head.manifest.is_some_and(|id| id.leader_epoch < tiers.epoch);
-        if active(Bug::RemoteStartReset) && is_inherited && head.start < tiers.local_start {
+        let is_of_former_leader = head.manifest.is_some_and(|id| id.leader_epoch < tiers.epoch);
+        if active(Bug::RemoteStartReset) && is_of_former_leader && head.start < tiers.local_start {
             return self.commit(tiering::with_start(&head, tiers.local_start)).await.map(|()| true);
         }
-        if tiers.config.is_none() && !head.is_empty() {
-            self.commit(RemoteHead::empty(head.generation + 1, head.start.max(tiers.local_start))).await?;
-            self.memory.sweep_at = self.after_delay();
+        if is_unwanted(&tiers, &head) {
+            return self.change_kind(&tiers, head).await.map(|()| true);
         }
+        let now = self.tier.context.world.instant();
+        if self.memory.closing.take_if(|(_, at)| *at <= now).is_some_and(|(base, _)| base == tiers.active_base) {
+            self.close_segment().await?;
+        }
+        let uploaded = match head.kind {
+            RemoteHeadKind::Tier if self.is_inherited(&head) => self.adopt(&head).await.map(|()| true),
+            RemoteHeadKind::Tier => self.upload_next().await,
+            RemoteHeadKind::Backup | RemoteHeadKind::Refill => self.back_up().await,
+        };
         // A store that refuses deletions, or has lost an old object, must not stop the uploads, nor the other way round.
-        let uploaded = self.upload_next().await.inspect_err(|_| self.expect_orphans());
+        let uploaded = uploaded.inspect_err(|_| self.expect_orphans());
         let tidied = self.tidy().await.inspect_err(|_| self.expect_orphans());
         if uploaded? { Ok(true) } else { tidied }
+    }
+
+    async fn change_kind(&mut self, tiers: &LedTiers, head: RemoteHead) -> Result<(), RemoteError> {
+        let generation = head.generation + 1;
+        let start = match head.kind {
+            // Until then, a follower that lacks the records may become the leader.
+            RemoteHeadKind::Refill if tiers.high_watermark < head.end => return Err(RemoteError::Superseded),
+            RemoteHeadKind::Refill => {
+                return self.commit(RemoteHead { kind: RemoteHeadKind::Backup, generation, ..head }).await;
+            }
+            RemoteHeadKind::Tier => head.start.max(tiers.local_start),
+            RemoteHeadKind::Backup => tiers.local_start,
+        };
+        self.commit(RemoteHead { kind: tiers.wanted_kind(), ..RemoteHead::empty(generation, start) }).await?;
+        self.sweep_soon();
+        Ok(())
+    }
+
+    /// Whether the manifest is that of the cluster from which this one was restored.
+    pub fn is_inherited(&self, head: &RemoteHead) -> bool {
+        head.manifest.is_some_and(|id| id.incarnation != self.incarnation)
+    }
+
+    /// Copies an inherited manifest with its pages. Their cluster may still run, and deletes them with its next uploads.
+    async fn adopt(&mut self, head: &RemoteHead) -> Result<(), RemoteError> {
+        let id = self.partition.id;
+        let mut manifest = Manifest::clone(&*self.tier.reader.manifest(id, head).await?);
+        let mut replaced = Vec::new();
+        for entry in &mut manifest.pages {
+            let page = self.tier.reader.page(id, entry).await?;
+            replaced.push(ObjectKind::Page.key(id, entry.id));
+            entry.id = self.new_id(head);
+            self.tier.bucket.put(&ObjectKind::Page.key(id, entry.id).to_string(), page.encode()).await?;
+        }
+        self.replace(head, *head, manifest).await?;
+        self.discard(replaced);
+        Ok(())
+    }
+
+    pub async fn close_segment(&self) -> Result<(), RemoteError> {
+        let context = &self.tier.context;
+        let partition = self.partition.clone();
+        let now = context.world.timestamp();
+        let closing = context.world.on_lane(partition.lane(DiskWork::Upkeep), move || partition.close_segment(now));
+        if !closing.await {
+            return Err(RemoteError::local("the active segment cannot be closed"));
+        }
+        context.flusher.flush_later(self.partition);
+        Ok(())
+    }
+
+    /// A commit has given up objects that this leader does not know by name.
+    pub fn sweep_soon(&mut self) {
+        self.memory.sweep_at = self.tier.context.world.instant();
     }
 
     /// An attempt has failed. It may have left objects, and some may land later.
@@ -98,12 +196,14 @@ impl LeaderTurn<'_> {
         let (tiers, head) = self.head()?;
         let may_expire = self.memory.may_expire(&tiers, &head, self.tier.context.registry.deletion_time());
         let has_expired = (is_sweep_due || may_expire) && self.expire().await?;
-        let count = self.memory.garbage.partition_point(|(at, _)| *at <= now);
-        let due: Vec<_> = self.memory.garbage.iter().take(count).map(|(_, key)| *key).collect();
+        let (lots, mut due) = self.memory.garbage.due(now, self.tier.released_offset());
+        if due.iter().any(|key| key.id.incarnation != self.incarnation) {
+            // A sweep finds the others when this cluster has taken them over.
+            let owned = self.tier.owned_incarnations().await?;
+            due.retain(|key| owned.contains(&key.id.incarnation));
+        }
         self.tier.bucket.delete(&due).await?;
-        self.memory.garbage.drain(..count);
-        self.memory.garbage.shrink_to_fit();
-        self.memory.expired.retain(|(at, _)| *at > now);
+        self.memory.garbage.forget(lots);
         if is_sweep_due && !has_expired {
             self.sweep().await?;
         }
@@ -112,28 +212,59 @@ impl LeaderTurn<'_> {
 
     // ---- uploads ----
 
-    /// Returns whether a segment was uploaded.
-    async fn upload_next(&mut self) -> Result<bool, RemoteError> {
-        let (tiers, view) = self.partition.led_tiers_with_view().ok_or(RemoteError::Superseded)?;
-        let (Some(head), Some(config), true) = (tiers.head, tiers.config, tiers.has_pending_upload()) else {
+    /// Adds the next segment to the head. Returns whether there was one.
+    pub async fn upload_next(&mut self) -> Result<bool, RemoteError> {
+        let (tiers, head) = self.head()?;
+        if !tiers.has_pending_upload() {
             return Ok(false);
-        };
+        }
         // Without the manifest the upload could not be committed.
         self.tier.reader.manifest(self.partition.id, &head).await?;
-        let start = tiers.upload_start();
+        let Some((segment, last_epoch)) = self.upload_from(&head, tiers.upload_start()).await? else {
+            return Ok(false);
+        };
+        self.add(segment, last_epoch).await.map(|()| true)
+    }
+
+    /// Uploads the rest of the segment with `start`, for the successor of `head`. Also returns the epoch of its last offset. `None`:
+    /// that segment is not due.
+    pub async fn upload_from(
+        &self,
+        head: &RemoteHead,
+        start: Offset,
+    ) -> Result<Option<(SegmentEntry, LeaderEpoch)>, RemoteError> {
+        let (tiers, view) = self.partition.led_tiers_with_view().ok_or(RemoteError::Superseded)?;
         let lane = self.partition.lane(DiskWork::Upkeep);
         let now = self.tier.context.world.timestamp();
-        let export = self.tier.context.world.on_lane(lane, move || export_if_due(&view, &tiers, config, now)).await;
-        let Some(export) = export.map_err(RemoteError::local)? else { return Ok(false) };
+        let partition = self.partition.clone();
+        let export = self.tier.context.world.on_lane(lane, move || {
+            let export = export_if_due(&view, &tiers, start, now).map_err(RemoteError::local);
+            // The cleaner may have replaced the files before they were opened.
+            if partition.is_as_viewed(&view) && start >= tiers.local_start {
+                export
+            } else {
+                Err(RemoteError::Superseded)
+            }
+        });
+        let Some(export) = export.await? else { return Ok(None) };
         let last_epoch = self.partition.epoch_at(export.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
-        let key = ObjectKind::Segment.key(self.partition.id, self.new_id(&head));
+        let key = ObjectKind::Segment.key(self.partition.id, self.new_id(head));
         let is_wanted = || self.tiers().is_ok_and(|tiers| tiers.copies());
-        let result = match self.tier.upload(key, start, export, lane, is_wanted).await {
-            Ok(segment) => self.add(segment, last_epoch).await,
-            Err(error) => Err(error),
-        };
+        let result = self.tier.upload(key, start, export, lane, is_wanted).await;
         self.tier.bucket.counters.copies.count(&result);
-        result.map(|()| true)
+        Ok(Some((result?, last_epoch)))
+    }
+
+    /// Adds a segment to the manifest for the successor of `head`, and stores a page that is full.
+    pub async fn push(
+        &self,
+        manifest: &mut Manifest,
+        head: &RemoteHead,
+        segment: SegmentEntry,
+    ) -> Result<(), RemoteError> {
+        let page_id = self.new_id(head);
+        let Some(page) = manifest.push(segment, page_id) else { return Ok(()) };
+        Ok(self.tier.bucket.put(&ObjectKind::Page.key(self.partition.id, page_id).to_string(), page.encode()).await?)
     }
 
     /// Commits an uploaded segment. DeleteRecords may have replaced the head meanwhile, and that must not waste the upload.
@@ -144,17 +275,14 @@ impl LeaderTurn<'_> {
             if head.end >= segment.end || !tiers.copies() {
                 return Err(RemoteError::Superseded);
             }
-            if !head.is_empty() && head.end < segment.start {
+            if !head.is_empty() && head.end < segment.start && head.kind == RemoteHeadKind::Tier {
                 tracing::error!(
                     event = "remote.gap", partition = %self.partition.name, from = %head.end, to = %segment.start,
                     "records were lost on this broker before their upload: readers skip them"
                 );
             }
             let mut manifest = Manifest::clone(&*self.tier.reader.manifest(id, &head).await?);
-            let page_id = self.new_id(&head);
-            if let Some(page) = manifest.push(segment, page_id) {
-                self.tier.bucket.put(&ObjectKind::Page.key(id, page_id).to_string(), page.encode()).await?;
-            }
+            self.push(&mut manifest, &head, segment).await?;
             let bytes = head.bytes + segment.record_bytes;
             let mut next = RemoteHead { end: segment.end, last_epoch, bytes, segments: head.segments + 1, ..head };
             if head.is_empty() {
@@ -182,7 +310,9 @@ impl LeaderTurn<'_> {
         let mut total_bytes = tiers.total_bytes();
         let mut expired = Vec::new();
         while let Some(oldest) = self.tier.reader.segments_from(id, &head, passed).await?.first() {
-            next.oldest_timestamp = oldest.retention_timestamp;
+            if head.kind == RemoteHeadKind::Tier {
+                next.oldest_timestamp = oldest.retention_timestamp;
+            }
             self.memory.oldest_bytes = oldest.record_bytes;
             let is_old = tiers.retention.has_expired(oldest.retention_timestamp, oldest.record_bytes, total_bytes, now);
             if expired.len() == EXPIRED_AT_ONCE || !(is_old || oldest.end <= head.start) {
@@ -206,16 +336,19 @@ impl LeaderTurn<'_> {
         } else {
             self.replace(&head, next, manifest).await?;
         }
-        let at = self.after_delay();
-        self.memory.garbage.extend(expired.into_iter().map(|key| (at, key)));
-        self.memory.expired.push((at, lag));
+        self.memory.garbage.push(GarbageLot { expired: lag, ..self.lot(expired) });
         Ok(true)
     }
 
     // ---- heads ----
 
     /// Stores `manifest`, and commits `next` with it as the successor of `head`.
-    async fn replace(&mut self, head: &RemoteHead, next: RemoteHead, manifest: Manifest) -> Result<(), RemoteError> {
+    pub async fn replace(
+        &mut self,
+        head: &RemoteHead,
+        next: RemoteHead,
+        manifest: Manifest,
+    ) -> Result<(), RemoteError> {
         let key = ObjectKind::Manifest.key(self.partition.id, self.new_id(head));
         self.tier.bucket.put(&key.to_string(), manifest.encode()).await?;
         self.tier.reader.remember(key.partition, key.id, manifest);
@@ -228,14 +361,19 @@ impl LeaderTurn<'_> {
         self.tier.commit(self.partition, self.memory.epoch, head).await
     }
 
-    /// Deletes objects later: a reader, or a follower with older metadata, may still be at them.
+    /// Deletes objects later.
     pub fn discard(&mut self, keys: impl IntoIterator<Item = ObjectKey>) {
-        let at = self.after_delay();
-        self.memory.garbage.extend(keys.into_iter().map(|key| (at, key)));
+        self.memory.garbage.push(self.lot(keys));
     }
 
-    fn after_delay(&self) -> Instant {
-        self.tier.context.world.instant() + self.tier.bucket.config().remote.delete_delay
+    fn lot(&self, keys: impl IntoIterator<Item = ObjectKey>) -> GarbageLot {
+        GarbageLot {
+            keys: keys.into_iter().collect(),
+            expired: DeletionLag::default(),
+            due_at: self.tier.context.world.instant() + self.tier.bucket.config().remote.delete_delay,
+            // The registry has new metadata before the partitions.
+            offset: self.tier.context.registry.image().offset(),
+        }
     }
 
     /// The id of an object for the successor of `head`.
@@ -259,20 +397,24 @@ impl LeaderTurn<'_> {
     }
 }
 
-/// Starts the export of the next segment, unless `remote.copy.lag.*` lets it wait. Reads from the disk.
+/// Starts the export of the segment with `start`, unless it has an open transaction or `remote.copy.lag.*` lets it wait. Reads from
+/// the disk.
 fn export_if_due(
     view: &LogView,
     tiers: &LedTiers,
-    config: TieringConfig,
+    start: Offset,
     now: Timestamp,
 ) -> Result<Option<SegmentExport>, LogError> {
-    let start = tiers.upload_start();
-    let (Some(since), Some((_, bytes))) = (view.closed_since(start, now)?, tiers.pending.first) else {
-        return Ok(None);
-    };
-    let newer_bytes = tiers.pending.bytes - bytes + tiers.pending.active_bytes;
-    let is_old = config.copy_lag_ms >= 0 && now.0.saturating_sub(since.0) >= config.copy_lag_ms;
-    let is_behind = u64::try_from(config.copy_lag_bytes).is_ok_and(|lag| newer_bytes >= lag);
-    let is_at_once = config.copy_lag_ms == 0 || (config.copy_lag_ms < 0 && config.copy_lag_bytes < 0);
-    if is_at_once || is_old || is_behind { view.export(start) } else { Ok(None) }
+    if let Some(config) = tiers.config.filter(|config| !config.copies_at_once()) {
+        let (Some(since), Some((_, bytes))) = (view.closed_since(start, now)?, tiers.pending.first) else {
+            return Ok(None);
+        };
+        let newer_bytes = tiers.pending.bytes - bytes + tiers.pending.active_bytes;
+        let is_old = config.copy_lag_ms >= 0 && now.0.saturating_sub(since.0) >= config.copy_lag_ms;
+        let is_behind = u64::try_from(config.copy_lag_bytes).is_ok_and(|lag| newer_bytes >= lag);
+        if !is_old && !is_behind {
+            return Ok(None);
+        }
+    }
+    Ok(view.export(start)?.filter(|export| export.end <= tiers.last_stable_offset))
 }

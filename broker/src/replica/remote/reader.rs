@@ -82,6 +82,7 @@ impl RemoteReader {
         let tidy = async {
             loop {
                 self.bucket.world.sleep(TIDY_INTERVAL).await;
+                self.bucket.end_stale_alarms();
                 self.manifests.evict_idle(IDLE);
                 self.pages.evict_idle(IDLE);
                 self.footers.evict_idle(IDLE);
@@ -132,6 +133,11 @@ impl RemoteReader {
         let file = place.cached.chunk.file.clone();
         let records = FileRange { file, position: range.start, len: (range.end - range.start) as usize, stream: None };
         Ok(Ok((records, place.footer.aborted_in(from..place.entry.end))))
+    }
+
+    /// The batches of a chunk from `from` on, in memory.
+    pub(super) async fn batches(&self, place: &RemotePlace, from: Offset) -> Result<Vec<u8>, RemoteError> {
+        self.in_chunk(place, move |chunk| chunk.batches_from(from)).await
     }
 
     /// Starts the downloads of the chunks from `from` on, as far as the limits allow.
@@ -210,7 +216,7 @@ impl RemoteReader {
         self.pages.get(index_use(key, ENTRY_BYTES * ENTRIES_MAX), &self.downloads, load).await
     }
 
-    async fn footer(
+    pub(super) async fn footer(
         &self,
         partition: TopicIdPartition,
         segment: &SegmentEntry,

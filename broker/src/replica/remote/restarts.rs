@@ -2,7 +2,8 @@
 //!
 //! A follower does so to copy only what the store lacks, and when its leader no longer has the records that it needs. Until then it
 //! fetches as before, so a store that is down stops no follower that its leader can serve. A new leader does so if its log is shorter
-//! than the head or contradicts it, and serves nobody before.
+//! than the head or contradicts it, and serves nobody before. The leader of a compacted partition that was restored copies its backup
+//! instead, and its followers fetch those records from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,14 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use odradek_broker_storage::{LogDir, is_producer_snapshot};
-use odradek_common::TopicIdPartition;
-use odradek_common::remote::RemoteHead;
+use odradek_broker_storage::{LogDir, is_producer_snapshot, snapshot_producers};
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
+use odradek_common::{Offset, TopicIdPartition};
 use odradek_node::world::{Backoff, DiskWork};
+use odradek_records::EndTxnMarker;
+use odradek_records::header::{BatchHeader, HEADER_BYTES};
 use odradek_remote::ObjectKind;
 
 use super::{RemoteContext, RemoteError, RemoteTier};
-use crate::replica::partition::{Cut, FetchedFrom, FollowError, HeadCut, MovedBack, Partition, RemoteRestart};
+use crate::replica::partition::{
+    Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RemoteRestart,
+};
 
 /// Replicas that restart at once.
 const AT_ONCE: usize = 32;
@@ -77,7 +82,11 @@ impl RemoteRestarts {
         mut backoff: Backoff,
     ) -> (TopicIdPartition, Option<Backoff>) {
         let Some(restart) = self.needed(&partition, refused) else { return (partition.id, None) };
-        let result = self.restart_at(&partition, restart, refused).await;
+        let result = match (&self.tier, restart.head.kind) {
+            (Some(tier), RemoteHeadKind::Refill) => self.refill(tier, &partition, restart).await,
+            (None, RemoteHeadKind::Refill) => Err(RemoteError::local("this broker has no store")),
+            _ => self.restart_at(&partition, restart, refused).await,
+        };
         if let Some(tier) = &self.tier {
             tier.counters().restarts.count(&result);
         }
@@ -129,11 +138,65 @@ impl RemoteRestarts {
         });
         let result = cut.await;
         context.fetchers.apply_metadata(partition);
-        match result {
-            Ok(_) => Ok(()),
-            Err(FollowError::Superseded) => Err(RemoteError::Superseded),
-            Err(error) => Err(RemoteError::local(error)),
+        result.map(drop).map_err(remote_error)
+    }
+
+    /// Appends the records of the head that the log lacks.
+    async fn refill(
+        &self,
+        tier: &RemoteTier,
+        partition: &Arc<Partition>,
+        restart: RemoteRestart,
+    ) -> Result<(), RemoteError> {
+        let context = &self.context;
+        let RemoteRestart { following, head } = restart;
+        // The records count as replicated only when the followers have them too.
+        let bounds = LeaderBounds { high_watermark: head.start, log_start: head.start };
+        while let Some(end) = partition.fetched_from().filter(|end| end.fetch_offset < head.end) {
+            let from = end.fetch_offset.max(head.start);
+            let place = tier.reader.find(partition.id, head, from).await?;
+            let _memory = tier.uploads.parts.acquire().await.map_err(RemoteError::local)?;
+            let batches = match place {
+                Some(place) => tier.reader.batches(&place, from).await?,
+                None => self.lost_markers(tier, partition.id, &head, from).await?,
+            };
+            let on = partition.clone();
+            let registry = context.registry.clone();
+            let append = context.world.on_lane(partition.lane(DiskWork::Open), move || {
+                on.append_as_follower(following, end, &batches, bounds, registry.context(&registry.image()))
+            });
+            context.flusher.carry_out(partition, append.await.map_err(remote_error)?.1);
         }
+        context.fetchers.apply_metadata(partition);
+        Ok(())
+    }
+
+    /// The markers from `from` on of the transactions that are open at the end of a restored backup. Its head has the last offsets
+    /// for them. Each keeps its outcome: the cleaner may have removed the values that a committed one replaces.
+    async fn lost_markers(
+        &self,
+        tier: &RemoteTier,
+        id: TopicIdPartition,
+        head: &RemoteHead,
+        from: Offset,
+    ) -> Result<Vec<u8>, RemoteError> {
+        let manifest = tier.reader.manifest(id, head).await?;
+        let last = manifest.segments.last().ok_or(RemoteError::Superseded)?;
+        let footer = tier.reader.footer(id, last).await?;
+        let mut open = snapshot_producers(&self.producer_snapshot(id, head).await?).unwrap_or_default();
+        open.retain(|producer| producer.txn_start_offset.is_some());
+        let mut batches = Vec::new();
+        for (offset, producer) in (head.end.0 - open.len() as i64..).zip(open).filter(|(offset, _)| *offset >= from.0) {
+            let is_aborted =
+                footer.aborted.iter().any(|txn| txn.producer_id == producer.producer_id && txn.last_offset >= last.end);
+            let marker = EndTxnMarker { is_commit: !is_aborted, coordinator_epoch: producer.coordinator_epoch.max(0) };
+            let batch = marker.batch(producer.producer_id, producer.epoch, producer.last_timestamp);
+            let header = BatchHeader::parse(&batch).map_err(RemoteError::local)?;
+            batches
+                .extend(BatchHeader { base_offset: Offset(offset), leader_epoch: head.last_epoch, ..header }.encode());
+            batches.extend(batch.slice(HEADER_BYTES..));
+        }
+        if batches.is_empty() { Err(RemoteError::local("a restored backup ends before its head")) } else { Ok(batches) }
     }
 
     /// The producer state at the head's end. Empty if the head has no records.
@@ -149,4 +212,8 @@ impl RemoteRestarts {
             Err(RemoteError::damaged(key, "its producer snapshot fails its checksum"))
         }
     }
+}
+
+fn remote_error(error: FollowError) -> RemoteError {
+    if matches!(error, FollowError::Superseded) { RemoteError::Superseded } else { RemoteError::local(error) }
 }

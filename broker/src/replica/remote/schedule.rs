@@ -13,18 +13,21 @@ use futures::stream::FuturesUnordered;
 use odradek_broker_core::tiering;
 use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
+use odradek_metadata::features::REMOTE_RECORD_LEVEL;
 use odradek_node::world::Backoff;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::bucket::{DeletionLag, report};
-use super::leader::{LeaderMemory, LeaderTurn};
+use super::bucket::{DeletionLag, RETRY_PAUSE_MAX, report};
+use super::garbage::PartitionGarbage;
+use super::leader::{LeaderMemory, LeaderTurn, ScanFacts};
 use super::{RemoteError, RemoteTier};
 use crate::replica::partition::Partition;
 
 /// New leaders sweep at this distance from each other on average, so that a start or a failover does not list the whole store.
 const SWEEP_DISTANCE: Duration = Duration::from_millis(100);
-const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
+const TAKE_OVER_CHECK_MIN: Duration = Duration::from_secs(1);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), RETRY_PAUSE_MAX);
 
 /// The starts that DeleteRecords has asked for.
 #[derive(Debug, Default)]
@@ -63,6 +66,8 @@ struct TurnQueue {
     partitions: BTreeMap<TopicIdPartition, ScheduledPartition>,
     ready: VecDeque<TopicIdPartition>,
     timers: BTreeSet<(Instant, TopicIdPartition)>,
+    /// The number of clusters that this one has taken over. Each leaves objects to sweep.
+    inherited: usize,
 }
 
 impl RemoteTier {
@@ -73,7 +78,10 @@ impl RemoteTier {
         let changed = Notify::new();
         let scans = async {
             loop {
-                world.sleep(self.bucket.config().remote.task_interval.max(self.context.registry.pass_interval())).await;
+                let config = &self.bucket.config().remote;
+                let interval =
+                    config.backup_interval().map_or(config.task_interval, |it| config.task_interval.min(it / 2));
+                world.sleep(interval.max(self.context.registry.pass_interval())).await;
                 self.scan(&queue).await;
                 changed.notify_one();
             }
@@ -104,21 +112,44 @@ impl RemoteTier {
                 }
             }
         };
-        futures::join!(scans, turns);
+        let take_overs = async {
+            loop {
+                world.sleep(self.bucket.config().remote.task_interval.max(TAKE_OVER_CHECK_MIN)).await;
+                if self.context.registry.image().remote_ancestor().is_some()
+                    && let Ok(owned) = self.owned_incarnations().await
+                {
+                    queue.lock().inherited = owned.len() - 1;
+                }
+            }
+        };
+        futures::join!(scans, turns, take_overs);
     }
 
     async fn scan(&self, queue: &Mutex<TurnQueue>) {
         let registry = &self.context.registry;
-        let now = self.context.world.instant();
-        let wall = registry.deletion_time();
+        let image = registry.image();
+        if image.record_level() < REMOTE_RECORD_LEVEL {
+            return;
+        }
+        let scan = ScanFacts {
+            now: self.context.world.instant(),
+            wall: registry.deletion_time(),
+            incarnation: image.remote_incarnation(),
+            released_offset: self.released_offset(),
+            backup_interval: self.bucket.config().remote.backup_interval(),
+        };
         let count = registry.all().len();
+        let inherited = queue.lock().inherited;
         let visit = |partition: &Arc<Partition>| {
             let mut queue = queue.lock();
             let Some(tiers) = partition.led_tiers() else { return queue.forget(partition.id) };
             let known = self.enter(&mut queue, partition, tiers.epoch, count);
-            if known.paused_until <= now
-                && known.memory.as_ref().is_some_and(|memory| memory.has_work(&tiers, now, wall))
-            {
+            let Some(memory) = &mut known.memory else { return };
+            if std::mem::replace(&mut memory.inherited, inherited) != inherited {
+                memory.sweep_at = memory.sweep_at.min(scan.now + self.sweep_delay(count));
+            }
+            memory.watch_active_segment(&tiers, &scan);
+            if known.paused_until <= scan.now && memory.has_work(&tiers, &scan) {
                 queue.push(partition.id);
             }
         };
@@ -127,6 +158,11 @@ impl RemoteTier {
         let gone: Vec<_> = queue.partitions.keys().copied().filter(|id| registry.get(*id).is_none()).collect();
         gone.into_iter().for_each(|id| queue.forget(id));
         *self.counters().deletion_lag.lock() = queue.partitions.values().map(|known| known.deletion_lag).sum();
+    }
+
+    /// Spreads the sweeps of `count` partitions.
+    fn sweep_delay(&self, count: usize) -> Duration {
+        SWEEP_DISTANCE * (self.context.world.entropy.next_u64() % count.max(1) as u64) as u32
     }
 
     /// The entry of a partition that is led in this epoch, as one of `count`.
@@ -139,16 +175,16 @@ impl RemoteTier {
     ) -> &'a mut ScheduledPartition {
         let world = &self.context.world;
         let new_memory = || {
-            let place = world.entropy.next_u64() % count.max(1) as u64;
             let landed_at = world.instant() + self.bucket.landing_time();
-            let sweep_at = landed_at + SWEEP_DISTANCE * place as u32;
+            let sweep_at = landed_at + self.sweep_delay(count);
             LeaderMemory {
                 epoch,
-                garbage: Vec::new(),
-                expired: Vec::new(),
+                garbage: PartitionGarbage::default(),
+                closing: None,
                 sweep_at,
                 landed_at,
                 oldest_bytes: 0,
+                inherited: 0,
                 backoff: RETRY,
             }
         };
@@ -163,9 +199,7 @@ impl RemoteTier {
         });
         known.partition = partition.clone();
         if let Some(memory) = known.memory.as_mut().filter(|memory| memory.epoch != epoch) {
-            let LeaderMemory { garbage, expired, .. } = std::mem::replace(memory, new_memory());
-            memory.garbage = garbage;
-            memory.expired = expired;
+            memory.garbage = std::mem::replace(memory, new_memory()).garbage;
         }
         known
     }
@@ -193,7 +227,7 @@ impl RemoteTier {
         let next = match &result {
             Ok(has_more) => {
                 memory.backoff.reset();
-                if *has_more { now } else { memory.due_at() }
+                if *has_more { now } else { memory.due_at(self.released_offset()) }
             }
             Err(error) => {
                 if is_led {
@@ -203,7 +237,7 @@ impl RemoteTier {
                 known.paused_until
             }
         };
-        known.deletion_lag = memory.expired.iter().map(|(_, lag)| *lag).sum();
+        known.deletion_lag = memory.garbage.deletion_lag();
         known.memory = Some(memory);
         let next = known.sweep_at.map_or(next, |at| next.min(at)).max(known.paused_until);
         // Otherwise the next scan finds its new epoch, or forgets it.

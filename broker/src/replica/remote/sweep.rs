@@ -27,19 +27,27 @@ const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 impl LeaderTurn<'_> {
     pub async fn sweep(&mut self) -> Result<(), RemoteError> {
         let began = self.tier.context.world.instant();
-        let prefix = partition_prefix(self.incarnation, self.partition.id);
-        let mut stored: BTreeSet<_> = self.tier.bucket.list(&prefix, ObjectKey::parse).await?.into_iter().collect();
+        let mut stored = BTreeSet::new();
+        for incarnation in self.tier.owned_incarnations().await? {
+            stored.extend(
+                self.tier.bucket.list(&partition_prefix(incarnation, self.partition.id), ObjectKey::parse).await?,
+            );
+        }
         let (_, head) = self.head()?;
         self.remove_reached(&head, &mut stored).await?;
-        for (_, key) in &self.memory.garbage {
+        for key in self.memory.garbage.keys() {
             stored.remove(key);
         }
-        if stored.iter().any(|key| key.id.generation > head.generation) {
+        // Nobody commits the objects of a cluster that was taken over.
+        let own = self.incarnation;
+        if stored.iter().any(|key| key.id.incarnation == own && key.id.generation > head.generation) {
             // Their commit may still be on its way. After this one it is refused.
             self.commit(tiering::with_start(&head, head.start)).await?;
         }
         // Later generations are those of a successor, or of metadata that a recovery has given up.
-        self.discard(stored.into_iter().filter(|key| key.id.generation <= head.generation + 1));
+        self.discard(
+            stored.into_iter().filter(|key| key.id.incarnation != own || key.id.generation <= head.generation + 1),
+        );
         self.memory.sweep_at =
             if began < self.memory.landed_at { self.memory.landed_at } else { began + SWEEP_INTERVAL };
         Ok(())
@@ -64,24 +72,32 @@ impl LeaderTurn<'_> {
     }
 }
 
-/// Deletes the objects of the topics that the metadata names for it. The active broker with the lowest id does that.
+/// Deletes the objects of the topics that the metadata names for it. It waits until no backup has them.
 pub(super) struct TopicPurges(pub Arc<RemoteTier>);
+
+struct PurgeProgress {
+    /// The topic was gone at this metadata offset.
+    offset: i64,
+    /// When it is looked at again. A former leader's last write may land after the first pass.
+    last_pass: Option<Instant>,
+}
 
 impl TopicPurges {
     /// Runs for as long as the broker.
     pub async fn run(self, controller: Arc<dyn ControllerChannel>) {
         let world = &self.0.context.world;
-        // When each topic is looked at again. A former leader's last write may land after the first pass.
-        let mut last_passes: BTreeMap<TopicId, Instant> = BTreeMap::new();
+        let mut purges: BTreeMap<TopicId, PurgeProgress> = BTreeMap::new();
         let mut backoff = Backoff::RESOURCE;
         loop {
             world.sleep(PURGE_INTERVAL).await;
-            let topics = self.own_topics();
-            last_passes.retain(|topic, _| topics.binary_search(topic).is_ok());
+            let image = self.0.context.registry.image();
+            let topics = if self.0.is_steward(&image) { Vec::from_iter(image.remote_purges()) } else { Vec::new() };
+            purges.retain(|topic, _| topics.binary_search(topic).is_ok());
             let mut purged = Vec::new();
             for topic in topics {
-                let last_pass = last_passes.get(&topic).copied();
-                if last_pass.is_some_and(|at| world.instant() < at) {
+                let PurgeProgress { offset, last_pass } =
+                    purges.entry(topic).or_insert(PurgeProgress { offset: image.offset(), last_pass: None });
+                if *offset > self.0.released_offset() || last_pass.is_some_and(|at| world.instant() < at) {
                     continue;
                 }
                 if self.delete_objects(topic).await.is_err() {
@@ -91,7 +107,7 @@ impl TopicPurges {
                 backoff.reset();
                 match last_pass {
                     Some(_) => purged.push(topic),
-                    None => drop(last_passes.insert(topic, world.instant() + self.0.bucket.landing_time())),
+                    None => *last_pass = Some(world.instant() + self.0.bucket.landing_time()),
                 }
             }
             if !purged.is_empty() {
@@ -101,28 +117,16 @@ impl TopicPurges {
         }
     }
 
-    /// Ascending.
-    fn own_topics(&self) -> Vec<TopicId> {
-        let registry = &self.0.context.registry;
-        let image = registry.image();
-        let first = image.brokers().find(|broker| broker.is_active() && broker.has_remote_storage);
-        if first.is_some_and(|broker| broker.id == registry.local()) {
-            image.remote_purges().collect()
-        } else {
-            Vec::new()
-        }
-    }
-
     async fn delete_objects(&self, topic: TopicId) -> Result<(), RemoteError> {
         let bucket = &self.0.bucket;
-        let mut listing = bucket.store.list(&topic_prefix(self.0.claim.incarnation().await, topic));
-        loop {
-            let objects = bucket.ask(StoreAccess::List, listing.next()).await?;
-            if objects.is_empty() {
-                return Ok(());
+        for incarnation in self.0.owned_incarnations().await? {
+            let mut listing = bucket.store.list(&topic_prefix(incarnation, topic));
+            while let objects @ [_, ..] = &bucket.ask(StoreAccess::List, listing.next()).await?[..] {
+                bucket
+                    .delete(&Vec::from_iter(objects.iter().filter_map(|object| ObjectKey::parse(&object.key))))
+                    .await?;
             }
-            let keys: Vec<_> = objects.iter().filter_map(|object| ObjectKey::parse(&object.key)).collect();
-            bucket.delete(&keys).await?;
         }
+        Ok(())
     }
 }

@@ -49,7 +49,7 @@ impl RemoteQuota {
 /// What all uploads share.
 pub(super) struct Uploads {
     /// A permit for each part in memory.
-    parts: Arc<Semaphore>,
+    pub parts: Arc<Semaphore>,
     quota: RemoteQuota,
 }
 

@@ -111,6 +111,13 @@ impl LogView {
         }))
     }
 
+    /// The producer state at `start`, the start of the log, in the format of a snapshot file. Empty if no snapshot has it.
+    pub fn producers_at_start(&self, start: Offset) -> Result<Vec<u8>, LogError> {
+        let path = || self.dir.file(start.0, producer_snapshot::SUFFIX);
+        let producers = self.dir.guard("reading", path, producer_snapshot::read(&self.dir, start.0))?;
+        Ok(producers.map(|producers| producer_snapshot::encode(&producers)).unwrap_or_default())
+    }
+
     /// The producer state at the `end` of segment number `index`. Snapshots are not synced, so it may come from the batches.
     fn snapshot_behind(&self, index: usize, end: Offset) -> Result<Vec<u8>, LogError> {
         let offsets = snapshot_offsets(&self.dir)?;

@@ -6,7 +6,7 @@
 use odradek_client::insight::evidence::{BrokerState, HealthVerdict};
 
 use super::rule::{AlarmRule, RuleKind, SubjectFilter, SubjectKind};
-use super::{groups, security};
+use super::{groups, node_troubles};
 use crate::watch::{ClusterKind, ClusterPart, ClusterSnapshot, DiskSummary, QuorumSummary, TopicSummary};
 
 const FORECAST_PARTS: [ClusterPart; 2] = [ClusterPart::Offsets, ClusterPart::Configs];
@@ -77,7 +77,7 @@ impl RuleReadings {
                 is_reachable && (snapshot.quorum.is_some() || is_silent)
             }
             // Without a leader, the brokers report no voters.
-            RuleKind::ControllerDown | RuleKind::Security => {
+            RuleKind::ControllerDown | RuleKind::Security | RuleKind::Store => {
                 snapshot.is_fresh(ClusterPart::Quorum) && snapshot.quorum.iter().any(|quorum| quorum.health.voters > 0)
             }
             RuleKind::DiskOffline | RuleKind::DiskUsed | RuleKind::DiskFull | RuleKind::TopicSize => {
@@ -121,8 +121,9 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
             snapshot.groups.iter().map(|group| named(group.name.clone(), groups::value(rule, group))).collect()
         }
         RuleKind::RateAbove | RuleKind::RateBelow => topics(snapshot, |topic| topic.rates.records_in),
-        RuleKind::Security => {
-            security::values(snapshot).into_iter().map(|(node, value)| named(node.to_string(), value)).collect()
+        RuleKind::Security | RuleKind::Store => {
+            let values = node_troubles::values(snapshot, rule.kind);
+            values.into_iter().map(|(node, value)| named(node.to_string(), value)).collect()
         }
         RuleKind::TopicSize => topics(snapshot, |topic| topic.bytes.map(|bytes| bytes as f64)),
     }
@@ -176,7 +177,7 @@ fn fault(name: String, is_faulty: bool) -> SubjectReading {
 mod tests {
     use odradek_client::insight::evidence::{MetadataDoubt, NodeStates};
     use odradek_client::insight::quorum::QuorumHealth;
-    use odradek_proto::admin::{ControllerStatus, NodeSecurityCondition, QuorumStatusResponse};
+    use odradek_proto::admin::{ControllerStatus, NodeCondition, QuorumStatusResponse};
 
     use super::*;
     use crate::watch::{BrokerSummary, GroupSummary, ReadingGap};
@@ -197,12 +198,11 @@ mod tests {
         billing.lag.age.min_ms = 9000;
         let health = QuorumHealth { voters: 3, silent: vec![102], active: Some(101), diverged: Vec::new() };
         let voter = |controller_id| ControllerStatus { controller_id, voter: true, ..Default::default() };
-        let security_conditions = vec![NodeSecurityCondition { node: "controller:101".into(), ..Default::default() }];
-        let status = QuorumStatusResponse {
-            controllers: vec![voter(101), voter(102)],
-            security_conditions,
-            ..Default::default()
-        };
+        let node_conditions = [("controller:101", "tls.store_unusable"), ("broker:1", "remote.unavailable")]
+            .map(|(node, event)| NodeCondition { node: node.into(), event: event.into(), ..Default::default() })
+            .into();
+        let status =
+            QuorumStatusResponse { controllers: vec![voter(101), voter(102)], node_conditions, ..Default::default() };
         let brokers = [(1, BrokerState::Responding), (2, BrokerState::Down)].into();
         ClusterSnapshot {
             nodes: NodeStates { brokers, quorum: Some(health.clone()), doubt: None },
@@ -243,6 +243,7 @@ mod tests {
             (RuleKind::RateBelow, "*", "clicks=? orders=4"),
             (RuleKind::TopicSize, "orders", "orders=700"),
             (RuleKind::Security, "*", "broker:1=0 broker:2=? controller:101=1 controller:102=?"),
+            (RuleKind::Store, "*", "broker:1=1 broker:2=?"),
         ] {
             assert_eq!(read(&troubled(), kind, pattern), expected, "{kind:?}");
         }

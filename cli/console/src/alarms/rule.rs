@@ -64,6 +64,8 @@ pub enum RuleKind {
     TopicSize,
     /// A broker or controller cannot honour a security setting.
     Security,
+    /// A broker cannot use the object store, or writes no backups to it.
+    Store,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -101,7 +103,7 @@ impl RuleKind {
             Self::Unreachable | Self::Quorum => SubjectKind::Cluster,
             Self::BrokerDown => SubjectKind::Broker,
             Self::ControllerDown => SubjectKind::Controller,
-            Self::Security => SubjectKind::Node,
+            Self::Security | Self::Store => SubjectKind::Node,
             Self::DiskOffline | Self::DiskUsed | Self::DiskFull => SubjectKind::Disk,
             Self::Lag | Self::Lost => SubjectKind::Group,
             Self::Offline | Self::BelowMinIsr | Self::UnderReplicated => SubjectKind::Topic,
@@ -198,6 +200,7 @@ impl AlarmRule {
             (RuleKind::Lag, 5 * MINUTE_MS, 5, Warning),
             (RuleKind::Lost, 0, 0, Critical),
             (RuleKind::Security, 0, 1, Critical),
+            (RuleKind::Store, 0, 1, Critical),
         ];
         let rule = |(id, (kind, threshold, minutes, level)): (u64, (RuleKind, i64, i64, AlarmLevel))| Self {
             id,

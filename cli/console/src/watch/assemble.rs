@@ -69,7 +69,7 @@ impl ClusterReadings {
             facts.groups = snapshot.groups.iter().filter(|it| it.trouble.is_some()).map(|it| it.lag.clone()).collect();
             GroupLag::sort(&mut facts.groups);
             if snapshot.is_fresh(ClusterPart::Quorum) {
-                facts.security = snapshot.security_troubles();
+                facts.node_troubles = snapshot.node_troubles();
             }
             let gaps: BTreeSet<_> =
                 HEALTH_PARTS.iter().filter_map(|part| Some(&snapshot.gap(*part)?.message)).collect();

@@ -9,8 +9,8 @@ use odradek_client::insight::group_findings::GroupTrouble;
 use odradek_client::insight::group_watch::GroupWatch;
 use odradek_client::insight::health::{DataSafety, HealthFinding};
 use odradek_client::insight::lag::GroupLag;
+use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_client::insight::quorum::QuorumHealth;
-use odradek_client::insight::security::SecurityTrouble;
 use odradek_common::Uuid;
 use odradek_proto::admin::{QuorumStatusResponse, TransactionDescription};
 
@@ -100,8 +100,8 @@ impl ClusterSnapshot {
     }
 
     /// Those of the last reading of the controllers.
-    pub fn security_troubles(&self) -> Vec<SecurityTrouble> {
-        self.quorum.iter().flat_map(|quorum| SecurityTrouble::all_of(&quorum.status.security_conditions)).collect()
+    pub fn node_troubles(&self) -> Vec<NodeTrouble> {
+        self.quorum.iter().flat_map(|quorum| NodeTrouble::all_of(&quorum.status.node_conditions)).collect()
     }
 
     pub fn is_kafka(&self) -> bool {

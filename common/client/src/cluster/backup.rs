@@ -1,11 +1,13 @@
 //! Backups of a cluster's metadata and committed offsets.
 //!
 //! [`contents`] reads a cluster, and [`mod@file`] is the format. [`diff`] compares a backup with a cluster, and [`restore`] writes the
-//! items that a cluster lacks.
+//! items that a cluster lacks. The backups that brokers write to the object store also have the [`logs`].
 
 pub mod contents;
 pub mod diff;
+pub mod export;
 pub mod file;
+pub mod logs;
 pub mod restore;
 
 use clap::ValueEnum;

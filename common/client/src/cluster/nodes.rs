@@ -91,7 +91,7 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
         ..Default::default()
     };
     let unknown_tagged_fields =
-        [own::DIVERGED_BROKERS, own::SECURITY_CONDITIONS].map(|tag| own::numbers_field(tag, [])).into();
+        [own::DIVERGED_BROKERS, own::NODE_CONDITIONS].map(|tag| own::numbers_field(tag, [])).into();
     let response = brokers.call((0, 2), &DescribeQuorumRequest { topics: vec![log], unknown_tagged_fields }).await?;
     check("quorum", response.error_code, response.error_message)?;
     let log = only(only(response.topics)?.partitions)?;
@@ -99,10 +99,10 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
     let diverged =
         own::field(&response.unknown_tagged_fields, own::DIVERGED_BROKERS).into_iter().flat_map(own::numbers);
     let diverged_brokers = diverged.filter_map(|id| id.try_into().ok()).collect();
-    let conditions = own::field(&response.unknown_tagged_fields, own::SECURITY_CONDITIONS);
+    let conditions = own::field(&response.unknown_tagged_fields, own::NODE_CONDITIONS);
     let conditions = conditions.and_then(|field| proto::QuorumStatusResponse::decode(field.clone()).ok());
-    let security_conditions = conditions.unwrap_or_default().security_conditions;
-    Ok(proto::QuorumStatusResponse { diverged_brokers, security_conditions, ..quorum_status(&log, &response.nodes) })
+    let node_conditions = conditions.unwrap_or_default().node_conditions;
+    Ok(proto::QuorumStatusResponse { diverged_brokers, node_conditions, ..quorum_status(&log, &response.nodes) })
 }
 
 /// Kafka reports end offsets, and the admin API the last offsets.

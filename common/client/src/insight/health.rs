@@ -8,8 +8,8 @@ use super::disks::{DirectoryFacts, DiskForecast};
 use super::evidence::{BrokerState, HealthVerdict, NodeStates};
 use super::group_findings::GroupTrouble;
 use super::lag::{GroupLag, command};
+use super::node_troubles::NodeTrouble;
 use super::quorum::{QuorumHealth, RECOVER_COMMAND};
-use super::security::SecurityTrouble;
 use super::{ReaderClock, group_findings, span};
 use crate::text::{bytes, counted, some_of};
 
@@ -21,7 +21,7 @@ pub struct ClusterFacts {
     pub directories: Vec<DirectoryFacts>,
     /// The worst first.
     pub groups: Vec<GroupLag>,
-    pub security: Vec<SecurityTrouble>,
+    pub node_troubles: Vec<NodeTrouble>,
     /// The errors of checks that could not be made.
     pub gaps: Vec<String>,
 }
@@ -69,13 +69,13 @@ impl DataSafety {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
-    /// `history`, `quorum`, `security`, `broker`, `offline`, `writes`, `copies`, `disk`, `lost`, `late` or `unknown`.
+    /// `history`, `quorum`, `security`, `store`, `broker`, `offline`, `writes`, `copies`, `disk`, `lost`, `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
     pub problem: String,
     pub next_command: String,
-    /// The node's own advice. Only for `security`.
+    /// The node's own advice. Only for `security` and `store`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     #[serde(skip)]
@@ -103,7 +103,7 @@ pub enum FindingSubject {
         path: String,
         trouble: DirectoryTrouble,
     },
-    Security(SecurityTrouble),
+    Node(NodeTrouble),
     Group(String, GroupTrouble),
     MoreGroups(usize, GroupTrouble),
     /// A check could not be made.
@@ -151,7 +151,7 @@ impl ClusterFacts {
     pub fn findings(&self, late_ms: i64, clock: ReaderClock) -> Vec<HealthFinding> {
         let mut findings = Vec::from_iter([self.of_history(), self.of_quorum()].into_iter().flatten());
         // A broker that refuses logins also seems to be silent.
-        findings.extend(self.security.iter().map(of_security));
+        findings.extend(self.node_troubles.iter().map(of_node));
         let of_brokers_and_topics = [
             self.of_cut_off_brokers(),
             self.of_absent_brokers(),
@@ -235,13 +235,11 @@ fn nodes(noun: &str, ids: &[i32], verb: &str) -> Option<String> {
     }
 }
 
-fn of_security(trouble: &SecurityTrouble) -> HealthFinding {
+fn of_node(trouble: &NodeTrouble) -> HealthFinding {
     let problem = format!("{} {}: {}", trouble.node.kind, trouble.node.id, trouble.text());
     let remedy = Some(trouble.remedy.clone()).filter(|remedy| !remedy.is_empty());
-    HealthFinding {
-        remedy,
-        ..finding("security", FindingSubject::Security(trouble.clone()), problem, "odradek report")
-    }
+    let kind = if trouble.is_of_store() { "store" } else { "security" };
+    HealthFinding { remedy, ..finding(kind, FindingSubject::Node(trouble.clone()), problem, "odradek report") }
 }
 
 fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<HealthFinding> {

@@ -9,8 +9,8 @@ pub mod group_findings;
 pub mod group_watch;
 pub mod health;
 pub mod lag;
+pub mod node_troubles;
 pub mod quorum;
-pub mod security;
 pub mod skew;
 
 use std::time::Duration;

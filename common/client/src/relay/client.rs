@@ -113,6 +113,11 @@ impl Relay {
         Self { operator: Some(operator), route: Some(route), ..self }
     }
 
+    /// Makes a broker's relay use the listener between brokers.
+    pub fn by_route(self, route: BrokerRoute) -> Self {
+        Self { route: Some(Arc::new(route)), ..self }
+    }
+
     /// Starts the time for retries again, and keeps the connections.
     pub fn renew(&mut self, timeout: Duration) {
         self.retries = Retries::new(&self.world, timeout);
@@ -350,7 +355,7 @@ async fn name_operator(connection: &mut Connection, operator: &CallRights) -> io
 }
 
 fn no_super_user() -> io::Error {
-    refusal("this controller is no super user there; add its principal to the broker's super.users".to_owned())
+    refusal("this node is no super user there; add its principal to the broker's super.users".to_owned())
 }
 
 fn refusal(reason: String) -> io::Error {

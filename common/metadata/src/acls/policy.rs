@@ -121,11 +121,13 @@ impl AclPolicy {
     }
 }
 
-/// Brokers replicate, write markers, verify transactions, and read the ends of partitions for the lag of groups.
+/// Brokers replicate, write markers, verify transactions, read the ends of partitions for the lag of groups, and read committed offsets
+/// for the backups in the object store.
 fn brokers_need(operation: Operation, resource: Resource<'_>) -> bool {
     matches!(
         (operation, resource),
-        (Operation::ClusterAction | Operation::Describe, Resource::Cluster) | (Operation::Describe, Resource::Topic(_))
+        (Operation::ClusterAction | Operation::Describe, Resource::Cluster)
+            | (Operation::Describe, Resource::Topic(_) | Resource::Group(_) | Resource::TransactionalId(_))
     )
 }
 

@@ -37,7 +37,7 @@ fn set_head(topic: u32, partition: i32, head: proto::RemoteHead) -> Record {
 }
 
 fn claim(number: u32) -> Record {
-    record(Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: id(number) }))
+    record(Kind::RemoteClaim(proto::RemoteClaimRecord { incarnation: id(number), is_ancestor: false }))
 }
 
 fn remove(number: u32) -> Record {
@@ -195,7 +195,7 @@ fn records_that_do_not_fit_leave_the_image_unchanged() {
         ReplayError::UnknownPartition(TopicIdPartition { topic_id: uuid(topic), partition: PartitionIndex(partition) })
     };
     let missing = proto::RemoteHeadRecord { topic_id: id(1), partition: 0, head: None };
-    let short = proto::RemoteClaimRecord { incarnation: vec![1] };
+    let short = proto::RemoteClaimRecord { incarnation: vec![1], is_ancestor: false };
     for (wrong, expected) in [
         (set_head(4, 0, head(1, 0, 0)), unknown(4, 0)),
         (set_head(1, 2, head(1, 0, 0)), unknown(1, 2)),

@@ -18,7 +18,7 @@ use super::tally::{LineTally, ReminderSchedule};
 const FIRST_REMINDER_AFTER: Duration = Duration::from_secs(30);
 
 /// A recurring condition has ended after this time without a report.
-const QUIET: Duration = Duration::from_secs(10);
+pub(super) const QUIET: Duration = Duration::from_secs(10);
 
 /// The delay of the last line, by the number of earlier ends.
 const END_DELAYS_S: [u64; 5] = [0, 0, 20, 80, 320];

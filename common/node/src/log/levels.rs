@@ -13,7 +13,7 @@ use tracing_subscriber::prelude::*;
 use tracing_subscriber::{EnvFilter, Registry, reload};
 
 use super::LineLayer;
-use super::security_conditions::{SecurityConditionLayer, may_be_condition};
+use super::node_conditions::{NodeConditionLayer, may_be_condition};
 
 /// The logger whose level applies to all loggers without one of their own.
 pub const ROOT: &str = "root";
@@ -71,8 +71,7 @@ pub(super) fn of_environment() -> String {
 pub(super) fn install(layer: LineLayer, directives: &str, root: LevelFilter) {
     let directives = Directives::parse(directives, root);
     let (filter, handle) = reload::Layer::new(EnvFilter::new(directives.text()));
-    let conditions =
-        SecurityConditionLayer.with_filter(filter_fn(may_be_condition).with_max_level_hint(LevelFilter::WARN));
+    let conditions = NodeConditionLayer.with_filter(filter_fn(may_be_condition).with_max_level_hint(LevelFilter::WARN));
     if tracing_subscriber::registry().with(layer.with_filter(filter)).with(conditions).try_init().is_ok() {
         let _ = LEVELS.set(LogLevels { filter: handle, directives: Mutex::new(directives) });
     }

@@ -310,6 +310,7 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::RemoteHead(_) => "remote head",
         Kind::RemoteClaim(_) => "remote claim",
         Kind::RemotePurge(_) => "remote purge",
+        Kind::RemoteBackups(_) => "remote backups",
     }
 }
 

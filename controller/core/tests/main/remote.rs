@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use odradek_common::config::InvalidConfig;
-use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::time::Timestamp;
 use odradek_common::{
     BrokerEpoch, BrokerId, ControllerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition,
@@ -15,7 +15,7 @@ use odradek_controller_core::configs::{ConfigOperation, ConfigReplacement};
 use odradek_controller_core::losses::{LogEnd, LogReport, ReportLogs};
 use odradek_controller_core::recovery::{FoundLog, MetadataSource, SurvivingMetadata};
 use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
-use odradek_controller_core::restore::RestoredTopic;
+use odradek_controller_core::restore::{RestoredTopic, StoredTopic};
 use odradek_controller_core::topics::{NewTopic, TopicRef, TopicRestoration};
 use odradek_controller_core::update_features::UpgradeType;
 use odradek_metadata::features::{RECORDS, REMOTE_RECORD_LEVEL, UNDELETE_RECORD_LEVEL};
@@ -479,4 +479,57 @@ fn a_recovery_from_the_copies_of_brokers_keeps_the_claim_the_heads_and_the_purge
     assert_eq!((cluster.image.remote_incarnation(), purges(&cluster)), (Some(INCARNATION), vec![removed]));
     assert_eq!(current(&cluster), Some(head(1, 3, 40)));
     assert!(cluster.image.brokers().all(|broker| broker.has_remote_storage));
+}
+
+#[test]
+fn a_backup_is_replaced_freely_and_never_becomes_a_tier() {
+    let (mut cluster, brokers) = tiered();
+    let backup = |generation, start, end| RemoteHead { kind: RemoteHeadKind::Backup, ..head(generation, start, end) };
+    assert_eq!(swap(&mut cluster, &brokers[0], 0, backup(1, 0, 0)), INVALID, "the topic is tiered");
+    swap(&mut cluster, &brokers[0], 0, head(1, 0, 10)).expect("valid");
+    disable(&mut cluster);
+    assert_eq!(swap(&mut cluster, &brokers[0], 0, backup(2, 10, 10)), INVALID, "the tier has records");
+    for next in [head(2, 10, 10), backup(3, 10, 10), backup(4, 10, 50), backup(5, 10, 30)] {
+        assert_eq!(swap(&mut cluster, &brokers[0], 0, next), Ok(()), "{next:?}");
+    }
+    assert_eq!(swap(&mut cluster, &brokers[0], 0, head(6, 10, 30)), INVALID);
+    let refill = RemoteHead { kind: RemoteHeadKind::Refill, ..head(6, 10, 30) };
+    assert_eq!(swap(&mut cluster, &brokers[0], 0, refill), INVALID, "only a restore writes it");
+    assert_eq!(swap(&mut cluster, &brokers[0], 0, head(6, 10, 10)), Ok(()));
+}
+
+#[test]
+fn the_offset_of_the_oldest_backup_only_rises_and_lies_in_the_log() {
+    let (mut cluster, brokers) = tiered();
+    for (reported, known) in [(3, 3), (2, 3), (0, 3), (i64::MAX, 3), (4, 4)] {
+        let report = CommitRemote { oldest_backup_offset: reported, ..Default::default() };
+        commit(&mut cluster, &brokers[0], report).expect("registered");
+        assert_eq!(cluster.image.oldest_backup_offset(), known, "{reported}");
+    }
+}
+
+#[test]
+fn a_topic_from_the_store_has_its_heads_and_later_epochs() {
+    let stored = |last_epoch| RestoredTopic {
+        name: "t".to_owned(),
+        id: Uuid([9; 16]),
+        partitions: 1,
+        replication_factor: 1,
+        stored: Some(StoredTopic {
+            incarnation: INCARNATION,
+            last_epoch: LeaderEpoch(last_epoch),
+            heads: [(PartitionIndex(0), RemoteHead { last_epoch: LeaderEpoch(5), ..head(8, 3, 10) })].into(),
+        }),
+        ..Default::default()
+    };
+    let restore = |cluster: &mut Cluster, topic: RestoredTopic| {
+        cluster.run(|decider, context| decider.restore_topics(context, std::slice::from_ref(&topic)))
+    };
+    check_refusal(restore(&mut Cluster::with_brokers(1).0, stored(7)), ErrorCode::InvalidConfig, "Tiered Storage");
+    let (mut cluster, _) = with_stores(Cluster::new(settings(&[])), 1);
+    check_refusal(restore(&mut cluster, stored(4)), ErrorCode::InvalidRequest, "later leader epoch");
+    assert_eq!(restore(&mut cluster, stored(7)), Ok(()));
+    assert_eq!((cluster.image.remote_ancestor(), cluster.image.remote_incarnation()), (Some(INCARNATION), None));
+    assert_eq!(cluster.partition("t").leader_epoch, LeaderEpoch(1_007));
+    assert_eq!(current(&cluster).map(|head| (head.generation, head.start.0, head.end.0)), Some((8, 3, 10)));
 }

@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::access::messages;
+use odradek_client::cluster::backup::export::{self, acls, configs, credentials, quotas};
 use odradek_client::relay::status::status;
+use odradek_common::remote::keys;
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
-use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex};
-use odradek_controller_core::restore::{RestoredCredential, RestoredTopic};
-use odradek_metadata::{ConfigResource, Image, ResourceType, Topic};
+use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
+use odradek_controller_core::restore::{RestoredCredential, RestoredTopic, StoredTopic};
+use odradek_metadata::{Image, ResourceType, Topic};
 use odradek_proto::admin::{self as proto, ExportMetadataResponse};
 use tonic::Status;
 use tonic::codegen::BoxStream;
@@ -18,7 +19,6 @@ use tonic::codegen::BoxStream;
 use super::Call;
 use super::lists::{chunks, pieces, streamed};
 use super::visibility::owner_of_configs;
-use crate::history::shown_value;
 
 const PARTITIONS_PER_ENTRY: usize = 10_000;
 /// Raft shares this thread, and gets its turn after this number of checks.
@@ -74,66 +74,10 @@ async fn authorize_export(call: &Call, has_secrets: bool) -> Result<(), Status> 
 }
 
 fn entries(image: &Image, topic: &Topic) -> Vec<proto::ExportedTopic> {
-    let assignments = topic.partitions().map(|(index, partition)| {
-        let staying = partition.replicas.iter().filter(|id| !partition.removing.contains(id));
-        proto::ReplicaAssignment { partition: Some(index.0), brokers: staying.map(|id| id.0).collect() }
-    });
-    let assignments: Vec<_> = assignments.collect();
-    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone()));
-    let configs = configs.into_iter().flat_map(|configs| configs.iter());
-    let whole = proto::ExportedTopic {
-        name: topic.name.to_string(),
-        topic_id: topic.id.to_string(),
-        partitions: assignments.len() as i32,
-        replication_factor: assignments.first().map_or(0, |first| first.brokers.len() as i32),
-        assignments: Vec::new(),
-        configs: configs.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
-    };
-    pieces(assignments, PARTITIONS_PER_ENTRY)
+    let mut whole = export::topic(image, topic);
+    pieces(std::mem::take(&mut whole.assignments), PARTITIONS_PER_ENTRY)
         .map(|assignments| proto::ExportedTopic { assignments, ..whole.clone() })
         .collect()
-}
-
-fn configs(image: &Image, has_secrets: bool) -> Vec<proto::ExportedConfig> {
-    let owners = image.configs().filter(|(owner, _)| owner.kind != ResourceType::Topic);
-    let configs = owners.flat_map(|(owner, configs)| {
-        configs.iter().map(move |(name, value)| {
-            let sensitive = !shown_value(owner.kind, name, "").is_empty();
-            let resource =
-                proto::ConfigResource { r#type: owner.kind.code().into(), name: Some(owner.name.to_string()) };
-            let value = (has_secrets || !sensitive).then(|| value.to_string());
-            proto::ExportedConfig { resource: Some(resource), name: name.to_string(), value, sensitive }
-        })
-    });
-    configs.collect()
-}
-
-fn credentials(image: &Image, has_secrets: bool) -> Vec<proto::ExportedCredential> {
-    let all = image.scram_users().flat_map(|user| ScramMechanism::ALL.map(|mechanism| (user, mechanism)));
-    let credentials = all.filter_map(|(user, mechanism)| {
-        let credential = image.scram_credential(user, mechanism)?;
-        let secret = |bytes: &Vec<u8>| if has_secrets { bytes.clone() } else { Vec::new() };
-        Some(proto::ExportedCredential {
-            user: user.to_string(),
-            mechanism: mechanism.name().to_owned(),
-            iterations: credential.iterations,
-            salt: secret(&credential.salt),
-            stored_key: secret(&credential.stored_key),
-            server_key: secret(&credential.server_key),
-        })
-    });
-    credentials.collect()
-}
-
-fn acls(image: &Image) -> Vec<proto::ExportedAcl> {
-    image.acls().map(|(_, acl)| messages::of_acl(acl)).collect()
-}
-
-fn quotas(image: &Image) -> Vec<proto::ExportedQuota> {
-    let quotas = image
-        .all_quotas()
-        .flat_map(|(entity, values)| values.iter().map(move |(key, value)| messages::of_quota(entity, key, value)));
-    quotas.collect()
 }
 
 pub async fn restore_topics(
@@ -141,18 +85,31 @@ pub async fn restore_topics(
     request: proto::RestoreTopicsRequest,
 ) -> Result<proto::RestoreTopicsResponse, Status> {
     let decided = call.decide(request, |decider, context, request| {
-        let topics: Vec<_> = request.topics.into_iter().map(|one| restored_topic(one, &request.stray_epochs)).collect();
+        let source = keys::uuid(&request.source_incarnation);
+        let topics = request.topics.into_iter().map(|one| restored_topic(one, &request.stray_epochs, source));
+        let topics: Vec<_> = topics.collect();
         let adopted_topics = topics.iter().filter(|topic| topic.stray_epoch.is_some()).count() as i32;
-        let response = proto::RestoreTopicsResponse { adopted_topics, ..Default::default() };
+        let response =
+            proto::RestoreTopicsResponse { adopted_topics, has_source: source.is_some(), ..Default::default() };
         decider.restore_topics(context, &topics).map(|result| result.map(|()| response).map_err(|error| status(&error)))
     });
     decided.await
 }
 
 /// The fields are checked.
-fn restored_topic(topic: proto::ExportedTopic, stray_epochs: &BTreeMap<String, i32>) -> RestoredTopic {
+fn restored_topic(
+    topic: proto::ExportedTopic,
+    stray_epochs: &BTreeMap<String, i32>,
+    source: Option<Uuid>,
+) -> RestoredTopic {
+    let stored = source.map(|incarnation| StoredTopic {
+        incarnation,
+        last_epoch: LeaderEpoch(topic.last_leader_epoch),
+        heads: export::heads_of(&topic).unwrap_or_default(),
+    });
     let assignments = topic.assignments.into_iter();
     RestoredTopic {
+        stored,
         id: topic.topic_id.parse().unwrap_or_default(),
         stray_epoch: stray_epochs.get(&topic.topic_id).copied().map(LeaderEpoch),
         name: topic.name,

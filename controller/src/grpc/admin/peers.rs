@@ -97,8 +97,8 @@ impl PeerControllers {
             .map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))??;
         peer.last_heard_ms.store(self.world.timestamp().0, Ordering::Relaxed);
         let node = NodeName { kind: NodeKind::Controller, id };
-        let own = view.security_conditions.iter().filter(|condition| condition.node == node.to_string());
-        self.view.activity().security_conditions.report(node, own.cloned(), self.world.instant());
+        let own = view.node_conditions.iter().filter(|condition| condition.node == node.to_string());
+        self.view.activity().node_conditions.report(node, own.cloned(), self.world.instant());
         Ok(view)
     }
 

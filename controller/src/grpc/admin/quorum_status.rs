@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use odradek_common::remote::keys::hex;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin as proto;
 use tonic::{Code, Status};
@@ -85,7 +86,9 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         observers: observers.collect(),
         diverged_brokers: known.diverged_brokers.iter().map(|id| id.0).collect(),
         refused: api.steward.refusals.recent(world.instant()),
-        security_conditions: quorum::security_conditions(world, node),
+        node_conditions: quorum::node_conditions(world, node),
+        remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
+        remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),
         metadata_offset: known.committed,
     }
 }

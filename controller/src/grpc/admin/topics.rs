@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 use std::sync::Arc;
 
+use odradek_client::cluster::backup::export::remote_records;
 use odradek_client::relay::status::{outcome, status, status_at, status_of_state};
-use odradek_common::remote::keys::ObjectKind;
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_controller_core::access::Access;
@@ -297,14 +297,7 @@ fn partition(topic: &Topic, index: PartitionIndex, partition: &PartitionRegistra
         last_known_elr: ids(&partition.last_known_elr),
         adding_replicas: ids(&partition.adding),
         removing_replicas: ids(&partition.removing),
-        remote: partition.remote.as_ref().map(|head| proto::RemoteRecords {
-            start_offset: head.start.0,
-            end_offset: head.end.0,
-            bytes: i64::try_from(head.bytes).unwrap_or(i64::MAX),
-            segments: head.segments.into(),
-            manifest_key: head.manifest.map(|id| ObjectKind::Manifest.key(at, id).to_string()).unwrap_or_default(),
-            generation: head.generation.into(),
-        }),
+        remote: partition.remote.as_ref().map(|head| remote_records(at, head)),
     }
 }
 

@@ -114,7 +114,7 @@ fn a_dynamic_limit_is_reported_as_not_in_force(admin: &TestCaller, controller: &
     let changes = vec![message!(ConfigChange { name, value: "1000".to_owned() })];
     admin.ask(message!(AlterConfigsRequest { resource, changes }))?;
     let condition =
-        wait_for("the condition", LIMIT, || Ok(admin.ask(QuorumStatusRequest::default())?.security_conditions.pop()))?;
+        wait_for("the condition", LIMIT, || Ok(admin.ask(QuorumStatusRequest::default())?.node_conditions.pop()))?;
     ensure!(
         condition.node == format!("controller:{}", controller.id) && condition.message.contains(name),
         "{condition:?}"

@@ -40,6 +40,7 @@ fn saved(number: u8) -> ExportedTopic {
         replication_factor: 3,
         assignments: vec![assignment(0), assignment(1)],
         configs: [("retention.bytes".to_owned(), format!("100000{number}"))].into(),
+        ..Default::default()
     }
 }
 

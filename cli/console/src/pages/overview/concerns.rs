@@ -2,8 +2,8 @@
 
 use odradek_client::insight::evidence::BrokerState;
 use odradek_client::insight::health::{DirectoryTrouble, FindingSubject, HealthFinding};
+use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_client::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
-use odradek_client::insight::security::SecurityTrouble;
 use odradek_common::security::NodeKind;
 
 use crate::pages::groups;
@@ -21,6 +21,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut offline = 0;
     let mut filling = 0;
     let mut unhonoured = 0;
+    let mut has_store_trouble = false;
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
         (0, _) => None,
         (_, count) if v.is_chinese() => Some(format!("{count} {chinese}")),
@@ -59,7 +60,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
             )),
             FindingSubject::Directory { trouble: DirectoryTrouble::Offline, .. } => offline += 1,
             FindingSubject::Directory { .. } => filling += 1,
-            FindingSubject::Security(_) => unhonoured += 1,
+            FindingSubject::Node(trouble) if trouble.is_of_store() => has_store_trouble = true,
+            FindingSubject::Node(_) => unhonoured += 1,
             _ => {}
         }
     }
@@ -69,6 +71,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
         "security problems need you",
         "个安全问题需要处理",
     ));
+    clauses.extend(has_store_trouble.then(|| v.t("the object store needs you", "对象存储需要处理").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(filling, "disk fills up", "disks fill up", "块磁盘即将写满"));
     clauses.extend(groups::findings::clauses(v, snapshot));
@@ -100,7 +103,7 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
         FindingSubject::CutOffBrokers(ids) => of_cut_off_brokers(v, ids),
         FindingSubject::Partitions { count, topics } => of_partitions(v, snapshot, finding.kind, *count, topics),
         FindingSubject::Directory { broker, path, trouble } => of_directory(v, snapshot, *broker, path, trouble),
-        FindingSubject::Security(trouble) => of_security(v, trouble),
+        FindingSubject::Node(trouble) => of_node(v, trouble),
         FindingSubject::Group(name, trouble) => groups::findings::concern(v, snapshot, name, *trouble)?,
         FindingSubject::MoreGroups(count, trouble) => groups::findings::more_concern(v, snapshot, *count, *trouble),
         FindingSubject::Gap => return None,
@@ -152,20 +155,25 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {
 }
 
 /// The node words the problem and the remedy, in English.
-fn of_security(v: &Reader, trouble: &SecurityTrouble) -> Markup {
+fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
     let id = trouble.node.id;
     let (node, url) = match trouble.node.kind {
         NodeKind::Broker => (html! { "Broker " (ui::broker(id)) }, links::broker(id)),
         NodeKind::Controller => (html! { (v.t("Controller ", "控制器 ")) (id) }, links::cluster()),
     };
     let since = v.time(trouble.since_ms);
+    let (label, problem) = if trouble.is_of_store() {
+        (v.t("store", "对象存储"), v.t("a problem with the object store", "对象存储问题"))
+    } else {
+        (v.t("security", "安全"), v.t("a security problem", "安全问题"))
+    };
     let headline =
-        say!(v, { (node) " has a security problem since " (since) }, { (node) " 自 " (since) " 起存在安全问题" });
+        say!(v, { (node) " has " (problem) " since " (since) }, { (node) " 自 " (since) " 起存在" (problem) });
     let detail = html! {
         (ui::message(trouble.text()))
         @if !trouble.remedy.is_empty() { br; b { (v.t("Remedy: ", "处理方法：")) } (ui::message(&trouble.remedy)) }
     };
-    ui::concern(Tone::Bad, v.t("security", "安全"), headline, detail, ui::button(&url, v.t("Details", "详情")))
+    ui::concern(Tone::Bad, label, headline, detail, ui::button(&url, v.t("Details", "详情")))
 }
 
 fn of_cut_off_brokers(v: &Reader, ids: &[i32]) -> Markup {

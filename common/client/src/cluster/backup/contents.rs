@@ -12,6 +12,7 @@ use odradek_proto::admin::{self as proto, ConfigResourceType};
 use serde::{Deserialize, Serialize};
 
 use super::BackupPart;
+use super::logs::LogEntry;
 use crate::Client;
 use crate::access::messages;
 use crate::admin::{Admin, error_of};
@@ -40,6 +41,9 @@ pub struct BackupHeader {
     pub metadata_offset: i64,
     /// The parts that were left out.
     pub without: Vec<BackupPart>,
+    /// Only in the object store: the time until the cluster writes its next backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub interval_ms: Option<u64>,
 }
 
 #[derive(Serialize, Deserialize, Clone)]
@@ -49,6 +53,9 @@ pub struct TopicEntry {
     /// The brokers of each partition, the preferred leader first.
     pub replicas: Vec<Vec<i32>>,
     pub configs: BTreeMap<String, String>,
+    /// Only in the object store: one for each partition.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub logs: Vec<LogEntry>,
 }
 
 #[derive(Serialize, Deserialize, Clone)]
@@ -170,14 +177,16 @@ impl ClusterContents {
         Self::read(client, admin, &unread, false).await
     }
 
-    fn add(&mut self, part: proto::ExportMetadataResponse) -> Result<(), ClientError> {
+    pub(super) fn add(&mut self, part: proto::ExportMetadataResponse) -> Result<(), ClientError> {
         self.header.cluster_id.push_str(&part.cluster_id);
         self.header.metadata_offset = part.metadata_offset;
         for proto::ExportedTopic { name, topic_id: id, assignments, configs, .. } in part.topics {
             let replicas = assignments.into_iter().map(|one| one.brokers);
             match self.topics.last_mut().filter(|last| last.id == id) {
                 Some(last) => last.replicas.extend(replicas),
-                None => self.topics.push(TopicEntry { name, id, replicas: replicas.collect(), configs }),
+                None => {
+                    self.topics.push(TopicEntry { name, id, replicas: replicas.collect(), configs, logs: Vec::new() })
+                }
             }
         }
         for proto::ExportedConfig { resource, name, value, sensitive: secret } in part.configs {
@@ -205,7 +214,7 @@ impl ClusterContents {
         Ok(())
     }
 
-    fn add_offsets(&mut self, offsets: Vec<TopicOffsets>) {
+    pub(super) fn add_offsets(&mut self, offsets: Vec<TopicOffsets>) {
         let topics: BTreeMap<&str, &TopicEntry> = self.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
         for TopicOffsets { group, topic_id, partitions, .. } in offsets {
             let Some(topic) = topics.get(topic_id.to_string().as_str()) else { continue };

@@ -65,7 +65,7 @@ fn items(contents: &ClusterContents, has_placement: bool) -> BTreeMap<ItemKey, I
     let mut set = |key: ItemKey, field: (&str, Option<i32>), text: String, is_secret: bool| {
         items.entry(key).or_default().insert((field.0.to_owned(), field.1), FieldValue { text, is_secret });
     };
-    for TopicEntry { name, id, replicas, configs } in &contents.topics {
+    for TopicEntry { name, id, replicas, configs, .. } in &contents.topics {
         let mut set = |field, text| set((ItemKind::Topic, name.clone()), field, text, false);
         set(("id", None), id.clone());
         set(("partitions", None), replicas.len().to_string());

@@ -102,6 +102,8 @@ pub fn read(path: &Path, is_edited: bool, without: &[BackupPart]) -> Result<Clus
         if too_large { Err(BackupFileError::TooLarge) } else { decode(&read_stream(path, FILE_BYTES_MAX)?, is_edited) };
     let mut contents = decoded.map_err(|problem| ClientError::failed(format!("{} {problem}", name(path))))?;
     contents.leave_out(without);
+    // Only a restore from the store can check the heads of a backup that was downloaded from there.
+    contents.topics.iter_mut().for_each(|topic| topic.logs.clear());
     Ok(contents)
 }
 
@@ -119,7 +121,7 @@ pub fn decode_header(line: &str) -> Result<BackupHeader, BackupFileError> {
     }
 }
 
-fn decode(text: &str, is_edited: bool) -> Result<ClusterContents, BackupFileError> {
+pub fn decode(text: &str, is_edited: bool) -> Result<ClusterContents, BackupFileError> {
     let lines: Vec<(usize, &str)> = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty()).collect();
     let header = decode_header(lines.first().map_or("", |(_, line)| line))?;
     let end = lines.split_last().map(|((_, last), above)| (serde_json::from_str(last), above));
@@ -161,6 +163,9 @@ fn add(contents: &mut ClusterContents, line: &str) -> Result<(), &'static str> {
         BackupLine::Topic(topic) if topic.id.parse::<Uuid>().is_err() => return Err("has an invalid id"),
         BackupLine::Topic(topic) if topic.replicas.is_empty() || topic.replicas.iter().any(Vec::is_empty) => {
             return Err("has a topic without partitions, or a partition without replicas");
+        }
+        BackupLine::Topic(topic) if ![0, topic.replicas.len()].contains(&topic.logs.len()) => {
+            return Err("has a topic with another number of logs than of partitions");
         }
         BackupLine::User(user) if ScramMechanism::from_name(&user.mechanism).is_none() => {
             return Err("has an unknown mechanism");

@@ -8,6 +8,8 @@ mod plan;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use odradek_common::Uuid;
+use odradek_common::remote::keys::hex;
 use odradek_node::unserved::StrayStanding;
 use odradek_proto::admin::{
     self as proto, AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ListBrokersRequest, ListOffsetsRequest,
@@ -34,7 +36,10 @@ const ITEMS_AT_ONCE: usize = 500;
 const TIMEOUT_PER_PARTITION: Duration = Duration::from_millis(10);
 
 /// The flags of `odradek cluster restore` describe these.
+#[derive(Default)]
 pub struct RestoreOptions {
+    /// Set for a backup from the object store: the incarnation of its cluster.
+    pub source: Option<Uuid>,
     pub dry_run: bool,
     pub zero_offsets: bool,
     pub reduce_replicas: bool,
@@ -56,6 +61,7 @@ struct ClusterRestorer {
     admin: Admin,
     brokers: BrokerClient,
     plan: RestorePlan,
+    source: Option<Uuid>,
 }
 
 /// `warn` receives each doubt before the first change.
@@ -79,7 +85,7 @@ pub async fn restore(
     admin.renew();
     let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
     let plan = RestorePlan::new(options, &saved, &present, &registered, &unknown_strays(client, warn).await?)?;
-    let mut restorer = ClusterRestorer { admin, brokers, plan };
+    let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source };
     restorer.write(true).await?;
     if !options.dry_run {
         restorer
@@ -113,7 +119,9 @@ async fn check_empty(
 ) -> Result<(), ClientError> {
     let reason = match plan::foreign_item(saved, present) {
         Some(reason) => Some(reason),
-        None => topic_with_records(brokers, present).await?.map(|topic| format!("topic {topic} has received records")),
+        None => topic_with_records(brokers, saved, present)
+            .await?
+            .map(|topic| format!("topic {topic} has received records")),
     };
     reason.map_or(Ok(()), |reason| {
         Err(ClientError::failed(format!(
@@ -124,6 +132,7 @@ async fn check_empty(
 
 async fn topic_with_records(
     brokers: &mut BrokerClient,
+    saved: &ClusterContents,
     present: &ClusterContents,
 ) -> Result<Option<String>, ClientError> {
     for topics in present.topics.chunks(PAGE) {
@@ -135,7 +144,7 @@ async fn topic_with_records(
         };
         let listed = brokers.relayed(async |relay| list_offsets(relay, request).await).await?;
         let ends = listed.map_err(|error| error_of("offsets", &status(&error)))?.offsets;
-        if let Some(used) = ends.iter().find(|end| end.offset() > 0) {
+        if let Some(used) = ends.iter().find(|end| end.offset() > restored_end(saved, &end.topic, end.partition)) {
             return Ok(Some(used.topic.clone()));
         }
         if let Some(proto::ListedOffset { topic, error, message, .. }) = ends.iter().find(|end| !end.error.is_empty()) {
@@ -144,6 +153,13 @@ async fn topic_with_records(
         }
     }
     Ok(None)
+}
+
+/// The highest end that a restore alone gives a partition: that of its records, and an abort for each transactional producer.
+fn restored_end(saved: &ClusterContents, topic: &str, partition: i32) -> i64 {
+    let found = saved.topics.binary_search_by(|one| one.name.as_str().cmp(topic)).ok();
+    let log = found.and_then(|number| saved.topics[number].logs.get(partition as usize));
+    log.and_then(|log| Some(log.head.as_ref()?.end + log.producers.len() as i64)).unwrap_or(0)
 }
 
 impl ClusterRestorer {
@@ -202,7 +218,14 @@ impl ClusterRestorer {
             if !topics.is_empty() {
                 let epochs = topics.iter().filter_map(|topic| self.plan.stray_epochs.get_key_value(&topic.topic_id));
                 let stray_epochs = epochs.map(|(id, epoch)| (id.clone(), *epoch)).collect();
-                let request = RestoreTopicsRequest { topics, stray_epochs, validate_only, ..Default::default() };
+                let source_incarnation = self.source.map(hex).unwrap_or_default();
+                let request = RestoreTopicsRequest {
+                    topics,
+                    stray_epochs,
+                    source_incarnation,
+                    validate_only,
+                    ..Default::default()
+                };
                 restore_topics(&mut self.admin, request).await?;
             }
         }

@@ -187,6 +187,7 @@ impl TopicAdoption {
             replication_factor: 0,
             assignments: (first..end).map(assignment).collect(),
             configs: configs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
+            ..Default::default()
         }
     }
 }
@@ -195,11 +196,15 @@ impl TopicAdoption {
 /// Also if the controller has ignored `stray_epochs`. A dry run shows that before empty logs are made.
 pub(crate) async fn restore_topics(admin: &mut Admin, request: RestoreTopicsRequest) -> Result<(), ClientError> {
     let has_strays = !request.stray_epochs.is_empty();
+    let has_source = !request.source_incarnation.is_empty();
     admin.renew();
-    if admin.call("topics", request).await?.adopted_topics == 0 && has_strays {
-        return Err(ClientError::failed(
-            "the active controller cannot adopt stray logs; upgrade the controllers first",
-        ));
-    }
-    Ok(())
+    let response = admin.call("topics", request).await?;
+    let lacking = if has_strays && response.adopted_topics == 0 {
+        "adopt stray logs"
+    } else if has_source && !response.has_source {
+        "restore from an object store"
+    } else {
+        return Ok(());
+    };
+    Err(ClientError::failed(format!("the active controller cannot {lacking}; upgrade the controllers first")))
 }

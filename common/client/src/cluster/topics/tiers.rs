@@ -61,7 +61,8 @@ impl PartitionTiers {
 
 /// Whether `remote.storage.enable` is on, or the store still has records. Without the configs, any head counts.
 pub fn is_tiered(topic: &DescribeTopicResponse) -> bool {
-    let mut heads = topic.partitions.iter().filter_map(|partition| partition.remote.as_ref());
+    let mut heads =
+        topic.partitions.iter().filter_map(|partition| partition.remote.as_ref()).filter(|head| !head.is_backup);
     is_enabled(&topic.configs) || heads.any(|head| topic.configs_hidden || head.start_offset < head.end_offset)
 }
 

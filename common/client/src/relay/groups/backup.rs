@@ -43,12 +43,8 @@ pub struct TopicOffsets {
 pub async fn read_offsets(relay: &Relay) -> Result<Vec<TopicOffsets>, ApiError> {
     let mut read = BTreeMap::new();
     loop {
-        let listed = list_groups(relay, ListGroupsRequest::default()).await?;
-        if let Some(failure) = listed.failures.into_iter().next() {
-            return Err(ApiError::new(ErrorCode::CoordinatorNotAvailable, failure.message));
-        }
         let mut unread = BTreeMap::<i32, Vec<String>>::new();
-        for listing in listed.groups.into_iter().filter(|listing| !read.contains_key(&listing.group)) {
+        for listing in all_groups(relay).await?.into_iter().filter(|listing| !read.contains_key(&listing.group)) {
             unread.entry(listing.coordinator).or_default().push(listing.group);
         }
         let asking = unread.iter().map(|(coordinator, groups)| read_from(relay, *coordinator, groups));
@@ -62,6 +58,15 @@ pub async fn read_offsets(relay: &Relay) -> Result<Vec<TopicOffsets>, ApiError> 
             Some(error) if is_passing(error.code) && relay.has_time() => relay.pause().await,
             Some(error) => return Err(error),
         }
+    }
+}
+
+/// Fails unless every broker answers.
+pub(crate) async fn all_groups(relay: &Relay) -> Result<Vec<odradek_proto::admin::GroupListing>, ApiError> {
+    let listed = list_groups(relay, ListGroupsRequest::default()).await?;
+    match listed.failures.into_iter().next() {
+        Some(failure) => Err(ApiError::new(ErrorCode::CoordinatorNotAvailable, failure.message)),
+        None => Ok(listed.groups),
     }
 }
 

@@ -221,9 +221,16 @@ rules! { |m, f|
     ExportMetadataRequest => {};
     RestoreTopicsRequest => {
         let are_epochs = m.stray_epochs.values().all(|epoch| (-1..2_000_000_000).contains(epoch));
-        f.limited("topics", &m.topics).ensure("stray_epochs", are_epochs, "must be from -1 to 1,999,999,999")
+        f.limited("topics", &m.topics).ensure("stray_epochs", are_epochs, "must be from -1 to 1,999,999,999");
+        let source = &m.source_incarnation;
+        let has_heads = m.topics.iter().any(|topic| !topic.remote.is_empty());
+        let is_source = odradek_common::remote::keys::uuid(source).is_some() || (source.is_empty() && !has_heads);
+        f.ensure("source_incarnation", is_source, "must be 32 hexadecimal digits for topics with remote records")
     };
     ExportedTopic => {
+        f.ensure("last_leader_epoch", (0..2_000_000_000).contains(&m.last_leader_epoch), "must be from 0 to 1,999,999,999");
+        let are_heads = odradek_client::cluster::backup::export::heads_of(m).is_some();
+        f.ensure("remote", are_heads, "is not what DescribeTopic returns for the partitions of this topic");
         f.name("name", &m.name).at_least("partitions", Some(m.partitions), 1).each("assignments", &m.assignments);
         f.ensure("topic_id", m.topic_id.parse::<odradek_common::Uuid>().is_ok(), "is no id as ExportMetadata returns it");
         let has_factor = (1..=i16::MAX.into()).contains(&m.replication_factor);

@@ -77,7 +77,7 @@ impl RestorePlan {
         plan.add_topics(options, saved, present, brokers, strays)?;
         plan.add_configs(options, saved, present, brokers);
         plan.add_users(saved, present);
-        plan.add_offsets(saved, present);
+        plan.add_offsets(options, saved, present);
         let acls: BTreeSet<_> = present.acls.iter().collect();
         plan.missing.acls = saved.acls.iter().filter(|acl| !acls.contains(acl)).cloned().collect();
         let quotas: BTreeMap<_, _> = present.quotas.iter().map(|one| ((&one.entity, &one.key), &one.value)).collect();
@@ -164,7 +164,7 @@ impl RestorePlan {
             self.notes
                 .push(format!("Brokers have set logs of {adopted} aside, and take them back with their records."));
         }
-        self.notes.extend(tiering_note(&self.missing.topics));
+        self.notes.extend(tiering_note(&self.missing.topics).filter(|_| options.source.is_none()));
         self.batches = batches(pieces);
         Ok(())
     }
@@ -236,7 +236,7 @@ impl RestorePlan {
         }
     }
 
-    fn add_offsets(&mut self, saved: &ClusterContents, present: &ClusterContents) {
+    fn add_offsets(&mut self, options: &RestoreOptions, saved: &ClusterContents, present: &ClusterContents) {
         let existing = offsets_by_partition(present);
         for entry in &saved.offsets {
             let is_missing = |partition| !existing.contains_key(&(&entry.group, &entry.topic_id, partition));
@@ -246,7 +246,7 @@ impl RestorePlan {
             }
         }
         let of_new_logs = self.missing.offsets.iter().filter(|entry| !self.stray_epochs.contains_key(&entry.topic_id));
-        if of_new_logs.flat_map(|entry| &entry.partitions).any(|one| one.offset > 0) {
+        if options.source.is_none() && of_new_logs.flat_map(|entry| &entry.partitions).any(|one| one.offset > 0) {
             self.notes.push(
                 "A backup has no records, so these offsets lie beyond the ends of the new logs. A consumer that starts now follows its \
                  auto.offset.reset; one that starts after the log has grown past its offset skips the records before it."
@@ -256,14 +256,14 @@ impl RestorePlan {
     }
 }
 
-/// A backup has no heads, so a restored topic knows none of its former objects.
+/// A file has no heads, so a restored topic knows none of its former objects.
 fn tiering_note(topics: &[TopicEntry]) -> Option<String> {
     let tiered =
         Vec::from_iter(topics.iter().filter(|topic| tiers::is_enabled(&topic.configs)).map(|topic| &topic.name));
     let count = counted(tiered.len(), "tiered topic");
     (!tiered.is_empty()).then(|| {
         format!(
-            "Tiered records are not part of a backup. The restore leaves out those of {count}: {}.",
+            "A file has no tiered records. The restore leaves out those of {count}: {}. --from-bucket restores them.",
             some_of(tiered)
         )
     })
@@ -279,13 +279,20 @@ fn on_holders(topic: &TopicEntry, holders: &StrayHolders, fits: impl Fn(&i32) ->
     let replicas = topic.replicas.iter().enumerate();
     let replicas =
         replicas.map(|(index, saved)| holders.replicas(index, &Vec::from_iter(saved.iter().copied().filter(&fits))));
-    TopicEntry { replicas: replicas.collect(), ..topic.clone() }
+    let mut adopted = TopicEntry { replicas: replicas.collect(), ..topic.clone() };
+    // The logs of a compacted topic are newer than its backup.
+    adopted.logs.iter_mut().for_each(|log| drop(log.head.take_if(|head| head.is_backup)));
+    adopted
 }
 
 /// The partitions from `existing` on. With a `factor`, the controller chooses their brokers.
 fn pieces_of(topic: &TopicEntry, existing: usize, factor: Option<usize>) -> impl Iterator<Item = TopicPiece> {
-    (existing..topic.replicas.len()).step_by(PAGE).map(move |first| {
-        let end = topic.replicas.len().min(first + PAGE);
+    // A head is a second record.
+    let size = if topic.logs.is_empty() { PAGE } else { PAGE / 2 };
+    let last_leader_epoch = topic.logs.iter().map(|log| log.leader_epoch).max().unwrap_or(0);
+    (existing..topic.replicas.len()).step_by(size).map(move |first| {
+        let end = topic.replicas.len().min(first + size);
+        let heads = (first..end).filter_map(|index| Some((index as i32, topic.logs.get(index)?.head.clone()?.into())));
         let assignments = (first..end).filter(|_| factor.is_none());
         let assignments = assignments
             .map(|index| ReplicaAssignment { partition: Some(index as i32), brokers: topic.replicas[index].clone() });
@@ -296,6 +303,8 @@ fn pieces_of(topic: &TopicEntry, existing: usize, factor: Option<usize>) -> impl
             replication_factor: factor.unwrap_or(0) as i32,
             assignments: assignments.collect(),
             configs: topic.configs.clone(),
+            remote: heads.collect(),
+            last_leader_epoch,
         };
         TopicPiece { topic, continues: first > existing }
     })
@@ -307,10 +316,10 @@ fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
     let mut records = 0;
     let mut bytes = 0;
     for piece in pieces {
-        let ExportedTopic { partitions, configs, .. } = &piece.topic;
+        let ExportedTopic { partitions, configs, remote, .. } = &piece.topic;
         let full = records >= PAGE || bytes >= CONFIG_BYTES_MAX;
         (records, bytes) = if full { (0, 0) } else { (records, bytes) };
-        records += 1 + configs.len() + PAGE.min(*partitions as usize);
+        records += 1 + configs.len() + remote.len() + PAGE.min(*partitions as usize);
         bytes += configs.values().map(String::len).sum::<usize>();
         match batches.last_mut().filter(|_| !full) {
             Some(batch) => batch.push(piece),
@@ -331,9 +340,10 @@ mod tests {
             id: name.to_owned(),
             replicas: vec![vec![1]],
             configs: [("remote.storage.enable".to_owned(), enable.to_owned())].into(),
+            logs: Vec::new(),
         };
         let notes = |topics| {
-            let options = RestoreOptions { dry_run: true, zero_offsets: false, reduce_replicas: false, merge: false };
+            let options = RestoreOptions { dry_run: true, ..Default::default() };
             let saved = ClusterContents { topics, ..Default::default() };
             let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
             RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
@@ -343,7 +353,9 @@ mod tests {
         assert_eq!(notes(vec![topic("local", "false")]), [""; 0]);
         assert_eq!(
             notes(vec![topic("local", "false"), topic("years", "true")]),
-            ["Tiered records are not part of a backup. The restore leaves out those of 1 tiered topic: years."]
+            [
+                "A file has no tiered records. The restore leaves out those of 1 tiered topic: years. --from-bucket restores them."
+            ]
         );
     }
 }

@@ -1,4 +1,4 @@
-//! Judges the security settings that nodes report they cannot honour.
+//! Judges the problems that nodes report of their security settings and of the object store.
 //!
 //! A node words the problem and the remedy itself, so a later version's conditions are shown too. One cause often strikes several
 //! parts of a node, such as a store that two listeners use; those are one trouble.
@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 
 use odradek_common::security::NodeName;
-use odradek_proto::admin::NodeSecurityCondition;
+use odradek_proto::admin::NodeCondition;
 
 use crate::text::some_of;
 
 /// One problem of one node.
 #[derive(Clone, Debug, PartialEq)]
-pub struct SecurityTrouble {
+pub struct NodeTrouble {
     pub node: NodeName,
     /// The name of the condition in the node's log.
     pub event: String,
@@ -23,13 +23,13 @@ pub struct SecurityTrouble {
     pub since_ms: i64,
 }
 
-impl SecurityTrouble {
+impl NodeTrouble {
     /// Ordered by node.
-    pub fn all_of(conditions: &[NodeSecurityCondition]) -> Vec<Self> {
+    pub fn all_of(conditions: &[NodeCondition]) -> Vec<Self> {
         let mut troubles = BTreeMap::new();
-        for NodeSecurityCondition { node, event, subject, message, remedy, since_ms } in conditions {
+        for NodeCondition { node, event, subject, message, remedy, since_ms } in conditions {
             // The former store is not in use where the node refuses logins for the lack of the new one.
-            let is_graver = |other: &NodeSecurityCondition| {
+            let is_graver = |other: &NodeCondition| {
                 other.event == "security.not_applied" && other.node == *node && other.subject == *subject
             };
             if event == "tls.store_unusable" && conditions.iter().any(is_graver) {
@@ -48,6 +48,11 @@ impl SecurityTrouble {
             trouble.subjects.extend(Some(subject.clone()).filter(|subject| !message.contains(subject)));
         }
         troubles.into_values().collect()
+    }
+
+    /// Otherwise it is one of security.
+    pub fn is_of_store(&self) -> bool {
+        self.event.starts_with("remote.")
     }
 
     /// The problem without its node.
@@ -72,19 +77,18 @@ mod tests {
             ("broker:1", "B", "broken"),
             ("broker:1", "C", "C is closed"),
         ]
-        .map(|(node, subject, message)| NodeSecurityCondition {
+        .map(|(node, subject, message)| NodeCondition {
             node: node.into(),
             subject: subject.into(),
             message: message.into(),
             ..Default::default()
         });
-        let texts = Vec::from_iter(
-            SecurityTrouble::all_of(&conditions).iter().map(|one| format!("{} {}", one.node, one.text())),
-        );
+        let texts =
+            Vec::from_iter(NodeTrouble::all_of(&conditions).iter().map(|one| format!("{} {}", one.node, one.text())));
         assert_eq!(texts, ["broker:1 C is closed", "broker:1 A, B: broken", "controller:101 A: broken"]);
         let of_one_store = ["tls.store_unusable", "security.not_applied"]
-            .map(|event| NodeSecurityCondition { event: event.into(), ..conditions[1].clone() });
-        let events = Vec::from_iter(SecurityTrouble::all_of(&of_one_store).into_iter().map(|one| one.event));
+            .map(|event| NodeCondition { event: event.into(), ..conditions[1].clone() });
+        let events = Vec::from_iter(NodeTrouble::all_of(&of_one_store).into_iter().map(|one| one.event));
         assert_eq!(events, ["security.not_applied"]);
     }
 }

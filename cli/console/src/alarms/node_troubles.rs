@@ -1,31 +1,37 @@
-//! The values of the rule on security, and the reason that its messages add. A node is named as `broker:1` or `controller:101`.
+//! The values of the rules on security and on the store, and the reason that their messages add. A node is named as `broker:1` or `controller:101`.
 
 use std::collections::BTreeMap;
 
 use odradek_client::insight::evidence::HealthVerdict;
+use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_common::security::{NodeKind, NodeName};
 
+use super::rule::RuleKind;
 use crate::watch::ClusterSnapshot;
 
 /// The number of problems of each node. `None` for a node that cannot report: its silence must not resolve an alarm.
-pub fn values(snapshot: &ClusterSnapshot) -> BTreeMap<NodeName, Option<f64>> {
+pub fn values(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<NodeName, Option<f64>> {
     let brokers = snapshot.nodes.brokers.keys().map(|id| {
         (NodeName { kind: NodeKind::Broker, id: *id }, snapshot.nodes.verdict_of_broker(*id) == HealthVerdict::Good)
     });
-    let controllers = snapshot.quorum.iter().flat_map(|quorum| {
+    let controllers = snapshot.quorum.iter().filter(|_| kind == RuleKind::Security).flat_map(|quorum| {
         let ids = quorum.status.controllers.iter().map(|one| one.controller_id);
         ids.map(|id| (NodeName { kind: NodeKind::Controller, id }, !quorum.health.silent.contains(&id)))
     });
     let mut values: BTreeMap<_, _> =
         brokers.chain(controllers).map(|(node, reports)| (node, reports.then_some(0.0))).collect();
-    for trouble in snapshot.security_troubles() {
+    for trouble in troubles(snapshot, kind) {
         *values.entry(trouble.node).or_default().get_or_insert(0.0) += 1.0;
     }
     values
 }
 
 /// The first problem of a node with its remedy, in the node's words.
-pub fn reason(snapshot: &ClusterSnapshot, name: &str) -> Option<String> {
-    let trouble = snapshot.security_troubles().into_iter().find(|trouble| trouble.node.to_string() == name)?;
+pub fn reason(snapshot: &ClusterSnapshot, kind: RuleKind, name: &str) -> Option<String> {
+    let trouble = troubles(snapshot, kind).find(|trouble| trouble.node.to_string() == name)?;
     Some(format!("{}. Remedy: {}.", trouble.text(), trouble.remedy))
+}
+
+fn troubles(snapshot: &ClusterSnapshot, kind: RuleKind) -> impl Iterator<Item = NodeTrouble> {
+    snapshot.node_troubles().into_iter().filter(move |trouble| trouble.is_of_store() == (kind == RuleKind::Store))
 }

@@ -1,0 +1,205 @@
+//! What a backup in the object store knows of each partition, and how a broker reads such a backup from its cluster.
+//!
+//! **Invariant:** coordinators and leaders are asked after the metadata was read. A transaction has ended before a segment with its records is
+//! uploaded. So if a head has a part of a transaction, the producers and offsets of this backup show all its other parts.
+
+use std::collections::BTreeMap;
+
+use odradek_common::remote::RemoteHead;
+use odradek_common::{ApiError, ErrorCode, Offset, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_metadata::{Image, Topic};
+use odradek_proto::admin::{self as proto, OffsetPosition, TopicPartitions};
+use serde::{Deserialize, Serialize};
+
+use super::contents::{BackupHeader, ClusterContents};
+use super::export;
+use crate::admin::PAGE;
+use crate::relay::Relay;
+use crate::relay::groups::backup::{all_groups, read_offsets};
+use crate::relay::records::list_offsets;
+use crate::relay::transactions::{describe_producers, list_transactions};
+
+#[derive(Serialize, Deserialize, Default, Clone)]
+pub struct LogEntry {
+    pub leader_epoch: i32,
+    /// The start and the high watermark. `None`: the partition had no leader.
+    pub offsets: Option<(i64, i64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub head: Option<HeadEntry>,
+    /// Those that have written in transactions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub producers: Vec<ProducerEntry>,
+}
+
+/// The fields are those of [`proto::RemoteRecords`].
+#[derive(Serialize, Deserialize, Clone)]
+pub struct HeadEntry {
+    pub generation: i64,
+    pub start: i64,
+    pub end: i64,
+    pub last_epoch: i32,
+    pub bytes: i64,
+    pub segments: i64,
+    pub oldest_timestamp: i64,
+    pub manifest: String,
+    pub is_backup: bool,
+}
+
+#[derive(Serialize, Deserialize, Clone)]
+pub struct ProducerEntry {
+    pub id: i64,
+    pub epoch: i32,
+    pub last_sequence: i32,
+    /// `None`: no coordinator has named it.
+    pub transactional_id: Option<String>,
+}
+
+impl HeadEntry {
+    /// A head without records, for a log that starts where this one ends.
+    pub fn emptied(&self) -> Self {
+        let at = TopicIdPartition { topic_id: TopicId::default(), partition: PartitionIndex(0) };
+        Self {
+            generation: self.generation,
+            ..export::remote_records(at, &RemoteHead::empty(0, Offset(self.end))).into()
+        }
+    }
+}
+
+impl From<proto::RemoteRecords> for HeadEntry {
+    fn from(records: proto::RemoteRecords) -> Self {
+        Self {
+            generation: records.generation,
+            start: records.start_offset,
+            end: records.end_offset,
+            last_epoch: records.last_leader_epoch,
+            bytes: records.bytes,
+            segments: records.segments,
+            oldest_timestamp: records.oldest_timestamp_ms,
+            manifest: records.manifest_key,
+            is_backup: records.is_backup,
+        }
+    }
+}
+
+impl From<HeadEntry> for proto::RemoteRecords {
+    fn from(head: HeadEntry) -> Self {
+        Self {
+            generation: head.generation,
+            start_offset: head.start,
+            end_offset: head.end,
+            last_leader_epoch: head.last_epoch,
+            bytes: head.bytes,
+            segments: head.segments,
+            oldest_timestamp_ms: head.oldest_timestamp,
+            manifest_key: head.manifest,
+            is_backup: head.is_backup,
+        }
+    }
+}
+
+impl ClusterContents {
+    /// Reads a cluster through the relay of one of its brokers, with its secrets and its logs.
+    ///
+    /// # Errors
+    /// A coordinator of groups does not answer, or the broker lacks a permission. A partition without a leader is no error.
+    pub async fn read_with_logs(relay: &Relay) -> Result<Self, ApiError> {
+        let created = crate::text::time::format(relay.now_ms());
+        // Each broker catches up with the controller before it answers.
+        all_groups(relay).await?;
+        let image = relay.image();
+        let offsets = read_offsets(relay).await?;
+        // A topic that was deleted meanwhile has lost its offsets.
+        let later = relay.image();
+        let mut contents = Self { header: BackupHeader { created, ..Default::default() }, ..Default::default() };
+        let topics = Vec::from_iter(
+            image.topics_by_name().filter(|topic| !topic.is_internal() && later.topic(topic.id).is_some()),
+        );
+        let whole = proto::ExportMetadataResponse {
+            cluster_id: image.cluster_id().to_owned(),
+            topics: topics.iter().map(|topic| export::topic(&image, topic)).collect(),
+            configs: export::configs(&image, true),
+            credentials: export::credentials(&image, true),
+            acls: export::acls(&image),
+            quotas: export::quotas(&image),
+            metadata_offset: image.offset(),
+        };
+        contents.add(whole).map_err(|error| ApiError::new(ErrorCode::UnknownServerError, error.to_string()))?;
+        contents.add_offsets(offsets);
+        for (entry, topic) in contents.topics.iter_mut().zip(topics) {
+            entry.logs = logs_of(topic);
+        }
+        contents.add_leaders(relay, &image).await?;
+        Ok(contents)
+    }
+
+    async fn add_leaders(&mut self, relay: &Relay, image: &Image) -> Result<(), ApiError> {
+        let listed = list_transactions(relay, proto::ListTransactionsRequest::default()).await?.transactions;
+        let names: BTreeMap<_, _> = listed.into_iter().map(|one| (one.producer_id, one.transactional_id)).collect();
+        let all = self.topics.iter().enumerate();
+        let all =
+            Vec::from_iter(all.flat_map(|(number, topic)| (0..topic.logs.len()).map(move |index| (number, index))));
+        for page in all.chunks(PAGE) {
+            let topics = page.chunk_by(|a, b| a.0 == b.0).map(|of_topic| TopicPartitions {
+                topic: self.topics[of_topic[0].0].name.clone(),
+                partitions: of_topic.iter().map(|(_, index)| *index as i32).collect(),
+            });
+            let topics = Vec::from_iter(topics);
+            let starts = offsets_at(relay, &topics, OffsetPosition::LogStart).await?;
+            let ends = offsets_at(relay, &topics, OffsetPosition::LogEnd).await?;
+            let request = proto::DescribeProducersRequest { topics, ..Default::default() };
+            for found in describe_producers(relay, request).await?.partitions {
+                check_permitted(&found.error, &found.message)?;
+                // The name may belong to a new topic by now.
+                let is_known =
+                    found.error.is_empty() && relay.image().topic_id(&found.topic) == image.topic_id(&found.topic);
+                let number =
+                    self.topics.binary_search_by(|topic| topic.name.cmp(&found.topic)).ok().filter(|_| is_known);
+                let log = number.and_then(|number| self.topics[number].logs.get_mut(found.partition as usize));
+                let Some(log) = log else { continue };
+                let at = (found.topic, found.partition);
+                log.offsets = starts.get(&at).copied().zip(ends.get(&at).copied());
+                let producers = found.producers.into_iter();
+                let producers =
+                    producers.filter(|one| one.coordinator_epoch >= 0 || one.transaction_start_offset.is_some());
+                log.producers.extend(producers.map(|one| ProducerEntry {
+                    id: one.producer_id,
+                    epoch: one.producer_epoch,
+                    last_sequence: one.last_sequence,
+                    transactional_id: names.get(&one.producer_id).cloned(),
+                }));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn logs_of(topic: &Topic) -> Vec<LogEntry> {
+    let logs = topic.partitions().map(|(index, partition)| {
+        let at = TopicIdPartition { topic_id: topic.id, partition: index };
+        let head = partition.remote.as_ref().map(|head| export::remote_records(at, head).into());
+        LogEntry { leader_epoch: partition.leader_epoch.0, head, ..Default::default() }
+    });
+    logs.collect()
+}
+
+/// By topic and partition, as far as the leaders answer.
+async fn offsets_at(
+    relay: &Relay,
+    topics: &[TopicPartitions],
+    position: OffsetPosition,
+) -> Result<BTreeMap<(String, i32), i64>, ApiError> {
+    let request =
+        proto::ListOffsetsRequest { topics: topics.to_vec(), position: position.into(), ..Default::default() };
+    let mut offsets = BTreeMap::new();
+    for listed in list_offsets(relay, request).await?.offsets {
+        check_permitted(&listed.error, &listed.message)?;
+        offsets.extend(listed.offset.map(|offset| ((listed.topic, listed.partition), offset)));
+    }
+    Ok(offsets)
+}
+
+/// Coordinators omit the offsets in a topic that the broker may not describe, so such a topic must fail the backup.
+fn check_permitted(error: &str, message: &str) -> Result<(), ApiError> {
+    let denied = ErrorCode::TopicAuthorizationFailed;
+    if error == denied.name() { Err(ApiError::new(denied, message)) } else { Ok(()) }
+}
