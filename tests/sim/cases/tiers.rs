@@ -51,3 +51,28 @@ fn a_lost_object_is_a_retriable_error() {
 fn the_store_of_another_cluster_is_left_alone() {
     play("foreign-bucket");
 }
+
+#[test]
+fn a_restore_from_the_store_equals_its_preview() {
+    play("bucket-restore");
+}
+
+#[test]
+fn paused_uploads_go_on_behind_deleted_records() {
+    play("tiered-pause");
+}
+
+#[test]
+fn the_gaps_of_a_log_that_was_compacted_are_passed_in_the_store() {
+    play("tiered-gaps");
+}
+
+#[test]
+fn a_download_outlives_its_fetch() {
+    play("distant-store");
+}
+
+#[test]
+fn a_moved_log_knows_the_producers_of_its_tiered_records() {
+    play("tiered-move");
+}

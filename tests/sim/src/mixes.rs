@@ -11,7 +11,7 @@ use odradek_common::rng::Rng;
 
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
-use crate::oracle::{liveness, metadata::Metadata, replicas, store};
+use crate::oracle::{liveness, metadata::Metadata, replicas, restore, store};
 use crate::quorum_changes;
 use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
@@ -175,6 +175,10 @@ pub fn restore(cluster: &mut Cluster<'_>) {
 pub fn tiered(cluster: &mut Cluster<'_>) {
     play(cluster, mix_tiered);
     assert!(cluster.store.keys().iter().any(|key| key.ends_with(".segment")), "liveness: nothing was uploaded");
+    store::until_tidy(cluster);
+    let has_transactions =
+        cluster.disk("broker-1").files().iter().any(|path| path.to_string_lossy().contains(TIERED_WHOLE.name));
+    restore::check(cluster, &[TIERED, TIERED_WHOLE][..1 + usize::from(has_transactions)]);
     store::until_tidy(cluster);
 }
 

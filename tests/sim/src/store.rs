@@ -22,13 +22,18 @@ pub const SETTINGS: &[&str] = &[
     "odradek.remote.url=file:///bucket",
     "odradek.remote.request.timeout.ms=2000",
     "odradek.remote.delete.delay.ms=500",
+    "odradek.remote.max.loss.ms=6000",
     "odradek.topic.undelete.ms=8000",
     "remote.log.manager.task.interval.ms=200",
     "log.retention.check.interval.ms=500",
     "log.segment.delete.delay.ms=500",
     "transaction.state.log.num.partitions=2",
+    "offsets.topic.num.partitions=2",
+    "log.cleaner.backoff.ms=1000",
 ];
 
+/// `odradek.remote.max.loss.ms` in [`SETTINGS`].
+pub const LOSS_MAX: Duration = Duration::from_secs(6);
 /// `odradek.remote.request.timeout.ms` in [`SETTINGS`].
 const TIMEOUT_MS: u64 = 2_000;
 /// Small, so that most listings have several pages, and most bodies several pieces.
@@ -43,6 +48,8 @@ pub enum StoreFault {
     Silence,
     /// Requests take long, and some time out.
     Slowness,
+    /// Each request takes longer than a fetch waits, and none times out.
+    Distance,
     /// Half of the requests are refused.
     Throttling,
     /// Half of the writes and deletions take effect, and fail.
@@ -56,10 +63,11 @@ pub enum StoreFault {
 }
 
 impl StoreFault {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Outage,
         Self::Silence,
         Self::Slowness,
+        Self::Distance,
         Self::Throttling,
         Self::LostAnswers,
         Self::LatePuts,
@@ -78,6 +86,8 @@ struct StoreState {
     /// Writes of keys with this suffix wait.
     held_suffix: Option<&'static str>,
     has_held: bool,
+    /// The key of each read so far.
+    reads: Vec<String>,
     broken: Option<String>,
 }
 
@@ -123,6 +133,7 @@ impl SimStore {
             late: Vec::new(),
             held_suffix: None,
             has_held: false,
+            reads: Vec::new(),
             broken: None,
         })))
     }
@@ -157,6 +168,11 @@ impl SimStore {
         self.0.lock().has_held
     }
 
+    /// The keys of the reads since the last call.
+    pub fn take_reads(&self) -> Vec<String> {
+        std::mem::take(&mut self.0.lock().reads)
+    }
+
     pub fn has_late_writes(&self) -> bool {
         !self.0.lock().late.is_empty()
     }
@@ -184,7 +200,8 @@ impl SimStore {
         let (took_ms, fault, is_throttled) = {
             let mut state = self.0.lock();
             let most_ms = if state.fault == Some(StoreFault::Slowness) { TIMEOUT_MS * 5 / 4 } else { 20 };
-            (1 + state.rng.below(most_ms), state.fault, state.hits(StoreFault::Throttling))
+            let least_ms = if state.fault == Some(StoreFault::Distance) { TIMEOUT_MS * 3 / 4 } else { 1 };
+            (least_ms + state.rng.below(most_ms), state.fault, state.hits(StoreFault::Throttling))
         };
         sleep(Duration::from_millis(took_ms)).await;
         match fault {
@@ -238,6 +255,7 @@ impl RemoteStore for SimStore {
         let store = self.clone();
         let key = key.to_owned();
         Box::pin(async move {
+            store.0.lock().reads.push(key.clone());
             store.arrive().await?;
             let mut rest =
                 store.object(&key).ok_or_else(|| StoreError::new(StoreErrorKind::NotFound, "no such key"))?;

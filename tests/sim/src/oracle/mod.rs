@@ -9,6 +9,7 @@
 //! - `replicas`: the replicas on the brokers' disks agree.
 //! - `erasures`: no log is erased unless a client has asked for that.
 //! - `store`: the object store has what the manifests reach, and nothing else.
+//! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
 //! - `liveness`: full service within a bound after the last fault.
 
 pub mod committed;
@@ -18,5 +19,6 @@ pub mod liveness;
 pub mod metadata;
 pub mod quorum;
 pub mod replicas;
+pub mod restore;
 pub mod store;
 pub mod visible;

@@ -1,10 +1,10 @@
-//! Checks the object store after the last fault. It has one claim, one manifest for each partition with remote records, and exactly the
+//! Checks the object store after the last fault. It has one claim, two backups at most, one manifest for each partition with remote records, and exactly the
 //! objects that these manifests reach. That a manifest is the one of its partition's head shows when clients read all records.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use odradek_remote::{Manifest, ManifestPage, OWNERS, ObjectKey, ObjectKind};
+use odradek_remote::{BackupKey, Manifest, ManifestPage, OWNERS, ObjectKey, ObjectKind};
 
 use crate::cluster::Cluster;
 use crate::store::SimStore;
@@ -32,7 +32,11 @@ fn disorder(store: &SimStore) -> Option<String> {
     if claims.len() != 1 {
         return Some(format!("the claims are {claims:?}"));
     }
-    let stored: BTreeSet<String> = others.into_iter().collect();
+    let (backups, others): (Vec<_>, Vec<_>) = others.into_iter().partition(|key| BackupKey::parse(key).is_some());
+    if !(1..=2).contains(&backups.len()) {
+        return Some(format!("the backups are {backups:?}"));
+    }
+    let stored: BTreeSet<String> = others.into_iter().filter(|key| !key.contains("/inherited/")).collect();
     // Keys ascend by generation, so the newest manifest of each partition stays.
     let manifests: BTreeMap<_, _> = (stored.iter().filter_map(|key| ObjectKey::parse(key)))
         .filter(|key| key.kind == ObjectKind::Manifest)

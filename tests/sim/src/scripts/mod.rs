@@ -35,6 +35,7 @@ mod plain;
 mod quorums;
 mod recoveries;
 mod replication;
+mod restores;
 mod tiers;
 mod transactions;
 mod twins;
@@ -64,7 +65,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         liveness::SCRIPTS,
     ];
     let quorum = [membership::SCRIPTS, twins::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
-    known.into_iter().chain(people).chain(quorum).chain([tiers::SCRIPTS]).flatten()
+    known.into_iter().chain(people).chain(quorum).chain([tiers::SCRIPTS, restores::SCRIPTS]).flatten()
 }
 
 impl Script {

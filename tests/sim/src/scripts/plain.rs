@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use odradek_common::rng::Rng;
 use odradek_common::{ErrorCode, Uuid};
+use odradek_node::World;
 
 use super::{LONG, ask};
 use crate::client::{BatchOptions, Client, FetchPosition, FetchedRecord, RecordToSend, RequestFailure};
@@ -84,19 +85,28 @@ pub(super) fn insist<T: 'static>(
 ) -> T {
     let hosts = cluster.bootstrap();
     ask(cluster, what, move |world| async move {
-        let mut client = Client::new(world.clone(), hosts);
-        loop {
-            let _ = client.refresh(topic).await;
-            match request(&mut client).await {
-                Ok(answer) => return answer,
-                Err(failure) => {
-                    tracing::debug!(?failure, "not yet");
-                    client.forget_coordinators();
-                    world.sleep(RETRY_PAUSE).await;
-                }
+        repeat(&world, &mut Client::new(world.clone(), hosts), topic, request).await
+    })
+}
+
+/// As [`insist`], within a client. Each client is a host, and many hosts make a run slow.
+pub(super) async fn repeat<T>(
+    world: &World,
+    client: &mut Client,
+    topic: &str,
+    request: impl AsyncFn(&mut Client) -> Result<T, RequestFailure>,
+) -> T {
+    loop {
+        let _ = client.refresh(topic).await;
+        match request(client).await {
+            Ok(answer) => return answer,
+            Err(failure) => {
+                tracing::debug!(?failure, "not yet");
+                client.forget_coordinators();
+                world.sleep(RETRY_PAUSE).await;
             }
         }
-    })
+    }
 }
 
 /// Deletes a topic and recreates it at once, as `create_assigned` does, through these brokers. Returns the id of the new

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_common::time::Timestamp;
-use odradek_remote::{OWNERS, owner_text};
+use odradek_remote::{OWNERS, ObjectKey, owner_text};
 use odradek_test_disks::Crash;
 
-use super::plain::{create_assigned, elect, found, insist};
+use super::plain::{create_assigned, elect, found, insist, send_each};
 use super::{LONG, PartitionWatcher, Script, ask, broker};
 use crate::client::{
     BatchOptions, Client, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, FetchPosition, LATEST, LATEST_TIERED,
@@ -31,12 +31,29 @@ pub(super) const SCRIPTS: &[Script] = &[
     script("tiered-failover", "KAFKA-15351: leaders change while the first records are only in the store", failover),
     script("tiered-aborts", "KAFKA-17801: the marker of an abort is several segments behind its records", aborts),
     script("tiered-new-disk", "a replica with an empty disk copies what the store lacks, and then leads", new_disk),
+    Script {
+        settings: &TWO_DIRS,
+        ..script("tiered-move", "a log moves to another directory while all records are in the store", moved)
+    },
     script("tiered-unclean", "a replica that is shorter than the store leads, and then all disks are lost", unclean),
     script("tiered-retention", "retention by size and by time, and tiering turned off and on again", retention),
     script("tiered-deletion", "a tiered topic is deleted, restored, deleted again and purged", deletion),
+    script("tiered-pause", "Redpanda 24871: records are deleted while the uploads are paused", pause),
+    script("tiered-gaps", "KAFKA-15388: a topic that was compacted is tiered", gaps),
+    script(
+        "distant-store",
+        "Aiven's plugin 404, KAFKA-16780: each download takes longer than a fetch waits",
+        distant_store,
+    ),
     script("lost-object", "a person deletes one object and damages another, and puts both back", lost_object),
     script("foreign-bucket", "the store has the claim of another cluster, and later lacks this one's", foreign_bucket),
 ];
+
+const TWO_DIRS: [&str; SETTINGS.len() + 1] = {
+    let mut settings = ["log.dirs=/data,/data-2"; SETTINGS.len() + 1];
+    settings.split_at_mut(1).1.copy_from_slice(SETTINGS);
+    settings
+};
 
 const TOPIC: &str = "story";
 const CONTROLLER: &str = "controller-1";
@@ -300,6 +317,21 @@ fn new_disk(cluster: &mut Cluster<'_>) {
     log.finish(cluster, 0);
 }
 
+/// The copy knows a producer whose batches are all in the store. (Rule 1.)
+fn moved(cluster: &mut Cluster<'_>) {
+    let (mut log, _) = TieredLog::create(cluster);
+    let early = new_producer(cluster);
+    let first = send(cluster, batch(early, 0));
+    log.written.insert(first, value(early, 0).into());
+    log.write_remote(cluster, RECORDS);
+    for dir in ["/data-2", "/data"] {
+        insist(cluster, "the log is moved", TOPIC, async move |client| client.move_log(1, TOPIC, 0, dir).await);
+        cluster.run_for(ROUNDS);
+    }
+    assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
+    log.finish(cluster, 0);
+}
+
 /// The records in the store are final: a leader that lacks them goes on behind them.
 fn unclean(cluster: &mut Cluster<'_>) {
     let (mut log, watcher) = TieredLog::create(cluster);
@@ -378,8 +410,68 @@ fn deletion(cluster: &mut Cluster<'_>) {
     log.write_remote(cluster, RECORDS);
     log.check(cluster, 0);
     insist(cluster, "the topic is deleted again", TOPIC, async |client| client.delete(TOPIC).await);
-    cluster
-        .run_until_so("the topic is purged", |cluster| cluster.store.keys().iter().all(|key| key.starts_with(OWNERS)));
+    cluster.run_until_so("the topic is purged", |cluster| {
+        cluster.store.keys().iter().all(|key| ObjectKey::parse(key).is_none())
+    });
+}
+
+/// The uploads go on behind the gap.
+fn pause(cluster: &mut Cluster<'_>) {
+    let (mut log, _) = TieredLog::create(cluster);
+    let uploaded = log.write_remote(cluster, RECORDS);
+    set_config(cluster, "local.retention.ms", "-2");
+    set_config(cluster, "remote.log.copy.disable", "true");
+    let start = log.write(cluster, 2 * RECORDS) - 5;
+    cluster.run_for(ROUNDS);
+    assert_eq!(offset(cluster, EARLIEST_PENDING_UPLOAD), uploaded, "the uploads are paused");
+    insist(cluster, "records are deleted", TOPIC, async move |client| client.delete_records(TOPIC, 0, start).await);
+    set_config(cluster, "remote.log.copy.disable", "false");
+    set_config(cluster, "local.retention.ms", "500");
+    log.write_remote(cluster, RECORDS);
+    log.finish(cluster, start);
+}
+
+/// A reader passes the offsets that compaction has removed, also those at the end of a segment.
+fn gaps(cluster: &mut Cluster<'_>) {
+    const COMPACTED: &[(&str, &str)] =
+        &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), ("internal.segment.bytes", "2000")];
+    create_assigned(cluster, TOPIC, &[1, 2, 3], COMPACTED);
+    let batches = (0..2 * RECORDS).map(|number| {
+        let key = if number % 7 == 0 { number } else { 1 };
+        let record = RecordToSend { key: Some(key.to_string().into()), ..RecordToSend::of_value([b'x'; 200]) };
+        BatchOptions { acks: -1, records: vec![record], ..Default::default() }
+    });
+    send_each(cluster, TOPIC, batches.collect());
+    cluster.run_for(4 * ROUNDS);
+    set_config(cluster, "cleanup.policy", "delete");
+    cluster.run_for(ROUNDS);
+    let compacted = found(cluster, TOPIC);
+    assert!(compacted.len() < RECORDS, "the log was not compacted");
+    set_config(cluster, "remote.storage.enable", "true");
+    set_config(cluster, "local.retention.ms", "500");
+    until_offset(cluster, "the records are only in the store", EARLIEST_LOCAL, 2 * RECORDS as i64);
+    assert_eq!(found(cluster, TOPIC), compacted, "rule 1: the records in the store");
+    until_tidy(cluster);
+}
+
+/// A download outlives its fetch, and a read of committed records needs no later segment for its aborts.
+fn distant_store(cluster: &mut Cluster<'_>) {
+    let (mut log, _) = TieredLog::create(cluster);
+    log.write_remote(cluster, 4 * RECORDS);
+    until_tidy(cluster);
+    cluster.store.take_reads();
+    cluster.store.set_fault(Some(StoreFault::Distance));
+    insist(cluster, "the first records are read", TOPIC, async |client| {
+        let read = client.read(TOPIC, 0, FetchPosition::committed(0)).await?;
+        if read.records.is_empty() { Err(RequestFailure::Kafka(ErrorCode::OffsetNotAvailable)) } else { Ok(()) }
+    });
+    let reads = cluster.store.take_reads();
+    let objects = segments(cluster);
+    let count = |key: &String| reads.iter().filter(|read| *read == key).count();
+    assert!(count(&objects[0]) <= 2, "a footer and a chunk took the reads {reads:?}");
+    assert_eq!(objects.last().map(count), Some(0), "the reads of the last segment");
+    cluster.store.set_fault(None);
+    log.finish(cluster, 0);
 }
 
 /// A reader is told to try again, and not to skip the records. (Rule 1.)
