@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import os
 import socket
 import subprocess
 import sys
@@ -20,6 +21,11 @@ START_SECONDS = 90
 PIECE_BYTES = MIB // 4
 
 
+def yield_to_others() -> None:
+    """This thread and its descendants get only idle processors, because a real store does not share the broker's."""
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+
+
 class SlowProxy:
     """Forwards HTTP/1.1 without pipelining, so a request begins with the client's first bytes after a response."""
 
@@ -33,6 +39,7 @@ class SlowProxy:
         threading.Thread(target=self.accept, daemon=True).start()
 
     def accept(self) -> None:
+        yield_to_others()
         while True:
             threading.Thread(target=self.serve, args=(self.listener.accept()[0],), daemon=True).start()
 
@@ -100,7 +107,8 @@ def seaweed() -> Iterator[int]:
     ]
     with tempfile.TemporaryDirectory(prefix="odradek-seaweed-") as home, open(Path(home, "log"), "w") as log:
         Path(home, "users.json").write_text(json.dumps({"identities": [user]}))
-        with subprocess.Popen(words, cwd=home, env={"HOME": home, "TMPDIR": home}, stdout=log, stderr=log) as server:
+        env = {"HOME": home, "TMPDIR": home}
+        with subprocess.Popen(words, cwd=home, env=env, stdout=log, stderr=log, preexec_fn=yield_to_others) as server:
             try:
                 if not is_writable(ports):
                     sys.exit(f"SeaweedFS accepts no write:\n{Path(log.name).read_text()}")

@@ -8,7 +8,8 @@
 //! Brokers are configured to delete records after seconds, and every topic overrides that. A topic that loses its configs
 //! therefore loses its records at once, and the checker finds it.
 //!
-//! The cluster is secured (`security`), unless `Security` is left out or a second version runs.
+//! The cluster is secured (`security`), and has an S3 server (`store`), unless `Security` or `Store` is left out or a second
+//! version runs.
 //!
 //! `tests/chaos/run` has parameters; a test run does the same for some minutes. From the environment:
 //! `ODRADEK_CHAOS_SECONDS` (duration of the faults), `ODRADEK_CHAOS_SEED`, `ODRADEK_BIN_DIR`, `ODRADEK_OTHER_BIN_DIR` (the
@@ -31,6 +32,7 @@ mod recovery;
 mod remade;
 mod requests;
 mod security;
+mod store;
 mod verdicts;
 
 use std::io::Write;
@@ -43,7 +45,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use odradek_tests::client::NewTopic;
 use odradek_tests::disk::SmallDisk;
-use odradek_tests::history::{Ledger, compare_replicas};
+use odradek_tests::history::{Ledger, compare_logs};
+use odradek_tests::seaweed::SeaweedServer;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::writer::Writer;
 use odradek_tests::{Client, Cluster, Spec, is_long, seconds_from_env};
@@ -139,11 +142,13 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
         Ok(())
     };
     let spec = if is_secured(&history) { security::secure(spec()) } else { spec() };
+    let server = store::start(&history).expect("the S3 server starts");
+    let spec = server.iter().fold(spec, store::with_store);
     spec.run_prepared(prepare, |cluster| {
         // Unmounted before its directory is removed.
         let disk = disk.get().and_then(|disk| disk.lock().take());
         let disks = (disk.as_ref(), slow.get().and_then(Option::as_ref));
-        let play = || run(cluster, &history, disks, other_bin.clone(), seed, during);
+        let play = || run(cluster, &history, disks, server.as_ref(), other_bin.clone(), seed, during);
         let outcome = if is_secured(&history) { security::while_renewing(cluster, &history, play) } else { play() };
         history.must("the run", outcome);
         // Written to stderr directly, because the test runner hides the output of `eprintln!` if the run passes.
@@ -185,6 +190,7 @@ fn run(
     cluster: &Cluster,
     history: &History,
     disks: (Option<&SmallDisk>, Option<&SlowDisk>),
+    server: Option<&SeaweedServer>,
     other_bin: Option<PathBuf>,
     seed: u64,
     during: Duration,
@@ -199,6 +205,9 @@ fn run(
         client.create_topic(&admin::KEPT.iter().fold(topic, |topic, (name, value)| topic.config(name, value)))?;
     }
     client.create_topic(&keyed::topic())?;
+    if server.is_some() {
+        store::tier(cluster, history)?;
+    }
     consumers::commit_once(cluster, history)?;
     let ledger = Arc::new(Ledger::default());
     let plain = Ledger::default();
@@ -252,7 +261,7 @@ fn run(
             worker(scope, history, "a member", || consumers::member(cluster, history, GROUP, &delivered));
         }
 
-        let mut nemesis = Nemesis::new(cluster, history, disks, other_bin, seed);
+        let mut nemesis = Nemesis::new(cluster, history, disks, server, other_bin, seed);
         history.must("nemesis", nemesis.run(Instant::now() + during, &oracle));
         history.note("the faults are over");
         history.stop();
@@ -269,7 +278,7 @@ fn run(
     if history.is_broken() {
         return Ok(());
     }
-    check(cluster, history, &mut client, &ledger, &plain)?;
+    check(cluster, history, &mut client, &ledger, &plain, server.is_some())?;
     seen.check(&mut client, history)?;
     transactions.check(cluster, history, &mut client)?;
     topics.check(cluster, history, &mut client)?;
@@ -286,8 +295,12 @@ fn check(
     client: &mut Client,
     ledger: &Ledger,
     plain: &Ledger,
+    has_store: bool,
 ) -> anyhow::Result<()> {
     admin::wait_well(cluster, client)?;
+    if has_store {
+        store::finish(cluster, history)?;
+    }
     consumers::check_committed(cluster, history)?;
     let found = ledger.check(client, ALL, ALL_PARTITIONS).context("rule 1")?;
     ensure!(found.acknowledged > 0, "nothing was acknowledged");
@@ -295,7 +308,8 @@ fn check(
     history.count("records stored of those with acks=all", found.records);
     producers::check_plain(history, client, plain)?;
     for (topic, partitions) in [(ALL, ALL_PARTITIONS), (ONE, ONE_PARTITIONS), (TRANSACTIONS, 2)] {
-        let compared = compare_replicas(cluster, client, topic, partitions).context("rule 2")?;
+        let compared = compare_logs(cluster, client, topic, partitions, has_store && store::TIERED.contains(&topic))
+            .context("rule 2")?;
         history.count("batches equal on all replicas", compared);
     }
     Ok(())

@@ -10,6 +10,7 @@ use odradek_tests::cluster::{Node, Role, bin_dir};
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::faults::LinkEnd;
 use odradek_tests::process::Process;
+use odradek_tests::seaweed::SeaweedServer;
 use odradek_tests::slow_disk::SlowDisk;
 use odradek_tests::{Cluster, wait_for};
 use rand::seq::{IndexedRandom, IteratorRandom, SliceRandom};
@@ -41,6 +42,8 @@ pub enum Fault {
     StalledDisk,
     /// Each call to a disk or a log directory of a broker is slow.
     SlowDisk,
+    /// SIGSTOP to the S3 server.
+    StalledStore,
     /// A controller is cut off from the other controllers, but not from brokers.
     Lonely,
     /// Every node in turn is shut down cleanly and started again.
@@ -68,7 +71,7 @@ pub enum Fault {
     ControllerCopy,
 }
 
-const ALL_KINDS: [Fault; 23] = [
+const ALL_KINDS: [Fault; 24] = [
     Fault::Kill,
     Fault::Pause,
     Fault::Part,
@@ -78,6 +81,7 @@ const ALL_KINDS: [Fault; 23] = [
     Fault::FullDisk,
     Fault::StalledDisk,
     Fault::SlowDisk,
+    Fault::StalledStore,
     Fault::Lonely,
     Fault::Roll,
     Fault::KillAll,
@@ -94,7 +98,7 @@ const ALL_KINDS: [Fault; 23] = [
     Fault::ControllerCopy,
 ];
 /// Faults that may overlap another one.
-const SMALL_KINDS: [Fault; 4] = [Fault::Kill, Fault::Pause, Fault::PartOneWay, Fault::Slow];
+const SMALL_KINDS: [Fault; 5] = [Fault::StalledStore, Fault::Kill, Fault::Pause, Fault::PartOneWay, Fault::Slow];
 /// Faults between two recoveries.
 const ROUND: usize = 3;
 /// Longer than the sessions of brokers and group members, and than the time after which a lagging follower leaves the ISR.
@@ -107,6 +111,7 @@ pub struct Nemesis<'a> {
     pub disk: Option<&'a SmallDisk>,
     /// Controls the disk of broker 2, where a C compiler is installed.
     pub slow: Option<&'a SlowDisk>,
+    store: Option<&'a SeaweedServer>,
     /// The programs of the two versions, the one under test first.
     pub bins: [PathBuf; 2],
     random: SmallRng,
@@ -118,11 +123,12 @@ impl<'a> Nemesis<'a> {
         cluster: &'a Cluster,
         history: &'a History,
         (disk, slow): (Option<&'a SmallDisk>, Option<&'a SlowDisk>),
+        store: Option<&'a SeaweedServer>,
         other_bin: Option<PathBuf>,
         seed: u64,
     ) -> Self {
         let bins = [bin_dir(), other_bin.unwrap_or_else(bin_dir)];
-        Self { cluster, history, disk, slow, bins, random: SmallRng::seed_from_u64(seed), deck: Vec::new() }
+        Self { cluster, history, disk, slow, store, bins, random: SmallRng::seed_from_u64(seed), deck: Vec::new() }
     }
 
     /// Applies faults and heals them until `until`, or until a rule is broken.
@@ -162,7 +168,13 @@ impl<'a> Nemesis<'a> {
         let mut silence = self.random.random_range(500..6_000);
         if matches!(
             fault,
-            Fault::Pause | Fault::Part | Fault::PartOneWay | Fault::Isolate | Fault::StalledDisk | Fault::Lonely
+            Fault::Pause
+                | Fault::Part
+                | Fault::PartOneWay
+                | Fault::Isolate
+                | Fault::StalledDisk
+                | Fault::StalledStore
+                | Fault::Lonely
         ) {
             silence = self.random.random_range(SILENCE_MS);
         }
@@ -358,6 +370,11 @@ impl<'a> Nemesis<'a> {
                 }
                 format!("of broker-2, {}", below.display())
             }
+            Fault::StalledStore => {
+                let Some(store) = self.store else { return Ok(()) };
+                store.set_paused(true)?;
+                String::new()
+            }
             Fault::Lonely => {
                 let places =
                     || (0..cluster.nodes().len()).filter(|place| cluster.nodes()[*place].role == Role::Controller);
@@ -417,6 +434,9 @@ impl<'a> Nemesis<'a> {
         }
         if let Some(disk) = self.slow {
             disk.recover()?;
+        }
+        if let Some(store) = self.store {
+            store.set_paused(false)?;
         }
         for node in self.cluster.nodes() {
             if node.pid().is_some() {

@@ -151,6 +151,17 @@ pub fn stored_batches(partition_dir: &Path) -> anyhow::Result<BTreeMap<i64, Fing
 /// Compares every replica's segments below the high watermark. Best when nothing is being produced and every ISR is
 /// full. Returns the number of batches compared.
 pub fn compare_replicas(cluster: &Cluster, client: &mut Client, topic: &str, partitions: i32) -> anyhow::Result<u64> {
+    compare_logs(cluster, client, topic, partitions, false)
+}
+
+/// As [`compare_replicas`]. The replicas of a tiered topic are compared from the latest of their starts on.
+pub fn compare_logs(
+    cluster: &Cluster,
+    client: &mut Client,
+    topic: &str,
+    partitions: i32,
+    is_tiered: bool,
+) -> anyhow::Result<u64> {
     let mut compared = 0;
     for partition in 0..partitions {
         let high_watermark = client.end_offset(topic, partition)?;
@@ -161,9 +172,12 @@ pub fn compare_replicas(cluster: &Cluster, client: &mut Client, topic: &str, par
             stored.retain(|base, _| *base < high_watermark);
             Ok(stored)
         };
-        let first = below(replicas[0])?;
-        for other in &replicas[1..] {
-            let other_batches = below(*other)?;
+        let mut logs = replicas.iter().map(|broker| below(*broker)).collect::<anyhow::Result<Vec<_>>>()?;
+        let starts = logs.iter().map(|log| log.keys().next().copied().unwrap_or(high_watermark));
+        let start = starts.max().filter(|_| is_tiered).unwrap_or(0);
+        logs.iter_mut().for_each(|log| log.retain(|base, _| *base >= start));
+        let first = logs.remove(0);
+        for (other, other_batches) in replicas[1..].iter().zip(logs) {
             for (base, print) in &first {
                 let theirs = other_batches.get(base).with_context(|| {
                     format!("{topic}-{partition}: broker {other} lacks the batch at {base} (high watermark {high_watermark})")

@@ -19,7 +19,7 @@ pub const READER: (&str, &str) = ("reader", "reader-secret");
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Ends the server when standard input closes, which also happens if the test is killed.
-const GUARD: &str = r#""$@" </dev/null & read -r _; kill -9 $!; wait"#;
+const GUARD: &str = r#""$@" </dev/null & echo $! >pid; read -r _; kill -9 $!; wait"#;
 
 /// Dropping it ends the server and removes its files.
 pub struct SeaweedServer {
@@ -65,6 +65,15 @@ impl SeaweedServer {
         let server = Self { endpoint: format!("http://127.0.0.1:{}", ports[0]), guard, ports, dir };
         server.wait_until_writable()?;
         Ok(server)
+    }
+
+    /// Stops the process, or lets it go on.
+    #[allow(dead_code)]
+    pub fn set_paused(&self, is_paused: bool) -> io::Result<()> {
+        let signal = if is_paused { "STOP" } else { "CONT" };
+        let status =
+            Command::new("sh").args(["-c", r#"kill -s "$0" "$(cat pid)""#, signal]).current_dir(&self.dir).status()?;
+        if status.success() { Ok(()) } else { Err(io::Error::other("SeaweedFS has ended")) }
     }
 
     /// The first write creates the bucket. A new master waits 15 s before it gives the bucket volumes.

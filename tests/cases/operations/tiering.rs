@@ -1,5 +1,6 @@
-//! Tiered storage with real processes: one topic's life in a directory, and a large segment in a real S3 server.
+//! Tiered storage with real processes: one topic's life in a directory, a restore, and a large segment in a real S3 server.
 
+mod restore;
 mod s3;
 mod tools;
 
@@ -40,6 +41,8 @@ fn tiered(brokers: u16, url: &str) -> Spec {
         .set("log.retention.check.interval.ms", 100)
         .set("log.initial.task.delay.ms", 0)
         .set("odradek.remote.delete.delay.ms", 100)
+        // Backups would close segments, and delay deletions.
+        .set("odradek.remote.max.loss.ms", -1)
         .set("odradek.metrics.listener", "127.0.0.1:0")
 }
 

@@ -38,6 +38,13 @@
       <artifactId>log4j-1.2-api</artifactId>
       <version>${log4j.version}</version>
     </dependency>
+    <!-- LocalTieredStorage, the store of Kafka's own tests. -->
+    <dependency>
+      <groupId>org.apache.kafka</groupId>
+      <artifactId>kafka-storage</artifactId>
+      <version>${kafka.version}</version>
+      <classifier>test-fixtures</classifier>
+    </dependency>
     <!-- Kafka brings these three at run time. The judge is compiled against them. -->
     <dependency>
       <groupId>org.apache.kafka</groupId>

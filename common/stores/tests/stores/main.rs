@@ -1,5 +1,6 @@
-//! The stores against a directory, a real S3 server, and mocks. No store here can reach another address than loopback.
+//! The stores against a directory, a real S3 server, Azure's emulator, and mocks. No store here can reach another address than loopback.
 
+mod azure;
 mod contract;
 mod credentials;
 mod directory;
@@ -12,12 +13,32 @@ mod s3;
 #[path = "../../../../tests/src/seaweed.rs"]
 mod seaweed;
 
+use std::io::Write;
 use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use odradek_common::remote::{RemoteStore, StoreCredentials, StoreError, StoreLocation, StoreSettings};
 use odradek_stores::{StoreSurroundings, open_in};
+
+/// Returns the repository. `None`, reported as skipped, on a machine that cannot install the server.
+fn install(project: &str, server: &str) -> Option<PathBuf> {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let installed = Command::new(repository.join("tests/interop/install")).arg(project).output().unwrap();
+    if installed.status.code() == Some(3) {
+        let reason = String::from_utf8_lossy(&installed.stdout);
+        let line = format!("SKIPPED: no store is tested against {server}: {}\n", reason.trim());
+        std::io::stderr().write_all(line.as_bytes()).unwrap();
+        if let Some(path) = std::env::var_os("ODRADEK_SKIPS") {
+            std::fs::File::options().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
+        }
+        return None;
+    }
+    assert!(installed.status.success(), "{installed:?}");
+    Some(repository)
+}
 
 fn settings(location: StoreLocation, endpoint: Option<&str>, credentials: Option<StoreCredentials>) -> StoreSettings {
     StoreSettings {

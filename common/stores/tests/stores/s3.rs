@@ -1,37 +1,17 @@
 //! `s3://` against SeaweedFS.
 
-use std::io::Write;
-use std::path::Path;
-use std::process::Command;
-
 use bytes::Bytes;
 use odradek_common::remote::StoreErrorKind::{Denied, NotFound};
 use odradek_stores::{ProbeStep, probe};
 
 use crate::seaweed::{BUCKET, READER, SeaweedServer, WRITER};
-use crate::{contract, keys, list, open, read, s3_at, settings};
-
-/// `None`, reported as skipped, on a machine that cannot install it.
-fn start() -> Option<SeaweedServer> {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let installed = Command::new(repository.join("tests/interop/install")).arg("seaweedfs").output().unwrap();
-    if installed.status.code() == Some(3) {
-        let reason = String::from_utf8_lossy(&installed.stdout);
-        let line = format!("SKIPPED: no store is tested against an S3 server: {}\n", reason.trim());
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
-        if let Some(path) = std::env::var_os("ODRADEK_SKIPS") {
-            std::fs::File::options().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
-        }
-        return None;
-    }
-    assert!(installed.status.success(), "{installed:?}");
-    Some(SeaweedServer::start(&repository).unwrap())
-}
+use crate::{contract, install, keys, list, open, read, s3_at, settings};
 
 /// One test, because the start of the server takes seconds.
 #[tokio::test]
 async fn a_real_server_keeps_the_contract_and_its_refusals_are_named() {
-    let Some(server) = start() else { return };
+    let Some(repository) = install("seaweedfs", "an S3 server") else { return };
+    let server = SeaweedServer::start(&repository).unwrap();
     let store = |bucket, prefix, key| open(&settings(s3_at(bucket, prefix), Some(&server.endpoint), Some(keys(key))));
     let whole = store(BUCKET, "", WRITER);
     whole.put("our/prefix2/neighbour", Bytes::from_static(b"theirs")).await.unwrap();

@@ -23,6 +23,7 @@ mod offsets;
 mod produce;
 mod records;
 mod three_brokers;
+mod tiering;
 mod topics;
 mod transactions;
 
