@@ -94,6 +94,7 @@ def seaweed() -> Iterator[int]:
         ports = {name: held.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for name in names}
     user = {"name": KEY_ID, "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin"]}
     words = [
+        *("chrt", "--idle", "0"),
         str(ROOT / "target/interop/seaweedfs/bin/weed"),
         *("server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none"),
         *(
@@ -108,7 +109,7 @@ def seaweed() -> Iterator[int]:
     with tempfile.TemporaryDirectory(prefix="odradek-seaweed-") as home, open(Path(home, "log"), "w") as log:
         Path(home, "users.json").write_text(json.dumps({"identities": [user]}))
         env = {"HOME": home, "TMPDIR": home}
-        with subprocess.Popen(words, cwd=home, env=env, stdout=log, stderr=log, preexec_fn=yield_to_others) as server:
+        with subprocess.Popen(words, cwd=home, env=env, stdout=log, stderr=log) as server:
             try:
                 if not is_writable(ports):
                     sys.exit(f"SeaweedFS accepts no write:\n{Path(log.name).read_text()}")

@@ -187,7 +187,8 @@ proptest! {
 #[test]
 fn super_users_and_nodes_keep_their_rights_against_a_deny() {
     let everything = acl(Deny, "User:*", "*", Operation::All, "*");
-    let index = index_of(&[AclBinding { resource_kind: ResourceKind::Cluster, ..everything.clone() }, everything]);
+    let kinds = [ResourceKind::Cluster, ResourceKind::Topic, ResourceKind::Group];
+    let index = index_of(&kinds.map(|resource_kind| AclBinding { resource_kind, ..everything.clone() }));
     let policy = AclPolicy { super_users: ["User:admin".to_owned()].into(), is_open_without_acls: true };
     let node = |name: &str| Identity { node: name.parse().ok(), ..Identity::of_user("CN=node") };
     for (identity, operation, resource, expected) in [
