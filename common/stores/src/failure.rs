@@ -45,7 +45,9 @@ pub fn is_missing_object(error: &object_store::Error) -> bool {
 }
 
 pub fn is_range_behind_object(error: &object_store::Error) -> bool {
+    // Azurite accepts a range that starts at the end. The library then fails, with an error whose type is private.
     find::<RetryError>(error).and_then(RetryError::status) == Some(StatusCode::RANGE_NOT_SATISFIABLE)
+        || root_cause(error).starts_with("Wanted range starting at")
 }
 
 /// `None` if neither the connection nor the status is at fault.
