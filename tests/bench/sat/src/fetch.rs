@@ -45,8 +45,12 @@ pub fn fetch(a: &Args) -> Res<()> {
                     let mut got = 0u64;
                     let body = conn.recv()?;
                     let mut next = at.clone();
+                    // A slow object store makes a response empty before the end.
+                    let mut has_more = false;
                     let whole = fetch_answer(body, |fetched| {
                         errors += u64::from(fetched.error != 0);
+                        has_more |= got == 0
+                            && at.iter().any(|(p, offset)| *p == fetched.index && *offset < fetched.high_watermark);
                         batches(fetched.batches, |base, count, batch| {
                             got += batch.len() as u64;
                             records += count as u64;
@@ -60,7 +64,7 @@ pub fn fetch(a: &Args) -> Res<()> {
                     at = next;
                     h.add(started.elapsed().as_micros() as u64);
                     bytes += got;
-                    if got == 0 {
+                    if got == 0 && !has_more {
                         if once {
                             break;
                         }

@@ -152,6 +152,7 @@ pub fn fetch_frame(topic: &str, at: &[(i32, i64)], max_bytes: i32, wait_ms: i32,
 pub struct FetchedPartition<'a> {
     pub index: i32,
     pub error: i16,
+    pub high_watermark: i64,
     /// The id of the broker that the client is to read from, or -1.
     pub preferred_replica: i32,
     pub batches: &'a [u8],
@@ -168,7 +169,7 @@ pub fn fetch_answer(body: &[u8], mut each: impl FnMut(FetchedPartition<'_>)) -> 
         for _ in 0..c.i32() {
             let index = c.i32();
             let error = c.i16();
-            c.i64();
+            let high_watermark = c.i64();
             c.i64();
             c.i64();
             for _ in 0..c.i32() {
@@ -176,7 +177,7 @@ pub fn fetch_answer(body: &[u8], mut each: impl FnMut(FetchedPartition<'_>)) -> 
                 c.i64();
             }
             let preferred_replica = c.i32();
-            each(FetchedPartition { index, error, preferred_replica, batches: c.bytes() });
+            each(FetchedPartition { index, error, high_watermark, preferred_replica, batches: c.bytes() });
         }
     }
     error
