@@ -9,6 +9,7 @@ import shutil
 import time
 from pathlib import Path, PurePosixPath
 
+from .architectures import LOADERS
 from .archive import File, compressed, gzipped, tree, write_tar
 from .release import PROGRAMS, PackageError, Release
 
@@ -17,7 +18,7 @@ CONFIGS = ("broker.properties", "console.env", "controller.properties")
 SCRIPTS = ("postinst", "postrm", "prerm")
 DOCS = "usr/share/doc/odradek"
 MAINTAINER = "Odradek maintainers <maintainers@odradek.invalid>"
-GLIBC_LIBRARIES = {"ld-linux-x86-64.so.2", "libc.so.6", "libdl.so.2", "libm.so.6", "libpthread.so.0", "librt.so.1"}
+GLIBC_LIBRARIES = {*LOADERS, "libc.so.6", "libdl.so.2", "libm.so.6", "libpthread.so.0", "librt.so.1"}
 # The package was renamed in Debian 11.
 OTHER_LIBRARIES = {"libgcc_s.so.1": "libgcc-s1 | libgcc1"}
 
@@ -49,7 +50,7 @@ def build(release: Release, out: Path) -> Path:
         with compressed(member, member.suffix[1:], release.fast) as stream:
             write_tar(stream, entries, release.epoch, prefix="./")
         members.append(File(member.name, member))
-    path = out / f"odradek_{debian_version(release.version)}_amd64.deb"
+    path = out / f"odradek_{debian_version(release.version)}_{release.arch.debian}.deb"
     with path.open("wb") as package:
         write_ar(package, [File("debian-binary", b"2.0\n"), *members], release.epoch)
     return path
@@ -86,7 +87,7 @@ def control_files(release: Release, files: list[File]) -> list[File]:
     fields = {
         "Package": "odradek",
         "Version": debian_version(release.version),
-        "Architecture": "amd64",
+        "Architecture": release.arch.debian,
         "Maintainer": MAINTAINER,
         "Installed-Size": sum(-(-file.size // 1024) for file in files) + len(directories),
         "Depends": ", ".join(depends(release.glibc(), release.libraries())),

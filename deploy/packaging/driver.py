@@ -5,10 +5,12 @@ from __future__ import annotations
 import argparse
 import importlib
 import os
+import platform
 import signal
 import tempfile
 from pathlib import Path
 
+from .architectures import BY_NAME, X86_64
 from .release import Release
 from .tools import PackageError, note
 
@@ -23,7 +25,7 @@ KINDS = {
 EPILOG = """kinds:
 {kinds}
 
-Without --programs, the programs are built for x86-64 Linux with glibc 2.28 or newer.
+Without --programs, the programs are built for Linux with glibc 2.28 or newer.
 The first build takes many minutes, and installs cargo-zigbuild and Zig from PyPI below
 target/portable. All kinds share that build.
 
@@ -53,6 +55,13 @@ def parse_arguments(target: Path) -> argparse.Namespace:
         default=target / "packages",
         help="write the package into DIR (default: target/packages)",
     )
+    parser.add_argument(
+        "--arch",
+        metavar="NAME",
+        choices=BY_NAME,
+        default=BY_NAME.get(platform.machine(), X86_64).name,
+        help="the processor of the programs: x86-64 or arm64 (default: %(default)s)",
+    )
     parser.add_argument("--fast", action="store_true", help="compress quickly; the package is larger")
     parser.add_argument(
         "--trained",
@@ -62,10 +71,14 @@ def parse_arguments(target: Path) -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.trained and arguments.programs:
         parser.error("--trained builds the programs; omit --programs, and unset ODRADEK_BIN_DIR")
+    if arguments.trained and not BY_NAME[arguments.arch].is_native:
+        parser.error(f"--trained runs the programs under load; use it on a machine with {arguments.arch}")
     return arguments
 
 
-def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool, is_trained: bool) -> Path:
+def build(arguments: argparse.Namespace, target: Path) -> Path:
+    programs = arguments.programs and arguments.programs.resolve()
+    out: Path = arguments.out.resolve()
     if out.exists() and not out.is_dir():
         raise PackageError(f"{out} is not a directory; --out names the directory for the package")
     out.mkdir(parents=True, exist_ok=True)
@@ -74,8 +87,8 @@ def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool,
         scratch, staging = Path(temporary, "scratch"), Path(temporary, "out")
         scratch.mkdir()
         staging.mkdir()
-        release = Release(ROOT, target, programs, scratch, fast, is_trained)
-        built: Path = importlib.import_module(f".{kind}", __package__).build(release, staging)
+        release = Release(ROOT, target, programs, scratch, arguments.fast, arguments.trained, BY_NAME[arguments.arch])
+        built: Path = importlib.import_module(f".{arguments.kind}", __package__).build(release, staging)
         destination = out / built.name
         if destination.is_dir():
             raise PackageError(f"the directory {destination} exists; remove it, or choose another --out")
@@ -86,11 +99,10 @@ def build(kind: str, programs: Path | None, out: Path, target: Path, fast: bool,
 def main() -> int:
     target = Path(os.environ.get("CARGO_TARGET_DIR") or ROOT / "target").resolve()
     arguments = parse_arguments(target)
-    programs = arguments.programs and arguments.programs.resolve()
     # The exception removes the temporary files.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        print(build(arguments.kind, programs, arguments.out.resolve(), target, arguments.fast, arguments.trained))
+        print(build(arguments, target))
         return 0
     except PackageError as error:
         note(str(error))

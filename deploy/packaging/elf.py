@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from .architectures import Architecture
 from .tools import PackageError
 
 MAGIC_64_LITTLE_ENDIAN = b"\x7fELF\x02\x01"
-EM_X86_64 = 62
 SHT_DYNAMIC = 6
 SHT_GNU_VERNEED = 0x6FFFFFFE
 DT_NEEDED = 1
@@ -37,11 +37,11 @@ class ElfSection(NamedTuple):
     info: int
 
 
-def requirements(program: Path) -> Requirements:
+def requirements(program: Path, arch: Architecture) -> Requirements:
     with program.open("rb") as file:
         header = file.read(64)
-        if not header.startswith(MAGIC_64_LITTLE_ENDIAN) or header[18:20] != struct.pack("<H", EM_X86_64):
-            raise PackageError(f"{program} is not a program for x86-64 Linux")
+        if not header.startswith(MAGIC_64_LITTLE_ENDIAN) or header[18:20] != struct.pack("<H", arch.elf_machine):
+            raise PackageError(f"{program} is not a program for {arch.name} Linux")
         with mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
             try:
                 return read_requirements(data)

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from .architectures import X86_64
 from .archive import File, compressed, write_tar
 from .image_base import PROGRAMS, base_files
 from .release import Release, note
@@ -22,7 +23,6 @@ USER_ID = 1000
 HOME = "/home/odradek"
 DATA_DIR = "/var/lib/kafka/data"
 PORTS = (9092, 9093, 9404)
-PLATFORM = {"architecture": "amd64", "os": "linux"}
 MEDIA_TYPE = "application/vnd.oci.image."
 SECOND_NS = 10**9
 
@@ -110,7 +110,7 @@ def build(release: Release, out: Path) -> Path:
     index = {
         "schemaVersion": 2,
         "mediaType": MEDIA_TYPE + "index.v1+json",
-        "manifests": [{**manifest.descriptor, "platform": PLATFORM, "annotations": names}],
+        "manifests": [{**manifest.descriptor, "platform": platform(release), "annotations": names}],
     }
     of_docker = {
         "Config": config.file.path,
@@ -123,7 +123,8 @@ def build(release: Release, out: Path) -> Path:
         File("manifest.json", json_bytes([of_docker])),
         *(blob.file for blob in (config, manifest, *(one.blob for one in layers))),
     ]
-    path = out / f"odradek-{release.version}.oci.tar"
+    suffix = "" if release.arch == X86_64 else f"-{release.arch.name}"
+    path = out / f"odradek-{release.version}{suffix}.oci.tar"
     with path.open("wb") as stream:
         write_tar(stream, files, release.epoch)
     sizes = ", ".join(f"{one.name} {one.blob.file.size / 2**20:.1f}" for one in layers)
@@ -163,7 +164,7 @@ def layer(release: Release, name: str, files: list[File]) -> Layer:
 
 def image_config(release: Release, layers: list[Layer]) -> dict[str, Any]:
     return {
-        **PLATFORM,
+        **platform(release),
         "created": created(release),
         "config": {
             "User": f"{USER_ID}:{USER_ID}",
@@ -188,6 +189,10 @@ def image_config(release: Release, layers: list[Layer]) -> dict[str, Any]:
         "rootfs": {"type": "layers", "diff_ids": [one.diff_id for one in layers]},
         "history": [{"created": created(release), "created_by": f"deploy/package image: {one.name}"} for one in layers],
     }
+
+
+def platform(release: Release) -> dict[str, str]:
+    return {"architecture": release.arch.debian, "os": "linux"}
 
 
 def labels(release: Release) -> dict[str, str]:

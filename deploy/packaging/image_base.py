@@ -22,7 +22,7 @@ from .release import PackageError, Release, note, run
 
 PROGRAMS = ("odradek", "odradek-console")
 DEBS_VARIABLE = "ODRADEK_IMAGE_DEBS"
-LIBRARY_DIR = "usr/lib/x86_64-linux-gnu/"
+LIBRARY_DIR = r"usr/lib/\w+-linux-gnu/"
 AUTHORITIES = "usr/share/ca-certificates/mozilla/"
 # The files that the image takes from each package, besides its licence. glibc loads the `nss` libraries at run time.
 CONTENTS = {
@@ -68,11 +68,16 @@ class DebianPackage:
         wanted = re.compile(f"{CONTENTS.get(name, '')}|usr/share/doc/{re.escape(name)}(/copyright)?")
         files = []
         for member, content in tar_members(self.path, self.data):
-            path = re.sub("^lib/", "usr/lib/", posixpath.normpath(member.name))
+            path = merged(posixpath.normpath(member.name))
             if wanted.fullmatch(path):
                 link = member.linkname if member.issym() else None
                 files.append(File(path, content, member.mode & 0o755, link))
         return files
+
+
+def merged(path: str) -> str:
+    """In the image, /lib is a link to /usr/lib."""
+    return re.sub("^lib/", "usr/lib/", path)
 
 
 def base_files(release: Release) -> list[File]:
@@ -83,12 +88,14 @@ def base_files(release: Release) -> list[File]:
     if not authorities:
         raise PackageError(f"ca-certificates has no certificates in /{AUTHORITIES}")
     bundle = b"".join(file.content.rstrip() + b"\n" for file in authorities if isinstance(file.content, bytes))
+    loader = merged(release.arch.loader)
+    library = f"usr/lib/{release.arch.triplet}/{posixpath.basename(loader)}"
     return [
         *(file for file in files if not file.path.startswith(AUTHORITIES)),
         File("etc/ssl/certs/ca-certificates.crt", bundle),
         File("etc/os-release", link="../usr/lib/os-release"),
         File("lib", link="usr/lib"),
-        File("lib64/ld-linux-x86-64.so.2", link=f"../{LIBRARY_DIR}ld-linux-x86-64.so.2"),
+        File(loader, link=posixpath.relpath(library, posixpath.dirname(loader))),
         # Scanners read this directory in images without dpkg.
         *(File(f"var/lib/dpkg/status.d/{package.field('Package')}", package.control.encode()) for package in packages),
     ]
@@ -96,7 +103,7 @@ def base_files(release: Release) -> list[File]:
 
 def check_libraries(release: Release, packages: list[DebianPackage], files: list[File]) -> None:
     present = {file.path for file in files}
-    missing = [name for name in release.libraries(PROGRAMS) if LIBRARY_DIR + name not in present]
+    missing = [name for name in release.libraries(PROGRAMS) if f"usr/lib/{release.arch.triplet}/{name}" not in present]
     if missing:
         raise PackageError(f"the programs need {', '.join(missing)}, which the image lacks; omit --programs")
     version = next(package for package in packages if package.field("Package") == "libc6").field("Version")
@@ -111,12 +118,15 @@ def load_packages(release: Release) -> list[DebianPackage]:
     found: dict[str, DebianPackage] = {}
     for package in map(read_package, sorted(directory.glob("*.deb"))):
         name = package.field("Package")
-        if package.field("Architecture") in ("amd64", "all") and found.setdefault(name, package) is not package:
+        if (
+            package.field("Architecture") in (release.arch.debian, "all")
+            and found.setdefault(name, package) is not package
+        ):
             raise PackageError(f"{directory} has two versions of {name}; remove one")
     names = [*CONTENTS, *(licence_packages(found["libgcc-s1"]) if "libgcc-s1" in found else [])]
     missing = [name for name in names if name not in found]
     if missing:
-        raise PackageError(f"{directory} lacks Debian's .deb files of {', '.join(missing)} for amd64")
+        raise PackageError(f"{directory} lacks Debian's .deb files of {', '.join(missing)} for {release.arch.debian}")
     return [found[name] for name in names]
 
 
@@ -127,7 +137,7 @@ def licence_packages(libgcc: DebianPackage) -> list[str]:
 
 def downloaded(release: Release) -> Path:
     """Returns a directory with the newest packages. A fast build reuses those of the last build."""
-    cache = release.root / "target/image-debs"
+    cache = release.root / "target" / ("image-debs" if release.arch.is_native else f"image-debs-{release.arch.debian}")
     if release.fast and all(any(cache.glob(f"{name}_*.deb")) for name in CONTENTS):
         return cache
     if not shutil.which("apt-get"):
@@ -137,8 +147,8 @@ def downloaded(release: Release) -> Path:
         )
     note("downloading the C library, Kerberos, CA certificates and time zones by apt-get")
     debs = release.scratch / "debs"
-    if not (release.fast and has_downloaded_by_system_lists(debs)):
-        download(updated_apt(release.scratch), debs)
+    if not (release.fast and release.arch.is_native and has_downloaded_by_system_lists(debs)):
+        download(updated_apt(release.scratch, release.arch.debian), debs)
     # The rename keeps a concurrent build from reading half of the packages.
     staged = cache.with_name(f"{cache.name}.{os.getpid()}")
     try:
@@ -159,12 +169,13 @@ def has_downloaded_by_system_lists(debs: Path) -> bool:
     return True
 
 
-def updated_apt(scratch: Path) -> list[str]:
+def updated_apt(scratch: Path, arch: str) -> list[str]:
     """Returns an apt-get with new lists of its own. It needs no root, and leaves the system's lists unchanged."""
     lists, settings = scratch / "apt-lists", scratch / "apt.conf"
     (lists / "partial").mkdir(parents=True)
     settings.write_text(APT_SETTINGS)
     apt = ["apt-get", "-q", "-c", str(settings), "-o", f"Dir::State::Lists={lists}", "-o", f"Dir::Cache={lists}"]
+    apt += ["-o", f"APT::Architecture={arch}", "-o", f"APT::Architectures={arch}"]
     run([*apt, "update"])
     return apt
 

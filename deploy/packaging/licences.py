@@ -11,7 +11,6 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from .portable import TARGET
 from .tools import PackageError, run
 
 LICENCE_FILE = re.compile(r"(un)?licen[cs]e|notice|copyright|copying", re.IGNORECASE)
@@ -27,8 +26,8 @@ its own is used under the Apache License 2.0, as Odradek is.
 Crate = dict[str, Any]
 
 
-def notices(root: Path, packages: Iterable[str]) -> str:
-    crates = linked_crates(root, packages)
+def notices(root: Path, packages: Iterable[str], target: str) -> str:
+    crates = linked_crates(root, packages, target)
     spellings: dict[str, str] = {}
     users: dict[str, list[str]] = defaultdict(list)
     listing = []
@@ -53,13 +52,13 @@ def label(crate: Crate) -> str:
     return f"{crate['name']} {crate['version']}"
 
 
-def linked_crates(root: Path, packages: Iterable[str]) -> list[Crate]:
+def linked_crates(root: Path, packages: Iterable[str], target: str) -> list[Crate]:
     """`cargo tree` selects the crates, because `cargo metadata` also follows the features that only tests enable."""
     selection = [f"--package={package}" for package in packages]
-    flags = ["--locked", "--color=never", f"--target={TARGET}", "--edges=normal,no-proc-macro", "--prefix=none"]
+    flags = ["--locked", "--color=never", f"--target={target}", "--edges=normal,no-proc-macro", "--prefix=none"]
     lines = run(["cargo", "tree", *flags, *selection], cwd=root).decode().splitlines()
     linked = {tuple(line.split()[:2]) for line in lines}
-    metadata = run(["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={TARGET}"], cwd=root)
+    metadata = run(["cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={target}"], cwd=root)
     crates = json.loads(metadata)["packages"]
     return sorted((crate for crate in crates if (crate["name"], f"v{crate['version']}") in linked), key=label)
 

@@ -12,9 +12,9 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from . import elf, training
+from .architectures import BY_NAME, Architecture
 from .tools import PackageError, note, run
 
-TARGET = "x86_64-unknown-linux-gnu"
 # Debian 10, Ubuntu 20.04 and RHEL 8 have this version or a later one.
 GLIBC = (2, 28)
 # The crates of the programs whose stacks `odradek report` samples.
@@ -22,20 +22,25 @@ SAMPLED_CRATES = ("odradek-cli", "odradek-controller", "odradek-broker")
 TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
 
 
-def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bool) -> Path:
+def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bool, arch: Architecture) -> Path:
     """Builds the programs of `crates` (program: crate) below `directory`, and returns their directory."""
-    if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
-        raise PackageError("packages are built on x86-64 Linux; on this machine, use `cargo install`")
+    if platform.system() != "Linux" or platform.machine() not in BY_NAME:
+        raise PackageError("packages are built on Linux with x86-64 or arm64; on this machine, use `cargo install`")
     sysroot = run(["rustc", "--print=sysroot"], cwd=root).decode().strip()
-    merger = training.find_merger(sysroot, TARGET) if is_trained else None
+    if not Path(sysroot, "lib/rustlib", arch.target).is_dir():
+        raise PackageError(f"Rust lacks its library for {arch.name}; run `rustup target add {arch.target}`")
+    # A missing tool is named before the long build.
+    arch.strip()
+    arch.emulator()
+    merger = training.find_merger(sysroot, arch.target) if is_trained else None
     profile = "trained" if is_trained else "release"
-    programs = directory / TARGET / profile
+    programs = directory / arch.target / profile
     directory.mkdir(parents=True, exist_ok=True)
     with (directory / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         tools = install_tools(directory / "tools")
         note("building the programs for glibc {}.{}".format(*GLIBC))
-        target = "--target={}.{}.{}".format(TARGET, *GLIBC)
+        target = "--target={}.{}.{}".format(arch.target, *GLIBC)
         packages = [f"--package={crate}" for crate in crates.values()]
         command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", f"--profile={profile}", "--locked", target, *packages]
         # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
@@ -46,7 +51,7 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
             variables = train(root, programs, command, variables, merger)
         run(command, cwd=root, env=variables, stdout=sys.stderr, stderr=None)
     for name in crates:
-        needed = elf.requirements(programs / name).glibc
+        needed = elf.requirements(programs / name, arch).glibc
         if needed > GLIBC:
             raise PackageError("{} needs glibc {}.{}; check cargo's config for a linker".format(name, *needed))
     return programs
@@ -62,7 +67,7 @@ def train(root: Path, programs: Path, command: list[str], variables: dict[str, s
     profile = programs.with_name(f"{fingerprint(root)}.profdata")
     if not profile.is_file():
         # Cargo does not see the flags that the wrapper adds.
-        clean = ["cargo", "clean", "--profile=trained", f"--target={TARGET}"]
+        clean = ["cargo", "clean", "--profile=trained", f"--target={programs.parent.name}"]
         clean += [f"--package={crate}" for crate in training.CRATES]
         for former in profile.parent.glob("*.profdata"):
             former.unlink()

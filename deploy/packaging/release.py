@@ -9,6 +9,7 @@ from functools import cached_property
 from pathlib import Path
 
 from . import elf, licences, portable
+from .architectures import Architecture
 from .tools import PackageError, note, run
 
 __all__ = ["PROGRAMS", "PackageError", "Release", "note", "run"]
@@ -31,9 +32,17 @@ class Release:
     """One version of Odradek. The programs are built when the first one is requested."""
 
     def __init__(
-        self, root: Path, target: Path, programs: Path | None, scratch: Path, fast: bool, is_trained: bool
+        self,
+        root: Path,
+        target: Path,
+        programs: Path | None,
+        scratch: Path,
+        fast: bool,
+        is_trained: bool,
+        arch: Architecture,
     ) -> None:
         self.root = root
+        self.arch = arch
         self.scratch = scratch
         self.fast = fast
         self.version = workspace_version(root)
@@ -48,12 +57,14 @@ class Release:
         """The commit of the given programs, or else of the source tree."""
         if self._given is None:
             return git(self.root, "rev-parse", "--short=12", "HEAD") or "unknown"
-        found = re.search(r"\(commit (\S+)\)", run([self.program("odradek"), "--version"]).decode())
+        found = re.search(
+            r"\(commit (\S+)\)", run([*self.arch.emulator(), self.program("odradek"), "--version"]).decode()
+        )
         return found[1] if found else "unknown"
 
     @cached_property
     def _directory(self) -> Path:
-        return self._given or portable.build(self.root, self._target / "portable", CRATES, self._is_trained)
+        return self._given or portable.build(self.root, self._target / "portable", CRATES, self._is_trained, self.arch)
 
     def program(self, name: str) -> Path:
         """Returns a copy of a program without debug sections. `odradek report` needs the symbol table for stacks."""
@@ -64,11 +75,11 @@ class Release:
                     f"{source} does not exist; build it with `cargo build --release -p {CRATES[name]}`, "
                     "or omit --programs and ODRADEK_BIN_DIR"
                 )
-            elf.requirements(source)
+            elf.requirements(source, self.arch)
             copy.parent.mkdir(exist_ok=True)
-            run(["strip", "--strip-debug", "-o", copy, source])
+            run([self.arch.strip(), "--strip-debug", "-o", copy, source])
             copy.chmod(0o755)
-            reported = run([copy, "--version"]).decode(errors="replace").strip()
+            reported = run([*self.arch.emulator(), copy, "--version"]).decode(errors="replace").strip()
             if reported.split()[:2] != [name, self.version]:
                 raise PackageError(f"{source} is `{reported}`, but this source tree packs {name} {self.version}")
             self._stripped[name] = copy
@@ -76,10 +87,12 @@ class Release:
 
     def glibc(self, names: Iterable[str] = PROGRAMS) -> tuple[int, int]:
         """Returns the oldest glibc that runs the programs, but none before that of the portable build."""
-        return max([portable.GLIBC, *(elf.requirements(self.program(name)).glibc for name in names)])
+        return max([portable.GLIBC, *(elf.requirements(self.program(name), self.arch).glibc for name in names)])
 
     def libraries(self, names: Iterable[str] = PROGRAMS) -> list[str]:
-        return sorted({library for name in names for library in elf.requirements(self.program(name)).libraries})
+        return sorted(
+            {library for name in names for library in elf.requirements(self.program(name), self.arch).libraries}
+        )
 
     def licence(self) -> bytes:
         return (self.root / "LICENSE").read_bytes()
@@ -90,18 +103,18 @@ class Release:
 
     @cached_property
     def _notices(self) -> bytes:
-        return licences.notices(self.root, CRATES.values()).encode()
+        return licences.notices(self.root, CRATES.values(), self.arch.target).encode()
 
     def manual(self) -> dict[str, bytes]:
         """Returns the man pages by file name."""
         directory = self.scratch / "manual"
         if not directory.exists():
             directory.mkdir()
-            run([self.program("odradek"), "manual", directory], env=self._environment())
+            run([*self.arch.emulator(), self.program("odradek"), "manual", directory], env=self._environment())
         return {page.name: page.read_bytes() for page in sorted(directory.iterdir())}
 
     def completion(self, shell: str) -> bytes:
-        return run([self.program("odradek"), "completions", shell], env=self._environment())
+        return run([*self.arch.emulator(), self.program("odradek"), "completions", shell], env=self._environment())
 
     def completions(self) -> dict[str, bytes]:
         """Returns the completion scripts by their paths below `share`."""

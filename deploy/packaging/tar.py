@@ -21,7 +21,7 @@ def build(release: Release, out: Path) -> Path:
     if release.glibc() > GLIBC:
         suffix = "-glibc{}.{}".format(*release.glibc())
         note("the given programs need glibc {}.{} or newer".format(*release.glibc()))
-    path = out / f"odradek-{release.version}-linux-x86_64{suffix}.tar.gz"
+    path = out / f"odradek-{release.version}-linux-{release.arch.machine}{suffix}.tar.gz"
     files = contents(release)
     with compressed(path, "gz", release.fast) as stream:
         write_tar(stream, files, release.epoch, prefix=f"odradek-{release.version}/")

@@ -15,6 +15,7 @@ import time
 import zipfile
 from pathlib import Path
 
+from .architectures import LOADERS
 from .archive import File, tree
 from .portable import GLIBC
 from .release import PackageError, Release, note
@@ -22,7 +23,7 @@ from .release import PackageError, Release, note
 SOURCES = Path(__file__).parent / "python"
 # Every manylinux system provides these.
 SYSTEM_LIBRARIES = {
-    "ld-linux-x86-64.so.2",
+    *LOADERS,
     "libc.so.6",
     "libdl.so.2",
     "libgcc_s.so.1",
@@ -58,7 +59,7 @@ Description-Content-Type: text/markdown
 
 def build(release: Release, out: Path) -> Path:
     glibc, version = release.glibc(["odradek"]), python_version(release.version)
-    tag = f"py3-none-{platform_tag(glibc, release.libraries(['odradek']))}"
+    tag = f"py3-none-{platform_tag(glibc, release.libraries(['odradek']), release.arch.machine)}"
     if glibc > GLIBC:
         note("the given program needs glibc {}.{} or newer".format(*glibc))
     info = f"odradek-{version}.dist-info"
@@ -92,8 +93,9 @@ def add(archive: zipfile.ZipFile, file: File, release: Release) -> tuple[str, st
     return file.path, f"sha256={digest}", len(content)
 
 
-def platform_tag(glibc: tuple[int, int], libraries: list[str]) -> str:
-    return "manylinux_{}_{}_x86_64".format(*glibc) if SYSTEM_LIBRARIES.issuperset(libraries) else "linux_x86_64"
+def platform_tag(glibc: tuple[int, int], libraries: list[str], machine: str) -> str:
+    system = "manylinux_{}_{}".format(*glibc) if SYSTEM_LIBRARIES.issuperset(libraries) else "linux"
+    return f"{system}_{machine}"
 
 
 def python_version(version: str) -> str:

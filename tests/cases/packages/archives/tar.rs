@@ -6,11 +6,11 @@ use std::process::Command;
 
 use anyhow::ensure;
 use odradek_tests::cluster::repository;
-use odradek_tests::process::run_ok;
+use odradek_tests::process::{on_path, run_ok};
 use odradek_tests::{is_long_or_say, skip};
 
 use super::page::{UserShell, quoted};
-use super::{COMMAND_LIMIT, package, portable_package};
+use super::{COMMAND_LIMIT, package, package_command, portable_package, printed_path};
 
 const PROGRAMS: [&str; 4] = ["odradek", "odradek-broker", "odradek-controller", "odradek-console"];
 
@@ -48,10 +48,41 @@ fn the_portable_build_runs_on_glibc_2_28() -> anyhow::Result<()> {
         let loaded = shell.run(&format!("LD_TRACE_LOADED_OBJECTS=1 {command}"))?;
         let is_old = |line: &str| line.contains("linux-vdso") || line.contains(&*libraries.to_string_lossy());
         ensure!(loaded.contains("libc.so.6") && loaded.lines().all(is_old), "{name} loads:\n{loaded}");
-        fs::write(shell.dir().join("odradek/bin").join(name), format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
-        shell.run(&format!("chmod +x odradek/bin/{name} && {name} --version"))?;
+        wrap(&mut shell, name, &command)?;
     }
     shell.follow_main_job()
+}
+
+/// ODRADEK_ARM64_DIR names programs that are built already.
+#[test]
+fn the_archive_for_arm64_serves_records_in_an_emulator() -> anyhow::Result<()> {
+    if !is_long_or_say("the archive for arm64") {
+        return Ok(());
+    }
+    let mut shell = UserShell::start()?;
+    let built = std::env::var_os("ODRADEK_ARM64_DIR");
+    let library = "test -d \"$(rustc --print=target-libdir --target=aarch64-unknown-linux-gnu)\"";
+    if on_path("qemu-aarch64").is_none() || (built.is_none() && shell.run(library).is_err()) {
+        skip("the archive for arm64: its tools are not installed (docs/guide/installing.md#arm64)");
+        return Ok(());
+    }
+    let mut command = package_command("tar", shell.dir());
+    command.args(["--arch=arm64", "--fast"]).envs(built.map(|dir| ("ODRADEK_BIN_DIR", dir)));
+    let archive = printed_path(command);
+    ensure!(archive.to_string_lossy().ends_with("-linux-aarch64.tar.gz"), "{}", archive.display());
+    shell.follow("Tar archive")?;
+    shell.run("mv odradek/bin programs && mkdir odradek/bin")?;
+    for name in PROGRAMS {
+        let program = quoted(&shell.dir().join("programs").join(name));
+        wrap(&mut shell, name, &format!("qemu-aarch64 -L /usr/aarch64-linux-gnu {program}"))?;
+    }
+    shell.follow_main_job()
+}
+
+/// Puts a script that runs `command` in the place of a program.
+fn wrap(shell: &mut UserShell, name: &str, command: &str) -> anyhow::Result<()> {
+    fs::write(shell.dir().join("odradek/bin").join(name), format!("#!/bin/sh\nexec {command} \"$@\"\n"))?;
+    shell.run(&format!("chmod +x odradek/bin/{name} && {name} --version")).map(drop)
 }
 
 fn check_contents(shell: &mut UserShell) -> anyhow::Result<()> {

@@ -2,6 +2,7 @@
 
 import io
 import os
+import platform
 import re
 import subprocess
 import tarfile
@@ -11,6 +12,7 @@ from pathlib import Path
 from unittest import mock
 
 from packaging import archive, elf, release, wheel
+from packaging.architectures import BY_NAME
 from packaging.archive import File
 from packaging.tools import PackageError
 
@@ -51,16 +53,16 @@ class PackagingTest(unittest.TestCase):
             shown = subprocess.check_output(["readelf", "-dVW", program], text=True, env={**os.environ, "LC_ALL": "C"})
             versions = map(elf.glibc_version, re.findall(r"Name: (GLIBC_\S+)", shown))
             expected = (re.findall(r"Shared library: \[(.*)\]", shown), max(versions))
-            self.assertEqual(elf.requirements(Path(program)), expected)
+            self.assertEqual(elf.requirements(Path(program), BY_NAME[platform.machine()]), expected)
 
     def test_versions_of_glibc_compare_as_numbers(self) -> None:
         names = ["GCC_4.2.0", "GLIBC_2.3.4", "GLIBC_2.9", "GLIBC_2.28", "GLIBC_ABI_DT_RELR"]
         self.assertEqual(list(map(elf.glibc_version, names)), [(0, 0), (2, 3), (2, 9), (2, 28), (2, 36)])
 
     def test_the_tag_promises_no_more_than_the_program_keeps(self) -> None:
-        self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libm.so.6"]), "manylinux_2_28_x86_64")
-        self.assertEqual(wheel.platform_tag((2, 34), ["libc.so.6"]), "manylinux_2_34_x86_64")
-        self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libzstd.so.1"]), "linux_x86_64")
+        self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libm.so.6"], "x86_64"), "manylinux_2_28_x86_64")
+        self.assertEqual(wheel.platform_tag((2, 34), ["ld-linux-aarch64.so.1"], "aarch64"), "manylinux_2_34_aarch64")
+        self.assertEqual(wheel.platform_tag((2, 28), ["libc.so.6", "libzstd.so.1"], "x86_64"), "linux_x86_64")
 
     def test_versions_take_pythons_form(self) -> None:
         forms = {"0.1.0": "0.1.0", "1.0.0-rc.2": "1.0.0rc2", "1.0.0-alpha": "1.0.0a0", "2.1.0-dev": "2.1.0.dev0"}
