@@ -25,8 +25,12 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".odradek.broker.v1.ForwardRequest")
         .bytes(".odradek.broker.v1.ForwardResponse")
         .skip_debug([".odradek.metadata.v1.ScramCredentialRecord", ".odradek.admin.v2.SetUserPasswordRequest"])
+        .skip_debug([".odradek.metadata.v1.MirrorSecret", ".odradek.admin.v2.MirrorSourceSettings"])
+        // It is rare, and would make every record larger.
+        .boxed(".odradek.metadata.v1.Record.kind.mirror")
         // Equal requests must have equal encodings, and the log must not depend on the order of a hash table.
         .btree_map(".odradek.admin.v2")
+        .btree_map(".odradek.metadata.v1")
         .generate_default_stubs(true)
         .compile_fds(descriptors)?;
     tonic_prost_build::configure().compile_fds(protox::compile(["otlp/metrics.proto"], ["."])?)?;

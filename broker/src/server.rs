@@ -199,7 +199,7 @@ async fn join(
     let sender =
         MarkerSender::new(world.clone(), config.node_id, cache.clone(), markers.clone(), peers.clone(), timeout);
     let blocks = ControllerRequests::new(controller.clone(), config.node_id, broker_epoch.clone());
-    let producer_ids = Arc::new(ProducerIds::new(world.clone(), Arc::new(blocks)));
+    let producer_ids = Arc::new(ProducerIds::new(world.clone(), cache.clone(), Arc::new(blocks)));
     let transactions =
         TransactionCoordinators::new(world.clone(), config, replicas.clone(), producer_ids.clone(), Arc::new(sender));
     let dead_letters = DeadLetters::new(DeadLetterParts {

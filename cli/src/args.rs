@@ -9,6 +9,7 @@ mod error;
 pub mod features;
 pub mod log;
 pub mod manual;
+pub mod mirror;
 mod partitions;
 mod perf;
 mod profile;
@@ -83,7 +84,7 @@ A secured cluster needs a client.properties: from --command-config or ODRADEK_CO
 .odradek/env names. Its bootstrap.servers names the cluster unless flags do.
 
 Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group,
-broker, user or token does not exist; 5 the topic, user or certificate exists already.
+broker, user, token or mirror does not exist; 5 the topic, user, mirror or certificate exists already.
 
 Examples:
   odradek -b kafka1:9092 status
@@ -181,6 +182,9 @@ pub enum Command {
     /// Create cluster ids and format the directories of nodes.
     #[command(subcommand)]
     Storage(StorageCommand),
+    /// Copy topics from a running Kafka cluster with the same offsets, and move to them.
+    #[command(subcommand, aliases = ["mirrors"])]
+    Mirror(mirror::MirrorCommand),
     /// Take over a stopped Apache Kafka cluster with its topics, configs, records and committed offsets.
     Adopt(AdoptArgs),
     /// Print or check the files of a log directory, without a cluster.

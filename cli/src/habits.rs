@@ -142,13 +142,18 @@ fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
     let takes = |id: &str| command.get_arguments().any(|arg| arg.get_id() == id);
     let is_positional = command.get_positionals().any(|arg| arg.get_id().as_str().trim_end_matches('s') == word);
     Some(match word {
+        _ if !flag.starts_with('-') && name.starts_with("odradek mirror ") && takes("topics") => {
+            "give topics with commas and in quotes, as --topics 'orders,billing.*'".to_owned()
+        }
         _ if !flag.starts_with('-') => return None,
+        "throttle" if name == "odradek mirror alter" => "use `odradek mirror throttle MIRROR RATE`".to_owned(),
         "brokers" | "zookeeper" | "server" => "give the cluster as -b HOST:PORT".to_owned(),
         "password" | "sasl-password" | "pass" if takes("password_file") => {
             "a password is never an argument; use --password-file, --generate or the prompt".to_owned()
         }
         "password" | "sasl-password" | "username" | "sasl-mechanism" | "security-protocol" | "tls" | "config-file" => {
-            "put the login and the settings for TLS into a file, and give it with --command-config".to_owned()
+            let flag = if takes("source_config") { "--source-config" } else { "--command-config" };
+            format!("put the login and the settings for TLS into a file, and give it with {flag}")
         }
         "add" if name == "odradek acl" => "use `odradek acl grant USER`".to_owned(),
         "allow-principal" | "principal" => "the principal needs no flag: `odradek acl grant USER`".to_owned(),
@@ -160,6 +165,7 @@ fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
         }
         "json" => "use --output json".to_owned(),
         "yes" | "y" if takes("execute") => "use --execute".to_owned(),
+        "config" if takes("source_config") => "use --source-config".to_owned(),
         "config" if command.get_name() == "alter" => "use `odradek config set topic/NAME NAME=VALUE`".to_owned(),
         _ if command.find_subcommand(word).is_some() => format!("use `{name} {word}`"),
         _ if is_positional => format!("the {word} needs no flag: `{name} {}`", word.to_uppercase()),

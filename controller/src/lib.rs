@@ -11,6 +11,7 @@ pub mod health;
 pub mod history;
 pub mod membership;
 mod metrics;
+pub mod mirrors;
 mod port;
 pub mod quorum;
 pub mod raft;

@@ -25,6 +25,7 @@ use crate::grpc::gate::Gate;
 use crate::grpc::membership_service::MembershipApi;
 use crate::grpc::{broker_service, raft_service};
 use crate::membership::{QuorumAnnouncer, QuorumSteward};
+use crate::mirrors::MirrorSteward;
 use crate::port::ControllerPort;
 pub use crate::raft::directory::ControllerOptions;
 use crate::raft::directory::open_directory;
@@ -151,7 +152,15 @@ impl Front {
         let port =
             ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, steward.clone(), security.clone());
         let (accepting, incoming) = port.serve(listener);
-        let admin = AdminApi::new(self.world.clone(), node.clone(), handle.clone(), steward.clone(), &self.options);
+        let mirrors = MirrorSteward::new(self.world.clone(), node.clone(), handle.clone(), security.route.clone());
+        let admin = AdminApi::new(
+            self.world.clone(),
+            node.clone(),
+            handle.clone(),
+            steward.clone(),
+            mirrors.clone(),
+            &self.options,
+        );
         let serving = Server::builder()
             .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
             .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
@@ -169,6 +178,7 @@ impl Front {
             failure = node.witness.run() => Err(failure),
             failure = announcer.run() => Err(failure.into()),
             () = steward.run() => Ok(()),
+            () = mirrors.run() => Ok(()),
             () = admin.run() => Ok(()),
             () = self.take_snapshots(&node) => Ok(()),
             () = async {

@@ -51,10 +51,24 @@ impl std::fmt::Debug for metadata::ScramCredentialRecord {
     }
 }
 
+/// Omits everything.
+impl std::fmt::Debug for metadata::MirrorSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MirrorSecret").finish_non_exhaustive()
+    }
+}
+
 /// Omits the password.
 impl std::fmt::Debug for admin::SetUserPasswordRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let mut fields = f.debug_struct("SetUserPasswordRequest");
         fields.field("user", &self.user).field("create", &self.create).finish_non_exhaustive()
+    }
+}
+
+/// Omits everything.
+impl std::fmt::Debug for admin::MirrorSourceSettings {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("MirrorSourceSettings").finish_non_exhaustive()
     }
 }

@@ -243,8 +243,9 @@ fn every_call_and_field_of_the_admin_api_has_a_comment() {
 fn every_change_has_a_dry_run_and_a_request_id() {
     let service = compile(ROOT, ("", "")).get_service_by_name("odradek.admin.v2.AdminService").expect("the service");
     for call in service.methods() {
-        let is_read =
-            ["List", "Describe", "Watch", "Plan", "Quorum", "Export"].iter().any(|verb| call.name().starts_with(verb));
+        let is_read = ["List", "Describe", "Watch", "Plan", "Quorum", "Export", "Verify"]
+            .iter()
+            .any(|verb| call.name().starts_with(verb));
         let fields = ["validate_only", "request_id"].map(|field| call.input().get_field_by_name(field).is_some());
         assert_eq!(fields, [!is_read; 2], "{}", call.name());
     }

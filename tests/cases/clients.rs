@@ -1,7 +1,7 @@
 //! Clients, frameworks and tools of other projects, unmodified.
 
 mod exactly_once;
-mod frameworks;
+pub mod frameworks;
 mod go;
 pub mod java;
 mod kafka_group_tools;

@@ -9,6 +9,7 @@ pub mod guide;
 pub mod logs;
 pub mod metrics;
 mod metrics_export;
+mod mirroring;
 mod quorum;
 pub mod reassignment;
 mod roll;

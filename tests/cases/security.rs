@@ -11,5 +11,5 @@ mod kerberos;
 mod listeners;
 mod nodes;
 mod quotas;
-mod sasl;
+pub mod sasl;
 mod tls;

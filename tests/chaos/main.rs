@@ -8,8 +8,8 @@
 //! Brokers are configured to delete records after seconds, and every topic overrides that. A topic that loses its configs
 //! therefore loses its records at once, and the checker finds it.
 //!
-//! The cluster is secured (`security`), and has an S3 server (`store`), unless `Security` or `Store` is left out or a second
-//! version runs.
+//! The cluster is secured (`security`), and has an S3 server (`store`), a share group (`shares`) and a mirror in a second cluster
+//! (`standby`), unless `Security`, `Store`, `Shares` or `Mirror` is left out or a second version runs.
 //!
 //! `tests/chaos/run` has parameters; a test run does the same for some minutes. From the environment:
 //! `ODRADEK_CHAOS_SECONDS` (duration of the faults), `ODRADEK_CHAOS_SEED`, `ODRADEK_BIN_DIR`, `ODRADEK_OTHER_BIN_DIR` (the
@@ -32,6 +32,8 @@ mod recovery;
 mod remade;
 mod requests;
 mod security;
+mod shares;
+mod standby;
 mod store;
 mod verdicts;
 
@@ -75,9 +77,13 @@ const LIVE_LIMIT: Duration = Duration::from_secs(90);
 /// Size of one broker's disk. The disk is in memory, and most of it stays unused.
 const DISK_MEBIBYTES: u32 = 1024;
 
+/// Whether the run has a feature that a second version may lack.
+fn has_feature(history: &History, name: &str) -> bool {
+    !history.is_left_out(name) && std::env::var_os("ODRADEK_OTHER_BIN_DIR").is_none()
+}
+
 fn is_secured(history: &History) -> bool {
-    // The second version may have no TLS.
-    !history.is_left_out("Security") && std::env::var_os("ODRADEK_OTHER_BIN_DIR").is_none()
+    has_feature(history, "Security")
 }
 
 fn spec() -> Spec {
@@ -92,6 +98,7 @@ fn spec() -> Spec {
         .set("replica.lag.time.max.ms", 6_000)
         .set("offsets.topic.num.partitions", 4)
         .set("transaction.state.log.num.partitions", 4)
+        .set("share.coordinator.state.topic.num.partitions", 2)
         .set("transaction.abort.timed.out.transaction.cleanup.interval.ms", 500)
         .set("group.initial.rebalance.delay.ms", 0)
         .set("log.segment.bytes", 1 << 20)
@@ -148,7 +155,8 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
         // Unmounted before its directory is removed.
         let disk = disk.get().and_then(|disk| disk.lock().take());
         let disks = (disk.as_ref(), slow.get().and_then(Option::as_ref));
-        let play = || run(cluster, &history, disks, server.as_ref(), other_bin.clone(), seed, during);
+        let faults = || run(cluster, &history, disks, server.as_ref(), other_bin.clone(), seed, during);
+        let play = || standby::beside(cluster, &history, seed, faults);
         let outcome = if is_secured(&history) { security::while_renewing(cluster, &history, play) } else { play() };
         history.must("the run", outcome);
         // Written to stderr directly, because the test runner hides the output of `eprintln!` if the run passes.
@@ -186,6 +194,7 @@ const REMAKERS: u64 = 2;
 const GROUP: &str = "readers";
 const WRITER_PAUSE: Duration = Duration::from_millis(20);
 
+/// Returns the acknowledged records of [`ALL`].
 fn run(
     cluster: &Cluster,
     history: &History,
@@ -194,7 +203,7 @@ fn run(
     other_bin: Option<PathBuf>,
     seed: u64,
     during: Duration,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Arc<Ledger>> {
     if is_secured(history) {
         security::grant(cluster)?;
     }
@@ -219,6 +228,7 @@ fn run(
     let delivered = DeliveredOffsets::default();
     let stop_writer = AtomicBool::new(false);
     let oracle = VerdictOracle::start(cluster, history)?;
+    let share_member = shares::join(cluster, history)?;
     let mut java = java::JavaWorker::start(cluster)?;
 
     std::thread::scope(|scope| -> anyhow::Result<()> {
@@ -260,6 +270,9 @@ fn run(
         for _ in 0..MEMBERS {
             worker(scope, history, "a member", || consumers::member(cluster, history, GROUP, &delivered));
         }
+        if let Some(member) = share_member {
+            worker(scope, history, "a share group", move || shares::consume(member, history));
+        }
 
         let mut nemesis = Nemesis::new(cluster, history, disks, server, other_bin, seed);
         history.must("nemesis", nemesis.run(Instant::now() + during, &oracle));
@@ -276,7 +289,7 @@ fn run(
         ends.map(drop)
     })?;
     if history.is_broken() {
-        return Ok(());
+        return Ok(ledger);
     }
     check(cluster, history, &mut client, &ledger, &plain, server.is_some())?;
     seen.check(&mut client, history)?;
@@ -286,7 +299,8 @@ fn run(
     keys.check(&mut client, history)?;
     let ends = history.ends.lock().clone().context("the ends are known")?;
     delivered.check(GROUP, history, &ends);
-    java.check(history, &ends)
+    java.check(history, &ends)?;
+    Ok(ledger)
 }
 
 fn check(

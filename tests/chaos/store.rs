@@ -8,13 +8,13 @@ use odradek_tests::seaweed::{BUCKET, SeaweedServer, WRITER};
 use odradek_tests::{Cluster, Spec};
 
 use crate::history::History;
-use crate::{ALL, TRANSACTIONS, admin};
+use crate::{ALL, TRANSACTIONS, admin, has_feature};
 
 pub const TIERED: [&str; 2] = [ALL, TRANSACTIONS];
 
 /// `None` if `Store` is left out, a second version runs, or the server cannot be installed.
 pub fn start(history: &History) -> anyhow::Result<Option<SeaweedServer>> {
-    let is_wanted = !history.is_left_out("Store") && std::env::var_os("ODRADEK_OTHER_BIN_DIR").is_none();
+    let is_wanted = has_feature(history, "Store");
     Ok((is_wanted && install("seaweedfs").is_some()).then(|| SeaweedServer::start(&repository())).transpose()?)
 }
 

@@ -181,7 +181,7 @@ impl Spec {
 
     /// Starts the cluster, runs `body`, checks that no node panicked, and stops it all.
     pub fn run(self, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
-        let permit = Permit::take();
+        let permit = Arc::new(Permit::take());
         let cluster = self.start(permit).unwrap_or_else(|error| panic!("the cluster did not start: {error:#}"));
         let outcome = body(&cluster).and_then(|()| cluster.check_logs());
         if let Err(error) = outcome {
@@ -190,13 +190,19 @@ impl Spec {
         }
     }
 
+    /// Runs a second cluster in the body of [`Spec::run`]. Both count as one, or the second would wait for the end of the first.
+    pub fn run_beside(self, first: &Cluster, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
+        let cluster = self.start(first.permit.clone()).context("the second cluster did not start")?;
+        body(&cluster).and_then(|()| cluster.check_logs()).inspect_err(|_| cluster.keep_evidence())
+    }
+
     /// As [`Spec::run`], of a cluster whose storage `prepare` makes ready, from the files of the nodes that are laid out.
     pub fn run_prepared(
         self,
         prepare: impl FnOnce(&Cluster) -> anyhow::Result<()>,
         body: impl FnOnce(&Cluster) -> anyhow::Result<()>,
     ) {
-        let permit = Permit::take();
+        let permit = Arc::new(Permit::take());
         let cluster = Cluster::lay_out(&self, permit).unwrap_or_else(|error| panic!("{error:#}"));
         let started = prepare(&cluster).and_then(|()| cluster.start_all()).and_then(|()| cluster.wait_served());
         let outcome = started.and_then(|()| body(&cluster)).and_then(|()| cluster.check_logs());
@@ -206,7 +212,7 @@ impl Spec {
         }
     }
 
-    fn start(self, permit: Permit) -> anyhow::Result<Cluster> {
+    fn start(self, permit: Arc<Permit>) -> anyhow::Result<Cluster> {
         if let Ok(bootstrap) = std::env::var("ODRADEK_TEST_ATTACH") {
             return Cluster::attach(bootstrap, &self, permit);
         }
@@ -415,11 +421,11 @@ pub struct Cluster {
     dir: Option<tempfile::TempDir>,
     spec: Spec,
     secured: Option<Secured>,
-    _permit: Permit,
+    permit: Arc<Permit>,
 }
 
 impl Cluster {
-    fn lay_out(spec: &Spec, permit: Permit) -> anyhow::Result<Self> {
+    fn lay_out(spec: &Spec, permit: Arc<Permit>) -> anyhow::Result<Self> {
         let dir = tempfile::Builder::new().prefix("odradek-test-").tempdir()?;
         let node = |role, number: u16| {
             let (word, id) = match role {
@@ -444,7 +450,7 @@ impl Cluster {
             dir: Some(dir),
             spec: spec.clone(),
             secured: None,
-            _permit: permit,
+            permit,
         };
         if spec.proxied {
             let target = |node: &Node| (node.name.clone(), free_port(), node.address.clone());
@@ -475,7 +481,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    fn attach(bootstrap: String, spec: &Spec, permit: Permit) -> anyhow::Result<Self> {
+    fn attach(bootstrap: String, spec: &Spec, permit: Arc<Permit>) -> anyhow::Result<Self> {
         let dir = PathBuf::from(std::env::var_os("ODRADEK_TEST_ATTACH_DIR").unwrap_or_default());
         let nodes = bootstrap.split(',').zip(1..).map(|(address, id)| {
             let name = format!("broker-{id}");
@@ -495,7 +501,7 @@ impl Cluster {
             dir: None,
             spec: spec.clone(),
             secured: None,
-            _permit: permit,
+            permit,
         })
     }
 

@@ -17,8 +17,11 @@ use crate::{Client, wait_for};
 
 /// How long a tool may take. It is a Java program that starts cold.
 const TOOL_LIMIT: Duration = Duration::from_secs(60);
-const START_LIMIT: Duration = Duration::from_secs(60);
+/// A node that was killed also waits for the end of its former session.
+const START_LIMIT: Duration = Duration::from_secs(120);
 const STOP_LIMIT: Duration = Duration::from_secs(60);
+const SINGLE_BROKER: &str = "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=3\n\
+    group.initial.rebalance.delay.ms=0\ntransaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 
 /// The Java property with the URLs from which Kafka may read the keys and tokens of OAUTHBEARER.
 pub const ALLOWED_URLS: &str = "org.apache.kafka.sasl.oauthbearer.allowed.urls";
@@ -35,6 +38,11 @@ impl KafkaTools {
     /// `None`, reported as skipped, on a machine without Java.
     pub fn new() -> Option<Self> {
         class_path("kafka").map(|class_path| Self { class_path, option: None })
+    }
+
+    /// As [`Self::new`], of a release in `interop/kafka-old`.
+    pub fn of_release(release: &str) -> Option<Self> {
+        class_path(&format!("kafka-old/{release}")).map(|class_path| Self { class_path, option: None })
     }
 
     /// Adds an option of the virtual machine, as `KAFKA_OPTS` does for Kafka's scripts.
@@ -75,6 +83,7 @@ impl KafkaTools {
 #[derive(Debug)]
 pub struct KafkaNode {
     process: Process,
+    _zookeeper: Option<Process>,
     pub bootstrap: String,
     dir: tempfile::TempDir,
     pub cluster_id: String,
@@ -86,7 +95,7 @@ impl KafkaNode {
     /// Starts a fresh one; `properties` are added to its `server.properties`.
     ///
     /// # Errors
-    /// When it does not serve within a minute; its log is in the text.
+    /// When it does not serve in time; its log is in the text.
     pub fn start(tools: &KafkaTools, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
         Self::start_with(tools, None, properties, false)
     }
@@ -94,7 +103,7 @@ impl KafkaNode {
     /// Starts one that was formatted with `--standalone`, so that its quorum can change.
     ///
     /// # Errors
-    /// When it does not serve within a minute; its log is in the text.
+    /// When it does not serve in time; its log is in the text.
     pub fn start_standalone(tools: &KafkaTools) -> anyhow::Result<Self> {
         Self::start_with(tools, None, &[], true)
     }
@@ -106,7 +115,7 @@ impl KafkaNode {
     /// As [`Self::start`], with the listeners and users of a `Security::beside_plaintext`.
     ///
     /// # Errors
-    /// When it does not serve within a minute; its log is in the text.
+    /// When it does not serve in time; its log is in the text.
     pub fn start_secured(tools: &KafkaTools, security: Security, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
         Self::start_with(tools, Some(security), properties, false)
     }
@@ -132,9 +141,7 @@ impl KafkaNode {
              controller.listener.names=CONTROLLER\n\
              listener.security.protocol.map=CONTROLLER:PLAINTEXT,PLAINTEXT:PLAINTEXT\n\
              listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\n\
-             advertised.listeners=PLAINTEXT://127.0.0.1:{port}\nlog.dirs={}\n\
-             offsets.topic.replication.factor=1\noffsets.topic.num.partitions=3\ngroup.initial.rebalance.delay.ms=0\n\
-             transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
+             advertised.listeners=PLAINTEXT://127.0.0.1:{port}\nlog.dirs={}\n{SINGLE_BROKER}\
              share.coordinator.state.topic.replication.factor=1\nshare.coordinator.state.topic.min.isr=1\n",
             dir.path().join("data").display()
         );
@@ -160,19 +167,58 @@ impl KafkaNode {
         arguments.extend(users.iter().map(String::as_str));
         arguments.extend(is_standalone.then_some("--standalone"));
         tools.ok("kafka.tools.StorageTool", &arguments)?;
-        let mut command = tools.command("kafka.Kafka", &[config]);
-        if let Some(secured) = &secured {
-            command.env("JAVA_TOOL_OPTIONS", format!("-D{ALLOWED_URLS}={}", secured.jwks_url()));
-        }
-        command.stdin(Stdio::null());
-        let mut process = Process::start(command, &dir.path().join("log"))?;
-        let served = wait_for("Apache Kafka serves", START_LIMIT, || {
-            ensure!(process.exited().is_none(), "it has ended");
-            let known = Client::new(&bootstrap).metadata(None);
-            Ok(known.is_ok_and(|known| !known.brokers.is_empty()).then_some(()))
-        });
-        served.with_context(|| fs::read_to_string(dir.path().join("log")).unwrap_or_default())?;
-        Ok(Self { process, bootstrap, dir, cluster_id, controller, secured })
+        let process = serve(tools, dir.path(), &bootstrap)?;
+        Ok(Self { process, _zookeeper: None, bootstrap, dir, cluster_id, controller, secured })
+    }
+
+    /// Starts a broker of a release before 4.0, and its ZooKeeper.
+    ///
+    /// # Errors
+    /// When it does not serve in time; its log is in the text.
+    pub fn start_with_zookeeper(tools: &KafkaTools, properties: &[(&str, &str)]) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("apache-kafka-").tempdir()?;
+        let path = dir.path().display();
+        let port = free_port();
+        let config = format!("{path}/zookeeper.properties");
+        let text = format!("dataDir={path}/zookeeper\nclientPortAddress=127.0.0.1\nclientPort={port}\n");
+        fs::write(&config, text + "admin.enableServer=false\nforceSync=no\n")?;
+        let command = tools.command("org.apache.zookeeper.server.ZooKeeperServerMain", &[&config]);
+        let zookeeper = Process::start(command, &dir.path().join("zookeeper.log"))?;
+        let bootstrap = format!("127.0.0.1:{}", free_port());
+        let mut text = format!(
+            "broker.id=1\nzookeeper.connect=127.0.0.1:{port}\nzookeeper.session.timeout.ms=60000\n\
+             listeners=PLAINTEXT://{bootstrap}\nlog.dirs={path}/data\n{SINGLE_BROKER}"
+        );
+        text.extend(properties.iter().map(|(name, value)| format!("{name}={value}\n")));
+        fs::write(dir.path().join("server.properties"), text)?;
+        let process = serve(tools, dir.path(), &bootstrap)?;
+        let cluster_id = Client::new(&bootstrap).metadata(None)?.cluster_id;
+        Ok(Self { process, _zookeeper: Some(zookeeper), bootstrap, dir, cluster_id, controller: port, secured: None })
+    }
+
+    /// Starts a further broker with the properties and the security of this node, and waits for it.
+    ///
+    /// # Errors
+    /// When it does not serve in time; its log is in the text.
+    pub fn join_secured(&mut self, tools: &KafkaTools, id: i32) -> anyhow::Result<Self> {
+        let dir = tempfile::Builder::new().prefix("apache-kafka-").tempdir()?;
+        let bootstrap = format!("127.0.0.1:{}", free_port());
+        let name = format!("broker-{id}");
+        let secured = self.secured.as_mut().context("the node is not secured")?;
+        secured.add(&name, NodeName { kind: NodeKind::Broker, id }, &bootstrap, &bootstrap)?;
+        let [bound, advertised] = secured.listeners(id);
+        let text = format!(
+            "{}{}process.roles=broker\nnode.id={id}\nlisteners={bound}\nadvertised.listeners={advertised}\nlog.dirs={}\n",
+            fs::read_to_string(self.dir.path().join("server.properties"))?,
+            secured.properties(&name, NodeKind::Broker),
+            dir.path().join("data").display()
+        );
+        let config = dir.path().join("server.properties");
+        fs::write(&config, text)?;
+        format_storage(&self.cluster_id, &config)?;
+        let process = serve(tools, dir.path(), &bootstrap)?;
+        let cluster_id = self.cluster_id.clone();
+        Ok(Self { process, _zookeeper: None, bootstrap, dir, cluster_id, controller: self.controller, secured: None })
     }
 
     /// Starts a further broker of this node's cluster, with an id of its own, and does not wait for it.
@@ -199,7 +245,8 @@ impl KafkaNode {
         command.stdin(Stdio::null());
         let process = Process::start(command, &dir.path().join("log"))?;
         let bootstrap = format!("127.0.0.1:{port}");
-        Ok(Self { process, bootstrap, dir, cluster_id: self.cluster_id.clone(), controller, secured: None })
+        let cluster_id = self.cluster_id.clone();
+        Ok(Self { process, _zookeeper: None, bootstrap, dir, cluster_id, controller, secured: None })
     }
 
     /// Stops it in an orderly way: its leaderships go to others first.
@@ -212,6 +259,20 @@ impl KafkaNode {
         Ok(())
     }
 
+    pub fn kill(&mut self) {
+        self.process.kill();
+    }
+
+    /// Kills it if it runs, and starts it again.
+    ///
+    /// # Errors
+    /// When it does not serve in time; its log is in the text.
+    pub fn restart(&mut self, tools: &KafkaTools) -> anyhow::Result<()> {
+        self.kill();
+        self.process = serve(tools, self.dir.path(), &self.bootstrap)?;
+        Ok(())
+    }
+
     /// Its `log.dirs`.
     pub fn data(&self) -> std::path::PathBuf {
         self.dir.path().join("data")
@@ -220,4 +281,22 @@ impl KafkaNode {
     pub fn log(&self) -> &Path {
         self.process.log()
     }
+}
+
+/// Starts the node of a directory, and waits until it serves.
+fn serve(tools: &KafkaTools, dir: &Path, bootstrap: &str) -> anyhow::Result<Process> {
+    let config = dir.join("server.properties");
+    let mut command = tools.command("kafka.Kafka", &[config.to_str().context("a path of UTF-8")?]);
+    let text = fs::read_to_string(&config)?;
+    if let Some(url) = text.lines().find_map(|line| line.strip_prefix("sasl.oauthbearer.jwks.endpoint.url=")) {
+        command.env("JAVA_TOOL_OPTIONS", format!("-D{ALLOWED_URLS}={url}"));
+    }
+    let mut process = Process::start(command, &dir.join("log"))?;
+    let served = wait_for("Apache Kafka serves", START_LIMIT, || {
+        ensure!(process.exited().is_none(), "it has ended");
+        let known = Client::new(bootstrap).metadata(None);
+        Ok(known.is_ok_and(|known| !known.brokers.is_empty()).then_some(()))
+    });
+    served.with_context(|| fs::read_to_string(dir.join("log")).unwrap_or_default())?;
+    Ok(process)
 }

@@ -293,11 +293,6 @@ impl Secured {
         self.provider.token(user, now())
     }
 
-    /// The URL of the keys that sign those tokens.
-    pub fn jwks_url(&self) -> &str {
-        &self.provider.url
-    }
-
     /// Writes a file so that no reader sees a part of it.
     fn replace(&self, path: PathBuf, text: &str) -> anyhow::Result<PathBuf> {
         let file = tempfile::NamedTempFile::new_in(&self.dir)?;

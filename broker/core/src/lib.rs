@@ -11,6 +11,7 @@
 //! - [`fetch_session`]: incremental fetch sessions (KIP-227), both the server's cache and the follower's end.
 //! - [`peer_silence`]: which leaders and followers are overdue, as this broker reports to the controller.
 //! - [`fetcher_load`]: when a follower's fetcher hands partitions to another one.
+//! - [`mirror_source`]: whether a mirror's source continues a copy, which of its batches are stored, and the lag.
 //! - [`coordinator`]: what every coordinator is: a state machine over a replicated log.
 //! - [`group`]: the group coordinator: the members of all kinds of groups, and committed offsets.
 //! - [`share`]: which records of a partition the members of a share group hold, and their sessions.
@@ -32,6 +33,7 @@ pub mod group;
 pub mod lag;
 pub mod log_fate;
 pub mod log_source;
+pub mod mirror_source;
 pub mod partition;
 pub mod peer_silence;
 pub mod purgatory;

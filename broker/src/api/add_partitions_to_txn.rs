@@ -131,6 +131,8 @@ impl Api {
             let allowed = !is_client || (!is_internal && may_write());
             let error_of = |index: &i32| match found {
                 _ if !allowed => ErrorCode::TopicAuthorizationFailed,
+                // A broker asks only after the partition's leader has agreed to the write.
+                Some(found) if is_client && found.mirrored().is_some() => ErrorCode::PolicyViolation,
                 Some(found) if found.partition(PartitionIndex(*index)).is_some() => ErrorCode::None,
                 _ => ErrorCode::UnknownTopicOrPartition,
             };

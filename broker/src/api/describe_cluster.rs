@@ -1,4 +1,4 @@
-//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics and traffic.
+//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics, traffic and mirrors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +13,7 @@ use odradek_proto::broker::RequestContext as ForwardedContext;
 use odradek_wire::describe_cluster_request::DescribeClusterRequest;
 use odradek_wire::describe_cluster_response::{DescribeClusterBroker, DescribeClusterResponse};
 use odradek_wire::{ApiKey, DescribeQuorumRequest, RawTaggedField, own};
+use prost::Message;
 
 use super::dispatch::ClientRequest;
 use super::response::encode_body;
@@ -161,6 +162,15 @@ impl Api {
         {
             let data = self.describe_traffic(context);
             response.unknown_tagged_fields.push(RawTaggedField { tag: own::TRAFFIC, data });
+        }
+        if let Some(mirror) = own::field(&request.unknown_tagged_fields, own::MIRROR_REPORTS)
+            && self.authorize(context, ApiKey::DescribeCluster, Operation::Describe, Resource::Cluster)
+        {
+            let is_node = self.allows(context, Operation::ClusterAction, Resource::Cluster);
+            let is_visible = |topic: &str| is_node || self.allows(context, Operation::Describe, Resource::Topic(topic));
+            let reports = self.replicas.mirror_reports(|id| mirror.is_empty() || **mirror == id.0, is_visible);
+            let data = reports.encode_to_vec().into();
+            response.unknown_tagged_fields.push(RawTaggedField { tag: own::MIRROR_REPORTS, data });
         }
         // Some calls of the admin API need no permission on the cluster, so the way to it needs none either.
         if own::field(&request.unknown_tagged_fields, own::CONTROLLER_ADDRESSES).is_some() {

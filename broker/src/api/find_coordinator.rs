@@ -158,7 +158,7 @@ impl Api {
         }
         // The error must not be retriable: clients would repeat the lookup for ever.
         if image.feature_level(SHARE_VERSION) == 0 {
-            return Err(invalid("share.version is 0: run `odradek features upgrade`"));
+            return Err(invalid("share.version is 0: run `odradek quorum features upgrade`"));
         }
         ShareKey::parse(key).ok_or_else(|| invalid("the key of a share partition is GROUP:TOPIC_ID:PARTITION"))
     }

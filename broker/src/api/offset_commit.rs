@@ -5,11 +5,12 @@
 use std::sync::Arc;
 
 use odradek_broker_core::group::{GroupRequest, GroupResponse};
-use odradek_common::{ErrorCode, PartitionIndex, TopicId};
+use odradek_common::{ErrorCode, PartitionIndex, TopicId, Uuid};
+use odradek_metadata::mirrors::MirrorId;
 use odradek_metadata::{Image, Topic};
 use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
-use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, Str};
+use odradek_wire::{ApiKey, OffsetCommitRequest, OffsetCommitResponse, RawTaggedField, Str, own};
 
 use super::dispatch::ClientRequest;
 use super::join_group::group_client;
@@ -53,7 +54,10 @@ impl Api {
             });
         }
         let group_id = request.group_id.clone();
-        let request = GroupRequest::Commit(group_client(&context, version), request);
+        let request = match committing_mirror(&request.unknown_tagged_fields) {
+            Some(mirror) => GroupRequest::CommitMirrored(mirror, self.cache.image(), request),
+            None => GroupRequest::Commit(group_client(&context, version), request),
+        };
         let asked: HandlerOutcome<_> = self.groups.request(&group_id, request).into();
         drop((permit, group_id));
         let cache = self.cache.clone();
@@ -160,6 +164,11 @@ impl CommitDraft {
         }
         self.topics
     }
+}
+
+/// The field needs no permission of its own, because it only restricts a commit.
+pub(super) fn committing_mirror(fields: &[RawTaggedField]) -> Option<MirrorId> {
+    own::field(fields, own::MIRROR_COMMIT).map(|id| Uuid(id.as_ref().try_into().unwrap_or_default()))
 }
 
 /// The topics of the coordinator's response to a commit.

@@ -156,7 +156,7 @@ impl Api {
 /// The refusal of a whole request.
 pub(super) fn share_refusal(code: ErrorCode) -> ApiError {
     let message = match code {
-        ErrorCode::UnsupportedVersion => "Share groups need share.version 1. Run odradek features upgrade.",
+        ErrorCode::UnsupportedVersion => "Share groups need share.version 1. Run odradek quorum features upgrade.",
         ErrorCode::GroupAuthorizationFailed => "Group authorization failed.",
         ErrorCode::ShareSessionLimitReached => "The broker has group.share.max.share.sessions sessions.",
         _ => "Open a new share session: send a ShareFetch with epoch 0 and without acknowledgements.",

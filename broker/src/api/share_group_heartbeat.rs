@@ -32,7 +32,7 @@ impl Api {
         let ClientRequest { context, version, body: request, .. } = client_request;
         let may = |operation, resource| self.authorize(&context, ApiKey::ShareGroupHeartbeat, operation, resource);
         if !self.serves_share_groups() {
-            let message = "Share groups need the feature share.version. Run `odradek features upgrade`.";
+            let message = "Share groups need the feature share.version. Run `odradek quorum features upgrade`.";
             return HandlerOutcome::Done(refused(ErrorCode::UnsupportedVersion, message));
         }
         if !may(Operation::Read, Resource::Group(&request.group_id)) {

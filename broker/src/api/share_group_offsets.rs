@@ -28,6 +28,7 @@ use odradek_wire::{
 };
 
 use super::dispatch::ClientRequest;
+use super::offset_commit::committing_mirror;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
 use crate::coordinators::LeaderOffsets;
 
@@ -163,7 +164,9 @@ impl Api {
             }
             topics.push(topic);
         }
-        let results = self.groups.alter_share_offsets(&request.group_id, Vec::from_iter(starts.clone())).await?;
+        let mirror = committing_mirror(&request.unknown_tagged_fields);
+        let results =
+            self.groups.alter_share_offsets(&request.group_id, Vec::from_iter(starts.clone()), mirror).await?;
         let results: BTreeMap<_, _> = starts.into_keys().zip(results).collect();
         for topic in &mut topics {
             for altered in &mut topic.partitions {
@@ -229,7 +232,10 @@ impl Api {
         group: &str,
     ) -> Result<(), ApiError> {
         if self.cache.image().feature_level(SHARE_VERSION) == 0 {
-            Err(ApiError::new(ErrorCode::UnsupportedVersion, "share.version is 0: run `odradek features upgrade`"))
+            Err(ApiError::new(
+                ErrorCode::UnsupportedVersion,
+                "share.version is 0: run `odradek quorum features upgrade`",
+            ))
         } else if !self.authorize(context, api, operation, Resource::Group(group)) {
             Err(ApiError::new(ErrorCode::GroupAuthorizationFailed, "Group authorization failed."))
         } else if group.is_empty() && operation != Operation::Describe {

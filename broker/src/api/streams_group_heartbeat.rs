@@ -36,7 +36,7 @@ impl Api {
         group: &str,
     ) -> Result<(), ApiError> {
         if !self.serves_streams_groups() {
-            let message = "Streams groups need the feature streams.version (run `odradek features upgrade`), and \
+            let message = "Streams groups need the feature streams.version (run `odradek quorum features upgrade`), and \
                            `streams` in group.coordinator.rebalance.protocols.";
             return Err(ApiError::new(ErrorCode::UnsupportedVersion, message));
         }

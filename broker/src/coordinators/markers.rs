@@ -271,8 +271,9 @@ impl MarkerSender {
         for partition in &task.partitions {
             match error_of(partition) {
                 Some(ErrorCode::None | ErrorCode::UnsupportedForMessageFormat) => done.push(partition.clone()),
-                Some(error @ ErrorCode::InvalidProducerEpoch) => {
-                    // A later epoch has written to the partition, so this transaction has ended there.
+                Some(error @ (ErrorCode::InvalidProducerEpoch | ErrorCode::PolicyViolation)) => {
+                    // A later epoch has written to the partition, so this transaction has ended there. Or a mirror has taken the
+                    // partition over, and copies the marker that its source has written.
                     let id = &*task.markers.id;
                     let producer = task.markers.producer;
                     tracing::warn!(

@@ -1,4 +1,6 @@
 //! Unused producer ids, from blocks that the controller allocates to this broker (KIP-730).
+//!
+//! The rest of a block is dropped when a new mirror raises the floor of producer ids, because its source may use them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use odradek_common::{ErrorCode, ProducerId};
 use odradek_node::World;
 use odradek_node::world::BoxFuture;
 
-use crate::metadata::ControllerError;
+use crate::metadata::{ControllerError, MetadataCache};
 
 /// The longest wait for a block. After it the client has to retry.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,18 +33,23 @@ pub trait ProducerIdBlocks: Send + Sync {
 /// allocation.
 pub struct ProducerIds {
     world: World,
+    cache: MetadataCache,
     blocks: Arc<dyn ProducerIdBlocks>,
     block: tokio::sync::Mutex<Range<i64>>,
 }
 
 impl ProducerIds {
-    pub fn new(world: World, blocks: Arc<dyn ProducerIdBlocks>) -> Self {
-        Self { world, blocks, block: tokio::sync::Mutex::new(0..0) }
+    pub fn new(world: World, cache: MetadataCache, blocks: Arc<dyn ProducerIdBlocks>) -> Self {
+        Self { world, cache, blocks, block: tokio::sync::Mutex::new(0..0) }
     }
 
     /// Returns an id without waiting, if the block has one.
     pub fn try_next(&self) -> Option<ProducerId> {
-        self.block.try_lock().ok()?.next().map(ProducerId)
+        self.block.try_lock().ok().filter(|block| self.is_usable(block))?.next().map(ProducerId)
+    }
+
+    fn is_usable(&self, block: &Range<i64>) -> bool {
+        !block.is_empty() && block.start >= self.cache.image().producer_id_floor()
     }
 
     /// # Errors
@@ -50,7 +57,7 @@ impl ProducerIds {
     pub async fn next(&self) -> Result<ProducerId, ErrorCode> {
         let fetched = async {
             let mut block = self.block.lock().await;
-            if block.is_empty() {
+            if !self.is_usable(&block) {
                 *block = self
                     .blocks
                     .allocate(TIMEOUT)

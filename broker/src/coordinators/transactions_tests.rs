@@ -158,7 +158,7 @@ impl Broker {
         let writer = MarkerWriter::new(world.clone(), local, cache.clone(), replicas.clone(), groups.clone(), LIMIT);
         let peers = Arc::new(Peers::new(world.clone(), cache.clone(), "PLAINTEXT".to_owned(), local));
         let sender = MarkerSender::new(world.clone(), local, cache.clone(), Arc::new(writer), peers, LIMIT);
-        let ids = Arc::new(ProducerIds::new(world.clone(), Arc::new(Blocks)));
+        let ids = Arc::new(ProducerIds::new(world.clone(), cache.clone(), Arc::new(Blocks)));
         let transactions = TransactionCoordinators::new(world, &config, replicas, ids, Arc::new(sender));
         Self { cache, groups, transactions, seen: Image::new() }
     }

@@ -28,6 +28,8 @@ pub(super) enum DeadLetterError {
     NotCreated(ApiError),
     #[error("does not accept dead letters")]
     NotEnabled,
+    #[error("is a read-only mirror")]
+    Mirrored,
     #[error("has a name that is reserved for internal topics")]
     InternalName,
     #[error("does not begin with {0:?}, as errors.deadletterqueue.topic.name.prefix demands")]
@@ -126,7 +128,9 @@ impl LetterHold {
                 format!("odradek topic create {topic} --config {TOPIC_ENABLE_CONFIG}=true")
             }
             DeadLetterError::NotEnabled => format!("odradek config set topic/{topic} {TOPIC_ENABLE_CONFIG}=true"),
-            DeadLetterError::InternalName => format!("{set_for_group} {GROUP_TOPIC_CONFIG}=TOPIC"),
+            DeadLetterError::InternalName | DeadLetterError::Mirrored => {
+                format!("{set_for_group} {GROUP_TOPIC_CONFIG}=TOPIC")
+            }
             DeadLetterError::WrongPrefix(prefix) => {
                 format!("{set_for_group} {GROUP_TOPIC_CONFIG}={}", quote(&format!("{prefix}{}", self.topic)))
             }

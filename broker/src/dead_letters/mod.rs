@@ -193,6 +193,9 @@ impl DeadLetters {
     fn destination(&self, name: &str, source: PartitionIndex) -> Result<LetterDestination, DeadLetterError> {
         let image = self.parts.cache.image();
         let topic = image.topic_by_name(name).ok_or(DeadLetterError::Refused(ErrorCode::UnknownTopicOrPartition))?;
+        if topic.mirrored().is_some() {
+            return Err(DeadLetterError::Mirrored);
+        }
         let own = image.resource_configs(&ConfigResource::topic(name)).into_iter().flat_map(|own| own.iter());
         let config =
             self.parts.live.current().topics.effective_config(own.map(|(name, value)| (&**name, &**value))).config;

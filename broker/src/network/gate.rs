@@ -134,7 +134,8 @@ impl ListenerGate {
                 self.counters().failed.increment();
                 tracing::warn!(
                     event = "tls.handshake_failed", recurring = format_args!("{listener} {}", error.cause()), listener,
-                    %peer, reason = %error, remedy = error.remedy(), "TLS handshakes fail on the listener {listener}"
+                    %peer, reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(),
+                    "TLS handshakes fail on the listener {listener}"
                 );
                 AuditedLogin { listener, peer, mechanism: AuditedLogin::CERTIFICATE }.refused("", error);
             }

@@ -72,6 +72,7 @@ impl Assignments {
         self.suspect_restored(&to_open, &delta.before);
         self.opener.open_all(to_open);
         self.deletion.delete(departed);
+        self.fetchers.on_mirrors_changed(image, delta);
         self.applied.send_replace(Some(image.clone()));
         if is_first || !delta.kept_topics.is_empty() {
             self.deletion.kept.notify();
@@ -111,7 +112,8 @@ impl Assignments {
                     let config = config.get_or_insert_with(|| self.configs.of_topic(&topic.name, image));
                     let name = TopicPartition::new(&*topic.name, index.0);
                     let traffic = self.registry.ledger.lock().open(*topic_id, &self.registry.counters);
-                    let partition = Arc::new(Partition::new(id, name, registration.clone(), config.clone(), traffic));
+                    let partition =
+                        Arc::new(Partition::new(id, name, registration.clone(), config.clone(), traffic, image));
                     self.registry.insert(partition.clone());
                     to_open.push(partition);
                 }

@@ -2,11 +2,13 @@
 //!
 //! - `metrics` samples them, and `health` logs their lasting problems.
 //! - `describing` lists replicas and log directories.
+//! - `mirrors` reports how far mirrored partitions are copied.
 //! - `unserved` lists the logs that are no replicas, and removes strays on request.
 
 mod describing;
 mod health;
 mod metrics;
+mod mirrors;
 mod unserved;
 
 pub use describing::{FutureDescription, LogDirDescription};

@@ -51,7 +51,7 @@ pub struct ReplicaManager {
     tasks: Arc<BackgroundTasks>,
     pub(super) registry: Arc<PartitionRegistry>,
     pub(super) configs: Arc<ReplicaConfigs>,
-    assignments: Assignments,
+    pub(super) assignments: Assignments,
     appends: Appends,
     pub(super) reads: ReadsByThread,
     pub(super) flusher: Arc<LogFlusher>,

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odradek_broker_core::partition::follower::{self, Divergence};
+pub(super) use odradek_broker_core::partition::mirrored::MirrorHold;
 use odradek_broker_core::partition::{
     Effects, EpochEnd, FollowerFetch, FollowerFetchError, Isolation, IsrCommitted, IsrProposal, LeaderState, LogEnds,
     Reader, check_leader_epoch,
@@ -67,6 +68,8 @@ mod leading;
 mod life;
 mod log_end;
 mod lookups;
+mod mirror_sample;
+mod mirroring;
 mod moving;
 mod reaching;
 mod reading;
@@ -85,9 +88,11 @@ pub(super) use appending::{Append, AppendOutcome, LARGE_BYTES, NoRoom, ProducePa
 pub(super) use configs::PartitionConfig;
 pub use coordinated::ReadableOffsets;
 use flushing::flush_within;
-use following::position;
 pub(super) use following::{Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, MovedBack};
+use following::{common_end, position};
 use log_end::LogEnd;
+pub(super) use mirror_sample::MirrorSample;
+use mirroring::PartitionMirror;
 pub(super) use moving::{CopyError, SwapOutcome};
 pub(super) use reaching::reach;
 pub(super) use reading::PartitionRead;
@@ -147,9 +152,10 @@ struct PartitionState {
     /// The disk was full when a truncation had to write the recovery points. Nothing is appended before they are
     /// written.
     checkpoint_owed: bool,
-    /// Set while a new leader of a restored topic has not yet aborted the transactions from before this epoch. Nothing else is
-    /// appended meanwhile.
+    /// Set while a new leader of a restored or promoted topic has not yet aborted the transactions from before this epoch, and
+    /// those of the source. Nothing else is appended meanwhile.
     restored_epoch: Option<LeaderEpoch>,
+    mirror: Option<Box<PartitionMirror>>,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -213,6 +219,7 @@ impl Partition {
         registration: Arc<PartitionRegistration>,
         config: Arc<PartitionConfig>,
         traffic: Arc<TopicTraffic>,
+        image: &Image,
     ) -> Self {
         let is_throttled = AtomicBool::new(config.has_throttle());
         let inner = PartitionState {
@@ -230,6 +237,7 @@ impl Partition {
             commits: None,
             checkpoint_owed: false,
             restored_epoch: None,
+            mirror: PartitionMirror::of(id.topic_id, image),
             end: LogEnd::Free,
         };
         Self {
@@ -275,6 +283,9 @@ impl PartitionState {
             Role::Opening => {
                 PartitionError::new(ErrorCode::NotLeaderOrFollower, "the partition's log is being opened: try again")
             }
+            Role::Leader(_) if self.is_being_cut() => {
+                PartitionError::new(ErrorCode::NotLeaderOrFollower, "the mirror is truncating the log: try again")
+            }
             _ => PartitionError {
                 current_leader: Some(self.current_leader()),
                 ..PartitionError::new(ErrorCode::NotLeaderOrFollower, "another broker leads this partition")
@@ -300,7 +311,7 @@ impl PartitionState {
     fn leader(&self, requested: LeaderEpoch) -> Result<(&LeaderState, &Log), PartitionError> {
         self.fenced_epoch(requested)?;
         match (&self.role, &self.log) {
-            (Role::Leader(leader), Some(log)) => Ok((leader, log)),
+            (Role::Leader(leader), Some(log)) if !self.is_being_cut() => Ok((leader, log)),
             _ => Err(self.refusal()),
         }
     }

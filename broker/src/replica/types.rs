@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use odradek_broker_core::fetch_session::{PartitionFacts, RequestedPartition};
+use odradek_broker_core::fetch_session::{HIGH_WATERMARK_UNWANTED, PartitionFacts, RequestedPartition};
 use odradek_broker_core::partition::{EpochEnd, Reader};
 use odradek_broker_storage::{AbortedTxn, AppendInfo, ColdRange};
 use odradek_common::fs::File;
@@ -175,6 +175,24 @@ pub struct FetchParams {
     pub waits_for_disk: bool,
 }
 
+impl FetchParams {
+    /// A read by this broker itself, as the leader. It does not wait for records.
+    pub fn local(reader: Reader, bytes_max: usize) -> Self {
+        Self {
+            replica: None,
+            reader,
+            any_replica: false,
+            client_rack: None,
+            wait_max: Duration::ZERO,
+            bytes_min: 0,
+            bytes_max,
+            is_bytes_max_hard: false,
+            peer: None,
+            waits_for_disk: false,
+        }
+    }
+}
+
 /// A client's rack, and the listener by which it reaches brokers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClientRack {
@@ -225,6 +243,19 @@ pub struct FetchEntry {
 }
 
 impl FetchEntry {
+    /// The entry of a read by this broker itself.
+    pub fn local(partition: TopicIdPartition, epoch: LeaderEpoch, fetch_offset: Offset, bytes_max: usize) -> Self {
+        Self {
+            partition,
+            fetch_offset,
+            log_start: Offset::NONE,
+            current_leader_epoch: epoch,
+            last_fetched_epoch: LeaderEpoch::NONE,
+            known_high_watermark: HIGH_WATERMARK_UNWANTED,
+            bytes_max,
+        }
+    }
+
     /// The entry of a partition that a request or its session names.
     pub fn of(partition: TopicIdPartition, requested: &RequestedPartition) -> Self {
         Self {

@@ -19,6 +19,7 @@ mod gaps;
 mod indexes;
 mod large;
 mod lookup;
+mod mirrored;
 pub(crate) mod moving;
 mod open;
 mod retention;

@@ -103,6 +103,13 @@ impl ProducerEntry {
         }
     }
 
+    /// Drops the sequences of another cluster's producer. Returns whether the entry is still needed, for an open transaction.
+    pub fn reduce_to_transaction(&mut self) -> bool {
+        self.batches.clear();
+        self.sequences_before = 0;
+        self.txn_first_offset.is_some()
+    }
+
     /// Whether a batch with this first sequence was appended in the present epoch.
     pub fn has_batch_from(&self, sequence: i32) -> bool {
         let Some(oldest) = self.batches.front().filter(|_| sequence >= 0) else { return false };

@@ -18,7 +18,9 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, time::Timestamp};
+use odradek_common::{
+    LeaderEpoch, Offset, ProducerEpoch, ProducerId, TransactionDecision, VerificationGuard, time::Timestamp,
+};
 use odradek_records::header::sequence_minus;
 use odradek_records::{BatchHeader, EndTxnMarker};
 
@@ -30,6 +32,9 @@ use crate::txn_index::AbortedTxn;
 
 /// Guards are unique in the process, so that a log does not accept those of a log that it replaces.
 static NEXT_GUARD: AtomicU64 = AtomicU64::new(0);
+
+/// The number of a source's producers that are remembered for operators.
+const COPIED_PRODUCERS_MAX: usize = 5;
 
 /// A running verification. It ends with the transaction's first batch or with a marker, after which its guard is invalid.
 #[derive(Clone, Copy, Debug)]
@@ -82,11 +87,18 @@ pub struct ProducerStates {
     pub(crate) end: i64,
     /// Offset of the newest snapshot.
     pub(crate) snapshot: i64,
+    /// The offset at which this state was loaded or was empty.
+    pub(crate) replayed_from: i64,
+    /// A mirror has copied the batches of lower leader epochs. Their producers have an entry only during a transaction, and it has
+    /// no batches.
+    pub(crate) first_own_epoch: Option<LeaderEpoch>,
+    /// The producers of the last copied batches, the latest first.
+    pub(crate) copied: Vec<ActiveProducer>,
 }
 
 impl ProducerStates {
     pub fn new(config: ProducerStateConfig, start: i64) -> Self {
-        Self { config, end: start, snapshot: start, ..Self::default() }
+        Self { config, end: start, snapshot: start, replayed_from: start, ..Self::default() }
     }
 
     /// Finds an earlier batch with the same epoch and sequences.
@@ -252,6 +264,9 @@ impl ProducerStates {
         if header.has_producer() {
             self.make_room(header.producer_id.0);
             let producer = header.producer_id.0;
+            let is_copied = self.first_own_epoch.is_some_and(|own| {
+                header.leader_epoch < own || (marker.is_some() && self.has_copied_transaction(header.producer_id))
+            });
             if header.attributes.is_transactional() {
                 let verification = self.verifications.remove(&producer);
                 if marker.is_some() {
@@ -282,9 +297,28 @@ impl ProducerStates {
                     }
                 }
             }
+            if is_copied {
+                self.forget_copied(header.producer_id);
+            }
         }
         self.end = header.next_offset().0;
         completed
+    }
+
+    /// Whether the producer has an open transaction that a mirror has copied.
+    pub(crate) fn has_copied_transaction(&self, producer: ProducerId) -> bool {
+        let is_copied = |entry: &ProducerEntry| entry.txn_first_offset.is_some() && entry.batches.is_empty();
+        self.first_own_epoch.is_some() && self.producers.get(&producer.0).is_some_and(is_copied)
+    }
+
+    fn forget_copied(&mut self, producer: ProducerId) {
+        let Some(entry) = self.producers.get_mut(&producer.0) else { return };
+        self.copied.retain(|known| known.producer_id != producer);
+        self.copied.truncate(COPIED_PRODUCERS_MAX - 1);
+        self.copied.insert(0, entry.describe(producer.0));
+        if !entry.reduce_to_transaction() {
+            self.producers.remove(&producer.0);
+        }
     }
 
     fn apply_marker(&mut self, header: &BatchHeader, marker: EndTxnMarker, timestamp: i64) -> Option<CompletedTxn> {
@@ -415,7 +449,7 @@ impl ProducerStates {
 
     /// Removes all state. The log starts at `offset` now.
     pub fn clear(&mut self, offset: i64) {
-        *self = Self::new(self.config, offset);
+        *self = Self { first_own_epoch: self.first_own_epoch, ..Self::new(self.config, offset) };
     }
 
     pub fn active(&self) -> impl Iterator<Item = ActiveProducer> + '_ {

@@ -253,7 +253,7 @@ impl AlarmService {
         let origin = &self.origin;
         let language = channel.language;
         let reasons = |rule: &AlarmRule, name: &str| match rule.kind {
-            rule::RuleKind::Security | rule::RuleKind::Store | rule::RuleKind::Queue => {
+            rule::RuleKind::Security | rule::RuleKind::Store | rule::RuleKind::Queue | rule::RuleKind::Mirror => {
                 node_troubles::reason(&snapshot, rule.kind, name)
             }
             _ => groups::reason(&snapshot, rule, name, language),

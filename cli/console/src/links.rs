@@ -146,6 +146,10 @@ pub fn broker(id: i32) -> Url {
     Url::new("/cluster/broker").with("id", id)
 }
 
+pub fn mirror(name: &str) -> Url {
+    Url::new("/mirrors").with("name", name)
+}
+
 pub fn alarms() -> Url {
     Url::new("/alarms")
 }

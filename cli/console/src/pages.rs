@@ -8,6 +8,7 @@ mod go;
 pub mod groups;
 pub mod messages;
 mod metrics;
+mod mirrors;
 pub mod overview;
 pub mod timeline;
 pub mod topics;
@@ -25,7 +26,7 @@ pub struct NavigationEntry {
     pub count: Option<EntryCounter>,
 }
 
-pub const NAVIGATION: [NavigationEntry; 9] = [
+pub const NAVIGATION: [NavigationEntry; 10] = [
     NavigationEntry { path: "/", english: "Overview", chinese: "概览", count: None },
     NavigationEntry { path: "/topics", english: "Topics", chinese: "主题", count: Some(topics::count) },
     NavigationEntry { path: "/messages", english: "Messages", chinese: "消息", count: None },
@@ -37,6 +38,7 @@ pub const NAVIGATION: [NavigationEntry; 9] = [
         count: Some(transactions::count),
     },
     NavigationEntry { path: "/cluster", english: "Cluster", chinese: "集群", count: None },
+    NavigationEntry { path: "/mirrors", english: "Mirrors", chinese: "镜像", count: Some(mirrors::count) },
     NavigationEntry { path: "/access", english: "Access", chinese: "访问控制", count: None },
     NavigationEntry { path: "/alarms", english: "Alarms", chinese: "告警", count: Some(alarms::count) },
     NavigationEntry { path: "/timeline", english: "Timeline", chinese: "时间线", count: None },
@@ -54,6 +56,7 @@ pub fn routes() -> Routes {
     access::routes(&mut routes);
     alarms::routes(&mut routes);
     timeline::routes(&mut routes);
+    routes.page("/mirrors", mirrors::show);
     routes.page("/metrics", metrics::show);
     routes
 }

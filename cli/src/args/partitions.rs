@@ -213,7 +213,7 @@ pub struct DecommissionArgs {
     pub no_wait: bool,
 }
 
-fn throttle(text: &str) -> Result<ThrottleRate, ArgError> {
+pub(super) fn throttle(text: &str) -> Result<ThrottleRate, ArgError> {
     match text {
         "off" => Ok(ThrottleRate(None)),
         rate => parse_rate(rate).map(Some).map(ThrottleRate).map_err(|problem| ArgError::from(problem).or("off")),

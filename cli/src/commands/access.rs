@@ -13,6 +13,7 @@ use odradek_terminal::output;
 
 use super::Context;
 use crate::args::cluster::ClusterCommand;
+use crate::args::mirror::{MirrorCommand, MirrorPromoteArgs, MirrorResumeArgs};
 use crate::args::strays::{StraysArgs, StraysCommand};
 use crate::args::{
     AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand,
@@ -55,7 +56,7 @@ impl ClusterAccess {
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
             Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
-            | Remote(_) | Quorum(_) | Cluster(_) => false,
+            | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) => false,
         };
         Some(Self { needs_only_brokers, is_verdict: matches!(command, Status(_)), effect: effect(command) })
     }
@@ -115,6 +116,14 @@ fn effect(command: &Command) -> CommandEffect {
             StraysCommand::Remove(remove) if remove.selection.execute => CommandEffect::Destroys,
             StraysCommand::Remove(_) | StraysCommand::Adopt(_) => CommandEffect::Changes,
         },
+        Mirror(command) if command.is_read() => CommandEffect::Harmless,
+        Mirror(
+            MirrorCommand::Promote(MirrorPromoteArgs { mode, .. })
+            | MirrorCommand::Resume(MirrorResumeArgs { mode, .. })
+            | MirrorCommand::Failover { mode, .. }
+            | MirrorCommand::Reverse { mode, .. },
+        ) if mode.execute => CommandEffect::Destroys,
+        Mirror(MirrorCommand::Delete { .. }) => CommandEffect::Destroys,
         Topic(TopicCommand::Delete(_) | TopicCommand::Alter(_))
         | Group(GroupCommand::Delete { .. } | GroupCommand::DeleteOffsets { .. } | GroupCommand::ResetOffsets(_))
         | Broker(BrokerCommand::Unregister { .. } | BrokerCommand::Fence { .. } | BrokerCommand::Decommission(_))
@@ -139,6 +148,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Acl(AclCommand::Grant(_) | AclCommand::Deny(_))
         | Quota(QuotaCommand::Set { .. } | QuotaCommand::Remove { .. })
         | Token(TokenCommand::Create(_) | TokenCommand::Renew { .. } | TokenCommand::Expire { .. })
+        | Mirror(_)
         | Elect(_) => CommandEffect::Changes,
         _ => CommandEffect::Harmless,
     }

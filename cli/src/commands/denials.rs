@@ -10,6 +10,7 @@ use odradek_terminal::output::quote;
 use super::Context;
 use super::report::ReportCommand;
 use crate::args::cluster::{BackupArgs, BackupPart, BackupSource, ClusterCommand};
+use crate::args::mirror::MirrorCommand;
 use crate::args::records::{DlqCommand, DlqReplayArgs};
 use crate::args::{
     AclCommand, BrokerCommand, Command, ConfigCommand, ConfigOwner, ConfigOwnerKind, GroupCommand, PerfCommand,
@@ -109,7 +110,11 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Broker(BrokerCommand::Strays(strays)) if strays.command.is_none() => "--observer --cluster".to_owned(),
         Command::Broker(BrokerCommand::Strays(_)) => cluster("alter,create"),
         Command::Quorum(QuorumCommand::Recover(_)) => cluster("alter,cluster-action"),
-        Command::Acl(_) | Command::User(_) | Command::Quorum(_) => cluster("alter"),
+        Command::Mirror(MirrorCommand::Verify { selection, .. }) => {
+            format!("--operation describe,read --cluster {}", topics(&selection.topics))
+        }
+        Command::Mirror(command) if command.is_read() => "--observer --cluster --topic '*' --group '*'".to_owned(),
+        Command::Acl(_) | Command::User(_) | Command::Quorum(_) | Command::Mirror(_) => cluster("alter"),
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
         Command::Quota(_) => cluster("alter-configs"),
         Command::Report(ReportCommand::LogLevel(_)) => cluster("describe,alter-configs"),

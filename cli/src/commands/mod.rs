@@ -22,6 +22,7 @@ mod group;
 mod log;
 mod log_dirs;
 mod manual;
+mod mirror;
 mod pace;
 mod perf;
 mod produce;
@@ -91,6 +92,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Cert(command) => cert::execute(context, command).await,
         Command::Profile(command) => profile::execute(context, command),
         Command::Storage(command) => storage::execute(context, command),
+        Command::Mirror(command) => mirror::execute(context, command).await,
         Command::Adopt(command) => adopt::execute(context, &command),
         Command::Log(command) => log::execute(context, command),
         Command::Produce(command) => produce::execute(context, command).await,

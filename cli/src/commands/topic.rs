@@ -12,6 +12,7 @@ use odradek_client::cluster::selection;
 use odradek_client::cluster::topics::changes;
 use odradek_client::cluster::topics::tiers::{PartitionTiers, TierSurvey};
 use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::insight::lag::command;
 use odradek_proto::admin::{CreateTopicRequest, DescribeTopicRequest, DescribeTopicResponse, ReplicaAssignment};
 use odradek_terminal::output::{self, Page, Table, id, ids};
 use serde::Serialize;
@@ -91,7 +92,16 @@ struct TopicReport {
     /// The user lacks the permission to read them.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     configs_hidden: bool,
+    /// Only while a mirror writes the topic.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mirror: Option<MirrorEntry>,
     partitions: Vec<PartitionEntry>,
+}
+
+#[derive(Serialize)]
+struct MirrorEntry {
+    name: String,
+    state: String,
 }
 
 #[derive(Serialize)]
@@ -114,6 +124,7 @@ struct PartitionEntry {
 
 impl TopicReport {
     fn new(answer: DescribeTopicResponse, tiers: &BTreeMap<i32, PartitionTiers>) -> Self {
+        let state = super::mirror::state_word(answer.mirror_state());
         let partitions = answer.partitions.into_iter().map(|partition| PartitionEntry {
             partition: partition.partition,
             leader: (partition.leader >= 0).then_some(partition.leader),
@@ -135,6 +146,7 @@ impl TopicReport {
             internal: answer.internal,
             configs: answer.configs.into_iter().collect(),
             configs_hidden: answer.configs_hidden,
+            mirror: (!answer.mirror.is_empty()).then_some(MirrorEntry { name: answer.mirror, state }),
             partitions,
         }
     }
@@ -180,7 +192,11 @@ fn page(description: &TopicReport, format: output::OutputFormat) -> Page {
         }
     }
     let alarms = description.partitions.iter().map(|one| one.leader.is_none() || one.isr.len() < one.replicas.len());
+    let mirror = description.mirror.as_ref().map(|MirrorEntry { name, state }| {
+        format!("read-only copy of mirror {name} ({state}); `{}` shows its lag", command("mirror status", name))
+    });
     Page::of(format!("topic {}  id {}  configs: {configs}", description.topic, description.topic_id))
+        .lines(mirror)
         .table(Table::new(&head, rows).alarms(alarms))
 }
 

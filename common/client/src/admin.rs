@@ -12,12 +12,14 @@ use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
 use odradek_node::{World, grpc};
 use odradek_proto::admin::admin_service_client::AdminServiceClient;
-use odradek_proto::admin::{ExportMetadataRequest, ExportMetadataResponse, ResetOffsetsRequest};
+use odradek_proto::admin::{
+    ExportMetadataRequest, ExportMetadataResponse, QuorumStatusRequest, ResetOffsetsRequest, VerifyMirrorRequest,
+};
 use odradek_proto::call::{
     self, AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER, LEADER_TRAILER,
 };
 use tonic::transport::Channel;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_types::StatusExt;
 
 use crate::error::{ClientError, Denial, ErrorKind};
@@ -106,10 +108,32 @@ impl<R: AdminCall> CallExchange<R> for SingleResponse {
     }
 }
 
-struct WholeExport;
+/// A call whose response is a stream with an end.
+pub(crate) trait StreamedCall: AdminCall {
+    async fn open(client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self>;
+}
 
-impl CallExchange<ExportMetadataRequest> for WholeExport {
-    type Output = Vec<ExportMetadataResponse>;
+type OpenedStream<R> = Result<Response<Streaming<<R as AdminCall>::Response>>, Status>;
+
+impl StreamedCall for ExportMetadataRequest {
+    async fn open(mut client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self> {
+        client.export_metadata(request).await
+    }
+}
+
+impl StreamedCall for VerifyMirrorRequest {
+    async fn open(mut client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self> {
+        client.verify_mirror(request).await
+    }
+}
+
+struct WholeStream<P> {
+    part_timeout: Duration,
+    progress: P,
+}
+
+impl<R: StreamedCall, P: Fn(&[R::Response])> CallExchange<R> for WholeStream<P> {
+    type Output = Vec<R::Response>;
     const ACCEPTS_STALE: bool = false;
     const IS_STREAM: bool = true;
 
@@ -117,21 +141,21 @@ impl CallExchange<ExportMetadataRequest> for WholeExport {
         &self,
         admin: &Admin,
         channel: Channel,
-        request: &ExportMetadataRequest,
+        request: &R,
         limit: Duration,
     ) -> Result<Self::Output, Status> {
-        let mut client = AdminServiceClient::new(channel).max_decoding_message_size(usize::MAX);
+        let client = AdminServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let silent = |_| Status::deadline_exceeded("the controller sends nothing");
         // The request has no deadline, at which the controller would end the stream.
-        let opened =
-            admin.world.timeout(limit, client.export_metadata(admin.request(request))).await.map_err(silent)?;
+        let opened = admin.world.timeout(limit, R::open(client, admin.request(request))).await.map_err(silent)?;
         let mut stream =
             opened.map_err(|status| if status.code() == Code::Unimplemented { too_old() } else { status })?;
         let mut parts = Vec::new();
         while let Some(part) =
-            admin.world.timeout(admin.timeout, stream.get_mut().message()).await.map_err(silent)??
+            admin.world.timeout(self.part_timeout, stream.get_mut().message()).await.map_err(silent)??
         {
             parts.push(part);
+            (self.progress)(&parts);
         }
         Ok(parts)
     }
@@ -157,15 +181,47 @@ impl Admin {
 
     /// Repeats a call until a controller responds.
     pub async fn call<R: AdminCall>(&mut self, subject: &str, request: R) -> Result<R::Response, ClientError> {
-        self.repeat(subject, request, ATTEMPT_MAX, &SingleResponse).await
+        self.repeat(subject, request, ATTEMPT_MAX, Duration::ZERO, &SingleResponse).await
+    }
+
+    /// As [`Self::call`], for a call on which the active controller may spend the time `work` beyond the timeout.
+    pub async fn call_slow<R: AdminCall>(
+        &mut self,
+        subject: &str,
+        request: R,
+        work: Duration,
+    ) -> Result<R::Response, ClientError> {
+        self.prepare(work).await?;
+        self.repeat(subject, request, ATTEMPT_MAX, work, &SingleResponse).await
     }
 
     /// Reads the whole stream of an export, however long it flows. The timeout limits the wait for each of its parts.
     ///
     /// A stream that breaks within the timeout is read again from its start.
     pub async fn export(&mut self, request: ExportMetadataRequest) -> Result<Vec<ExportMetadataResponse>, ClientError> {
+        self.read_stream("cluster", request, Duration::ZERO, |_| {}).await
+    }
+
+    /// As [`Self::export`], for a stream whose parts may each take the time `work`. `progress` receives the parts so far.
+    pub(crate) async fn read_stream<R: StreamedCall>(
+        &mut self,
+        subject: &str,
+        request: R,
+        work: Duration,
+        progress: impl Fn(&[R::Response]),
+    ) -> Result<Vec<R::Response>, ClientError> {
+        self.prepare(work).await?;
+        let stream = WholeStream { part_timeout: self.timeout + work, progress };
+        self.repeat(subject, request, self.timeout, work, &stream).await
+    }
+
+    /// Starts the timeout again. Before long `work`, finds a controller that responds: one that hangs would use up all that time.
+    async fn prepare(&mut self, work: Duration) -> Result<(), ClientError> {
         self.renew();
-        self.repeat("cluster", request, self.timeout, &WholeExport).await
+        if !work.is_zero() && self.active.is_none() {
+            self.call("quorum", QuorumStatusRequest { local: true }).await?;
+        }
+        Ok(())
     }
 
     async fn repeat<R: AdminCall, E: CallExchange<R>>(
@@ -173,6 +229,7 @@ impl Admin {
         subject: &str,
         mut request: R,
         attempt_max: Duration,
+        work: Duration,
         exchange: &E,
     ) -> Result<E::Output, ClientError> {
         if let Some(id) = request.request_id_mut() {
@@ -211,7 +268,7 @@ impl Admin {
                 }
             }
             let channel = self.channel(&target);
-            let limit = left.min(attempt_max);
+            let limit = left.min(attempt_max) + work;
             let attempt = exchange.attempt(self, channel, &request, limit);
             let attempted = if E::IS_STREAM { Ok(attempt.await) } else { self.world.timeout(limit, attempt).await };
             let outcome = match attempted {
@@ -393,7 +450,6 @@ pub(crate) mod tests {
     use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
     use odradek_proto::admin::*;
     use tokio_stream::wrappers::TcpListenerStream;
-    use tonic::Response;
 
     use super::*;
 

@@ -5,7 +5,8 @@
 //! [`admin`], the controllers' gRPC client, or through [`kafka`], the client of Kafka's protocol. [`relay`] has the operations on
 //! state that brokers hold; controllers run these for their callers. [`insight`] explains health and lag without I/O. [`changes`]
 //! caches the history, [`undo`] takes a change back, and [`reset`] previews a reset of offsets. [`access`] has the
-//! guards and explanations of users and ACLs, and [`dead_letters`] reads those of share groups. All fail with an [`error::ClientError`].
+//! guards and explanations of users and ACLs, and [`dead_letters`] reads those of share groups. [`mirror_source`] has the
+//! credentials of a mirror. All fail with an [`error::ClientError`].
 //!
 //! The crate knows no terminal and no page. It is no stable interface for other programs.
 
@@ -18,6 +19,7 @@ pub mod dead_letters;
 pub mod error;
 pub mod insight;
 pub mod kafka;
+pub mod mirror_source;
 pub mod relay;
 pub mod reset;
 pub mod retries;

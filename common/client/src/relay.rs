@@ -24,6 +24,8 @@ pub mod status;
 pub mod transactions;
 
 pub use change::{RelayedChange, carry_out, change};
-pub use client::{Peer, Relay, SilentBroker};
+pub use client::{Peer, Relay, SilentBroker, each};
+pub use coordinators::{CoordinatorKey, CoordinatorResponse, first_code};
+pub use leaders::{LeaderAnswers, LeaderQuery, by_topic};
 pub use rights::CallRights;
 pub use route::BrokerRoute;

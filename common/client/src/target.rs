@@ -310,7 +310,8 @@ fn without_protocol(address: &str) -> &str {
     address.split_once("://").filter(|(name, _)| is_protocol(name)).map_or(address, |(_, rest)| rest)
 }
 
-fn parse(text: &str, source: &str) -> Result<Vec<HostPort>, ClientError> {
+/// Parses addresses with commas. `source` names the flag or the file in errors.
+pub fn parse(text: &str, source: &str) -> Result<Vec<HostPort>, ClientError> {
     let items = text.split(',').map(str::trim).filter(|item| !item.is_empty());
     let parsed: Result<Vec<HostPort>, _> = items.map(|item| without_protocol(item).parse()).collect();
     match parsed {

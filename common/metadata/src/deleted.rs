@@ -125,7 +125,7 @@ impl Image {
         let kept = self.kept_topics.remove(&id).ok_or(ReplayError::UnknownTopic(id))?;
         let name: Arc<str> = record.name.as_str().into();
         let restored_epoch = Some(LeaderEpoch(record.leader_epoch));
-        let topic = Topic { name: name.clone(), id, restored_epoch, partitions: kept.topic.partitions.clone() };
+        let topic = Topic { name: name.clone(), restored_epoch, ..Topic::clone(&kept.topic) };
         self.partition_count += topic.partitions.len();
         let twin = self.topics.insert(id, Arc::new(topic));
         assert!(twin.is_none(), "a topic that was kept did not exist");

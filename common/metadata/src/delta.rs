@@ -48,6 +48,8 @@ pub struct Delta {
     pub credentials: bool,
     /// The claim on the object store, or the pending purges. A partition with a new head is in `topics`.
     pub remote: bool,
+    /// A mirror itself. A topic whose mirrored state has changed is in `topics`, with all its partitions.
+    pub mirrors: bool,
 }
 
 impl Delta {
@@ -64,6 +66,7 @@ impl Delta {
             && !self.quotas
             && !self.credentials
             && !self.remote
+            && !self.mirrors
     }
 
     /// Compares two images. Parts that they share are skipped.
@@ -76,6 +79,7 @@ impl Delta {
             quotas: !before.has_same_quotas(after),
             credentials: !before.security.has_same_credentials(&after.security),
             remote: before.remote != after.remote,
+            mirrors: before.mirrors != after.mirrors,
             ..Delta::default()
         };
         for topic in after.topics.values() {
@@ -83,8 +87,9 @@ impl Delta {
             if old.is_some_and(|old| Arc::ptr_eq(old, topic)) {
                 continue;
             }
+            let alike = old.filter(|old| old.mirror == topic.mirror);
             let changed = topic.partitions().filter(|(index, partition)| {
-                old.and_then(|old| old.partition(*index)).is_none_or(|old| old != *partition)
+                alike.and_then(|old| old.partition(*index)).is_none_or(|old| old != *partition)
             });
             let partitions: BTreeSet<_> = changed.map(|(index, _)| index).collect();
             if old.is_none_or(|old| old.partition_count() != topic.partition_count()) || !partitions.is_empty() {
@@ -124,6 +129,7 @@ pub struct DeltaTracker {
     controllers: bool,
     producer_ids: bool,
     credentials: bool,
+    mirrors: bool,
 }
 
 impl DeltaTracker {
@@ -179,6 +185,7 @@ impl DeltaTracker {
             quotas: !before.has_same_quotas(&after),
             credentials: std::mem::take(&mut self.credentials),
             remote: before.remote != after.remote,
+            mirrors: std::mem::take(&mut self.mirrors),
             before,
             after,
         }
@@ -216,7 +223,9 @@ impl DeltaTracker {
                 }
             }
             Kind::FeatureLevel(_) => self.features = true,
-            Kind::ProducerIds(_) => self.producer_ids = true,
+            Kind::Mirror(_) | Kind::RemoveMirror(_) | Kind::MirrorEntry(_) => self.mirrors = true,
+            Kind::MirroredTopic(record) => self.note_all_partitions(&record.topic_id),
+            Kind::ProducerIds(_) | Kind::ProducerIdFloor(_) => self.producer_ids = true,
             Kind::RegisterController(_) | Kind::UnregisterController(_) => self.controllers = true,
             Kind::ScramCredential(_)
             | Kind::RemoveScramCredential(_)
@@ -252,6 +261,11 @@ impl DeltaTracker {
         self.topics
             .insert(id, TopicDelta { created, partitions: topic.partitions().map(|(index, _)| index).collect() });
         self.configs.insert(ConfigResource::topic(topic.name.clone()));
+    }
+
+    fn note_all_partitions(&mut self, topic_id: &[u8]) {
+        let Some(topic) = uuid("topic_id", topic_id).ok().and_then(|id| self.image.topic(id)) else { return };
+        self.topics.entry(topic.id).or_default().partitions.extend(topic.partitions().map(|(index, _)| index));
     }
 
     fn touch(&mut self, topic_id: &[u8], change: impl FnOnce(&mut TopicDelta)) {

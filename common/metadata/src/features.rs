@@ -28,6 +28,8 @@ pub const SECURITY_RECORD_LEVEL: i16 = 1;
 pub const UNDELETE_RECORD_LEVEL: i16 = 2;
 /// The level that adds tiered storage: the heads of partitions, the claim on the store, and the purges of removed topics.
 pub const REMOTE_RECORD_LEVEL: i16 = 3;
+/// The same level adds mirrors.
+pub const MIRROR_RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
 /// The highest level of records that this version reads.
 pub const RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
 

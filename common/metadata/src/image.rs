@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
 use crate::deleted::KeptTopic;
+use crate::mirrors::{Mirror, MirrorId};
 use crate::remote::RemoteTables;
 use crate::removed::RemovedTopics;
 use crate::security::SecurityTables;
@@ -38,6 +39,8 @@ pub struct Image {
     pub(crate) next_producer_id: i64,
     pub(crate) security: Arc<SecurityTables>,
     pub(crate) remote: RemoteTables,
+    pub(crate) mirrors: OrdMap<MirrorId, Arc<Mirror>>,
+    pub(crate) producer_id_floor: i64,
 }
 
 impl Default for Image {
@@ -57,6 +60,8 @@ impl Default for Image {
             next_producer_id: 0,
             security: Arc::default(),
             remote: RemoteTables::default(),
+            mirrors: OrdMap::new(),
+            producer_id_floor: 0,
         }
     }
 }

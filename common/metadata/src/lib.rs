@@ -8,7 +8,7 @@
 //! A [`Lineage`] names the history that an image belongs to, and [`broker_copy`] is the file in which a broker keeps both.
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
 //! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
-//! [`remote`] has the heads of tiered partitions.
+//! [`remote`] has the heads of tiered partitions, and [`mirrors`] what is copied from other clusters.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
@@ -22,6 +22,7 @@ pub mod delta;
 pub mod features;
 mod image;
 mod lineage;
+pub mod mirrors;
 pub mod plan;
 mod records;
 pub mod remote;

@@ -45,6 +45,7 @@ impl Image {
             .chain(brokers)
             .chain(self.removed_topics.to_records())
             .chain(self.remote.to_records())
+            .chain(self.mirror_records())
             .chain(self.kept_topic_records())
             .chain(topics)
             .chain(configs)
@@ -61,7 +62,8 @@ pub(crate) fn topic_records(topic: &Topic) -> impl Iterator<Item = Kind> + Send 
     let remote_heads = topic
         .partitions()
         .filter_map(|(index, partition)| Some(head_record(topic.id, index, partition.remote.as_ref()?)));
-    std::iter::once(head).chain(partitions).chain(remote_heads).chain(restoration_records(topic))
+    let mirror = topic.mirror.as_ref().map(|mirrored| mirrored.record(topic.id, None));
+    std::iter::once(head).chain(partitions).chain(remote_heads).chain(mirror).chain(restoration_records(topic))
 }
 
 pub(crate) fn config_records(resource: ConfigResource, configs: &Configs) -> impl Iterator<Item = Kind> + Send {

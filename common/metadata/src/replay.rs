@@ -59,6 +59,10 @@ pub enum ReplayError {
     QuotaEntity,
     #[error("a quota is not a finite number")]
     QuotaValue,
+    #[error("mirror id {0} is not known")]
+    UnknownMirror(Uuid),
+    #[error("{0:?} is no address")]
+    Address(String),
     #[error(transparent)]
     RemoteHead(#[from] RemoteHeadError),
 }
@@ -105,6 +109,11 @@ impl Image {
             Kind::RemoteClaim(record) => self.replay_remote_claim(record)?,
             Kind::RemotePurge(record) => self.replay_remote_purge(record)?,
             Kind::RemoteBackups(record) => self.replay_remote_backups(record),
+            Kind::Mirror(record) => self.replay_mirror(record)?,
+            Kind::RemoveMirror(record) => self.replay_remove_mirror(record)?,
+            Kind::MirrorEntry(record) => self.replay_mirror_entry(record)?,
+            Kind::MirroredTopic(record) => self.replay_mirrored_topic(record)?,
+            Kind::ProducerIdFloor(record) => self.replay_producer_id_floor(record),
         }
         assert_eq!(self.topics.len(), self.topics_by_name.len(), "each topic has one name");
         self.offset = offset;
@@ -145,7 +154,8 @@ impl Image {
         self.removed_topics.remove(id);
         self.remote.cancel_purge(id);
         self.topics_by_name.insert(name.clone(), id);
-        self.topics.insert(id, Arc::new(Topic { name, id, restored_epoch: None, partitions: imbl::Vector::new() }));
+        let topic = Topic { name, id, restored_epoch: None, mirror: None, partitions: imbl::Vector::new() };
+        self.topics.insert(id, Arc::new(topic));
         Ok(())
     }
 
@@ -383,7 +393,7 @@ fn directories(
 }
 
 /// No real partition reaches an epoch of 2^31, but a damaged record may have one.
-fn raised(epoch: i32, by_one: bool) -> Result<i32, ReplayError> {
+pub(crate) fn raised(epoch: i32, by_one: bool) -> Result<i32, ReplayError> {
     let raised = epoch.checked_add(i32::from(by_one));
     raised.ok_or(ReplayError::OutOfRange { field: "epoch", value: epoch.into() })
 }

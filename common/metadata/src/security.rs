@@ -19,6 +19,7 @@ use crate::Image;
 use crate::acls::AclIndex;
 
 pub use acl_filter::AclFilter;
+pub(crate) use records::client_quota_record;
 pub use records::{acl_record, quota_record, scram_record, token_record};
 
 /// The identity of an ACL in the log.

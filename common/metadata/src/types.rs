@@ -11,6 +11,8 @@ use odradek_common::{BrokerEpoch, BrokerId, ControllerId, LeaderEpoch, Partition
 use odradek_proto::metadata as proto;
 use smallvec::SmallVec;
 
+use crate::mirrors::MirroredTopic;
+
 /// Ordered replicas. The first one is the preferred leader.
 pub type Replicas = SmallVec<[BrokerId; 4]>;
 
@@ -119,6 +121,8 @@ pub struct Topic {
     pub id: TopicId,
     /// Set if the topic was deleted and restored. Every batch with a lower leader epoch was written before the deletion.
     pub restored_epoch: Option<LeaderEpoch>,
+    /// Set if a mirror writes the topic, or has written it until its promotion.
+    pub mirror: Option<Arc<MirroredTopic>>,
     pub(crate) partitions: imbl::Vector<Arc<PartitionRegistration>>,
 }
 

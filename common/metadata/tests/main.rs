@@ -4,6 +4,8 @@
 mod broker_copy;
 #[path = "main/generator.rs"]
 mod generator;
+#[path = "main/mirrors.rs"]
+mod mirrors;
 #[path = "main/properties.rs"]
 mod properties;
 #[path = "main/remote.rs"]

@@ -78,6 +78,12 @@ impl HandshakeError {
         matches!(self.kind, Certificate | Refused | Incompatible | Plaintext)
     }
 
+    /// How long such failures must recur before a server reports them. A client that exits, or that another address has answered,
+    /// abandons its handshake.
+    pub fn grace_ms(&self) -> u64 {
+        if self.kind == HandshakeFailure::Broken { 5_000 } else { 0 }
+    }
+
     pub fn remedy(&self) -> &'static str {
         match self.kind {
             HandshakeFailure::Closed | HandshakeFailure::Plaintext => "use the same security.protocol on both sides",

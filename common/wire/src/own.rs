@@ -65,6 +65,14 @@ pub const SHARE_STATE_IF_ABSENT: u32 = 10_013;
 /// In the record of a streams group's topology: its description, as a versioned StreamsGroupTopologyDescriptionUpdateRequest.
 /// Empty: the description was too large.
 pub const TOPOLOGY_DESCRIPTION: u32 = 10_014;
+/// In DescribeCluster, to a broker. The response has the reports of the mirrored partitions that it leads, as a message of
+/// `broker.proto`.
+pub const MIRROR_REPORTS: u32 = 10_050;
+/// In OffsetCommit and AlterShareGroupOffsets: the id of the mirror that copies the offsets from its source, 16 bytes. The
+/// coordinator refuses to replace what clients of this cluster have consumed.
+pub const MIRROR_COMMIT: u32 = 10_051;
+/// In an offset's record of `__consumer_offsets`, without content: a mirror has committed it, and not a client.
+pub const OFFSET_MIRRORED: u32 = 10_052;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

@@ -15,6 +15,7 @@ use odradek_metadata::{ConfigResource, Image, ResourceType};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
+use crate::settings::Settings;
 use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
 use crate::topics::too_large;
@@ -103,17 +104,7 @@ impl Decider {
         if validate_only {
             return self.answer(outcomes);
         }
-        let changes = |name: &str| {
-            draft.records.iter().any(|record| matches!(&record.kind, Some(Kind::Config(config)) if config.name == name))
-        };
-        let min_insync = changes(MIN_INSYNC_REPLICAS);
-        let unclean = changes(UNCLEAN_LEADER_ELECTION_ENABLE);
-        if min_insync {
-            draft.review_elr(&self.settings);
-        }
-        if unclean {
-            draft.elect_for_leaderless(&self.settings);
-        }
+        draft.elect_by_changed_configs(&self.settings);
         self.decide(draft, outcomes)
     }
 
@@ -136,7 +127,7 @@ impl Decider {
             };
             wanted.insert(name.clone(), value);
         }
-        self.write(draft, resource, wanted)
+        self.write_configs(draft, resource, wanted)
     }
 
     fn replace(
@@ -161,12 +152,12 @@ impl Decider {
                 wanted.entry(name.to_string()).or_insert(None);
             }
         }
-        self.write(draft, resource, wanted)
+        self.write_configs(draft, resource, wanted)
     }
 
     /// Validates the resulting configs, then writes the differences; all or nothing. Only changed configs are refused. An invalid
     /// config that another version has left does not block other changes.
-    fn write(
+    pub(crate) fn write_configs(
         &self,
         draft: &mut Draft,
         resource: &ConfigResource,
@@ -224,6 +215,23 @@ impl Decider {
             }
         }
         Ok(())
+    }
+}
+
+impl Draft {
+    /// Applies the configs of this draft that elections depend on.
+    pub(crate) fn elect_by_changed_configs(&mut self, settings: &Settings) {
+        let changes = |name: &str| {
+            self.records.iter().any(|record| matches!(&record.kind, Some(Kind::Config(config)) if config.name == name))
+        };
+        let min_insync = changes(MIN_INSYNC_REPLICAS);
+        let unclean = changes(UNCLEAN_LEADER_ELECTION_ENABLE);
+        if min_insync {
+            self.review_elr(settings);
+        }
+        if unclean {
+            self.elect_for_leaderless(settings);
+        }
     }
 }
 

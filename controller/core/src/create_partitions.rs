@@ -8,9 +8,10 @@ use odradek_metadata::proto::record::Kind;
 use odradek_metadata::{PartitionRegistration, partition_record};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::mirrors::check_not_mirrored;
 use crate::topics::{
-    TopicOutcome, all_refused, check_assignment, check_partitions_in_total, duplicates, manual_partition, named_twice,
-    place, too_large,
+    TopicOutcome, all_refused, check_assignment, check_partitions_in_total, duplicates, first_epoch, manual_partition,
+    named_twice, place, too_large,
 };
 
 /// The wanted number of partitions of a topic.
@@ -30,7 +31,7 @@ impl Decider {
     /// By topic: UNKNOWN_TOPIC_OR_PARTITION, INVALID_PARTITIONS (for coordinators' topics always), INVALID_REPLICA_ASSIGNMENT,
     /// INVALID_REPLICATION_FACTOR, THROTTLING_QUOTA_EXCEEDED. At the start stand INVALID_REQUEST, once for a topic that is named
     /// twice, and TOPIC_AUTHORIZATION_FAILED.
-    /// POLICY_VIOLATION for every topic of the request when all together would get too many new partitions.
+    /// POLICY_VIOLATION for a mirrored topic, and for every topic of the request when all together would get too many new partitions.
     pub fn create_partitions(
         &mut self,
         context: &mut Context<'_>,
@@ -108,6 +109,7 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
             wanted.topic, wanted.count
         ));
     }
+    check_not_mirrored(&draft.image, topic)?;
     let additional = wanted.count - existing;
     if draft.records.len() + additional as usize > RECORDS_PER_REQUEST_MAX {
         return Err(too_large());
@@ -131,8 +133,9 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
             partitions.collect::<Result<Vec<_>, ApiError>>()?
         }
     };
-    let record = |(index, partition): (i32, &PartitionRegistration)| {
-        Kind::Partition(partition_record(topic.id, PartitionIndex(index), partition))
+    let record = |(index, partition): (i32, PartitionRegistration)| {
+        let partition = PartitionRegistration { leader_epoch: first_epoch(topic), ..partition };
+        Kind::Partition(partition_record(topic.id, PartitionIndex(index), &partition))
     };
-    Ok((existing..).zip(&partitions).map(record).collect())
+    Ok((existing..).zip(partitions).map(record).collect())
 }

@@ -13,6 +13,7 @@
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
 //! - `tiering`: the guards of tiered topics
+//! - [`mirrors`]: topics, ACLs and quotas that follow another cluster
 //! - [`formation`], [`starts`]: the formation of the quorum, and copies of a controller's directory
 //! - [`features`], [`bootstrap`], [`update_features`]: the first records of a cluster, and feature levels
 //! - [`queries`], [`quorum`]: summaries of the metadata and of the quorum
@@ -43,6 +44,7 @@ pub mod heartbeat;
 mod liveness;
 pub mod losses;
 pub mod membership;
+pub mod mirrors;
 mod mutations;
 pub mod partition_change;
 pub mod placement;

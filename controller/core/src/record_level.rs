@@ -11,8 +11,8 @@ use odradek_common::api_error::ApiError;
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
 use odradek_metadata::FeatureRange;
 use odradek_metadata::features::{
-    RECORD_LEVEL, RECORDS, REMOTE_RECORD_LEVEL, SECURITY_RECORD_LEVEL, SupportedFeature, max_level_of_controller,
-    record_level,
+    MIRROR_RECORD_LEVEL, RECORD_LEVEL, RECORDS, REMOTE_RECORD_LEVEL, SECURITY_RECORD_LEVEL, SupportedFeature,
+    max_level_of_controller, record_level,
 };
 
 use crate::decider::Decider;
@@ -82,6 +82,16 @@ impl Decider {
             return Ok(());
         }
         Err(ApiError::new(code, format!("Tiered storage needs level {REMOTE_RECORD_LEVEL} of {RECORDS}. {REMEDY}")))
+    }
+
+    /// # Errors
+    /// UNSUPPORTED_VERSION below the record level of mirrors.
+    pub(crate) fn check_mirror_readers(&self) -> Result<(), ApiError> {
+        if self.overlay.record_level() >= MIRROR_RECORD_LEVEL {
+            return Ok(());
+        }
+        let message = format!("Mirrors need level {MIRROR_RECORD_LEVEL} of {RECORDS}. {REMEDY}");
+        Err(ApiError::new(ErrorCode::UnsupportedVersion, message))
     }
 
     /// # Errors

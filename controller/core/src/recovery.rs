@@ -195,6 +195,8 @@ impl SurvivingMetadata {
                         waiting_partitions += 1;
                     }
                 }
+                Kind::Mirror(mirror) if !mirror.is_promoted => mirror.stop = Some(stop_after_recovery()),
+                Kind::MirroredTopic(topic) => topic.partitions.iter_mut().for_each(|partition| partition.cut = None),
                 _ => {}
             }
             image.replay(&Record { kind: Some(kind) }, offset)?;
@@ -206,6 +208,12 @@ impl SurvivingMetadata {
         }
         Ok((image, waiting_partitions))
     }
+}
+
+/// The lost decisions may include a promotion. A mirror that went on would then overwrite the configs, ACLs and offsets in use.
+fn stop_after_recovery() -> proto::MirrorStop {
+    let detail = "the quorum was recovered, and a promotion may be lost; fail over if there was one, or else resume";
+    proto::MirrorStop { kind: proto::MirrorStopKind::Restored.into(), detail: detail.to_owned(), timestamp_ms: 0 }
 }
 
 fn contains(copy: &MetadataCopy, position: LogPosition) -> bool {

@@ -22,8 +22,9 @@ use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
 use crate::configs::config_record;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::mirrors::check_not_mirrored;
 use crate::topic_name;
-use crate::topics::{check_assignment, manual_partition, place, too_large};
+use crate::topics::{check_assignment, first_epoch, manual_partition, place, too_large};
 
 /// The limit of a user's name and of a salt, as in AlterUserScramCredentials.
 const TEXT_BYTES_MAX: usize = 2_048;
@@ -125,11 +126,14 @@ impl Decider {
         if draft.records.len() + 1 + configs.len() + count + heads.len() > RECORDS_PER_REQUEST_MAX {
             return Err(too_large());
         }
+        let grown = draft.image.topic(topic.id).filter(|_| count > 0);
+        grown.map_or(Ok(()), |grown| check_not_mirrored(&draft.image, grown))?;
+        let epoch_min = grown.map(|grown| first_epoch(grown));
         let mut partitions = new_partitions(&draft.image, context, topic, first)?;
         let last_epoch = topic.stray_epoch.max(topic.stored.as_ref().map(|stored| stored.last_epoch));
         let adopted_epoch = last_epoch.map(|last| LeaderEpoch(last.0.saturating_add(EPOCH_GAP)));
         for partition in &mut partitions {
-            partition.leader_epoch = adopted_epoch.unwrap_or(partition.leader_epoch);
+            partition.leader_epoch = adopted_epoch.max(epoch_min).unwrap_or(partition.leader_epoch);
             if topic.stray_epoch.is_some() {
                 partition.leader = BrokerId::NONE;
                 partition.isr.clear();

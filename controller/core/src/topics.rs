@@ -17,7 +17,7 @@ use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, Uuid};
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{
-    DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, directory, partition_record,
+    DirectoryId, Image, LeaderRecoveryState, PartitionRegistration, Replicas, Topic, directory, partition_record,
 };
 
 pub use self::deletion::{DeletedTopic, TopicRef};
@@ -175,7 +175,7 @@ impl Decider {
         place(image, partitions, replication_factor, context)
     }
 
-    fn new_topic_id(&self, context: &mut Context<'_>) -> TopicId {
+    pub(crate) fn new_topic_id(&self, context: &mut Context<'_>) -> TopicId {
         loop {
             let id = Uuid::from_random(context.rng.bytes16());
             if self.overlay.existing_or_kept_topic(id).is_none() {
@@ -306,6 +306,13 @@ fn new_partition(image: &Image, replicas: Replicas) -> Option<PartitionRegistrat
         partition_epoch: PartitionEpoch(0),
         ..PartitionRegistration::default()
     })
+}
+
+/// The leader epoch of a partition that is added to a topic. Leaders abort the open transactions of lower epochs, because those are
+/// from before a restoration or a promotion.
+pub(crate) fn first_epoch(topic: &Topic) -> LeaderEpoch {
+    let promoted = topic.promotion().map(|promotion| promotion.leader_epoch);
+    promoted.max(topic.restored_epoch).unwrap_or(LeaderEpoch(0))
 }
 
 /// The directory of a new replica. It is known only if the broker has a single one (KIP-858).

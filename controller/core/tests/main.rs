@@ -28,6 +28,10 @@ mod liveness;
 mod losses;
 #[path = "main/membership.rs"]
 mod membership;
+#[path = "main/mirrored_access.rs"]
+mod mirrored_access;
+#[path = "main/mirrors.rs"]
+mod mirrors;
 #[path = "main/partition_change.rs"]
 mod partition_change;
 #[path = "main/placement.rs"]

@@ -124,6 +124,16 @@ const ADMIN: MethodTable = &[
     // The choice of an id is an operator's matter. The decision also checks CREATE.
     ("RestoreTopics", OnCluster(Alter)),
     ("RestoreCredentials", OnCluster(Alter)),
+    ("CreateMirror", OnCluster(Alter)),
+    ("AlterMirror", OnCluster(Alter)),
+    ("DeleteMirror", OnCluster(Alter)),
+    ("PromoteMirror", OnCluster(Alter)),
+    ("ReverseMirror", OnCluster(Alter)),
+    ("TruncateMirror", OnCluster(Alter)),
+    // The handlers omit the topics and groups that the caller may not describe.
+    ("ListMirrors", OnCluster(Describe)),
+    ("DescribeMirror", OnCluster(Describe)),
+    ("VerifyMirror", OnCluster(Describe)),
 ];
 
 /// Clients select a controller by these calls before they send a password.

@@ -141,6 +141,9 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
         }
         // Each upload commits a head. These records would displace all other changes of the cluster.
         Kind::RemoteHead(_) => return None,
+        Kind::Mirror(_) | Kind::RemoveMirror(_) | Kind::MirroredTopic(_) => {
+            super::mirrors::of_record(record, before, after)?
+        }
         other => super::security::of_record(other, before, after)?,
     })
 }

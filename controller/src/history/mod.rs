@@ -5,6 +5,7 @@
 //! list holds the former values that `odradek undo` needs, which only changed configs and reset offsets can displace.
 
 mod describe;
+mod mirrors;
 pub mod reversible;
 mod security;
 

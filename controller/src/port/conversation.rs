@@ -260,7 +260,7 @@ async fn shake_hands(port: &ControllerPort, tls: &TlsAcceptor, socket: Socket) -
         port.security.counters().inspect(|counters| counters.failed.increment());
         tracing::warn!(
             event = "tls.handshake_failed", recurring = error.cause(), listener = %port.security.listener, %peer,
-            reason = %error, remedy = error.remedy(), "a TLS handshake failed"
+            reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(), "a TLS handshake failed"
         );
         audited(port, peer, AuditedLogin::CERTIFICATE).refused("", error);
     }

@@ -81,7 +81,7 @@ fn a_flink_job_outlives_a_broker() {
 }
 
 /// As `interop/flink/java.args` has them.
-const OPENED_TO_FLINK: &str = "--add-opens=java.base/java.lang=ALL-UNNAMED --add-opens=java.base/java.util=ALL-UNNAMED \
+pub const OPENED_TO_FLINK: &str = "--add-opens=java.base/java.lang=ALL-UNNAMED --add-opens=java.base/java.util=ALL-UNNAMED \
                                --add-opens=java.base/java.util.concurrent=ALL-UNNAMED";
 
 #[test]

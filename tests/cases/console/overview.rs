@@ -175,6 +175,7 @@ fn every_page_shows_the_facts_of_apache_kafka() -> Result<()> {
     console.follow(&groups, "billing")?.expect("minutes behind")?;
     open("Transactions")?.expect("No coordinator has an open transaction")?;
     open("Cluster")?.expect(&kafka.bootstrap)?.expect("metadata.version")?;
+    open("Mirrors")?.expect("Apache Kafka has no mirrors")?;
     open("Alarms")?.expect("checked every")?;
     open("Timeline")?.expect("Apache Kafka").map(drop)
 }

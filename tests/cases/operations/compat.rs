@@ -271,6 +271,13 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
 
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
 fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
+    for too_early in [
+        &format!("mirror create m --source {} --topics *", cluster.bootstrap()),
+        "topic create tiered --config remote.storage.enable=true",
+        "consume orders --share workers -n 1",
+    ] {
+        cluster.broker_cli().says(too_early, 1, "odradek quorum features upgrade")?;
+    }
     let update = FeatureUpdateKey { feature: "kraft.version".into(), max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;

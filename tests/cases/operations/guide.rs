@@ -23,6 +23,7 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, program, repository};
 use odradek_tests::install::{install, tool};
+use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{run, run_ok};
 
 pub use self::page::GuidePage;
@@ -33,6 +34,8 @@ pub use self::reader::{GuideReader, reader_bash};
 /// The default port of `deploy/cluster`, which the pages show.
 const SHOWN_PORT: u16 = 9092;
 const SHOWN_DIR: &str = "/home/you/odradek";
+/// A page that names this address gets a node of Apache Kafka there.
+const SHOWN_KAFKA: &str = "old-kafka:9092";
 /// More brokers than any page has.
 const NODES_MAX: u16 = 9;
 /// The ports of brokers, the console, controllers and secured listeners lie within this distance from the first.
@@ -73,6 +76,7 @@ pages! {
     monitoring: "monitoring.md",
     alarms: "alarms.md",
     backups: "backups.md",
+    migrating: "migrating.md",
 }
 
 /// The tests of the frameworks run the first page, those of the log check the second, those of `cli/filter` run the third, and
@@ -181,9 +185,18 @@ pub fn follow_with(
     if needs_streams && install("streams").is_none() {
         return Ok(());
     }
+    let needs_kafka = page.commands().any(|command| command.contains(SHOWN_KAFKA));
+    let kafka_tools = if needs_kafka { KafkaTools::new() } else { None };
+    if needs_kafka && kafka_tools.is_none() {
+        return Ok(());
+    }
     let _permit = Permit::take();
+    let kafka = kafka_tools.map(|tools| KafkaNode::start(&tools, &[])).transpose()?;
     let place = GuideDirectory::new()?;
     let mut reader = place.reader()?;
+    if let Some(kafka) = &kafka {
+        reader.replace(SHOWN_KAFKA, &kafka.bootstrap);
+    }
     if let Some(kcat) = kcat {
         reader.run(&format!("kcat() {{ '{}' \"$@\"; }}", kcat.display()))?;
     }

@@ -1,5 +1,6 @@
 //! Tiered storage with real processes: one topic's life in a directory, a restore, and a large segment in a real S3 server.
 
+mod disasters;
 mod restore;
 mod s3;
 mod tools;
@@ -39,7 +40,6 @@ fn tiered(brokers: u16, url: &str) -> Spec {
         .set("odradek.remote.url", url)
         .set("remote.log.manager.task.interval.ms", 100)
         .set("log.retention.check.interval.ms", 100)
-        .set("log.initial.task.delay.ms", 0)
         .set("odradek.remote.delete.delay.ms", 100)
         // Backups would close segments, and delay deletions.
         .set("odradek.remote.max.loss.ms", -1)

@@ -5,6 +5,7 @@
 mod adoption;
 mod failures;
 mod kdc;
+mod mirroring;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -204,7 +205,7 @@ fn clients_nodes_and_tools_log_in() -> anyhow::Result<()> {
             let text = http::get(&cluster.broker(1).metrics_address()?, "/metrics", &[])?.text()?;
             let of_listener =
                 |line: &&str| line.contains("successful_reauthentication_total{") && line.contains("KERBEROS");
-            Ok(text.lines().find(of_listener).filter(|line| !line.ends_with(" 0")).map(drop))
+            Ok(text.lines().find(of_listener).filter(|line| !line.ends_with(" 0.0")).map(drop))
         })?;
         for node in cluster.nodes() {
             ensure_eq!(node.log_text().lines().find(|line| line.contains("sasl.kerberos_")), None);

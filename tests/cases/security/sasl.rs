@@ -2,7 +2,7 @@
 
 mod dialogues;
 mod oauth;
-mod provider;
+pub mod provider;
 
 use std::time::Duration;
 

@@ -7,19 +7,19 @@ use odradek_broker_core::transaction::TransactionShard;
 use odradek_wire::filler::MESSAGES;
 
 /// Key and value, the key's length (16 bits) in front; a value that is empty stands for none.
-fn halves(data: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
+pub fn halves(data: &[u8]) -> Option<(Bytes, Option<Bytes>)> {
     let (length, rest) = data.split_first_chunk()?;
     let (key, value) = rest.split_at(usize::from(u16::from_be_bytes(*length)).min(rest.len()));
     Some((Bytes::copy_from_slice(key), (!value.is_empty()).then(|| Bytes::copy_from_slice(value))))
 }
 
-/// A key and a value by their messages' names, each with its version in front, as the log has them.
-fn seeds(pairs: &[(&str, &str, i16)]) -> Vec<Vec<u8>> {
+/// A key and a value for each record's name and type, each with its version in front, as the log has them.
+pub fn seeds(records: &[(&str, i16)]) -> Vec<Vec<u8>> {
     let mut out = Vec::new();
-    for (key, value, key_type) in pairs {
+    for (record, key_type) in records {
         let message = |name: &str| MESSAGES.iter().find(|message| message.name == name).expect("a message");
-        let key = message(key);
-        let value = message(value);
+        let key = message(&format!("{record}Key"));
+        let value = message(&format!("{record}Value"));
         let Ok(filled) = (key.encode_filled)(1, key.min_version) else { continue };
         let key = [key_type.to_be_bytes().as_slice(), &filled].concat();
         for version in value.min_version..=value.max_version {
@@ -38,7 +38,29 @@ pub fn group_records(data: &[u8]) {
 }
 
 pub fn group_records_seeds() -> Vec<Vec<u8>> {
-    seeds(&[("OffsetCommitKey", "OffsetCommitValue", 1), ("GroupMetadataKey", "GroupMetadataValue", 2)])
+    seeds(&[
+        ("OffsetCommit", 1),
+        ("GroupMetadata", 2),
+        ("ConsumerGroupMetadata", 3),
+        ("ConsumerGroupPartitionMetadata", 4),
+        ("ConsumerGroupMemberMetadata", 5),
+        ("ConsumerGroupTargetAssignmentMetadata", 6),
+        ("ConsumerGroupTargetAssignmentMember", 7),
+        ("ConsumerGroupCurrentMemberAssignment", 8),
+        ("ShareGroupMemberMetadata", 10),
+        ("ShareGroupMetadata", 11),
+        ("ShareGroupTargetAssignmentMetadata", 12),
+        ("ShareGroupTargetAssignmentMember", 13),
+        ("ShareGroupCurrentMemberAssignment", 14),
+        ("ShareGroupStatePartitionMetadata", 15),
+        ("ConsumerGroupRegularExpression", 16),
+        ("StreamsGroupMetadata", 17),
+        ("StreamsGroupMemberMetadata", 19),
+        ("StreamsGroupTargetAssignmentMetadata", 20),
+        ("StreamsGroupTargetAssignmentMember", 21),
+        ("StreamsGroupCurrentMemberAssignment", 22),
+        ("StreamsGroupTopology", 23),
+    ])
 }
 
 pub fn transaction_records(data: &[u8]) {
@@ -47,5 +69,5 @@ pub fn transaction_records(data: &[u8]) {
 }
 
 pub fn transaction_records_seeds() -> Vec<Vec<u8>> {
-    seeds(&[("TransactionLogKey", "TransactionLogValue", 0)])
+    seeds(&[("TransactionLog", 0)])
 }

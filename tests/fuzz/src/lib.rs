@@ -11,7 +11,11 @@ mod controller;
 mod coordinators;
 pub mod driver;
 mod files;
+mod mirrors;
+mod remote;
 mod sasl;
+mod shares;
+mod streams;
 mod telemetry;
 mod texts;
 mod tls;
@@ -36,11 +40,19 @@ pub const TARGETS: &[Target] = &[
     target("record_batches", wire::record_batches, wire::record_batches_seeds),
     target("compressed", wire::compressed, wire::compressed_seeds),
     target("pushed_metrics", telemetry::pushed_metrics, telemetry::pushed_metrics_seeds),
+    target("due_times", shares::due_times, shares::due_times_seeds),
+    target("topologies", streams::topologies, streams::topologies_seeds),
+    // From the source of a mirror.
+    target("source_batches", mirrors::source_batches, mirrors::source_batches_seeds),
     // From the disks of brokers.
     target("broker_files", files::broker_files, files::broker_files_seeds),
     target("log", files::log, files::log_seeds),
     target("group_records", coordinators::group_records, coordinators::group_records_seeds),
     target("transaction_records", coordinators::transaction_records, coordinators::transaction_records_seeds),
+    target("share_state", shares::share_state, shares::share_state_seeds),
+    // From the store of tiered storage.
+    target("remote_objects", remote::objects, remote::objects_seeds),
+    target("remote_keys", remote::keys, remote::keys_seeds),
     // From the disks of controllers, and between controllers and brokers.
     target("raft_log", controller::raft_log, controller::raft_log_seeds),
     target("raft_snapshot", controller::raft_snapshot, controller::raft_snapshot_seeds),

@@ -7,6 +7,7 @@ mod faults;
 mod known_losses;
 mod large;
 mod liveness;
+mod mirrors;
 mod people;
 mod power;
 mod quorum;

@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+use crate::cluster::Site;
+
 #[derive(Default)]
 struct AddressBook {
     /// The port of each controller in service, by host.
@@ -19,9 +21,9 @@ pub(crate) fn clear() {
     BOOK.take();
 }
 
-/// The hosts and ports of the controllers in service.
-pub(crate) fn controllers() -> Vec<(String, u16)> {
-    BOOK.with_borrow(|book| book.controllers.clone().into_iter().collect())
+/// The hosts and ports of a site's controllers in service.
+pub(crate) fn controllers(site: Site) -> Vec<(String, u16)> {
+    BOOK.with_borrow(|book| book.controllers.clone().into_iter().filter(|(host, _)| Site::of(host) == site).collect())
 }
 
 /// `None` takes the controller out of service.

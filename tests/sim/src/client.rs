@@ -234,6 +234,10 @@ impl Client {
         }
     }
 
+    pub fn read_epoch(&self, partition: i32) -> Option<i32> {
+        self.read_epochs.get(&partition).copied()
+    }
+
     pub fn forget_leaders(&mut self) {
         self.leaders.clear();
         self.epochs.clear();

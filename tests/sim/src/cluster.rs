@@ -15,6 +15,7 @@ use odradek_test_disks::{Crash, MemFs};
 use parking_lot::Mutex;
 
 use self::security::ClusterAuthority;
+pub use self::sites::Site;
 use crate::linux_fs::LinuxFs;
 use crate::oracle::quorum::QuorumOracle;
 use crate::slow_disk::SlowDisk;
@@ -26,6 +27,7 @@ mod copies;
 mod hands;
 mod quorum;
 pub mod security;
+mod sites;
 
 pub(crate) const CONTROLLER_PORT: u16 = 9192;
 const BROKER_PORT: u16 = 9092;
@@ -85,9 +87,9 @@ struct Node {
 }
 
 /// The config line that lists this number of controllers.
-pub(crate) fn voters(controllers: usize) -> String {
+pub(crate) fn voters(site: Site, controllers: usize) -> String {
     let voters: Vec<String> =
-        (1..=controllers).map(|n| format!("{}@controller-{n}:{CONTROLLER_PORT}", 100 + n)).collect();
+        (1..=controllers).map(|n| format!("{}@{}:{CONTROLLER_PORT}", 100 + n, site.controller(n))).collect();
     format!("controller.quorum.voters={}", voters.join(","))
 }
 
@@ -97,6 +99,8 @@ pub struct Cluster<'a> {
     nodes: BTreeMap<String, Node>,
     failure: Arc<Mutex<Option<String>>>,
     pub history: Arc<History>,
+    /// The histories of clients that stop before the run ends.
+    branches: Vec<Arc<History>>,
     pub rng: SplitMix64,
     /// Brokers use it if their configs turn tiered storage on.
     pub store: SimStore,
@@ -109,13 +113,16 @@ pub struct Cluster<'a> {
     busy: BTreeSet<String>,
     /// Controllers that are out of service.
     retired: BTreeSet<String>,
-    quorum: QuorumOracle,
+    /// The site whose nodes faults, clients and oracles choose.
+    site: Site,
+    /// By site.
+    quorums: [QuorumOracle; 2],
     quorum_checked_at: Duration,
     clients: usize,
     twins: usize,
     shape: Shape,
-    /// Config lines of all nodes.
-    common: String,
+    /// The number of controllers that the file of a new node lists.
+    listed_voters: usize,
     settings: Vec<String>,
     /// `None` in an open cluster.
     authority: Option<ClusterAuthority>,
@@ -148,9 +155,6 @@ impl<'a> Cluster<'a> {
         crate::stall::clear();
         crate::addresses::clear();
         crate::oracle::erasures::clear();
-        (1..=shape.controllers)
-            .for_each(|n| crate::addresses::set_controller(&format!("controller-{n}"), Some(CONTROLLER_PORT)));
-        let security = if authority.is_some() { security::common_lines() } else { String::new() };
         let mut builder = turmoil::Builder::new();
         builder
             .rng_seed(seed)
@@ -165,34 +169,49 @@ impl<'a> Cluster<'a> {
             nodes: BTreeMap::new(),
             failure: Arc::default(),
             history: Arc::default(),
+            branches: Vec::new(),
             rng: SplitMix64::new(seed),
             store: SimStore::new(seed),
             faults: BTreeMap::new(),
             damaged: BTreeSet::new(),
             busy: BTreeSet::new(),
             retired: BTreeSet::new(),
-            quorum: QuorumOracle::default(),
+            site: Site::Primary,
+            quorums: Default::default(),
             quorum_checked_at: Duration::ZERO,
             clients: 0,
             twins: 0,
             shape,
-            common: format!("{}\n{security}", voters(shape.controllers)),
+            listed_voters: shape.controllers,
             settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
             authority,
             seed,
         };
-        for n in 1..=shape.controllers {
-            let fs = MemFs::new();
-            cluster.format(&fs, 100 + n as i32, &[PathBuf::from("/data")]);
-            cluster.add_controller(&format!("controller-{n}"), 100 + n as i32, fs);
-        }
-        for n in 1..=shape.brokers {
-            let fs = MemFs::new();
-            let dirs = cluster.log_dirs();
-            cluster.format(&fs, n as i32, &dirs);
-            cluster.add_broker(&format!("broker-{n}"), n as i32, fs);
-        }
+        cluster.add_nodes();
         cluster
+    }
+
+    fn add_nodes(&mut self) {
+        let Shape { controllers, brokers, .. } = self.shape;
+        (1..=controllers)
+            .for_each(|n| crate::addresses::set_controller(&self.site.controller(n), Some(CONTROLLER_PORT)));
+        for n in 1..=controllers {
+            let fs = MemFs::new();
+            self.format(&fs, 100 + n as i32, &[PathBuf::from("/data")]);
+            self.add_controller(&self.site.controller(n), 100 + n as i32, fs);
+        }
+        for n in 1..=brokers {
+            let fs = MemFs::new();
+            let dirs = self.log_dirs();
+            self.format(&fs, n as i32, &dirs);
+            self.add_broker(&self.site.broker(n), n as i32, fs);
+        }
+    }
+
+    /// Config lines of all nodes.
+    fn common_lines(&self) -> String {
+        let security = if self.authority.is_some() { security::common_lines() } else { String::new() };
+        format!("{}\n{security}", voters(self.site, self.listed_voters))
     }
 
     fn log_dirs(&self) -> Vec<PathBuf> {
@@ -205,7 +224,7 @@ impl<'a> Cluster<'a> {
 
     fn format(&mut self, fs: &MemFs, id: i32, dirs: &[PathBuf]) {
         let mut rng = SplitMix64::new(self.rng.next_u64());
-        format_all(fs, dirs, CLUSTER_ID, id, false, &mut rng).expect("an empty disk is formatted");
+        format_all(fs, dirs, self.site.cluster_id(), id, false, &mut rng).expect("an empty disk is formatted");
     }
 
     fn controller_file(&self, name: &str, id: i32) -> String {
@@ -213,7 +232,7 @@ impl<'a> Cluster<'a> {
             "{}process.roles=controller\nnode.id={id}\nlisteners=CONTROLLER://{name}:{CONTROLLER_PORT}\n\
              controller.listener.names=CONTROLLER\nmetadata.log.dir=/data\nlog.dirs=/data\n\
              odradek.quorum.log.store=segments\n",
-            self.common
+            self.common_lines()
         )
     }
 
@@ -239,7 +258,7 @@ impl<'a> Cluster<'a> {
         };
         let text = format!(
             "{}process.roles=broker\nnode.id={id}\n{listeners}controller.listener.names=CONTROLLER\nlog.dirs={}\n",
-            self.common,
+            self.common_lines(),
             names.join(",")
         );
         let store = self.store.clone();
@@ -282,7 +301,7 @@ impl<'a> Cluster<'a> {
             let shutdown = Shutdown::new();
             *life.shutdown.lock() = shutdown.clone();
             let mut settings = [&settings[..], &edited.lock()].concat();
-            settings.extend(quorum::bootstrap_line(founders));
+            settings.extend(quorum::bootstrap_line(Site::of(&host), founders));
             let running = node.gate.clone().pass(software(node.boot(), shutdown.clone(), settings));
             let running = node.disk.clone().pass(false, running);
             let failure = failure.clone();
@@ -328,12 +347,13 @@ impl<'a> Cluster<'a> {
 
     /// The brokers' addresses.
     pub fn bootstrap(&self) -> Vec<(String, u16)> {
-        (1..=self.shape.brokers).map(|n| (format!("broker-{n}"), BROKER_PORT)).collect()
+        (1..=self.shape.brokers).map(|n| (self.site.broker(n), BROKER_PORT)).collect()
     }
 
-    /// The nodes in service whose names begin with `prefix`.
+    /// The site's nodes in service whose names begin with `prefix`.
     pub fn node_names(&self, prefix: &str) -> Vec<String> {
-        self.nodes.keys().filter(|name| name.starts_with(prefix) && !self.retired.contains(*name)).cloned().collect()
+        let of_site = self.nodes.keys().filter(|name| Site::of(name) == self.site);
+        of_site.filter(|name| name.starts_with(prefix) && !self.retired.contains(*name)).cloned().collect()
     }
 
     /// Starts a client, which runs beside all others until its future ends.
@@ -353,6 +373,13 @@ impl<'a> Cluster<'a> {
             client(world).await;
             Ok(())
         });
+    }
+
+    /// A history for clients that stop before the others. Its events, counts and broken rules become those of the run.
+    pub fn branch_history(&mut self) -> Arc<History> {
+        let branch = Arc::<History>::default();
+        self.branches.push(branch.clone());
+        branch
     }
 
     /// Runs the simulation for `duration`. Panics with the seed and the end of the trace if a rule is broken or a node
@@ -379,6 +406,7 @@ impl<'a> Cluster<'a> {
         if let Err(error) = self.sim.step() {
             self.fail(&format!("a host failed: {error}"));
         }
+        self.branches.iter().for_each(|branch| self.history.absorb(branch));
         self.store.advance(self.sim.elapsed());
         self.end_stopped();
         self.renew_certificates();
@@ -525,9 +553,10 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The names of the clients' hosts.
+    /// The names of the clients' hosts. The nodes of the other site are clients too.
     pub fn client_names(&self) -> Vec<String> {
-        (1..=self.clients).map(|n| format!("client-{n}")).collect()
+        let foreign = self.nodes.keys().filter(|name| Site::of(name) != self.site).cloned();
+        (1..=self.clients).map(|n| format!("client-{n}")).chain(foreign).collect()
     }
 
     /// Starts a second process with a node's id on a disk of its own: `old`, or a copy of the node's current disk. The

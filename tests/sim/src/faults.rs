@@ -19,6 +19,7 @@ use std::time::Duration;
 use odradek_common::rng::Rng;
 
 pub use damage::flip_bit;
+pub use network::{between_sites, part_sites};
 
 use crate::cluster::Cluster;
 

@@ -12,6 +12,7 @@
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
 //!   faults of all kinds. `quorum_changes` is the operator of a changing quorum, and `lost_history` makes
 //!   mistakes with all controllers. `report` is the result of a run.
+//! - `mirroring` is the run with two clusters, and `cluster/sites` keeps them apart.
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
 //! - `workload` contains the clients, one module per workload. `oracle` checks the rules that hold in every run.
@@ -44,6 +45,7 @@ pub mod faults;
 pub mod large;
 mod linux_fs;
 mod lost_history;
+mod mirroring;
 pub mod mixes;
 pub mod oracle;
 mod quorum_changes;

@@ -38,7 +38,7 @@ use crate::workload::store_faults::StoreFaults;
 use crate::workload::transactions::Transactions;
 use crate::workload::{self, Job, JobContext, Topic, Workload};
 
-const fn topic(name: &'static str, acks: i16, configs: &'static [(&'static str, &'static str)]) -> Topic {
+pub(crate) const fn topic(name: &'static str, acks: i16, configs: &'static [(&'static str, &'static str)]) -> Topic {
     Topic { name, partitions: 2, replicas: 3, acks, configs }
 }
 
@@ -518,7 +518,7 @@ const SERVED_AGAIN_MAX: Duration = Duration::from_secs(90);
 
 /// The faults that these topics survive. No topic is flushed, so not all brokers may lose power at once. Retention and
 /// delays depend on the brokers' clocks, so a topic with either excludes faults of clocks.
-fn admissible(topics: &[Topic]) -> Vec<Fault> {
+pub(crate) fn admissible(topics: &[Topic]) -> Vec<Fault> {
     let needs_clocks = [AGING, TIERED_AGING, DELAYED].iter().any(|topic| topics.contains(topic));
     let is_clock = |fault: &Fault| matches!(fault, Fault::ClockForward | Fault::ClockBackward | Fault::ClockDrift);
     let all = Fault::ALL.iter().copied().filter(|fault| fault.cost() != FaultCost::AllUnsynced);
@@ -540,7 +540,7 @@ pub(crate) fn ask(cluster: &mut Cluster<'_>, jobs: impl FnOnce(JobContext) -> Ve
 
 /// Checks rule 2. The replicas may differ for a while, because a connection that lost a message is closed only after
 /// `replica.socket.timeout.ms`.
-fn compare_replicas(cluster: &mut Cluster<'_>, topics: &[Topic]) {
+pub(crate) fn compare_replicas(cluster: &mut Cluster<'_>, topics: &[Topic]) {
     for topic in topics {
         let is_compacted = topic.configs.contains(&("cleanup.policy", "compact"));
         for partition in 0..topic.partitions {

@@ -132,6 +132,13 @@ pub const SCENARIOS: &[Scenario] = &[
         start: Cluster::of_shape,
         run: bad_days::run,
     },
+    Scenario {
+        name: "mirror",
+        about: "two clusters: a mirror is promoted or fails over, is reversed, and takes the clients back",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: crate::mirroring::run,
+    },
 ];
 
 impl Scenario {

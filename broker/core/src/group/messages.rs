@@ -7,6 +7,7 @@ use std::sync::Arc;
 pub use odradek_common::ApiError as GroupRefusal;
 use odradek_common::{ErrorCode, Offset, TopicId, TopicIdPartition};
 use odradek_metadata::Image;
+use odradek_metadata::mirrors::MirrorId;
 use odradek_wire::create_topics_request::CreatableTopic;
 use odradek_wire::delete_groups_response::DeletableGroupResult;
 use odradek_wire::describe_groups_response::DescribedGroup;
@@ -113,6 +114,8 @@ pub enum GroupRequest {
     Heartbeat(HeartbeatRequest),
     Leave(LeaveGroupRequest),
     Commit(GroupClient, OffsetCommitRequest),
+    /// OffsetCommit of a mirror, with the present metadata.
+    CommitMirrored(MirrorId, Arc<Image>, OffsetCommitRequest),
     /// TxnOffsetCommit: the offsets count when the transaction is committed. `api_version` is that of TxnOffsetCommit.
     CommitInTransaction {
         transaction: InTransaction,
@@ -150,6 +153,8 @@ pub enum ShareRequest {
     Describe,
     /// The caller is about to replace the state of these partitions.
     AlterOffsets(Vec<TopicIdPartition>),
+    /// The same, for a mirror that copies start offsets.
+    AlterMirrored(MirrorId, Vec<TopicIdPartition>),
     /// Adds the deletion of these topics' state to the group's work.
     DeleteOffsets(Vec<TopicId>),
     /// Asks for the group's work.

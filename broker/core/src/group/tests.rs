@@ -31,6 +31,7 @@ mod deleted_topics;
 mod expiry;
 mod failures;
 mod malformed;
+mod mirrored;
 mod random;
 mod rebalances;
 mod static_members;

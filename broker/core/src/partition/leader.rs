@@ -105,7 +105,7 @@ pub struct LeaderState {
     /// On the heap, as most partitions of a large broker are followers or have none.
     followers: Vec<FollowerProgress>,
     log_end: Offset,
-    /// Invariant: never falls, and never passes the log end of a member of the maximal ISR.
+    /// Invariant: falls only in [`LeaderState::on_cut`], and never passes the log end of a member of the maximal ISR.
     high_watermark: Offset,
     /// Where this leader epoch began.
     epoch_start: Offset,
@@ -232,6 +232,17 @@ impl LeaderState {
         }
         self.log_end = self.log_end.max(log_end);
         self.effects(brokers, now)
+    }
+
+    /// The log of a mirrored partition was cut, or starts anew, and now ends at `log_end`. A follower that has more counts again
+    /// when it has truncated and fetched. The next input moves the high watermark up to a new start.
+    pub fn on_cut(&mut self, log_end: Offset) {
+        self.log_end = log_end;
+        self.high_watermark = self.high_watermark.min(log_end);
+        self.epoch_start = log_end;
+        for follower in &mut self.followers {
+            follower.on_leader_cut(log_end);
+        }
     }
 
     /// A follower has fetched. Its position counts, it may join the ISR, and the high watermark may move.

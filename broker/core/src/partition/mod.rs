@@ -6,6 +6,7 @@
 pub mod follower;
 pub mod isr;
 pub mod leader;
+pub mod mirrored;
 mod reader;
 
 pub use follower::{Divergence, EpochEnd, FetchStep, OutOfRange};

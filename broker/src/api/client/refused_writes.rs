@@ -44,6 +44,7 @@ fn grace_and_remedy(error: ErrorCode) -> Option<(u64, &'static str)> {
         }
         ErrorCode::KafkaStorageError => (0, "free or repair the disk; `odradek broker log-dirs` shows its state"),
         ErrorCode::MessageTooLarge => (0, "send smaller batches, or raise the topic's max.message.bytes"),
+        ErrorCode::PolicyViolation => (0, "point this client at the mirror's source, or run `odradek mirror promote`"),
         _ => (0, "read the log of this client"),
     })
 }

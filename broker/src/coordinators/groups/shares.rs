@@ -13,6 +13,7 @@ use odradek_broker_core::share_state::ShareKey;
 use odradek_common::{ApiError, ErrorCode, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::features::SHARE_VERSION;
+use odradek_metadata::mirrors::MirrorId;
 use odradek_node::World;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -28,9 +29,14 @@ impl GroupCoordinators {
         &self,
         group: &str,
         offsets: Vec<(TopicIdPartition, Offset)>,
+        mirror: Option<MirrorId>,
     ) -> Result<Vec<Result<(), ApiError>>, ApiError> {
         let worker = self.worker(group).await?;
-        let request = ShareRequest::AlterOffsets(offsets.iter().map(|(partition, _)| *partition).collect());
+        let partitions = offsets.iter().map(|(partition, _)| *partition).collect();
+        let request = match mirror {
+            Some(mirror) => ShareRequest::AlterMirrored(mirror, partitions),
+            None => ShareRequest::AlterOffsets(partitions),
+        };
         let GroupResponse::ShareAltering { epoch } = worker.ask(request).await? else { return Err(unexpected()) };
         let results =
             join_all(offsets.iter().map(|(partition, start)| worker.replace(*partition, epoch, *start))).await;

@@ -18,13 +18,17 @@
 //!
 //! Truncation follows the diverging epochs in the responses (KIP-595). A response is used only if the log still ends
 //! where it ended when the request was sent, and still follows the same leader epoch.
+//!
+//! The leader of a mirrored partition fetches from another cluster with the same task ([`sources`], [`mirroring`]).
 
 mod applying;
+mod mirroring;
 mod requests;
+mod sources;
 mod splitting;
 mod task;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -32,24 +36,29 @@ use std::time::Duration;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerId, TopicIdPartition};
+use odradek_metadata::mirrors::MirrorId;
 use odradek_node::{Backoff, World};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::followed::FollowedPartitions;
+use self::sources::SourceKey;
+use super::followed::{FetchTarget, FollowedPartitions};
 use super::lost_leaders::LostLeaders;
 use super::restart_requests::RestartRequests;
+use super::source::{MirrorSource, SOURCE_BACKOFF};
 use crate::replica::background::BackgroundTasks;
 use crate::replica::contacts::PeerContacts;
 use crate::replica::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
-use crate::replica::partition::{FetchPosition, Following, Partition, PartitionEffects};
+use crate::replica::partition::{Partition, PartitionEffects};
 use crate::replica::registry::PartitionRegistry;
 use crate::replica::serving::{LargeAppends, RecentAppends};
 use crate::replica::throttle::{Quotas, ReplicationSide};
 
 /// Identifies a fetcher.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 struct FetcherId {
+    /// `Some`: the leader is a broker of a mirror's source.
+    source: Option<SourceKey>,
     leader: BrokerId,
     /// Below `num.replica.fetchers`, unless the fetcher is an extra one.
     index: usize,
@@ -57,6 +66,12 @@ struct FetcherId {
     is_extra: bool,
     /// This fetcher is for replicas that are not in sync.
     is_catching_up: bool,
+}
+
+impl FetcherId {
+    fn regular(leader: BrokerId, index: usize) -> Self {
+        Self { source: None, leader, index, is_extra: false, is_catching_up: false }
+    }
 }
 
 /// The parts of the broker that fetchers use.
@@ -78,7 +93,10 @@ pub struct FetcherContext {
 impl FetcherContext {
     /// The pauses after errors, up to `replica.fetch.backoff.ms`. The first is short because a follower often learns of a new
     /// leader before that leader does.
-    fn backoff(&self) -> Backoff {
+    fn backoff(&self, fetcher: FetcherId) -> Backoff {
+        if fetcher.source.is_some() {
+            return SOURCE_BACKOFF;
+        }
         Backoff::new(Duration::from_millis(5), self.config.replication.fetch_backoff)
     }
 }
@@ -92,11 +110,14 @@ pub struct Fetchers {
     cores: usize,
     map: Mutex<FetcherMap>,
     restart_requests: RestartRequests,
+    /// Each connection to a source holds a reference. They share the memory for responses.
+    source_links: Arc<()>,
 }
 
 #[derive(Debug, Default)]
 struct FetcherMap {
-    fetchers: HashMap<FetcherId, Arc<Fetcher>>,
+    fetchers: BTreeMap<FetcherId, Arc<Fetcher>>,
+    sources: BTreeMap<MirrorId, Arc<MirrorSource>>,
     assigned: HashMap<TopicIdPartition, FetcherId>,
     /// Until when a leader gets no extra fetcher.
     splits_paused: HashMap<BrokerId, Instant>,
@@ -112,6 +133,7 @@ impl Fetchers {
             count,
             map: Mutex::default(),
             restart_requests: RestartRequests::default(),
+            source_links: Arc::default(),
         }
     }
 
@@ -158,21 +180,23 @@ impl Fetchers {
     /// As [`Fetchers::refetch`]. The partition goes to `extra` if that is an extra fetcher which fits its role.
     fn assign(self: &Arc<Self>, map: &mut FetcherMap, partition: &Arc<Partition>, extra: Option<FetcherId>) {
         let local = self.context.registry.local();
-        let followed = partition.following(local);
-        let wanted = followed.map(|(Following { leader, .. }, _)| {
+        let followed = partition.following(local).map(|(following, position)| {
+            let leader = following.leader;
             let is_catching_up = !partition.is_in_sync(local);
             let extra = extra.filter(|id| id.is_extra && id.leader == leader && id.is_catching_up == is_catching_up);
-            extra.unwrap_or(FetcherId { leader, index: self.index(partition.id), is_extra: false, is_catching_up })
+            let regular = FetcherId { is_catching_up, ..FetcherId::regular(leader, self.index(partition.id)) };
+            (extra.unwrap_or(regular), FetchTarget { following, position, source_epoch: None })
         });
+        let wanted = self.route(map, partition).or(followed);
         if let Some(old) = map.assigned.get(&partition.id).copied()
-            && Some(old) != wanted
+            && Some(old) != wanted.map(|(id, _)| id)
         {
             map.assigned.remove(&partition.id);
             if let Some(fetcher) = map.fetchers.get(&old) {
                 fetcher.followed.lock().remove(partition.id);
             }
         }
-        let (Some(id), Some((following, position))) = (wanted, followed) else { return };
+        let Some((id, target)) = wanted else { return };
         if map.is_stopped {
             return;
         }
@@ -180,12 +204,13 @@ impl Fetchers {
         let fetcher = map.fetchers.entry(id).or_insert_with(|| {
             let bytes_max = self.context.config.replication.fetch_partition_bytes_max;
             let followed =
-                FollowedPartitions::new(i32::try_from(bytes_max).unwrap_or(i32::MAX), self.context.backoff());
-            let fetcher = Arc::new(Fetcher { id, followed: Mutex::new(followed), changed: Notify::new() });
+                FollowedPartitions::new(i32::try_from(bytes_max).unwrap_or(i32::MAX), self.context.backoff(id));
+            let source = id.source.and_then(|key| map.sources.get(&key.mirror)).cloned();
+            let fetcher = Arc::new(Fetcher { id, source, followed: Mutex::new(followed), changed: Notify::new() });
             self.context.tasks.spawn_serving("replica fetcher", task::run(fetcher.clone(), self.clone()));
             fetcher
         });
-        fetcher.add(partition, following, position);
+        fetcher.add(partition, target);
     }
 
     /// A consumer has begun to wait for a partition's high watermark: its fetcher asks the leader for it now.
@@ -200,6 +225,7 @@ impl Fetchers {
     /// Stops fetching a partition that was deleted.
     pub fn remove(&self, id: TopicIdPartition) {
         let mut map = self.map.lock();
+        map.sources.values().for_each(|source| source.forget(id));
         if let Some(fetcher) = map.assigned.remove(&id)
             && let Some(fetcher) = map.fetchers.get(&fetcher)
         {
@@ -212,7 +238,7 @@ impl Fetchers {
         let mut map = self.map.lock();
         map.splits_paused.remove(&broker);
         for (id, fetcher) in &map.fetchers {
-            if id.leader == broker {
+            if id.leader == broker && id.source.is_none() {
                 fetcher.changed.notify_one();
             }
         }
@@ -247,16 +273,17 @@ impl Fetchers {
 #[derive(Debug)]
 struct Fetcher {
     id: FetcherId,
+    source: Option<Arc<MirrorSource>>,
     followed: Mutex<FollowedPartitions>,
     /// Notified when a partition was added or is awaited, a quota has changed, or the leader may be back.
     changed: Notify,
 }
 
 impl Fetcher {
-    fn add(&self, partition: &Arc<Partition>, following: Following, position: FetchPosition) {
+    fn add(&self, partition: &Arc<Partition>, target: FetchTarget) {
         let mut followed = self.followed.lock();
         // A held partition may no longer be throttled.
-        let is_changed = followed.add(partition, following, position) || followed.is_held(partition.id);
+        let is_changed = followed.add(partition, target) || followed.is_held(partition.id);
         drop(followed);
         if is_changed {
             self.changed.notify_one();

@@ -8,11 +8,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_broker_core::fetch_session::{ClientPartition, FetchSessionClient, HIGH_WATERMARK_UNWANTED};
+use odradek_broker_core::partition::EpochEnd;
 use odradek_common::time::Instant;
-use odradek_common::{Offset, TopicIdPartition};
+use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::Backoff;
 
-use crate::replica::partition::{FetchPosition, Following, Partition};
+use crate::replica::partition::{FetchPosition, FetchedFrom, Following, Partition};
+
+/// From whom and from where a partition is fetched.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FetchTarget {
+    pub following: Following,
+    pub position: FetchPosition,
+    /// Only at a mirror's source: the epoch of the leader there.
+    pub source_epoch: Option<LeaderEpoch>,
+}
+
+impl FetchTarget {
+    /// The epoch that requests name.
+    pub fn leader_epoch(self) -> LeaderEpoch {
+        self.source_epoch.unwrap_or(self.following.epoch)
+    }
+
+    pub fn end(self) -> EpochEnd {
+        EpochEnd { epoch: self.position.last_epoch, end: self.position.log_end }
+    }
+
+    pub fn fetched_from(self) -> FetchedFrom {
+        FetchedFrom { fetch_offset: self.position.log_end, last_epoch: self.position.last_epoch }
+    }
+}
 
 /// One partition in a fetcher.
 #[derive(Debug)]
@@ -20,15 +45,26 @@ pub struct FollowedPartition {
     pub partition: Arc<Partition>,
     pub following: Following,
     position: FetchPosition,
+    source_epoch: Option<LeaderEpoch>,
+    /// At a source: the log was compared with the leader's on this connection, and nothing has failed since.
+    is_checked: bool,
     /// The leader's high watermark from its last response; -1: not known yet.
     pub high_watermark: Offset,
     state: FollowedState,
     backoff: Backoff,
 }
 
+impl FollowedPartition {
+    fn target(&self) -> FetchTarget {
+        FetchTarget { following: self.following, position: self.position, source_epoch: self.source_epoch }
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum FollowedState {
     Fetching,
+    /// At a source: the log is compared with the leader's first.
+    Unchecked,
     /// In a durable topic: the next fetch waits until the log is on disk, as its position acknowledges the records.
     Syncing,
     /// After an error: fetched again at this time.
@@ -42,10 +78,11 @@ enum FollowedState {
 #[derive(Debug)]
 pub struct FollowedPartitions {
     all: BTreeMap<TopicIdPartition, FollowedPartition>,
-    /// Invariant: this set and the two below hold exactly the partitions of `all` in that state.
+    /// Invariant: this set and the three below hold exactly the partitions of `all` in that state.
     paused: BTreeSet<(Instant, TopicIdPartition)>,
     syncing: BTreeSet<TopicIdPartition>,
     held: BTreeSet<TopicIdPartition>,
+    unchecked: BTreeSet<TopicIdPartition>,
     pub session: FetchSessionClient,
     bytes_max: i32,
     /// Of a partition that has had no error.
@@ -60,6 +97,7 @@ impl FollowedPartitions {
             paused: BTreeSet::new(),
             syncing: BTreeSet::new(),
             held: BTreeSet::new(),
+            unchecked: BTreeSet::new(),
             session: FetchSessionClient::new(),
             bytes_max,
             backoff,
@@ -68,17 +106,18 @@ impl FollowedPartitions {
 
     /// Returns `false` if the partition is followed like this already. Another position must reach the leader, or it
     /// would send records that do not continue the log.
-    pub fn add(&mut self, partition: &Arc<Partition>, following: Following, position: FetchPosition) -> bool {
+    pub fn add(&mut self, partition: &Arc<Partition>, target: FetchTarget) -> bool {
         let id = partition.id;
-        let is_same = |old: &FollowedPartition| old.following == following && old.position == position;
-        if self.all.get(&id).is_some_and(is_same) {
+        if self.target(id) == Some(target) {
             return false;
         }
         self.leave(id);
         let followed = FollowedPartition {
             partition: partition.clone(),
-            following,
-            position,
+            following: target.following,
+            position: target.position,
+            source_epoch: target.source_epoch,
+            is_checked: false,
             high_watermark: Offset::NONE,
             state: FollowedState::Fetching,
             backoff: self.backoff,
@@ -100,6 +139,7 @@ impl FollowedPartitions {
             Some(FollowedState::Paused(until)) => _ = self.paused.remove(&(until, id)),
             Some(FollowedState::Syncing) => _ = self.syncing.remove(&id),
             Some(FollowedState::Held) => _ = self.held.remove(&id),
+            Some(FollowedState::Unchecked) => _ = self.unchecked.remove(&id),
             Some(FollowedState::Fetching | FollowedState::Offline) | None => {}
         }
     }
@@ -114,7 +154,7 @@ impl FollowedPartitions {
                 let partition = ClientPartition {
                     fetch_offset: followed.position.log_end,
                     log_start: followed.position.log_start,
-                    current_leader_epoch: followed.following.epoch,
+                    current_leader_epoch: followed.target().leader_epoch(),
                     last_fetched_epoch: followed.position.last_epoch,
                     known_high_watermark: if is_awaited { followed.high_watermark } else { HIGH_WATERMARK_UNWANTED },
                     bytes_max: self.bytes_max,
@@ -124,14 +164,59 @@ impl FollowedPartitions {
             FollowedState::Paused(until) => _ = self.paused.insert((until, id)),
             FollowedState::Syncing => _ = self.syncing.insert(id),
             FollowedState::Held => _ = self.held.insert(id),
+            FollowedState::Unchecked => _ = self.unchecked.insert(id),
             FollowedState::Offline => {}
         }
         self.session.remove(id);
     }
 
     fn want(&mut self, id: TopicIdPartition) {
-        let is_flushed = self.all.get(&id).is_some_and(|followed| followed.position.is_flushed);
-        self.enter(id, if is_flushed { FollowedState::Fetching } else { FollowedState::Syncing });
+        let state = match self.all.get(&id) {
+            Some(followed) if followed.source_epoch.is_some() && !followed.is_checked => FollowedState::Unchecked,
+            Some(followed) if followed.position.is_flushed => FollowedState::Fetching,
+            _ => FollowedState::Syncing,
+        };
+        self.enter(id, state);
+    }
+
+    pub fn target(&self, id: TopicIdPartition) -> Option<FetchTarget> {
+        self.all.get(&id).map(FollowedPartition::target)
+    }
+
+    /// At a source: the partition, if the last request has fetched it as it is now. Only the fetcher's task lets a changed one
+    /// back into the session.
+    pub fn as_sent(&self, id: TopicIdPartition) -> Option<(Arc<Partition>, FetchTarget)> {
+        let followed = self.fetching(id)?;
+        let is_current = self.session.sent(id)?.fetch_offset == followed.position.log_end;
+        is_current.then(|| (followed.partition.clone(), followed.target()))
+    }
+
+    /// Ordered by id.
+    pub fn unchecked(&self) -> Vec<(Arc<Partition>, FetchTarget)> {
+        let unchecked = self.unchecked.iter().filter_map(|id| self.all.get(id));
+        unchecked.map(|followed| (followed.partition.clone(), followed.target())).collect()
+    }
+
+    /// When a partition that is not being fetched needs its fetcher again.
+    pub fn next_check(&self, now: Instant) -> Option<Instant> {
+        if self.unchecked.is_empty() { self.paused.first().map(|(until, _)| *until) } else { Some(now) }
+    }
+
+    /// The source's log continues the one of `target`.
+    pub fn on_checked(&mut self, id: TopicIdPartition, target: FetchTarget) {
+        if let Some(followed) = self.all.get_mut(&id).filter(|followed| followed.target() == target) {
+            followed.is_checked = true;
+            self.want(id);
+        }
+    }
+
+    /// The connection has ended. At a source, the next one may lead to other logs.
+    pub fn on_disconnect(&mut self) {
+        self.session.on_disconnect();
+        let checked = self.all.iter_mut().filter_map(|(id, it)| std::mem::take(&mut it.is_checked).then_some(*id));
+        for id in checked.collect::<Vec<_>>() {
+            self.want(id);
+        }
     }
 
     /// A consumer has begun to wait for the partition. One that is not being fetched asks for it when it is again.
@@ -179,6 +264,12 @@ impl FollowedPartitions {
     pub fn pause(&mut self, id: TopicIdPartition, following: Following, now: Instant) {
         let Some(followed) = self.followed_as(id, following) else { return };
         let until = now + followed.backoff.next_pause();
+        followed.is_checked = false;
+        self.enter(id, FollowedState::Paused(until));
+    }
+
+    /// Pauses without an error.
+    pub fn rest(&mut self, id: TopicIdPartition, until: Instant) {
         self.enter(id, FollowedState::Paused(until));
     }
 

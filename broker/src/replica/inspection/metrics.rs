@@ -51,6 +51,7 @@ impl ReplicaManager {
         metrics.extend(self.directory_metrics(&replicas));
         metrics.extend(self.upkeep_metrics());
         metrics.extend(self.remote_metrics());
+        metrics.extend(self.mirror_metrics());
         metrics.extend(self.topic_traffic_metrics(config.metrics.topics_max));
         metrics.push(topics::sizes(&replicas, config.metrics.topics_max));
         metrics.extend(self.partition_metrics(&replicas, config.metrics.partitions_max));

@@ -192,6 +192,7 @@ impl PartitionState {
     fn check_append(&self, append: &Append<'_>) -> Result<LeaderEpoch, AppendFailure> {
         let refused = |error: PartitionError| AppendFailure::Refused(error.into());
         let (leader, log) = self.leader(append.leader_epoch).map_err(refused)?;
+        self.check_writable().map_err(refused)?;
         if let Err(error) = leader.check_append(append.acks) {
             let result = AppendResult::from(PartitionError::new(ErrorCode::NotEnoughReplicas, error.to_string()));
             return Err(AppendFailure::Refused(AppendResult { log_start: self.log_start(log), ..result }));
@@ -200,7 +201,7 @@ impl PartitionState {
         check_room(log, self.checkpoint_owed, refused_from)
             .map_err(|full| refused(PartitionError::new(ErrorCode::KafkaStorageError, full.to_string())))?;
         if self.restored_epoch.is_some() {
-            let message = "transactions from before the topic's deletion are being aborted: try again";
+            let message = "transactions from before the topic's deletion or promotion are being aborted: try again";
             return Err(refused(PartitionError::new(ErrorCode::NotLeaderOrFollower, message)));
         }
         Ok(leader.leader_epoch())

@@ -32,6 +32,8 @@ impl Partition {
     ) -> Result<Option<VerificationGuard>, PartitionError> {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
+        inner.leader(LeaderEpoch::NONE)?;
+        inner.check_writable()?;
         match (&inner.role, &mut inner.log) {
             (Role::Leader(_), Some(log)) => log
                 .begin_verification(batch, context.now.wall)

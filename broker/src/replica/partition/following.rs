@@ -33,7 +33,9 @@ pub(in crate::replica) struct FetchedFrom {
 impl FetchedFrom {
     pub(super) fn is_current(self, log: &Log) -> bool {
         let position = position(log, false);
-        position.log_end == self.fetch_offset && position.last_epoch == self.last_epoch
+        // A mirror also names the epoch of a last record that has left this log.
+        let is_emptied = position.log_start == position.log_end && log.first_own_epoch() == Some(Log::NO_OWN_EPOCH);
+        position.log_end == self.fetch_offset && (position.last_epoch == self.last_epoch || is_emptied)
     }
 }
 
@@ -58,6 +60,8 @@ pub(in crate::replica) enum FollowError {
     Storage(#[from] StorageError),
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
+    #[error(transparent)]
+    Held(#[from] MirrorHold),
 }
 
 impl FollowError {
@@ -67,7 +71,7 @@ impl FollowError {
             Self::NoRoom(_) => true,
             Self::Append(odradek_broker_storage::AppendError::Log(error)) | Self::Log(error) => error.is_full(),
             Self::Storage(error) => error.is_full(),
-            Self::Superseded | Self::Append(_) => false,
+            Self::Superseded | Self::Append(_) | Self::Held(_) => false,
         }
     }
 }
@@ -109,7 +113,11 @@ impl Partition {
         if !records.is_empty() {
             self.check_files();
         }
-        let batches = ReplicatedBatches::check(records);
+        let batches = if following.is_source() {
+            Ok(mirroring::check_copied(records, following)?)
+        } else {
+            ReplicatedBatches::check(records)
+        };
         let (mut guard, written) = match &batches {
             Ok(batches) if records.len() > LARGE_BYTES => {
                 self.write_ahead(following, fetched_from, batches, context.now)?
@@ -120,8 +128,16 @@ impl Partition {
         let is_written = written.is_some();
         let appended_before = guard.appended_bytes;
         guard.leader_high_watermark = leader.high_watermark;
-        let result = guard.follow(following, fetched_from, batches, written, leader, context);
-        if let bytes @ 1.. = guard.appended_bytes - appended_before {
+        let result = match batches {
+            _ if !guard.log.as_ref().is_some_and(|log| fetched_from.is_current(log)) => Err(FollowError::Superseded),
+            Ok(batches) if following.is_source() => {
+                self.follow_source(&mut guard, following, &batches, written, leader, context)
+            }
+            batches => guard.follow(following, batches, written, leader, context),
+        };
+        if let bytes @ 1.. = guard.appended_bytes - appended_before
+            && !following.is_source()
+        {
             self.traffic.broker.replication_bytes_in.add(bytes);
             if guard.registration.adding.contains(&context.local) {
                 self.traffic.broker.reassignment_bytes_in.add(bytes);
@@ -177,6 +193,7 @@ impl Partition {
     ) -> Result<FetchPosition, FollowError> {
         let mut guard = self.lock_end();
         let mut log = guard.follower_log(following)?.0.clone();
+        let cut = guard.plan_cut(following, cut)?;
         guard.end = LogEnd::Cut { has_new_metadata: false };
         drop(guard);
         let result = self.cut_copy(&mut log, cut, checkpoint, now);
@@ -188,8 +205,9 @@ impl Partition {
         }
         log.set_config(inner.config.log.clone());
         self.save(&log);
-        let position = position(&log, inner.config.is_durable());
+        let position = position(&log, inner.config.is_durable() && !following.is_source());
         inner.log = Some(log);
+        inner.on_leader_cut();
         let result = match result {
             Ok(is_owed) => {
                 inner.checkpoint_owed |= is_owed;
@@ -218,9 +236,7 @@ impl Partition {
         match cut {
             Cut::Diverging { fetched_from, .. } if !fetched_from.is_current(log) => return Ok(false),
             Cut::Diverging { leader, .. } => {
-                let own = log.leader_epoch_end_offset(leader.epoch);
-                let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
-                let to = follower::truncation(leader, own, log.log_end());
+                let to = common_end(log, leader);
                 tracing::info!(
                     event = "log.truncated", partition = %self.name, %from, %to, leader_epoch = %leader.epoch,
                     leader_end = %leader.end,
@@ -234,6 +250,10 @@ impl Partition {
                     "the leader's log is shorter"
                 );
                 log.truncate_to(to, now)?;
+            }
+            // Most mirrors begin like this.
+            Cut::StartAt(to) if from == Offset::ZERO && log.first_own_epoch().is_some() => {
+                log.truncate_fully_and_start_at(to, now)?;
             }
             Cut::StartAt(to) => {
                 tracing::warn!(
@@ -276,14 +296,13 @@ pub(in crate::replica) struct LeaderBounds {
 
 impl PartitionState {
     pub(super) fn follower_log(&mut self, following: Following) -> Result<(&mut Log, LeaderEpoch), FollowError> {
-        match (&self.role, &mut self.log) {
-            (Role::Follower { leader, epoch }, Some(log))
-                if *leader == following.leader && *epoch == following.epoch =>
-            {
-                Ok((log, *epoch))
-            }
-            _ => Err(FollowError::Superseded),
-        }
+        let followed = match &self.role {
+            Role::Follower { leader, epoch } => Following { leader: *leader, epoch: *epoch },
+            Role::Leader(leader) if self.is_mirrored() => Following::source(leader.leader_epoch()),
+            _ => return Err(FollowError::Superseded),
+        };
+        let log = self.log.as_mut().filter(|_| followed == following).ok_or(FollowError::Superseded)?;
+        Ok((log, following.epoch))
     }
 
     pub(super) fn on_follow_error(&mut self, error: FollowError) -> FollowError {
@@ -298,7 +317,6 @@ impl PartitionState {
     fn follow(
         &mut self,
         following: Following,
-        fetched_from: FetchedFrom,
         batches: Result<ReplicatedBatches<'_>, AppendError>,
         written: Option<WrittenAhead>,
         leader: LeaderBounds,
@@ -307,9 +325,6 @@ impl PartitionState {
         let is_owed = self.checkpoint_owed;
         let is_durable = self.config.is_durable();
         let (log, _) = self.follower_log(following)?;
-        if !fetched_from.is_current(log) {
-            return Err(FollowError::Superseded);
-        }
         let mut effects = PartitionEffects::default();
         let mut appended_bytes = 0;
         if !batches.as_ref().is_ok_and(ReplicatedBatches::is_empty) {
@@ -344,6 +359,13 @@ impl PartitionState {
         let (log, _) = self.follower_log(following)?;
         Ok((position(log, is_durable), effects))
     }
+}
+
+/// The offset to which a log is cut, if another history diverges from it at `other`.
+pub(super) fn common_end(log: &Log, other: EpochEnd) -> Offset {
+    let own = log.leader_epoch_end_offset(other.epoch);
+    let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
+    follower::truncation(other, own, log.log_end())
 }
 
 pub(super) fn position(log: &Log, is_durable: bool) -> FetchPosition {

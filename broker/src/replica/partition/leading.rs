@@ -21,6 +21,7 @@ impl Partition {
         if registration.leader == context.local {
             self.count_isr_change(&inner.registration, registration);
         }
+        inner.note_mirror(self.id.topic_id, registration, context.image);
         inner.registration = registration.clone();
         if let LogEnd::Cut { has_new_metadata } = &mut inner.end {
             // The cut ends with `Superseded`, and then the metadata is applied again.
@@ -106,6 +107,10 @@ impl PartitionState {
     /// Assumes the role of the registration.
     pub(super) fn assume_role(&mut self, name: &TopicPartition, context: PartitionContext<'_>) -> PartitionEffects {
         let registration = self.registration.clone();
+        if let (Some(mirror), Some(log)) = (&self.mirror, &mut self.log) {
+            log.set_first_own_epoch(mirror.first_own_epoch());
+        }
+        let is_mirrored = self.is_mirrored();
         let is_behind_head = !self.continues_head();
         if !is_behind_head {
             self.follow_head_start();
@@ -155,10 +160,13 @@ impl PartitionState {
                 leader.set_epoch_start(start);
             }
             tracing::debug!(partition = %name, %epoch, %start, "leading");
-            log.assign_epoch_start(epoch, start);
+            if !is_mirrored {
+                log.assign_epoch_start(epoch, start);
+            }
             let restored = context.image.topic(log.topic_id()).and_then(|topic| topic.restored_epoch);
             // The log may have started at its head, with the transactions that were open there.
-            self.restored_epoch = restored.or(registration.remote.as_ref().map(|_| LeaderEpoch::NONE));
+            let may_miss_markers = registration.remote.is_some() || self.mirror.is_some();
+            self.restored_epoch = restored.or(may_miss_markers.then_some(LeaderEpoch::NONE)).filter(|_| !is_mirrored);
         }
         // In a durable topic, records that it had not synced as a follower would hold the high watermark until the next
         // append.
@@ -188,6 +196,7 @@ impl PartitionState {
         };
         effects.wake.produces.extend(self.produces.reached(mark).into_iter().map(|waiter| (waiter, error)));
         self.advance_high_watermark(mark, &mut effects.wake);
+        self.follow_source_start();
         if let Some(commits) = &self.commits {
             commits.send_replace(mark);
         }

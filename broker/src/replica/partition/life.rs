@@ -6,6 +6,7 @@ impl Partition {
     /// The log is open, and the partition assumes its role from the metadata. A partition that was removed meanwhile
     /// returns the log.
     pub fn opened(&self, mut log: Log, context: PartitionContext<'_>) -> Result<PartitionEffects, Box<Log>> {
+        self.recover_mirrored(&mut log, context.now.wall);
         let mut inner = self.inner.lock();
         if matches!(inner.role, Role::Gone { .. }) {
             return Err(Box::new(log));

@@ -32,11 +32,11 @@ impl Partition {
         self.wait_for_end(self.inner.lock())
     }
 
-    /// As [`Partition::lock_end`], to append as the leader. It does not wait if this replica does not lead.
+    /// As [`Partition::lock_end`], to append as the leader. It does not wait if the append will be refused.
     pub(super) fn lock_end_as_leader(&self) -> MutexGuard<'_, PartitionState> {
         self.check_files();
         let inner = self.inner.lock();
-        if matches!(inner.role, Role::Leader(_)) { self.wait_for_end(inner) } else { inner }
+        if matches!(inner.role, Role::Leader(_)) && !inner.is_mirrored() { self.wait_for_end(inner) } else { inner }
     }
 
     fn wait_for_end<'a>(&self, mut inner: MutexGuard<'a, PartitionState>) -> MutexGuard<'a, PartitionState> {

@@ -155,8 +155,7 @@ impl Partition {
     ) -> Result<EpochEnd, PartitionError> {
         let inner = self.inner.lock();
         let (_, log) = inner.leader(current_leader_epoch)?;
-        let EpochEndOffset { epoch, end } = log.leader_epoch_end_offset(epoch);
-        Ok(EpochEnd { epoch, end })
+        Ok(inner.epoch_end(log, epoch).unwrap_or(EpochEnd { epoch: LeaderEpoch::NONE, end: Offset::NONE }))
     }
 
     /// DeleteRecords: moves the log start to `offset` (-1: to the high watermark). `waiter` is settled when all living
@@ -171,7 +170,8 @@ impl Partition {
     ) -> Result<Option<WaiterId>, PartitionError> {
         let mut guard = self.inner.lock();
         guard.leader(LeaderEpoch::NONE)?;
-        let is_tiered = guard.head().is_some_and(|head| !head.is_empty() || guard.config.tiering.is_some());
+        guard.check_writable()?;
+        let is_tiered = guard.starts_by_head();
         let Some(log) = &mut guard.log else { return Err(ErrorCode::KafkaStorageError.into()) };
         // An empty policy protects records from retention, not from DeleteRecords.
         if log.config().cleanup_compact && !log.config().cleanup_delete {
@@ -220,7 +220,8 @@ impl Partition {
     pub fn late_transactions(&self, now: Timestamp, limit_ms: i64) -> Vec<ActiveProducer> {
         let inner = self.inner.lock();
         match (&inner.role, &inner.log) {
-            (Role::Leader(_), Some(log)) => log.late_transactions(now, limit_ms).collect(),
+            // A mirror that lags has not copied the markers yet.
+            (Role::Leader(_), Some(log)) if !inner.is_mirrored() => log.late_transactions(now, limit_ms).collect(),
             _ => Vec::new(),
         }
     }

@@ -84,6 +84,14 @@ enum CopyStep {
 struct LogBounds {
     log_start: Offset,
     high_watermark: Offset,
+    first_own_epoch: Option<LeaderEpoch>,
+}
+
+impl LogBounds {
+    /// Tells the copy which batches are a mirror's, before it gets any more.
+    fn mark_mirrored(&self, copy: &mut Log, now: Timestamp) -> Result<(), LogError> {
+        self.first_own_epoch.map_or(Ok(()), |epoch| copy.recover_first_own_epoch(epoch, now))
+    }
 }
 
 impl Partition {
@@ -180,6 +188,7 @@ impl Partition {
         let mut future = self.future.lock();
         let log = &mut future.as_mut().filter(|copy| copy.log.dir() == dir).ok_or(CopyError::Superseded)?.log;
         let is_caught_up = matches!(next, CopyStep::CaughtUp);
+        bounds.mark_mirrored(log, now)?;
         let rolled = advance(log, next, records.as_deref().unwrap_or_default(), now)?;
         log.follow_bounds(bounds.log_start, bounds.high_watermark)?;
         if rolled {
@@ -226,6 +235,7 @@ impl Partition {
         for _ in 0..=LAST_PIECES_MAX {
             let (next, bounds) = inner.next_of_copy(position(future, false), true)?;
             is_caught_up = matches!(next, CopyStep::CaughtUp);
+            bounds.mark_mirrored(future, now)?;
             match next {
                 CopyStep::Append(range) => {
                     let records = range.load()?;
@@ -272,10 +282,18 @@ impl PartitionState {
         else {
             return Err(CopyError::NotOpen);
         };
-        let bounds = LogBounds { log_start: log.log_start(), high_watermark: log.high_watermark() };
+        let bounds = LogBounds {
+            log_start: log.log_start(),
+            high_watermark: log.high_watermark(),
+            first_own_epoch: log.first_own_epoch(),
+        };
         let own = log.leader_epoch_end_offset(copy.last_epoch);
         let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
         let next = match follower::divergence(copy.last_epoch, copy.log_end, own, log.log_start()) {
+            // A mirror copies such a log again after a cut.
+            Divergence::At(_) if self.is_mirrored() && log.config().cleanup_compact => {
+                CopyStep::StartAt(log.log_start(), log.view())
+            }
             Divergence::At(end) => CopyStep::Truncate(end),
             Divergence::OutOfRange => CopyStep::StartAt(log.log_start(), log.view()),
             Divergence::None if copy.log_end < log.log_start() || copy.log_end > log.log_end() => {
@@ -309,10 +327,7 @@ fn advance(copy: &mut Log, next: CopyStep, records: &[u8], now: Timestamp) -> Re
             Ok(copy.append_as_follower(records, LeaderEpoch(i32::MAX), now)?.is_some_and(|info| info.rolled))
         }
         CopyStep::Truncate(end) => {
-            let own = copy.leader_epoch_end_offset(end.epoch);
-            let own = (own != EpochEndOffset::UNKNOWN).then_some(EpochEnd { epoch: own.epoch, end: own.end });
-            let to = follower::truncation(end, own, copy.log_end());
-            copy.truncate_to(to, now)?;
+            copy.truncate_to(common_end(copy, end), now)?;
             Ok(false)
         }
         CopyStep::StartAt(offset, log) => {

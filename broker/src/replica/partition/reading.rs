@@ -114,7 +114,8 @@ impl PartitionState {
         match (reader, &self.role) {
             // In a durable topic, too: a follower may receive records that the leader has not synced yet.
             (Reader::Follower | Reader::Debugger, _) => log.log_end(),
-            (reader, Role::Leader(leader)) => leader.read_bound(reader, log.last_stable_offset()),
+            // A mirrored log may start anew before its followers do.
+            (reader, Role::Leader(leader)) => leader.read_bound(reader, log.last_stable_offset()).max(log.log_start()),
             (Reader::Client(Isolation::ReadUncommitted), _) => log.high_watermark(),
             (Reader::Client(Isolation::ReadCommitted), _) => log.last_stable_offset(),
         }
@@ -183,16 +184,12 @@ impl PartitionState {
             result.remote = Some(Box::new(remote));
             return Ok((result, log.log_end()));
         }
-        let own = log.leader_epoch_end_offset(entry.last_fetched_epoch);
-        let own = if own != EpochEndOffset::UNKNOWN {
-            Some(EpochEnd { epoch: own.epoch, end: own.end })
-        } else if params.replica.is_some() && entry.last_fetched_epoch > epoch {
+        let own = self.epoch_end(log, entry.last_fetched_epoch).or_else(|| {
             // A follower's last record cannot be of a future epoch: its log is damaged, in bytes that no checksum
             // covers. It has to truncate to the common history.
-            Some(EpochEnd { epoch, end: log.log_end() })
-        } else {
-            None
-        };
+            let is_damaged = params.replica.is_some() && entry.last_fetched_epoch > epoch;
+            is_damaged.then(|| EpochEnd { epoch, end: log.log_end() })
+        });
         match follower::divergence(entry.last_fetched_epoch, entry.fetch_offset, own, log.log_start()) {
             Divergence::None => {}
             Divergence::At(end) => {

@@ -1,5 +1,6 @@
 //! Ends the transactions that were open in a restored topic when it was deleted, and those at the end of remote records whose markers
-//! were lost with the disks. Readers get the outcome of remote records from the store, whatever the marker says.
+//! were lost with the disks. Readers get the outcome of remote records from the store, whatever the marker says. It also ends
+//! those that were open at the source when a mirrored topic was promoted.
 //!
 //! Their coordinators may have completed them since, without a marker for this partition. They would hold the last stable offset for
 //! ever, or the commit of the producer's next transaction would make their records visible. So a leader aborts them before it
@@ -23,7 +24,9 @@ impl PartitionState {
         let Some(log) = &mut self.log else { return };
         let is_interrupted = |producer: &ActiveProducer| {
             let is_old = |first: Offset| log.epoch_at(first.max(log.log_start())).is_some_and(|at| at < restored_epoch);
-            producer.txn_start_offset.is_some_and(|first| first < uploaded_end || is_old(first))
+            let is_copied =
+                log.has_copied_transaction(producer.producer_id) && !active(Bug::FailoverLeavesTransactions);
+            producer.txn_start_offset.is_some_and(|first| is_copied || first < uploaded_end || is_old(first))
         };
         let interrupted: Vec<_> = log.active_producers().filter(is_interrupted).collect();
         let mut appended = None;

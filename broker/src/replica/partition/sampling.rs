@@ -80,7 +80,7 @@ impl PartitionState {
         // The new replicas of a reassignment are not missing yet.
         let expected = replicas.len().saturating_sub(adding.len());
         let min = self.config.min_insync_replicas.min(replicas.len());
-        let log = self.log.as_ref().filter(|_| matches!(self.role, Role::Leader(_)));
+        let log = self.log.as_ref().filter(|_| matches!(self.role, Role::Leader(_)) && !self.is_mirrored());
         LeaderSample {
             in_sync: isr.len(),
             is_under_replicated: isr.len() < expected,

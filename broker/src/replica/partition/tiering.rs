@@ -41,7 +41,10 @@ pub(in crate::replica) struct LedTiers {
     pub local_start: Offset,
     pub active_base: Offset,
     pub high_watermark: Offset,
+    /// Uploads end here. It is lower while a mirror may discard records.
     pub last_stable_offset: Offset,
+    /// The start that a mirror's source asks of the head.
+    pub source_start: Option<Offset>,
     /// The local segments that the store lacks.
     pub pending: ClosedSegments,
 }
@@ -196,6 +199,11 @@ impl PartitionState {
         self.registration.remote.as_deref().filter(|head| head.kind != RemoteHeadKind::Backup)
     }
 
+    /// Whether a new start of the partition has to be committed in its head.
+    pub(super) fn starts_by_head(&self) -> bool {
+        self.head().is_some_and(|head| !head.is_empty() || self.config.tiering.is_some())
+    }
+
     /// The first offset of the partition, in either tier.
     pub(super) fn log_start(&self, log: &Log) -> Offset {
         tiering::log_start(self.head(), log.log_start())
@@ -266,6 +274,9 @@ impl PartitionState {
             return None;
         }
         let RetentionLimits { ms, bytes, .. } = RetentionLimits::of(&self.config.log);
+        let stable = log.last_stable_offset();
+        let discardable = self.mirrored_log(log).filter(|_| self.is_mirrored()).and_then(|log| log.discardable_from());
+        let is_ahead = |start: &Offset| self.starts_by_head() && head.is_some_and(|head| head.start < *start);
         Some(LedTiers {
             epoch: leader.leader_epoch(),
             head,
@@ -281,7 +292,8 @@ impl PartitionState {
             local_start: log.log_start(),
             active_base: log.active_segment_base(),
             high_watermark: log.high_watermark(),
-            last_stable_offset: log.last_stable_offset(),
+            last_stable_offset: discardable.map_or(stable, |first| first.min(stable)),
+            source_start: self.source_start().filter(is_ahead),
             pending: log.closed_from(head.map_or(Offset::ZERO, |head| head.end).max(log.log_start())),
         })
     }

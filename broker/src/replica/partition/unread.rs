@@ -46,7 +46,8 @@ impl Partition {
     ) -> Result<OldestUnread, PartitionError> {
         let mut from = offset;
         for _ in 0..MARKERS_MAX {
-            let Some(slice) = self.first_batch(current_leader_epoch, from)? else { return Ok(OldestUnread::AllRead) };
+            let slice = self.first_batch(current_leader_epoch, from, Reader::Client(Isolation::ReadUncommitted))?;
+            let Some(slice) = slice else { return Ok(OldestUnread::AllRead) };
             from = from.max(slice.from);
             let found = timestamp_in(&slice, from);
             let failed = |error: Unreadable| {
@@ -62,15 +63,20 @@ impl Partition {
         Ok(OldestUnread::AllRead)
     }
 
-    /// The batch with the first record at or above `from`. `None`: there is none below the high watermark.
-    fn first_batch(&self, epoch: LeaderEpoch, from: Offset) -> Result<Option<ReadSlice>, PartitionError> {
+    /// The batch with the first record at or above `from`. `None`: there is none that `reader` may read.
+    pub(super) fn first_batch(
+        &self,
+        epoch: LeaderEpoch,
+        from: Offset,
+        reader: Reader,
+    ) -> Result<Option<ReadSlice>, PartitionError> {
         let failed = |error: LogError| PartitionError::new(error.code(), error.to_string());
         let mut warmed = 0;
         loop {
             let cold = {
                 let inner = self.inner.lock();
                 let (_, log) = inner.leader(epoch)?;
-                let bound = inner.bound(log, Reader::Client(Isolation::ReadUncommitted));
+                let bound = inner.bound(log, reader);
                 let from = from.max(log.log_start());
                 if from >= bound {
                     return Ok(None);

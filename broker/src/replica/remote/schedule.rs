@@ -143,6 +143,9 @@ impl RemoteTier {
         let visit = |partition: &Arc<Partition>| {
             let mut queue = queue.lock();
             let Some(tiers) = partition.led_tiers() else { return queue.forget(partition.id) };
+            if let Some(start) = tiers.source_start {
+                self.schedule.delete_records(partition.clone(), start);
+            }
             let known = self.enter(&mut queue, partition, tiers.epoch, count);
             let Some(memory) = &mut known.memory else { return };
             if std::mem::replace(&mut memory.inherited, inherited) != inherited {

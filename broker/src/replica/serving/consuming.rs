@@ -1,8 +1,5 @@
 //! Reads by this broker itself, as a consumer of a partition that it leads. Share partitions and their dead letters use them.
 
-use std::time::Duration;
-
-use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
@@ -25,27 +22,9 @@ impl ReplicaManager {
         fetch_offset: Offset,
         bytes_max: usize,
     ) -> FetchResult {
-        let params = FetchParams {
-            replica: None,
-            reader: Reader::Client(isolation),
-            any_replica: false,
-            client_rack: None,
-            wait_max: Duration::ZERO,
-            bytes_min: bytes_max.max(1) as u64,
-            bytes_max,
-            is_bytes_max_hard: false,
-            peer: None,
-            waits_for_disk: false,
-        };
-        let entry = FetchEntry {
-            partition: id,
-            fetch_offset,
-            log_start: Offset::NONE,
-            current_leader_epoch: LeaderEpoch::NONE,
-            last_fetched_epoch: LeaderEpoch::NONE,
-            known_high_watermark: HIGH_WATERMARK_UNWANTED,
-            bytes_max,
-        };
+        let bytes_min = bytes_max.max(1) as u64;
+        let params = FetchParams { bytes_min, ..FetchParams::local(Reader::Client(isolation), bytes_max) };
+        let entry = FetchEntry::local(id, LeaderEpoch::NONE, fetch_offset, bytes_max);
         let result = self.fetch(params, vec![entry]).wait().await.pop();
         result.unwrap_or_else(|| FetchResult::failed(ErrorCode::RequestTimedOut))
     }

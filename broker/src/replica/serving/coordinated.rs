@@ -1,10 +1,8 @@
 //! What a coordinator needs of the partition under it: to append, to see what is committed, and to read all of it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use odradek_broker_core::coordinator::AppendKind;
-use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
 use odradek_broker_core::partition::Reader;
 use odradek_broker_storage::UnverifiedBatch;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition, VerificationGuard};
@@ -64,27 +62,8 @@ impl ReplicaManager {
         fetch_offset: Offset,
         bytes_max: usize,
     ) -> Result<FetchResult, ErrorCode> {
-        let mut params = FetchParams {
-            replica: None,
-            reader: Reader::Follower,
-            any_replica: false,
-            client_rack: None,
-            wait_max: Duration::ZERO,
-            bytes_min: 0,
-            bytes_max,
-            is_bytes_max_hard: false,
-            peer: None,
-            waits_for_disk: false,
-        };
-        let entry = FetchEntry {
-            partition: id,
-            fetch_offset,
-            log_start: Offset::NONE,
-            current_leader_epoch: epoch,
-            last_fetched_epoch: LeaderEpoch::NONE,
-            known_high_watermark: HIGH_WATERMARK_UNWANTED,
-            bytes_max,
-        };
+        let mut params = FetchParams::local(Reader::Follower, bytes_max);
+        let entry = FetchEntry::local(id, epoch, fetch_offset, bytes_max);
         let partition = self.registry.required(id).map_err(|error| error.code)?;
         for round in 0.. {
             params.waits_for_disk = round >= COLD_ROUNDS_MAX;

@@ -306,6 +306,12 @@ impl Log {
             // The new segment starts at the log's end, so that there is no gap between segments, which recovery would take
             // for lost records. A follower of a compacted log skips offsets; only very distant ones need a base of their own.
             let near = header.last_offset().0 - self.log_end.0 <= i64::from(i32::MAX);
+            if !near {
+                // Recovery accepts such a gap, so no record before it may get lost. A running flush may not have synced them yet.
+                self.active_mut().mark_unsynced();
+                self.sync_cut()?;
+                self.dir.sync_dir()?;
+            }
             self.roll(if near { None } else { Some(header.base_offset) }, now)?;
         }
         Ok(roll)
@@ -395,7 +401,10 @@ impl Log {
     }
 }
 
-fn read_marker(header: &BatchHeader, batch: &[u8]) -> Result<Option<(EndTxnMarker, Timestamp)>, AppendError> {
+pub(super) fn read_marker(
+    header: &BatchHeader,
+    batch: &[u8],
+) -> Result<Option<(EndTxnMarker, Timestamp)>, AppendError> {
     let batch = Batch { header: *header, bytes: Bytes::copy_from_slice(batch) };
     EndTxnMarker::of_batch(&batch).map_err(|error| AppendError::InvalidRecord(error.to_string()))
 }

@@ -140,7 +140,7 @@ impl Log {
     }
 
     /// Restores the producer state at the log's end from the newest snapshot and the batches after it.
-    fn reload_producers(&mut self, now: Timestamp) -> Result<(), LogError> {
+    pub(super) fn reload_producers(&mut self, now: Timestamp) -> Result<(), LogError> {
         let dir = self.dir.clone();
         let start = self.log_start.0;
         let end = self.log_end.0;
@@ -151,6 +151,7 @@ impl Log {
             let path = || dir.file(offset, producer_snapshot::SUFFIX);
             if let Some(producers) = dir.guard("reading", path, producer_snapshot::read(&dir, offset))? {
                 self.producers.load(producers, offset, now);
+                self.forget_copied_producers(Offset(offset));
                 from = offset;
                 break;
             }

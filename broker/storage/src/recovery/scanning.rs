@@ -76,7 +76,9 @@ impl Loader {
         let segment = self.segments.get(index)?;
         let next = self.segments.get(index + 1)?;
         let is_clean = next.base <= self.cleaned_to || self.replaced.contains(&segment.base);
-        let is_hole = next.base > end && !is_clean;
+        // No segment spans more offsets. A replica of a compacted log has skipped them, after it had synced the earlier segment.
+        let is_skipped = next.base - end > 1 << 31;
+        let is_hole = next.base > end && !is_clean && !is_skipped;
         is_hole.then(|| Damage {
             file: segment.path(&self.dir),
             position: segment.size,

@@ -60,6 +60,7 @@ fn segments_roll_by_time_index_and_distance() {
     }
     assert_eq!(log.segment_count(), 3);
     assert_eq!(offsets(&read_all(&log, Offset(0))), [0, (1 << 31) - 1, 1 << 31, 1 << 40]);
+    assert_eq!(home.reopen_after_crash(&LogConfig::default()).log_end(), log.log_end());
 }
 
 /// Time span of each segment, with a record every 10 ms.

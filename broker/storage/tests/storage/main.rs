@@ -12,6 +12,7 @@ mod life;
 mod log_dirs;
 mod lookup;
 mod many;
+mod mirrored;
 mod model;
 mod moving;
 mod producers;

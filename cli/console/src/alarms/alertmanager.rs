@@ -110,6 +110,7 @@ fn identity(rule: &AlarmRule, alarm: &SubjectAlarm) -> PostedAlert {
         SubjectKind::Disk => Some("disk"),
         SubjectKind::Topic => Some("topic"),
         SubjectKind::Group => Some("group"),
+        SubjectKind::Mirror => Some("mirror"),
     };
     let labels = [("alertname", rule.name.clone()), ("kind", word(&rule.kind)), ("severity", word(&rule.level))];
     let labels = labels.into_iter().chain(subject.map(|label| (label, cut(&alarm.name, LABEL_BYTES_MAX))));

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::readings::{RuleReadings, SubjectReading};
-use super::rule::{AlarmRule, SubjectFilter};
+use super::rule::{AlarmRule, RuleKind, SubjectFilter};
 use super::settings::{AlarmSettings, AlarmSilence};
 
 /// The subjects that an event names. The others are counted.
@@ -175,7 +175,8 @@ impl RuleAlarms {
             let alarm = if readings.unlisted.iter().any(|prefix| identity.starts_with(prefix)) {
                 Some(missing.unknown())
             } else {
-                missing.ending(true, now_ms, &mut is_changed)
+                // Only mirrors with a problem have a reading, so a missing one has recovered.
+                missing.ending(self.rule.kind != RuleKind::Mirror, now_ms, &mut is_changed)
             };
             self.alarms.extend(alarm.map(|alarm| (identity, alarm)));
         }
@@ -281,7 +282,6 @@ pub fn cut(text: &str, bytes_max: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alarms::rule::RuleKind;
 
     /// One rule with the threshold 10, evaluated every second.
     fn settings(duration_s: i64) -> AlarmSettings {

@@ -28,9 +28,10 @@ pub fn values(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<NodeName, 
     values
 }
 
-/// The first problem of a node with its remedy, in the node's words.
+/// The first problem of a node or a mirror with its remedy, in the node's words.
 pub fn reason(snapshot: &ClusterSnapshot, kind: RuleKind, name: &str) -> Option<String> {
-    let trouble = troubles(snapshot, kind).find(|trouble| trouble.node.to_string() == name)?;
+    let trouble =
+        troubles(snapshot, kind).find(|one| one.mirror.clone().unwrap_or_else(|| one.node.to_string()) == name)?;
     Some(format!("{}. Remedy: {}.", trouble.text(), trouble.remedy))
 }
 

@@ -80,6 +80,10 @@ impl RuleReadings {
             RuleKind::ControllerDown | RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
                 snapshot.is_fresh(ClusterPart::Quorum) && snapshot.quorum.iter().any(|quorum| quorum.health.voters > 0)
             }
+            // Only the active controller watches mirrors.
+            RuleKind::Mirror => {
+                snapshot.is_fresh(ClusterPart::Quorum) && snapshot.quorum.iter().any(|one| one.health.active.is_some())
+            }
             RuleKind::DiskOffline | RuleKind::DiskUsed | RuleKind::DiskFull | RuleKind::TopicSize => {
                 snapshot.is_fresh(ClusterPart::Disks)
             }
@@ -124,6 +128,9 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
         RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
             let values = node_troubles::values(snapshot, rule.kind);
             values.into_iter().map(|(node, value)| named(node.to_string(), value)).collect()
+        }
+        RuleKind::Mirror => {
+            snapshot.mirror_troubles().into_iter().map(|(name, count)| named(name, Some(count as f64))).collect()
         }
         RuleKind::TopicSize => topics(snapshot, |topic| topic.bytes.map(|bytes| bytes as f64)),
     }

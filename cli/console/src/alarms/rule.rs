@@ -68,6 +68,8 @@ pub enum RuleKind {
     Store,
     /// A broker cannot write dead letters, or retention threatens delayed records.
     Queue,
+    /// A mirror has stopped, cannot copy, or falls behind.
+    Mirror,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -89,6 +91,7 @@ pub enum SubjectKind {
     Disk,
     Topic,
     Group,
+    Mirror,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +110,7 @@ impl RuleKind {
             Self::ControllerDown => SubjectKind::Controller,
             Self::Security | Self::Store | Self::Queue => SubjectKind::Node,
             Self::DiskOffline | Self::DiskUsed | Self::DiskFull => SubjectKind::Disk,
+            Self::Mirror => SubjectKind::Mirror,
             Self::Lag | Self::Lost => SubjectKind::Group,
             Self::Offline | Self::BelowMinIsr | Self::UnderReplicated => SubjectKind::Topic,
             Self::RateAbove | Self::RateBelow | Self::TopicSize => SubjectKind::Topic,
@@ -204,6 +208,7 @@ impl AlarmRule {
             (RuleKind::Security, 0, 1, Critical),
             (RuleKind::Store, 0, 1, Critical),
             (RuleKind::Queue, 0, 1, Critical),
+            (RuleKind::Mirror, 0, 1, Critical),
         ];
         let rule = |(id, (kind, threshold, minutes, level)): (u64, (RuleKind, i64, i64, AlarmLevel))| Self {
             id,
@@ -229,7 +234,7 @@ pub struct RuleDraft {
     /// The limit for kinds that have one: 85%, 3d, 5m, records a second, or 100GiB.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub threshold: String,
-    /// Selects topics, groups, ids of nodes, or disks (BROKER:PATH). `*` matches any text, `?` one character.
+    /// Selects topics, groups, mirrors, ids of nodes, or disks (BROKER:PATH). `*` matches any text, `?` one character.
     #[arg(long = "match", value_name = "PATTERN", default_value = "*", allow_hyphen_values = true)]
     pub pattern: String,
     /// The time for which the condition must hold before the rule fires.

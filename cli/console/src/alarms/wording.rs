@@ -61,6 +61,7 @@ impl MessageLanguage {
             SubjectKind::Node => ("node", "个节点"),
             SubjectKind::Disk => ("disk", "块磁盘"),
             SubjectKind::Topic => ("topic", "个主题"),
+            SubjectKind::Mirror => ("mirror", "个镜像"),
             SubjectKind::Group => ("group", "个消费组"),
         };
         self.pick(output::counted(count, english), format!("{} {chinese}", units::count(count as u64)))
@@ -75,6 +76,7 @@ impl MessageLanguage {
             SubjectKind::Node => self.pick("Node ", "节点 "),
             SubjectKind::Disk => self.pick("Disk ", "磁盘 "),
             SubjectKind::Topic => self.pick("Topic ", "主题 "),
+            SubjectKind::Mirror => self.pick("Mirror ", "镜像 "),
             SubjectKind::Group => self.pick("Group ", "消费组 "),
         }
     }
@@ -106,7 +108,9 @@ impl MessageLanguage {
             RuleKind::Lag => (format!("is {amount} behind"), format!("落后 {amount}")),
             RuleKind::Lost => (format!("has lost {amount} unread"), format!("有 {amount}未读即被删除")),
             RuleKind::RateAbove | RuleKind::RateBelow => (format!("receives {amount}"), format!("写入速率为 {amount}")),
-            RuleKind::Security | RuleKind::Store | RuleKind::Queue => (format!("has {amount}"), format!("有 {amount}")),
+            RuleKind::Security | RuleKind::Store | RuleKind::Queue | RuleKind::Mirror => {
+                (format!("has {amount}"), format!("有 {amount}"))
+            }
             RuleKind::TopicSize => (format!("holds {amount}"), format!("占用 {amount}")),
         };
         self.pick(english, chinese)
@@ -142,6 +146,7 @@ impl MessageLanguage {
                 ("a broker has a problem with the object store".into(), "Broker 的对象存储出现问题".into())
             }
             RuleKind::Queue => ("a broker has a problem with a queue".into(), "Broker 上的队列出现问题".into()),
+            RuleKind::Mirror => ("a mirror has a problem".into(), "镜像出现问题".into()),
             RuleKind::TopicSize => (format!("a topic is larger than {limit}"), format!("主题大小超过 {limit}")),
         };
         self.pick(english, chinese)
@@ -229,6 +234,10 @@ impl MessageLanguage {
                 "Follow the remedy that the overview and odradek status show, before retention deletes the records.",
                 "请在记录因保留策略被删除之前，按照概览页或 odradek status 给出的方法处理。",
             ),
+            RuleKind::Mirror => self.pick(
+                "Follow the remedy that odradek mirror status shows, before the source's retention deletes records.",
+                "请在源集群因保留策略删除记录之前，按照 odradek mirror status 给出的方法处理。",
+            ),
             RuleKind::TopicSize => self.pick(
                 "Lower retention.ms or retention.bytes of the topic, or raise the rule's threshold.",
                 "请调低该主题的 retention.ms 或 retention.bytes，或调高规则的阈值。",
@@ -256,6 +265,7 @@ impl MessageLanguage {
             RuleKind::Queue => {
                 self.pick(output::counted(value as usize, "queue problem"), format!("{count} 个队列问题"))
             }
+            RuleKind::Mirror => self.pick(output::counted(value as usize, "problem"), format!("{count} 个问题")),
             RuleKind::TopicSize => output::bytes(value as u64),
             _ => self.pick(output::counted(value as usize, "partition"), format!("{count} 个分区")),
         }

@@ -209,6 +209,7 @@ fn subject(v: &Visit, kind: RuleKind, name: &str) -> Markup {
         SubjectKind::Topic => links::topic(name),
         SubjectKind::Group => links::group(name),
         SubjectKind::Broker | SubjectKind::Disk => broker().map_or_else(links::cluster, links::broker),
+        SubjectKind::Mirror => links::mirror(name),
         SubjectKind::Controller => links::cluster(),
         SubjectKind::Node => links::overview(),
         SubjectKind::Cluster => return html! { (language(v).noun(kind)) },

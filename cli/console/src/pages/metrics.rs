@@ -5,7 +5,7 @@ use std::fmt::Write;
 use odradek_client::insight::evidence::HealthVerdict;
 use odradek_client::insight::health::FindingSubject;
 use odradek_client::insight::health::FindingSubject::{Directory, DivergedBrokers, Group, MoreGroups, Node, Quorum};
-use odradek_client::insight::node_troubles::TroubleArea::{Queue, Security, Store};
+use odradek_client::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store};
 
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, NODE_PARTS};
@@ -36,7 +36,7 @@ pub async fn show(v: &Visit) -> PageResult<Reply> {
     Ok(Reply::bytes("text/plain; version=0.0.4; charset=utf-8", text))
 }
 
-fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 8] {
+fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 9] {
     let nodes = &snapshot.nodes;
     let of_part = |part, concerns: fn(&FindingSubject) -> bool| {
         let of_reading = if snapshot.is_fresh(part) { HealthVerdict::Good } else { HealthVerdict::Unknown };
@@ -51,6 +51,7 @@ fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 8] {
         ("security", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Security))),
         ("store", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Store))),
         ("queues", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Queue))),
+        ("mirrors", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Mirror))),
         ("disks", of_part(ClusterPart::Disks, |subject| matches!(subject, Directory { .. }))),
         ("groups", of_part(ClusterPart::Groups, |subject| matches!(subject, Group(..) | MoreGroups(..)))),
     ]
@@ -77,6 +78,7 @@ mod tests {
                 ("security", HealthVerdict::Unknown),
                 ("store", HealthVerdict::Unknown),
                 ("queues", HealthVerdict::Unknown),
+                ("mirrors", HealthVerdict::Unknown),
                 ("disks", HealthVerdict::Good),
                 ("groups", verdict),
             ];

@@ -104,6 +104,15 @@ impl ClusterSnapshot {
         self.quorum.iter().flat_map(|quorum| NodeTrouble::all_of(&quorum.status.node_conditions)).collect()
     }
 
+    /// The number of problems of each mirror that has one.
+    pub fn mirror_troubles(&self) -> BTreeMap<String, usize> {
+        let mut counts = BTreeMap::new();
+        for name in self.node_troubles().into_iter().filter_map(|trouble| trouble.mirror) {
+            *counts.entry(name).or_default() += 1;
+        }
+        counts
+    }
+
     pub fn is_kafka(&self) -> bool {
         self.kind == Some(ClusterKind::Kafka)
     }

@@ -102,8 +102,6 @@ impl ClusterLayout {
              transaction.state.log.replication.factor={replicas}\n\
              transaction.state.log.min.isr={in_sync}\n\
              transaction.state.log.num.partitions=3\n\
-             share.coordinator.state.topic.replication.factor={replicas}\n\
-             share.coordinator.state.topic.min.isr={in_sync}\n\
              share.coordinator.state.topic.num.partitions=3\n\
              group.initial.rebalance.delay.ms=0\n\
              group.streams.initial.rebalance.delay.ms=0\n\

@@ -1,9 +1,9 @@
-//! The names that complete an argument: topics, groups, brokers and users of the cluster on the command line, profiles, and configs.
+//! The names that complete an argument: topics, groups, brokers, users and mirrors of the chosen cluster, profiles, and configs.
 
 use std::time::Duration;
 
 use clap::{Arg, Args as _, Command, FromArgMatches};
-use odradek_client::cluster::users;
+use odradek_client::cluster::{mirrors, users};
 use odradek_client::kafka::BrokerClient;
 use odradek_common::config::{self, ConfigDefinition, ConfigType, UpdateMode};
 use odradek_common::fs::RealFs;
@@ -20,6 +20,7 @@ pub enum NameKind {
     Group,
     Broker,
     User,
+    Mirror,
     Profile,
     Position,
     /// `topic/NAME` and the like.
@@ -41,6 +42,7 @@ impl NameKind {
             _ if placeholder.contains("TOPIC") => Self::Topic,
             _ if placeholder.contains("GROUP") => Self::Group,
             "ID" | "ID,..." if is_broker => Self::Broker,
+            "MIRROR" => Self::Mirror,
             "USER" => Self::User,
             "PROFILE" => Self::Profile,
             "WHERE" | "WHEN" => Self::Position,
@@ -56,7 +58,9 @@ impl NameKind {
 pub async fn list(kind: NameKind, typed: &str, earlier: &[String]) -> Vec<String> {
     let fixed = |names: &[&str]| names.iter().copied().map(str::to_owned).collect();
     let mut names = match kind {
-        NameKind::Topic | NameKind::Group | NameKind::Broker | NameKind::User => of_cluster(kind, typed, earlier).await,
+        NameKind::Topic | NameKind::Group | NameKind::Broker | NameKind::User | NameKind::Mirror => {
+            of_cluster(kind, typed, earlier).await
+        }
         NameKind::Profile => odradek_client::target::profiles::ProfileStore::of_user(&RealFs).names(),
         NameKind::Position => fixed(&["earliest", "latest", "today", "yesterday"]),
         NameKind::ConfigOwner => match typed.split_once('/') {
@@ -123,6 +127,10 @@ async fn query(context: &Context, kind: NameKind, typed: &str) -> Option<Vec<Str
     if kind == NameKind::User {
         let users = users::list(&mut context.within(WITHIN).brokers().await.ok()?).await.ok()?;
         return Some(users.into_keys().collect());
+    }
+    if kind == NameKind::Mirror {
+        let all = mirrors::list(&mut context.within(WITHIN).controllers("mirror").await.ok()?).await.ok()?;
+        return Some(all.into_iter().map(|mirror| mirror.name).collect());
     }
     let mut cluster = BrokerClient::new(&context.world, context.bootstrap().ok()?, WITHIN);
     let metadata = cluster.refresh_with(if kind == NameKind::Topic { None } else { Some(&[]) }, false).await.ok()?;

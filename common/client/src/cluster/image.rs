@@ -8,7 +8,7 @@ use odradek_metadata::Image;
 use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{Endpoint, PartitionRecord, Record, RegisterBrokerRecord, TopicRecord};
 use odradek_proto::admin::OngoingReassignment;
-use odradek_wire::{ApiKey, DescribeClusterRequest, Str};
+use odradek_wire::{ApiKey, DescribeClusterRequest, MetadataResponse, Str};
 
 use super::BrokerClient;
 use crate::error::ClientError;
@@ -18,14 +18,24 @@ pub const WITH_FENCED: i16 = 2;
 
 pub async fn read(brokers: &mut BrokerClient, moving: &[OngoingReassignment]) -> Result<Image, ClientError> {
     let metadata = brokers.metadata(None).await?;
-    let listed = metadata.brokers.into_iter().map(|one| broker(one.node_id, (one.host, one.port), one.rack, false));
-    let mut records: Vec<Kind> = listed.collect();
+    let mut records = Vec::new();
     if brokers.serves(ApiKey::DescribeCluster, WITH_FENCED).await? {
-        // These records replace those above. Metadata also lists a broker that has just died, and all while none is unfenced.
+        // These records replace those of Metadata, which also lists a broker that has just died, and all while none is unfenced.
         let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
         let all = brokers.call((WITH_FENCED, WITH_FENCED), &request).await?.brokers;
         records.extend(all.into_iter().map(|one| broker(one.broker_id, (one.host, one.port), one.rack, one.is_fenced)));
     }
+    build(metadata, records, moving)
+}
+
+/// The image of the brokers and topics in one response.
+pub fn of_metadata(metadata: MetadataResponse) -> Result<Image, ClientError> {
+    build(metadata, Vec::new(), &[])
+}
+
+fn build(metadata: MetadataResponse, brokers: Vec<Kind>, moving: &[OngoingReassignment]) -> Result<Image, ClientError> {
+    let listed = metadata.brokers.into_iter().map(|one| broker(one.node_id, (one.host, one.port), one.rack, false));
+    let mut records: Vec<Kind> = listed.chain(brokers).collect();
     let moving: BTreeMap<_, _> = moving.iter().map(|one| ((one.topic.as_str(), one.partition), one)).collect();
     for (number, mut topic) in (1_u128..).zip(metadata.topics) {
         // Brokers before Kafka 2.8 report no ids, and an image needs distinct ones.

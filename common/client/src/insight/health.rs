@@ -69,13 +69,14 @@ impl DataSafety {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
-    /// `history`, `quorum`, `security`, `store`, `broker`, `offline`, `writes`, `copies`, `disk`, `lost`, `late` or `unknown`.
+    /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `broker`, `offline`, `writes`, `copies`, `disk`, `lost`,
+    /// `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
     pub problem: String,
     pub next_command: String,
-    /// The node's own advice. Only for `security` and `store`.
+    /// The node's own advice. Only for `security`, `store`, `queue` and `mirror`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     #[serde(skip)]
@@ -236,10 +237,14 @@ fn nodes(noun: &str, ids: &[i32], verb: &str) -> Option<String> {
 }
 
 fn of_node(trouble: &NodeTrouble) -> HealthFinding {
-    let problem = format!("{} {}: {}", trouble.node.kind, trouble.node.id, trouble.text());
+    let (owner, next) = match &trouble.mirror {
+        Some(name) => (format!("mirror {name}"), command("mirror status", name)),
+        None => (format!("{} {}", trouble.node.kind, trouble.node.id), "odradek report".to_owned()),
+    };
+    let problem = format!("{owner}: {}", trouble.text());
     let remedy = Some(trouble.remedy.clone()).filter(|remedy| !remedy.is_empty());
     let kind = trouble.area().name();
-    HealthFinding { remedy, ..finding(kind, FindingSubject::Node(trouble.clone()), problem, "odradek report") }
+    HealthFinding { remedy, ..finding(kind, FindingSubject::Node(trouble.clone()), problem, next) }
 }
 
 fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<HealthFinding> {
@@ -348,6 +353,22 @@ mod tests {
             let facts = with_brokers(states, doubt);
             assert_eq!((facts.safety(), lines(&facts)), (DataSafety::Unknown, vec![expected.to_owned()]));
         }
+    }
+
+    #[test]
+    fn each_mirror_with_a_problem_is_named_once() {
+        let conditions = [("controller:100", "a"), ("broker:1", "a"), ("controller:100", "b")];
+        let conditions = conditions.map(|(node, name)| odradek_proto::admin::NodeCondition {
+            node: node.into(),
+            event: "mirror.stopped".into(),
+            subject: name.into(),
+            message: "it has stopped".into(),
+            ..Default::default()
+        });
+        assert_eq!(
+            lines(&ClusterFacts { node_troubles: NodeTrouble::all_of(&conditions), ..healthy() }),
+            ["a", "b"].map(|name| format!("mirror {name}: it has stopped | odradek mirror status {name}"))
+        );
     }
 
     #[test]

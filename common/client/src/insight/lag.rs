@@ -557,7 +557,7 @@ impl GroupLag {
 }
 
 /// A command with a name as its last argument.
-pub(super) fn command(words: &str, name: &str) -> String {
+pub fn command(words: &str, name: &str) -> String {
     format!("odradek {words} {}{}", if name.starts_with('-') { "-- " } else { "" }, quote(name))
 }
 

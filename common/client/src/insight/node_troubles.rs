@@ -1,4 +1,4 @@
-//! Judges the problems that nodes report of their security settings, the object store and queues.
+//! Judges the problems that nodes report of their security settings, the object store, queues and mirrors.
 //!
 //! A node words the problem and the remedy itself, so a later version's conditions are shown too. One cause often strikes several
 //! parts of a node, such as a store that two listeners use; those are one trouble.
@@ -16,6 +16,8 @@ pub struct NodeTrouble {
     pub node: NodeName,
     /// The name of the condition in the node's log.
     pub event: String,
+    /// The name of the mirror that it concerns. It stays the same when another controller takes the mirror over.
+    pub mirror: Option<String>,
     /// The listeners, stores or configs that the message does not name itself.
     pub subjects: Vec<String>,
     pub message: String,
@@ -28,6 +30,7 @@ pub enum TroubleArea {
     Security,
     Store,
     Queue,
+    Mirror,
 }
 
 impl TroubleArea {
@@ -37,12 +40,13 @@ impl TroubleArea {
             Self::Security => "security",
             Self::Store => "store",
             Self::Queue => "queue",
+            Self::Mirror => "mirror",
         }
     }
 }
 
 impl NodeTrouble {
-    /// Ordered by node.
+    /// Ordered by node, after those of mirrors.
     pub fn all_of(conditions: &[NodeCondition]) -> Vec<Self> {
         let mut troubles = BTreeMap::new();
         for NodeCondition { node, event, subject, message, remedy, since_ms } in conditions {
@@ -54,16 +58,22 @@ impl NodeTrouble {
                 continue;
             }
             let Ok(node) = node.parse::<NodeName>() else { continue };
-            let trouble = troubles.entry((node, event, message, remedy)).or_insert_with(|| Self {
+            let mirror = Some(subject).filter(|name| event.starts_with("mirror.") && !name.is_empty());
+            // A broker in the controller's process reports the conditions of mirrors too.
+            let owner = mirror.is_none().then_some(node);
+            let trouble = troubles.entry((owner, mirror, event, message, remedy)).or_insert_with(|| Self {
                 node,
                 event: event.clone(),
+                mirror: mirror.cloned(),
                 subjects: Vec::new(),
                 message: message.clone(),
                 remedy: remedy.clone(),
                 since_ms: *since_ms,
             });
             trouble.since_ms = trouble.since_ms.min(*since_ms);
-            trouble.subjects.extend(Some(subject.clone()).filter(|subject| !message.contains(subject)));
+            trouble
+                .subjects
+                .extend(Some(subject.clone()).filter(|subject| mirror.is_none() && !message.contains(subject)));
         }
         troubles.into_values().collect()
     }
@@ -72,6 +82,7 @@ impl NodeTrouble {
         match self.event.split('.').next() {
             Some("remote") => TroubleArea::Store,
             Some("queue") => TroubleArea::Queue,
+            Some("mirror") => TroubleArea::Mirror,
             _ => TroubleArea::Security,
         }
     }

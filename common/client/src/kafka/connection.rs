@@ -26,7 +26,7 @@ impl BrokerConnection {
     }
 
     /// Asks for the broker's versions, without a time limit.
-    pub(crate) async fn negotiate(mut connection: Connection) -> io::Result<Self> {
+    pub async fn negotiate(mut connection: Connection) -> io::Result<Self> {
         // Every broker supports version 0.
         let answer = connection.call(0, &ApiVersionsRequest::default()).await?;
         if answer.error_code != 0 {
@@ -46,6 +46,11 @@ impl BrokerConnection {
                 format!("the broker does not support {key:?} in versions {min} to {max}"),
             )),
         }
+    }
+
+    /// For a caller that has chosen its versions.
+    pub fn into_connection(self) -> Connection {
+        self.connection
     }
 
     pub fn serves(&self, key: ApiKey) -> bool {

@@ -3,7 +3,7 @@
 //! A [`BrokerClient`] owns the connections to a cluster's brokers, and decides what is retried. A [`TopicClient`] adds the leaders of
 //! one topic, for `producer` and `consumer`. Their requests contain topic names. Only `share`, a member of a share group, uses ids.
 
-mod batches;
+pub mod batches;
 mod client;
 mod connection;
 pub mod consumer;

@@ -30,8 +30,7 @@ use crate::retries::Retries;
 const CLIENT_ID: &str = "odradek-admin";
 /// The first version of ApiVersions with tagged fields.
 const TAGGED_API_VERSIONS: i16 = 3;
-/// The longest waits for a connection to a broker, and for its response.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+/// The longest wait for a broker's response. A new connection may take half of it.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The items of one call that are in flight together. Each needs a connection.
 const ITEMS_AT_ONCE: usize = 16;
@@ -83,6 +82,7 @@ pub struct Relay {
     world: World,
     image: Box<dyn Fn() -> Image + Send + Sync>,
     retries: Retries,
+    answer_timeout: Duration,
     awaits_metadata: bool,
     route: Option<Arc<BrokerRoute>>,
     /// `None`: the relay acts with the world's own credentials.
@@ -101,6 +101,7 @@ impl Relay {
             world: world.clone(),
             image: Box::new(image),
             retries: Retries::new(world, timeout),
+            answer_timeout: ANSWER_MAX,
             awaits_metadata: false,
             route: None,
             operator: None,
@@ -118,6 +119,11 @@ impl Relay {
     /// Makes a broker's relay use the listener between brokers.
     pub fn by_route(self, route: BrokerRoute) -> Self {
         Self { route: Some(Arc::new(route)), ..self }
+    }
+
+    /// Waits this long for each response, for brokers that are far away.
+    pub fn with_answer_timeout(self, answer_timeout: Duration) -> Self {
+        Self { answer_timeout, ..self }
     }
 
     /// Starts the time for retries again, and keeps the connections.
@@ -174,7 +180,7 @@ impl Relay {
     }
 
     /// A registered broker, fenced or not.
-    pub(crate) fn broker(&self, id: i32) -> Result<Peer, ApiError> {
+    pub fn broker(&self, id: i32) -> Result<Peer, ApiError> {
         self.image()
             .broker(BrokerId(id))
             .and_then(|broker| self.peer(broker))
@@ -196,7 +202,7 @@ impl Relay {
         };
         // A broker that has failed before gets only the remaining time, and keeps its first reason when that time ends.
         let silence = self.peers.lock().get(&peer.id).and_then(|state| state.silence.clone());
-        let limit = if silence.is_some() { ANSWER_MAX.min(self.retries.left()) } else { ANSWER_MAX };
+        let limit = if silence.is_some() { self.answer_timeout.min(self.retries.left()) } else { self.answer_timeout };
         let result = match (self.world.timeout(limit, exchange).await, silence) {
             (Err(_), Some(silence)) => return Err(silence),
             (result, _) => result.map_err(io::Error::from).flatten(),
@@ -227,7 +233,7 @@ impl Relay {
     }
 
     /// The highest version of an API at a broker, or -1 if it lacks the API. `None` before the first connection.
-    pub(crate) fn highest_version(&self, peer: &Peer, key: ApiKey) -> Option<i16> {
+    pub fn highest_version(&self, peer: &Peer, key: ApiKey) -> Option<i16> {
         Some(self.peers.lock().get(&peer.id)?.versions.as_ref()?.get(&key.code()).map_or(-1, |(_, high)| *high))
     }
 
@@ -257,7 +263,8 @@ impl Relay {
         let dialer = self.dialer(peer)?;
         let Peer { host, port, .. } = peer.clone();
         let is_plaintext = dialer.is_plaintext();
-        let opening = async move { Connection::open_with(&world, &dialer, &host, port, CLIENT_ID, CONNECT_MAX).await };
+        let timeout = self.answer_timeout / 2;
+        let opening = async move { Connection::open_with(&world, &dialer, &host, port, CLIENT_ID, timeout).await };
         if is_plaintext {
             return opening.await;
         }
@@ -296,7 +303,7 @@ impl Relay {
     }
 
     /// Sends a request to the brokers in turn, until one responds.
-    pub(crate) async fn ask_any<R: Request>(&self, version: i16, request: &R) -> Result<R::Response, ApiError> {
+    pub async fn ask_any<R: Request>(&self, version: i16, request: &R) -> Result<R::Response, ApiError> {
         let mut trouble = no_broker();
         let mut brokers = self.brokers();
         brokers.sort_by_cached_key(|peer| self.peers.lock().get(&peer.id).is_some_and(|state| state.silence.is_some()));
@@ -310,7 +317,7 @@ impl Relay {
     }
 
     /// Sends a request to each of these brokers, once. Returns the responses, and the brokers without one.
-    pub(crate) async fn ask_all<R: Request>(
+    pub async fn ask_all<R: Request>(
         &self,
         peers: &[Peer],
         version: i16,
@@ -330,7 +337,7 @@ impl Relay {
 }
 
 /// Works on some items at a time, and returns the results in the items' order.
-pub(crate) fn each<'a, I, F>(items: Vec<I>, work: impl FnMut(I) -> F + Send + 'a) -> BoxFuture<'a, Vec<F::Output>>
+pub fn each<'a, I, F>(items: Vec<I>, work: impl FnMut(I) -> F + Send + 'a) -> BoxFuture<'a, Vec<F::Output>>
 where
     I: Send + 'a,
     F: Future<Output: Send> + Send + 'a,

@@ -15,7 +15,7 @@ pub(crate) const FIND_COORDINATOR: i16 = 4;
 
 /// The key that selects a coordinator.
 #[derive(Clone, Copy)]
-pub(crate) enum CoordinatorKey<'a> {
+pub enum CoordinatorKey<'a> {
     Group(&'a str),
     Transaction(&'a str),
 }
@@ -29,7 +29,7 @@ impl fmt::Display for CoordinatorKey<'_> {
     }
 }
 
-pub(crate) struct CoordinatorResponse<T> {
+pub struct CoordinatorResponse<T> {
     pub coordinator: Peer,
     pub response: T,
 }
@@ -51,7 +51,7 @@ impl Relay {
     /// # Errors
     /// COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS or NOT_COORDINATOR if there was no other response in time. The
     /// message names the broker.
-    pub(crate) async fn ask_coordinator<R: Request>(
+    pub async fn ask_coordinator<R: Request>(
         &self,
         key: CoordinatorKey<'_>,
         version: i16,
@@ -139,7 +139,7 @@ pub(crate) fn found_peer(key: CoordinatorKey<'_>, found: &Coordinator) -> Result
 }
 
 /// The first error of a response, so that a retriable error is noticed in any position.
-pub(crate) fn first_code(mut codes: impl Iterator<Item = i16>) -> ErrorCode {
+pub fn first_code(mut codes: impl Iterator<Item = i16>) -> ErrorCode {
     ErrorCode::from_code(codes.find(|code| *code != 0).unwrap_or_default())
 }
 

@@ -14,7 +14,7 @@ use crate::relay::client::{Peer, Relay, SilentBroker};
 use crate::relay::status::{checked, omitted};
 
 /// One partition's part of a request.
-pub(crate) trait LeaderQuery: Clone {
+pub trait LeaderQuery: Clone {
     type Request: Request;
     type Answer;
     const VERSION: i16;
@@ -26,7 +26,7 @@ pub(crate) trait LeaderQuery: Clone {
 }
 
 /// The outcome of each partition, and the leaders that did not respond.
-pub(crate) struct LeaderAnswers<T> {
+pub struct LeaderAnswers<T> {
     pub partitions: BTreeMap<TopicPartition, Result<T, ApiError>>,
     pub silent: Vec<SilentBroker>,
 }
@@ -38,10 +38,7 @@ impl<T: Clone> LeaderAnswers<T> {
 }
 
 impl Relay {
-    pub(crate) async fn ask_leaders<Q: LeaderQuery>(
-        &self,
-        mut left: BTreeMap<TopicPartition, Q>,
-    ) -> LeaderAnswers<Q::Answer> {
+    pub async fn ask_leaders<Q: LeaderQuery>(&self, mut left: BTreeMap<TopicPartition, Q>) -> LeaderAnswers<Q::Answer> {
         let mut partitions = BTreeMap::new();
         loop {
             let image = self.image();
@@ -101,7 +98,7 @@ impl Relay {
 }
 
 /// Groups items by their topic, as Kafka's requests do.
-pub(crate) fn by_topic<'a, T>(items: impl Iterator<Item = (&'a str, T)>) -> impl Iterator<Item = (Str, Vec<T>)> {
+pub fn by_topic<'a, T>(items: impl Iterator<Item = (&'a str, T)>) -> impl Iterator<Item = (Str, Vec<T>)> {
     let mut topics = BTreeMap::<&str, Vec<T>>::new();
     items.for_each(|(topic, item)| topics.entry(topic).or_default().push(item));
     topics.into_iter().map(|(topic, items)| (Str::from(topic), items))

@@ -18,7 +18,7 @@ use crate::relay::{Relay, RelayedChange, configs};
 
 /// Asks for one offset of a partition.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct OffsetQuery {
+pub struct OffsetQuery {
     /// A time, or one of Kafka's negative numbers for a position.
     pub timestamp: i64,
     /// Also asks when the first record at or above this offset was written.
@@ -39,7 +39,7 @@ impl OffsetQuery {
 
 /// The leader's response to an [`OffsetQuery`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PartitionOffset {
+pub struct PartitionOffset {
     /// -1: all records are older.
     pub offset: i64,
     /// In the form of [`own::OLDEST_UNREAD`].

@@ -1,6 +1,7 @@
 //! Selects names by patterns, and suggests names for a near miss.
 
-use regex::Regex;
+pub use odradek_metadata::mirrors::is_pattern;
+use odradek_metadata::mirrors::matches_pattern;
 
 use crate::error::ClientError;
 
@@ -8,7 +9,7 @@ use crate::error::ClientError;
 const NAME_BYTES_MAX: usize = 255;
 
 /// A pattern as in a shell: `*` matches any text, `?` one character, and every other character itself.
-pub struct NamePattern(Regex);
+pub struct NamePattern(String);
 
 impl NamePattern {
     /// `None` for a plain name.
@@ -19,22 +20,12 @@ impl NamePattern {
         if text.len() > NAME_BYTES_MAX {
             return Err(ClientError::usage(format!("a pattern has at most {NAME_BYTES_MAX} bytes")));
         }
-        let piece = |letter: char| match letter {
-            '*' => ".*".to_owned(),
-            '?' => ".".to_owned(),
-            letter => regex::escape(&letter.to_string()),
-        };
-        let regex = Regex::new(&format!("(?s)^{}$", text.chars().map(piece).collect::<String>()));
-        regex.map(|regex| Some(Self(regex))).map_err(|error| ClientError::usage(format!("{text}: {error}")))
+        Ok(Some(Self(text.to_owned())))
     }
 
     pub fn matches(&self, name: &str) -> bool {
-        self.0.is_match(name)
+        matches_pattern(&self.0, name)
     }
-}
-
-pub fn is_pattern(text: &str) -> bool {
-    text.contains(['*', '?'])
 }
 
 /// `did you mean orders, orders-dlq?`, with the nearest names first. `None` if no name is near.

@@ -64,6 +64,10 @@ pub fn token_record(token: &DelegationToken) -> Kind {
 
 /// Sets a quota, or removes it with `None`.
 pub fn quota_record(entity: &QuotaEntity, key: QuotaKey, value: Option<f64>) -> Kind {
+    Kind::ClientQuota(client_quota_record(entity, key, value))
+}
+
+pub(crate) fn client_quota_record(entity: &QuotaEntity, key: QuotaKey, value: Option<f64>) -> proto::ClientQuotaRecord {
     let part = |name: &QuotaName| match name {
         QuotaName::Default => Some(proto::QuotaEntityName { name: None }),
         QuotaName::Named(name) => Some(proto::QuotaEntityName { name: Some(name.to_string()) }),
@@ -74,5 +78,5 @@ pub fn quota_record(entity: &QuotaEntity, key: QuotaKey, value: Option<f64>) -> 
         QuotaEntity::UserAndClientId(user, client_id) => (part(user), part(client_id), None),
         QuotaEntity::Ip(ip) => (None, None, part(ip)),
     };
-    Kind::ClientQuota(proto::ClientQuotaRecord { user, client_id, ip, key: key.name().to_owned(), value })
+    proto::ClientQuotaRecord { user, client_id, ip, key: key.name().to_owned(), value }
 }

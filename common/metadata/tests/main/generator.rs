@@ -63,7 +63,8 @@ pub fn config(kind: i32, resource: &str, name: &str, value: Option<&str>) -> Rec
 pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
     let small = |modulo: u32| (number >> 8) % modulo;
     let existing = image.topics().nth((number >> 16) as usize % image.topic_count().max(1)).cloned();
-    match (number % 19, existing) {
+    match (number % 23, existing) {
+        (19.., _) => record(crate::mirrors::next(image, number >> 8)),
         (16.., _) => crate::remote::next(image, number),
         (12.., _) => record(crate::security::next(image, number)),
         (0, _) | (_, None) => {

@@ -79,6 +79,7 @@ proptest! {
             prop_assert!(!compared.controllers || delta.controllers);
             prop_assert!(!compared.producer_ids || delta.producer_ids);
             prop_assert!(!compared.credentials || delta.credentials);
+            prop_assert!(!compared.mirrors || delta.mirrors);
             let [before, after] = [&delta.before, &delta.after];
             let has_same_claim = before.remote_incarnation() == after.remote_incarnation();
             prop_assert_eq!(delta.remote, !has_same_claim || !before.remote_purges().eq(after.remote_purges()));

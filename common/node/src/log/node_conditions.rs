@@ -1,4 +1,4 @@
-//! The lasting conditions of security, the object store and queues in this process, which its node reports for `odradek status`.
+//! The lasting conditions of security, the object store, queues and mirrors in this process, which its node reports for `odradek status`.
 //!
 //! Such a condition is an event at WARN or ERROR with `ongoing` or `recurring`, whose name begins with one of [`AREAS`]. It counts whatever the
 //! levels of the loggers are. Its `reason`, `cause` or `error` is shown to all who may describe the cluster.
@@ -17,7 +17,7 @@ use super::clock::LogTime;
 use super::conditions::QUIET;
 use super::line::LogLine;
 
-const AREAS: [&str; 6] = ["audit.", "queue.", "remote.", "sasl.", "security.", "tls."];
+const AREAS: [&str; 7] = ["audit.", "mirror.", "queue.", "remote.", "sasl.", "security.", "tls."];
 /// The conditions that a node reports. Each heartbeat of a broker carries them.
 pub const NODE_CONDITIONS_MAX: usize = 16;
 

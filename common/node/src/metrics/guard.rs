@@ -73,7 +73,7 @@ impl ScrapeGuard {
             Err(error) => {
                 tracing::warn!(
                     event = "tls.handshake_failed", recurring = error.cause(), listener = LISTENER, %peer,
-                    reason = %error, remedy = error.remedy(), "a TLS handshake failed"
+                    reason = %error, remedy = error.remedy(), grace_ms = error.grace_ms(), "a TLS handshake failed"
                 );
                 AuditedLogin { listener: LISTENER, peer, mechanism: AuditedLogin::CERTIFICATE }.refused("", error);
                 None

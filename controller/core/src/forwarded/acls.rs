@@ -37,11 +37,7 @@ impl Decider {
                     draft.push(Kind::RemoveAcl(RemoveAclRecord { id: id.0.to_vec() }));
                 }
             }
-            for binding in additions {
-                check_name(binding.resource_kind.code(), &binding.resource_name)?;
-                check_texts(binding, draft)?;
-                draft.create_acl(context, binding);
-            }
+            additions.iter().try_for_each(|binding| draft.add_acl(context, binding))?;
             draft.check_size()
         })
     }
@@ -114,6 +110,14 @@ fn check_authorizer(context: &Context<'_>) -> Result<(), ApiError> {
 }
 
 impl Draft {
+    /// Checks an ACL, and creates it.
+    pub(crate) fn add_acl(&mut self, context: &mut Context<'_>, binding: &AclBinding) -> Result<(), ApiError> {
+        check_name(binding.resource_kind.code(), &binding.resource_name)?;
+        check_texts(binding, self)?;
+        self.create_acl(context, binding);
+        Ok(())
+    }
+
     /// An ACL that exists is no error.
     fn create_acl(&mut self, context: &mut Context<'_>, binding: &AclBinding) {
         while self.image.acl_id(binding).is_none() {

@@ -26,15 +26,7 @@ impl Decider {
         changes: &[(QuotaEntity, QuotaKey, Option<f64>)],
     ) -> Decision<Result<(), ApiError>> {
         self.alter_security(context, Operation::AlterConfigs, |draft, _| {
-            for (entity, key, value) in changes {
-                let change = OpData {
-                    key: key.name().into(),
-                    value: value.unwrap_or_default(),
-                    remove: value.is_none(),
-                    ..Default::default()
-                };
-                draft.alter_quotas(&quota_entity::parts(entity).collect(), &[change])?;
-            }
+            changes.iter().try_for_each(|(entity, key, value)| draft.set_quota(entity, *key, *value))?;
             draft.check_size()
         })
     }
@@ -79,6 +71,22 @@ impl Decider {
 }
 
 impl Draft {
+    /// Checks a quota and sets it, or removes it with `None`.
+    pub(crate) fn set_quota(
+        &mut self,
+        entity: &QuotaEntity,
+        key: QuotaKey,
+        value: Option<f64>,
+    ) -> Result<(), ApiError> {
+        let change = OpData {
+            key: key.name().into(),
+            value: value.unwrap_or_default(),
+            remove: value.is_none(),
+            ..Default::default()
+        };
+        self.alter_quotas(&quota_entity::parts(entity).collect(), &[change])
+    }
+
     /// Makes all changes of one entity, or none.
     fn alter_quotas(&mut self, parts: &EntityParts<'_>, changes: &[OpData]) -> Result<(), ApiError> {
         let mut keys = BTreeSet::new();

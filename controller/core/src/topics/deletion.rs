@@ -148,6 +148,7 @@ impl Decider {
             } else {
                 Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id })
             });
+            draft.note_deletion_for_mirror(found);
         }
         DeletedTopic { name: Some(found.name.to_string()), id: found.id, result }
     }

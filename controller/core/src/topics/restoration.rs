@@ -84,6 +84,7 @@ impl Decider {
             leaderless.extend((!partition.has_leader()).then_some(TopicIdPartition { topic_id, partition: index }));
             draft.push(Kind::Partition(partition_record(topic_id, index, &partition)));
         }
+        draft.note_restoration_for_mirror(&kept.topic, context.now.wall);
         draft.update(leaderless, IsrDeparture::None, &self.settings);
         self.mutations.charge(&self.overlay, context, kept.topic.partitions().len())?;
         Ok(kept)

@@ -311,6 +311,11 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::RemoteClaim(_) => "remote claim",
         Kind::RemotePurge(_) => "remote purge",
         Kind::RemoteBackups(_) => "remote backups",
+        Kind::Mirror(_) => "mirror",
+        Kind::RemoveMirror(_) => "remove mirror",
+        Kind::MirrorEntry(_) => "mirror entry",
+        Kind::MirroredTopic(_) => "mirrored topic",
+        Kind::ProducerIdFloor(_) => "producer id floor",
     }
 }
 

@@ -7,6 +7,7 @@ mod rules;
 
 use odradek_client::relay::status::status_with;
 use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
 use odradek_controller_core::ApiError;
 use odradek_proto::call::{AdminCall, AdminVersion};
 use tonic::{Code, Status};
@@ -103,6 +104,10 @@ impl FieldChecker {
     /// A text that must not be empty.
     fn name(&mut self, field: &str, name: &str) -> &mut Self {
         self.required(field, !name.is_empty()).short(field, name)
+    }
+
+    fn addresses(&mut self, field: &str, texts: &[String]) -> &mut Self {
+        self.ensure(field, texts.iter().all(|text| text.parse::<HostPort>().is_ok()), "must each be HOST:PORT")
     }
 
     fn known<E: TryFrom<i32>>(&mut self, field: &str, number: i32) -> &mut Self {

@@ -14,10 +14,12 @@ mod brokers;
 mod call;
 mod changes;
 mod configs;
+mod cutover;
 mod deleted_topics;
 mod features;
 mod fields;
 pub(super) mod lists;
+mod mirrors;
 mod once;
 mod partitions;
 mod peers;
@@ -50,6 +52,7 @@ use self::once::RunningRequests;
 use self::peers::PeerControllers;
 use crate::decider::DeciderHandle;
 use crate::membership::QuorumSteward;
+use crate::mirrors::MirrorSteward;
 use crate::raft::{RaftNode, RaftOptions};
 
 /// A request may name very many partitions. The limit holds after decompression, too.
@@ -69,6 +72,7 @@ pub struct AdminApi {
     node: RaftNode,
     decider: DeciderHandle,
     steward: Arc<QuorumSteward>,
+    mirrors: MirrorSteward,
     cluster_id: Arc<str>,
     peers: Arc<PeerControllers>,
     running: RunningRequests,
@@ -81,6 +85,7 @@ impl AdminApi {
         node: RaftNode,
         decider: DeciderHandle,
         steward: Arc<QuorumSteward>,
+        mirrors: MirrorSteward,
         options: &RaftOptions,
     ) -> Self {
         let cluster_id = options.cluster_id.clone();
@@ -90,6 +95,7 @@ impl AdminApi {
             node,
             decider,
             steward,
+            mirrors,
             cluster_id,
             peers,
             running: RunningRequests::default(),
@@ -228,6 +234,14 @@ calls! {
         list_reversible_changes(ListReversibleChangesRequest) => changes::list_reversible;
         restore_topics(RestoreTopicsRequest) => backups::restore_topics;
         restore_credentials(RestoreCredentialsRequest) => backups::restore_credentials;
+        create_mirror(CreateMirrorRequest) => mirrors::create;
+        list_mirrors(ListMirrorsRequest) => mirrors::list;
+        describe_mirror(DescribeMirrorRequest) => mirrors::describe;
+        alter_mirror(AlterMirrorRequest) => mirrors::alter;
+        delete_mirror(DeleteMirrorRequest) => mirrors::delete;
+        promote_mirror(PromoteMirrorRequest) => cutover::promote;
+        reverse_mirror(ReverseMirrorRequest) => cutover::reverse;
+        truncate_mirror(TruncateMirrorRequest) => cutover::truncate;
     }
     streams {
         describe_topics(DescribeTopicsRequest) => topics::describe_all;
@@ -239,5 +253,6 @@ calls! {
         list_transactions(ListTransactionsRequest) => relayed::list_transactions;
         watch(WatchRequest) => changes::watch;
         export_metadata(ExportMetadataRequest) => backups::export;
+        verify_mirror(VerifyMirrorRequest) => cutover::verify;
     }
 }

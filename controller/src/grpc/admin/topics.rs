@@ -20,6 +20,7 @@ use tonic::codegen::BoxStream;
 
 use super::Call;
 use super::lists::{chunks, ids, only, page, pieces, streamed};
+use crate::mirrors::status::state_of_topic;
 
 const PARTITIONS_PER_ENTRY: usize = 10_000;
 
@@ -111,6 +112,7 @@ pub async fn describe_all(
 fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
     let configs_hidden = !call.allows(Operation::DescribeConfigs, Resource::Topic(&topic.name));
     let configs = call.image.resource_configs(&ConfigResource::topic(topic.name.clone())).filter(|_| !configs_hidden);
+    let mirror = topic.mirrored().and_then(|mirrored| Some((call.image.mirror(mirrored.mirror_id)?, mirrored)));
     proto::DescribeTopicResponse {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
@@ -122,6 +124,8 @@ fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
             .map(|(name, value)| (name.to_string(), value.to_string()))
             .collect(),
         configs_hidden,
+        mirror: mirror.map(|(mirror, _)| mirror.name.to_string()).unwrap_or_default(),
+        mirror_state: mirror.map(|(mirror, mirrored)| state_of_topic(mirror, mirrored)).unwrap_or_default().into(),
         metadata_offset: call.image.offset(),
     }
 }

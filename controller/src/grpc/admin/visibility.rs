@@ -55,6 +55,9 @@ impl HistoryView<'_> {
             ChangeKind::AclCreated | ChangeKind::AclDeleted | ChangeKind::CredentialChanged => {
                 self.describes(Resource::Cluster)
             }
+            ChangeKind::MirrorChanged => {
+                self.describes(Resource::Cluster) && (kind != "topic" || self.describes(Resource::Topic(name)))
+            }
             ChangeKind::QuotaChanged => self.describes_configs(Resource::Cluster),
             ChangeKind::TokenChanged => self.describes(Resource::DelegationToken(name)),
             // A later version has stored a kind whose permission is not known here.

@@ -23,8 +23,7 @@ fn every_record_that_a_log_still_has_is_delivered() -> anyhow::Result<()> {
         .set("remote.log.manager.task.interval.ms", 100)
         .set("odradek.remote.max.loss.ms", -1)
         .set("log.retention.check.interval.ms", 100)
-        .set("log.cleaner.backoff.ms", 100)
-        .set("log.initial.task.delay.ms", 0);
+        .set("log.cleaner.backoff.ms", 100);
     spec.run(|cluster| {
         [compaction, transactions, retention, tiers, start_offsets].iter().try_for_each(|story| {
             story(cluster)?;

@@ -100,6 +100,7 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
     let level = message!(ConfigChange { name: "root", value: "INFO".to_owned() });
     let restored = message!(ExportedTopic { name: "restored", topic_id: "Zx9mT4qKRb2w8fHn5sLd1A", partitions: 1, replication_factor: 1 });
     let credential = message!(ExportedCredential { user: "alice", mechanism: "SCRAM-SHA-256", iterations: 4096u32, stored_key: vec![1; 32], server_key: vec![2; 32] });
+    let misnamed = message!(CreateMirrorRequest { name: "-", source_addresses: vec!["localhost:1".to_owned()], topics: vec![audit()] });
     vec![
         check(&[(Create, Resource::Topic("one"))], OK, message!(CreateTopicRequest { name: "one" })),
         check(&[(Create, CLUSTER)], NO_ERROR, message!(BatchCreateTopicsRequest { topics: vec![message!(CreateTopicRequest { name: "two" })] })),
@@ -166,6 +167,15 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         check(&[(Describe, CLUSTER), (DescribeConfigs, CLUSTER), (DescribeConfigs, Resource::Topic("*")), (Describe, Resource::Topic("*"))], OK, ExportMetadataRequest::default()),
         check(&[(Alter, CLUSTER), (Create, CLUSTER)], OK, message!(RestoreTopicsRequest { topics: vec![restored], validate_only: true })),
         check(&[(Alter, CLUSTER)], OK, message!(RestoreCredentialsRequest { credentials: vec![credential], validate_only: true })),
+        check(&[(Alter, CLUSTER)], "A mirror's name", misnamed.clone()),
+        check(&[(Alter, CLUSTER)], "A mirror's name", message!(ReverseMirrorRequest { mirror: misnamed })),
+        check(&[(Describe, CLUSTER)], OK, ListMirrorsRequest::default()),
+        check(&[(Describe, CLUSTER)], "NotFound", message!(DescribeMirrorRequest { name: "absent" })),
+        check(&[(Describe, CLUSTER)], "NotFound", message!(VerifyMirrorRequest { name: "absent" })),
+        check(&[(Alter, CLUSTER)], "NotFound", message!(AlterMirrorRequest { name: "absent" })),
+        check(&[(Alter, CLUSTER)], "NotFound", message!(PromoteMirrorRequest { name: "absent" })),
+        check(&[(Alter, CLUSTER)], "NotFound", message!(TruncateMirrorRequest { name: "absent" })),
+        check(&[(Alter, CLUSTER)], "NotFound", message!(DeleteMirrorRequest { name: "absent" })),
     ]
 }
 

@@ -46,6 +46,10 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
         cluster.client().create_topic(&NewTopic::new(TOPIC, 1, 1))?;
         ensure_eq!(outcome(&address, &admin), "super user");
 
+        let mut abandoned = send(&address, STALLED)?;
+        abandoned.shutdown(std::net::Shutdown::Write)?;
+        abandoned.read_to_end(&mut Vec::new())?;
+
         let before = broker.resident()?;
         // Half of them send nothing.
         let half_open = (0..count).map(|number| send(&address, if number % 2 == 0 { STALLED } else { &[] }));
@@ -58,6 +62,8 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
         idle_connections_are_small(cluster, &address, &admin)?;
         bad_certificates_are_refused(cluster, &address)?;
         other_bytes_are_refused(cluster, &address)?;
+        let log = broker.log_text();
+        ensure!(!log.contains("closed the connection during"), "one abandoned handshake is no problem:\n{log}");
         block_on(async { exchange_records(&mut connect(&dialing(&admin).await?, &address).await?, 900_000).await })?;
 
         for mut stream in half_open {

@@ -21,6 +21,7 @@ use odradek_wire::{
 };
 
 use super::{Client, RequestFailure, TIMEOUT};
+use crate::cluster::Site;
 use crate::oracle::erasures;
 
 /// Kafka's codes for config resources.
@@ -193,7 +194,9 @@ impl Client {
         request: impl Fn(Admin) -> F,
     ) -> Result<T, tonic::Status> {
         let mut last = tonic::Status::unavailable("there are no controllers");
-        for (host, port) in crate::addresses::controllers().into_iter().take(controllers) {
+        for (host, port) in
+            crate::addresses::controllers(Site::of_brokers(&self.bootstrap)).into_iter().take(controllers)
+        {
             let channel = grpc::channel(&self.world, &host, port);
             match self.world.timeout(TIMEOUT, request(AdminServiceClient::new(channel))).await {
                 Ok(Err(status)) if is_elsewhere(&status) => last = status,

@@ -9,8 +9,11 @@ use odradek_common::{ErrorCode, Uuid};
 use odradek_records::{Batches, RecordBatchBuilder, RecordHeader};
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_wire::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
-use odradek_wire::{FetchRequest, ListOffsetsRequest, ProduceRequest, ProduceResponse, Records, Str};
+use odradek_wire::{
+    FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest, ProduceRequest, ProduceResponse, Records, Str,
+};
 
 use super::{Client, Producer, RequestFailure, TIMEOUT};
 
@@ -331,6 +334,30 @@ impl Client {
         let result = result.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
         RequestFailure::check(result.error_code)?;
         Ok(result.offset)
+    }
+
+    /// The offset at which a leader epoch ends, according to the leader.
+    pub async fn end_of_epoch(
+        &mut self,
+        topic: &str,
+        partition: i32,
+        leader_epoch: i32,
+    ) -> Result<i64, RequestFailure> {
+        let leader = *self.leaders.get(&partition).ok_or(RequestFailure::Kafka(ErrorCode::LeaderNotAvailable))?;
+        let requested = OffsetForLeaderPartition {
+            partition,
+            current_leader_epoch: leader.epoch,
+            leader_epoch,
+            ..Default::default()
+        };
+        let requested =
+            OffsetForLeaderTopic { topic: Str::from(topic), partitions: vec![requested], ..Default::default() };
+        let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: vec![requested], ..Default::default() };
+        let response = self.ask(leader.broker, 4, &request).await?;
+        let result = response.topics.first().and_then(|topic| topic.partitions.first());
+        let result = result.ok_or(io::Error::from(io::ErrorKind::InvalidData))?;
+        RequestFailure::check(result.error_code)?;
+        Ok(result.end_offset)
     }
 
     /// Reads all records up to the end for this isolation level. Returns `None` if that takes longer than `timeout`.

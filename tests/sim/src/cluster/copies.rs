@@ -35,6 +35,6 @@ impl Cluster<'_> {
         self.note(format_args!("{name} is put back from a copy"));
         self.disk(name).put_back(copy);
         let directory = self.controller_disk(name).and_then(|disk| disk.directory());
-        self.quorum.outdated.insert(name.to_owned(), directory.expect("a formatted directory"));
+        self.quorums[self.site as usize].outdated.insert(name.to_owned(), directory.expect("a formatted directory"));
     }
 }

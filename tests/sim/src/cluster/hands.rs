@@ -34,16 +34,16 @@ impl Cluster<'_> {
     /// Grows the quorum to this number of controllers by editing the voters of all, as operators do. The existing
     /// controllers stop, the new ones start with empty disks, and the existing ones start again after a while.
     pub fn extend_voters(&mut self, controllers: usize) {
-        let voters = voters(controllers);
+        let voters = voters(self.site, controllers);
         let old = self.node_names("controller-");
         for name in &old {
             self.shut_down(name, Duration::from_secs(30));
             self.edit(name, &[&voters]);
         }
-        self.common = format!("{voters}\n");
+        self.listed_voters = controllers;
         for n in old.len() + 1..=controllers {
             let fs = MemFs::new();
-            let name = format!("controller-{n}");
+            let name = self.site.controller(n);
             self.format(&fs, 100 + n as i32, &[PathBuf::from("/data")]);
             self.note(format_args!("{name} begins with an empty disk"));
             self.add_controller(&name, 100 + n as i32, fs);

@@ -16,7 +16,7 @@ use odradek_controller_core::recovery::{MetadataSource, SurvivingMetadata};
 use odradek_metadata::broker_copy;
 use odradek_test_disks::{Crash, MemFs};
 
-use super::{CLUSTER_ID, CONTROLLER_PORT, Cluster, voters};
+use super::{CONTROLLER_PORT, Cluster, Site, voters};
 use crate::addresses;
 use crate::client::Client;
 use crate::faults::HEALING_MAX;
@@ -27,9 +27,9 @@ use crate::scripts::ask;
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The config line with the present addresses of the controllers, once they differ from the first `controllers` ones.
-pub(super) fn bootstrap_line(controllers: usize) -> Option<String> {
-    let present = addresses::controllers();
-    let first = (1..=controllers).map(|n| (format!("controller-{n}"), CONTROLLER_PORT));
+pub(super) fn bootstrap_line(site: Site, controllers: usize) -> Option<String> {
+    let present = addresses::controllers(site);
+    let first = (1..=controllers).map(|n| (site.controller(n), CONTROLLER_PORT));
     let servers: Vec<String> = present.iter().map(|(host, port)| format!("{host}:{port}")).collect();
     (!first.eq(present)).then(|| format!("controller.quorum.bootstrap.servers={}", servers.join(",")))
 }
@@ -48,7 +48,7 @@ impl Cluster<'_> {
     pub fn commission_controller(&mut self, lines: &[&str]) -> String {
         let n = self.nodes.keys().filter(|name| name.starts_with("controller-")).count() + 1;
         let fs = MemFs::new();
-        let name = format!("controller-{n}");
+        let name = self.site.controller(n);
         let id = 100 + n as i32;
         self.note(format_args!("{name} is commissioned"));
         self.format(&fs, id, &[PathBuf::from("/data")]);
@@ -86,7 +86,7 @@ impl Cluster<'_> {
 
     /// Gives a controller a new port, from its next start on.
     pub fn relocate(&mut self, name: &str) {
-        let port = addresses::controllers().iter().map(|(_, port)| *port).max().unwrap_or(CONTROLLER_PORT) + 1;
+        let port = addresses::controllers(self.site).iter().map(|(_, port)| *port).max().unwrap_or(CONTROLLER_PORT) + 1;
         self.set_port(name, port);
     }
 
@@ -94,7 +94,7 @@ impl Cluster<'_> {
         addresses::set_controller(name, Some(port));
         // A controller announces its own entry of the voters. The other entries stay out of date.
         let own = |port| format!("@{name}:{port}");
-        let voters = voters(self.shape.controllers).replace(&own(CONTROLLER_PORT), &own(port));
+        let voters = voters(self.site, self.shape.controllers).replace(&own(CONTROLLER_PORT), &own(port));
         self.edit(name, &[&format!("listeners=CONTROLLER://{name}:{port}"), &voters]);
     }
 
@@ -106,18 +106,18 @@ impl Cluster<'_> {
     pub fn last_elected(&self) -> Option<(String, u64)> {
         let names = self.node_names("controller-");
         let (term, id) = names.iter().filter_map(|name| self.controller_disk(name)?.elected()).max()?;
-        Some((format!("controller-{}", id - 100), term))
+        Some((self.site.controller(id as usize - 100), term))
     }
 
     /// The membership, if all controllers in service have stored the same one, and it names their directories and ports.
     pub fn settled_membership(&self) -> Option<Membership> {
         let mut agreed = None;
-        for (name, port) in addresses::controllers() {
+        for (name, port) in addresses::controllers(self.site) {
             let disk = self.controller_disk(&name)?;
             let membership = disk.membership()?;
             let own = membership.get_node(&self.member_id(&name))?;
             let is_current = own.directory == disk.directory() && own.address.port == port && !own.is_joining;
-            let is_outdated = self.quorum.outdated.get(&name).copied() == disk.directory();
+            let is_outdated = self.quorums[self.site as usize].outdated.get(&name).copied() == disk.directory();
             if !is_current || is_outdated || *agreed.get_or_insert_with(|| membership.clone()) != membership {
                 return None;
             }
@@ -154,18 +154,19 @@ impl Cluster<'_> {
 
     /// Checks rule 11 on the disks of all controllers.
     pub(super) fn check_quorum(&mut self) {
-        let before = self.quorum.committed_count();
-        let mut controllers = self.nodes.iter().filter(|(name, _)| name.starts_with("controller-"));
-        if let Err(rule) = controllers.try_for_each(|(name, node)| self.quorum.check(name, &node.fs)) {
-            self.history.broken(rule);
+        for (name, node) in self.nodes.iter().filter(|(name, _)| name.starts_with("controller-")) {
+            let quorum = &mut self.quorums[Site::of(name) as usize];
+            let before = quorum.committed_count();
+            if let Err(rule) = quorum.check(name, &node.fs) {
+                return self.history.broken(rule);
+            }
+            self.history.count_work_by("committed metadata entry compared", (quorum.committed_count() - before) as u64);
         }
-        self.history
-            .count_work_by("committed metadata entry compared", (self.quorum.committed_count() - before) as u64);
     }
 
     /// Tells the oracles that the disks of all controllers are about to be replaced.
     pub fn begin_other_history(&mut self) {
-        self.quorum.forget_entries();
+        self.quorums[self.site as usize].forget_entries();
         self.history.has_other_history.store(true, Ordering::Relaxed);
     }
 
@@ -190,9 +191,10 @@ impl Cluster<'_> {
         self.note(format_args!("the quorum is recovered on {survivor}"));
         let node = self.nodes.get(survivor).expect("a node of the cluster");
         let mut settings = [&self.settings[..], &node.edits.lock()].concat();
-        settings.extend(bootstrap_line(self.shape.controllers));
+        settings.extend(bootstrap_line(self.site, self.shape.controllers));
         let loaded = ControllerConfig::load(&self.controller_file(survivor, node.id), "simulated", &settings);
         let (config, _) = loaded.expect("a valid file");
+        let cluster_id = self.site.cluster_id();
         let machine = node.world.clone();
         let hosts = self.bootstrap();
         let history = self.history.clone();
@@ -214,7 +216,7 @@ impl Cluster<'_> {
                     metadata.add_copy(MetadataSource::StoppedBroker(id), copy);
                 }
             }
-            let plan = metadata.plan(CLUSTER_ID, &log.registration()).expect("the newest metadata is consistent");
+            let plan = metadata.plan(cluster_id, &log.registration()).expect("the newest metadata is consistent");
             history.note(format_args!(
                 "the log ends at {}, the metadata of {:?} at {}; silent: {silent:?}",
                 log.copy.image.offset(),

@@ -82,6 +82,31 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
     }
 }
 
+/// Drops all messages between the two sites.
+pub fn part_sites(cluster: &mut Cluster<'_>) -> ActiveFault {
+    cluster.count_fault("part sites");
+    part(cluster, cluster.links_between_sites()).expect("it needs no victim")
+}
+
+/// Cuts, delays or holds a random half of the links between the two sites, so that brokers and controllers see different sources.
+pub fn between_sites(cluster: &mut Cluster<'_>) -> ActiveFault {
+    cluster.count_fault("bad links between sites");
+    let mut links = cluster.links_between_sites();
+    links.retain(|_| cluster.rng.below(2) == 0);
+    let begun = match cluster.rng.below(3) {
+        0 => part(cluster, links),
+        1 => {
+            cluster.note("messages between the sites are slow");
+            delay(cluster, links, Duration::from_millis(50), Duration::from_millis(1_500))
+        }
+        _ => {
+            links.iter().for_each(|(a, b)| cluster.hold(a, b));
+            Some(ActiveFault::new(Vec::new(), move |cluster| links.iter().for_each(|(a, b)| cluster.release(a, b))))
+        }
+    };
+    begun.expect("it needs no victim")
+}
+
 fn pairs(names: &[String]) -> Vec<(String, String)> {
     let behind = |at: usize| names.iter().skip(at + 1);
     names.iter().enumerate().flat_map(|(at, a)| behind(at).map(|b| (a.clone(), b.clone()))).collect()

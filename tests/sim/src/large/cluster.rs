@@ -30,7 +30,7 @@ use super::broker::LightBroker;
 use super::meter::{CostMeter, PhaseCost};
 use super::operator::Operator;
 use super::{LargeShape, OBSERVER};
-use crate::cluster::{CLUSTER_ID, CONTROLLER_PORT, LATENCY_MAX, LATENCY_MIN, voters};
+use crate::cluster::{CLUSTER_ID, CONTROLLER_PORT, LATENCY_MAX, LATENCY_MIN, Site, voters};
 use crate::world::NodeWorld;
 
 pub const CONTROLLERS: usize = 3;
@@ -108,7 +108,7 @@ impl LargeCluster {
             "{}\nprocess.roles=controller\nnode.id={id}\nlisteners=CONTROLLER://{host}:{CONTROLLER_PORT}\n\
              controller.listener.names=CONTROLLER\nlog.dirs=/data\nodradek.quorum.log.store=segments\n\
              metadata.log.max.record.bytes.between.snapshots={snapshot_bytes}\n",
-            voters(CONTROLLERS)
+            voters(Site::Primary, CONTROLLERS)
         );
         let (config, _) = ControllerConfig::load(&text, "simulated", &[])?;
         let node = self.node_world(self.disks[controller].clone());

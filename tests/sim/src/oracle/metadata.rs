@@ -16,6 +16,7 @@ use odradek_wire::MetadataResponse;
 use parking_lot::Mutex;
 use tonic::Streaming;
 
+use crate::cluster::Site;
 use crate::workload::{Job, JobContext, Workload};
 
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -81,7 +82,7 @@ impl Metadata {
     async fn open(&self, context: &JobContext, next_offset: i64) -> Option<(String, Streaming<MetadataUpdate>)> {
         let cluster_id = self.known.lock().cluster_id.clone();
         let is_true_history = || !context.history.has_other_history.load(std::sync::atomic::Ordering::Relaxed);
-        let mut controllers = crate::addresses::controllers();
+        let mut controllers = crate::addresses::controllers(Site::of_brokers(&context.bootstrap));
         let (host, port) = controllers.swap_remove(context.below(controllers.len() as u64) as usize);
         let mut client = BrokerServiceClient::new(grpc::channel(&context.world, &host, port));
         let request = MetadataRequest { broker_id: 1, cluster_id, next_offset };

@@ -8,6 +8,7 @@
 //! - `deliveries`: a share group loses no record, and repeats none that was accepted.
 //! - `linear`: some order of the administrators' calls explains all responses.
 //! - `replicas`: the replicas on the brokers' disks agree.
+//! - `mirrored`: a mirror has its source's batches.
 //! - `erasures`: no log is erased unless a client has asked for that.
 //! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
@@ -19,6 +20,7 @@ pub(crate) mod erasures;
 pub mod linear;
 pub mod liveness;
 pub mod metadata;
+pub mod mirrored;
 pub mod quorum;
 pub mod replicas;
 pub mod restore;

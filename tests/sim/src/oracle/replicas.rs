@@ -9,7 +9,7 @@ use odradek_records::Batches;
 use crate::cluster::Cluster;
 
 /// The batches of one replica by their base offset.
-fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
+pub(super) fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
     let mut found = BTreeMap::new();
     for slice in odradek_records::slices(&log).flatten() {
         found.insert(slice.header.base_offset.0, Bytes::copy_from_slice(slice.bytes));
@@ -44,7 +44,7 @@ pub fn difference(cluster: &Cluster<'_>, topic: &str, partition: i32, is_compact
     difference.map(|what| format!("rule 2: {topic}-{partition}: {what}"))
 }
 
-fn by_keys(logs: Vec<(String, Vec<u8>)>) -> Option<String> {
+pub(super) fn by_keys(logs: Vec<(String, Vec<u8>)>) -> Option<String> {
     let mut replicas = logs.into_iter().map(|(broker, log)| (broker, last_values(log)));
     let (first, values) = replicas.next()?;
     replicas.find(|(_, others)| *others != values).map(|(broker, _)| format!("{broker} has other values than {first}"))

@@ -79,7 +79,7 @@ fn operate<T: 'static>(
     let list =
         |hosts: Vec<(String, u16)>| Vec::from_iter(hosts.iter().map(|(host, port)| format!("{host}:{port}"))).join(",");
     let bootstrap = Some(list(cluster.bootstrap()));
-    let admin = Some(list(crate::addresses::controllers()));
+    let admin = Some(list(crate::addresses::controllers(cluster.site())));
     let options = ClusterOptions { bootstrap, admin, profile: None, command_config: None, timeout: TIMEOUT };
     let store = Arc::new(cluster.store.clone());
     let history = cluster.history.clone();

@@ -13,6 +13,7 @@ use std::time::Duration;
 use odradek_node::World;
 use parking_lot::Mutex;
 
+pub(crate) use self::plain::repeat;
 use crate::client::{Client, PartitionView};
 use crate::cluster::Cluster;
 use crate::report::Report;
@@ -31,6 +32,7 @@ mod liveness;
 mod losses;
 mod members;
 mod membership;
+mod mirrors;
 mod plain;
 mod quorums;
 mod recoveries;
@@ -65,7 +67,7 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         liveness::SCRIPTS,
     ];
     let quorum = [membership::SCRIPTS, twins::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
-    known.into_iter().chain(people).chain(quorum).chain([tiers::SCRIPTS, restores::SCRIPTS]).flatten()
+    known.into_iter().chain(people).chain(quorum).chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS]).flatten()
 }
 
 impl Script {

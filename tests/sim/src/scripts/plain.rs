@@ -90,7 +90,7 @@ pub(super) fn insist<T: 'static>(
 }
 
 /// As [`insist`], within a client. Each client is a host, and many hosts make a run slow.
-pub(super) async fn repeat<T>(
+pub(crate) async fn repeat<T>(
     world: &World,
     client: &mut Client,
     topic: &str,

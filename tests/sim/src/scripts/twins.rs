@@ -104,7 +104,7 @@ fn unreachable_address(cluster: &mut Cluster<'_>) {
     for name in &controllers {
         let own = |port| format!("@{name}:{port}");
         cluster.shut_down(name, ELECTIONS);
-        cluster.edit(name, &[&voters(controllers.len()).replace(&own(CONTROLLER_PORT), &own(1))]);
+        cluster.edit(name, &[&voters(cluster.site(), controllers.len()).replace(&own(CONTROLLER_PORT), &own(1))]);
         cluster.restart(name);
         cluster.run_for(ELECTIONS);
         assert_eq!(cluster.settled_membership(), registered, "liveness: the wrong address of {name} is registered");

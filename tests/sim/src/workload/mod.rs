@@ -194,6 +194,16 @@ impl History {
         self.checked.fetch_add(count, Ordering::Relaxed);
     }
 
+    /// Takes the events, counts and broken rules out of another history.
+    pub(crate) fn absorb(&self, branch: &History) {
+        self.trace.lock().append(&mut branch.trace.lock());
+        self.broken.lock().append(&mut branch.broken.lock());
+        self.count_checked(branch.checked.swap(0, Ordering::Relaxed));
+        while let Some((name, count)) = branch.work.lock().pop_first() {
+            self.count_work_by(&name, count);
+        }
+    }
+
     pub fn stops(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }

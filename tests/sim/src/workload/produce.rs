@@ -92,7 +92,7 @@ pub async fn produce(
 }
 
 /// Like `produce`, with a pause of `pace` between two batches.
-async fn produce_at(
+pub(crate) async fn produce_at(
     world: World,
     bootstrap: Vec<(String, u16)>,
     topic: Topic,

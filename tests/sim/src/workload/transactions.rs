@@ -34,6 +34,8 @@ struct Transaction {
 pub struct Transactions {
     pub topic: Topic,
     producers: usize,
+    /// Transactions with lower numbers belong to earlier producers with the same ids.
+    first_number: u64,
     visible: Visible,
     /// Ended transactions, by producer and number.
     ended: Mutex<BTreeMap<(usize, u64), Transaction>>,
@@ -49,13 +51,17 @@ pub(super) fn is_fatal(failure: &RequestFailure) -> bool {
 
 impl Transactions {
     pub fn new(topic: Topic, producers: usize) -> Rc<Self> {
+        Self::from_number(topic, producers, 0)
+    }
+
+    pub fn from_number(topic: Topic, producers: usize, first_number: u64) -> Rc<Self> {
         let visible = Visible::new(topic.name, true);
-        Rc::new(Self { topic, producers, visible, ended: Mutex::default() })
+        Rc::new(Self { topic, producers, first_number, visible, ended: Mutex::default() })
     }
 
     async fn live(self: Rc<Self>, context: JobContext, producer: usize) {
         let mut client = context.client();
-        let mut number = 0;
+        let mut number = self.first_number;
         while !context.history.stops() {
             let id = format!("transactional-{producer}");
             context.history.expects(&id);
@@ -206,7 +212,7 @@ impl Transactions {
                 ));
             }
         }
-        for unknown in found.keys() {
+        for unknown in found.keys().filter(|(_, number)| *number >= self.first_number) {
             history.broken(format!("rule 7: {topic}: {unknown:?} is no transaction of this run"));
         }
     }
@@ -246,7 +252,7 @@ fn is_fenced(failure: &RequestFailure) -> bool {
 }
 
 /// Repeats a request until it succeeds, fails for good, or a minute is over.
-pub(super) async fn persist<T>(
+pub(crate) async fn persist<T>(
     context: &JobContext,
     client: &mut Client,
     topic: &str,
@@ -267,7 +273,7 @@ pub(super) async fn persist<T>(
 }
 
 /// Waits until the partition has no open transaction, for longer than the coordinator lets one be open.
-pub(super) async fn settled(context: &JobContext, client: &mut Client, topic: &str, partition: i32) -> bool {
+pub(crate) async fn settled(context: &JobContext, client: &mut Client, topic: &str, partition: i32) -> bool {
     let limit = context.world.instant() + Duration::from_secs(60);
     while context.world.instant() < limit {
         let end = client.offset_of(topic, partition, crate::client::LATEST).await;

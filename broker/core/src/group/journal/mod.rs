@@ -172,6 +172,13 @@ impl Journals {
         self.renamed = Some((old.clone(), new.clone()));
     }
 
+    /// A group is created, perhaps without a rebalance.
+    pub fn on_created(&mut self, id: &Arc<str>) {
+        if self.is_on() {
+            self.journal(id, true);
+        }
+    }
+
     /// All records of a group were removed. A group of the other kind may take its place.
     pub fn on_gone(&mut self, id: &Arc<str>) {
         if self.by_group.contains_key(id) {

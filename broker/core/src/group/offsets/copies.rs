@@ -74,7 +74,7 @@ impl Offsets {
     }
 
     /// The offset in this topic. `key` has the name by which offsets without a topic id are found.
-    pub(super) fn find(&self, key: &OffsetKey, topic_id: TopicId, view: OffsetView) -> Option<&StoredOffset> {
+    pub fn find(&self, key: &OffsetKey, topic_id: TopicId, view: OffsetView) -> Option<&StoredOffset> {
         self.latest(key, topic_id, |key| self.view(key, view))
     }
 

@@ -76,6 +76,8 @@ pub struct CommittedOffset {
     pub topic_id: Uuid,
     /// Of a copy under another key: the position of the original record in the log.
     pub copied_from: Option<Offset>,
+    /// A mirror has committed it, and not a client.
+    pub is_mirrored: bool,
 }
 
 /// The stored state of a classic group: GroupMetadataValue.
@@ -149,6 +151,7 @@ pub fn encode(record: &GroupRecord) -> Result<EncodedRecord, EncodeError> {
 fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
     let version = if offset.expire_timestamp >= 0 { OFFSET_VALUE_WITH_EXPIRY } else { OFFSET_VALUE };
     let copied_from = offset.copied_from.map(|position| own::numbers_field(own::OFFSET_COPIED_FROM, [position.0]));
+    let mirrored = offset.is_mirrored.then(|| own::numbers_field(own::OFFSET_MIRRORED, []));
     let value = wire::OffsetCommitValue {
         offset: offset.offset,
         leader_epoch: offset.leader_epoch,
@@ -156,7 +159,7 @@ fn encode_offset(offset: &CommittedOffset) -> Result<Bytes, EncodeError> {
         commit_timestamp: offset.commit_timestamp,
         expire_timestamp: offset.expire_timestamp,
         topic_id: offset.topic_id,
-        unknown_tagged_fields: copied_from.into_iter().collect(),
+        unknown_tagged_fields: copied_from.into_iter().chain(mirrored).collect(),
     };
     encode_versioned(&value, version)
 }
@@ -228,6 +231,7 @@ fn decode_offset(value: Bytes) -> Result<CommittedOffset, DecodeError> {
         expire_timestamp: value.expire_timestamp,
         topic_id: value.topic_id,
         copied_from: copied_from.and_then(|field| own::numbers(field).next()).map(Offset),
+        is_mirrored: own::field(&value.unknown_tagged_fields, own::OFFSET_MIRRORED).is_some(),
     })
 }
 

@@ -3,11 +3,12 @@
 //! [`GroupShard`] finds the group of a request, calls the protocol that the group has, and writes what that decides. `classic`
 //! serves the requests of the classic protocol, `consumer` those of the consumer protocol; both may meet a group of either
 //! kind. `share` and `streams` serve the groups of those kinds, and `offsets` and `admin` the rest. `refusal` holds the checks that
-//! need no group, and `replay` applies records.
+//! need no group, `mirrored` guards the copies of mirrors, and `replay` applies records.
 
 mod admin;
 mod classic;
 mod consumer;
+mod mirrored;
 mod offsets;
 mod refusal;
 mod replay;
@@ -251,6 +252,10 @@ impl Shard for GroupShard {
             GroupRequest::Heartbeat(request) => self.heartbeat(ticket, &request, turn),
             GroupRequest::Leave(request) => self.leave(ticket, &request, turn),
             GroupRequest::Commit(client, request) => self.commit(ticket, &client, &request, turn),
+            GroupRequest::CommitMirrored(mirror, image, request) => {
+                self.topics.see(image);
+                self.commit_mirrored(ticket, mirror, &request, turn);
+            }
             GroupRequest::CommitInTransaction { transaction, request, api_version } => {
                 self.commit_in_transaction(ticket, transaction, &request, api_version, turn);
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicId};
 use odradek_metadata::Image;
+use odradek_metadata::mirrors::MirrorId;
 use odradek_wire::offset_commit_request::OffsetCommitRequestPartition;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
 use odradek_wire::offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic};
@@ -33,7 +34,7 @@ pub(super) struct RemovedTopics {
 impl GroupShard {
     // ---- commit ----
 
-    fn check_commit(&self, request: &OffsetCommitRequest, api: CommitApi) -> Result<(), ErrorCode> {
+    pub(super) fn check_commit(&self, request: &OffsetCommitRequest, api: CommitApi) -> Result<(), ErrorCode> {
         let id = request.group_id.as_str();
         let partitions = request.topics.iter().flat_map(|topic| {
             let kept = topic.partitions.iter().filter(|partition| !self.check_metadata(partition).is_error());
@@ -75,7 +76,7 @@ impl GroupShard {
         {
             group.start_session(&request.member_id, turn);
         }
-        let response = self.record_offsets(request, turn);
+        let response = self.record_offsets(request, None, turn);
         turn.reply(ticket, GroupResponse::Commit(response));
     }
 
@@ -92,13 +93,18 @@ impl GroupShard {
             return turn.refuse(ticket, error);
         }
         self.now_ms = turn.wall().0;
-        let response = self.record_offsets(request, turn);
+        let response = self.record_offsets(request, None, turn);
         turn.transactional(transaction);
         turn.reply(ticket, GroupResponse::Commit(response));
     }
 
-    /// Writes the offsets of a request, except those with too much metadata.
-    fn record_offsets(&self, request: &OffsetCommitRequest, turn: &mut GroupTurn<'_>) -> OffsetCommitResponse {
+    /// Writes the offsets of a request, except those with too much metadata, and those that a mirror must not copy.
+    pub(super) fn record_offsets(
+        &self,
+        request: &OffsetCommitRequest,
+        mirror: Option<MirrorId>,
+        turn: &mut GroupTurn<'_>,
+    ) -> OffsetCommitResponse {
         let group: Arc<str> = request.group_id.as_str().into();
         let expire_timestamp = match request.retention_time_ms {
             -1 => -1,
@@ -110,15 +116,6 @@ impl GroupShard {
             let name: Arc<str> = topic.name.as_str().into();
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for partition in &topic.partitions {
-                let error = self.check_metadata(partition);
-                partitions.push(OffsetCommitResponsePartition {
-                    partition_index: partition.partition_index,
-                    error_code: error.code(),
-                    ..OffsetCommitResponsePartition::default()
-                });
-                if error.is_error() {
-                    continue;
-                }
                 let key = OffsetKey { group: group.clone(), topic: name.clone(), partition: partition.partition_index };
                 let offset = CommittedOffset {
                     offset: partition.committed_offset,
@@ -128,8 +125,20 @@ impl GroupShard {
                     expire_timestamp,
                     topic_id: topic.topic_id,
                     copied_from: None,
+                    is_mirrored: mirror.is_some(),
                 };
-                offsets.push((key, offset));
+                let needs_record = match self.check_metadata(partition) {
+                    ErrorCode::None => mirror.map_or(Ok(true), |mirror| self.check_copy(mirror, &key, &offset)),
+                    error => Err(error),
+                };
+                partitions.push(OffsetCommitResponsePartition {
+                    partition_index: partition.partition_index,
+                    error_code: needs_record.err().unwrap_or(ErrorCode::None).code(),
+                    ..OffsetCommitResponsePartition::default()
+                });
+                if needs_record == Ok(true) {
+                    offsets.push((key, offset));
+                }
             }
             topics.push(OffsetCommitResponseTopic {
                 name: topic.name.clone(),

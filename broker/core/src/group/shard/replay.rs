@@ -72,6 +72,7 @@ impl GroupShard {
         if is_new {
             self.vacate(&id);
             self.shares.insert(id.clone(), ShareGroup::new(id.clone()));
+            self.journals.on_created(&id);
         }
         if let Some(group) = self.shares.get_mut(&id) {
             group.replay(record, origin.written.0, is_new, &mut self.journals);

@@ -36,6 +36,10 @@ impl GroupShard {
             }
             ShareRequest::Describe => GroupResponse::ShareDescribe(self.expect_share_group(id)?.describe(&self.topics)),
             ShareRequest::AlterOffsets(partitions) => self.begin_alter(id, &partitions, turn)?,
+            ShareRequest::AlterMirrored(mirror, partitions) => {
+                self.check_share_copy(id, mirror, &partitions)?;
+                self.begin_alter(id, &partitions, turn)?
+            }
             ShareRequest::DeleteOffsets(topics) => {
                 let group = expect_empty(self.expect_share_group(id)?)?;
                 let had_state = change_topics(group, turn, |own| topics.iter().map(|id| own.delete(*id)).collect());

@@ -17,6 +17,7 @@ fn offsets_of_a_transaction_take_effect_with_its_commit() {
             expire_timestamp: -1,
             topic_id: Uuid::ZERO,
             copied_from: None,
+            is_mirrored: false,
         };
         let (key, value) = records::encode(&GroupRecord::Offset(key, Some(value))).expect("encoded");
         let mut builder = RecordBatchBuilder::new()

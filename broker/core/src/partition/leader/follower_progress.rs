@@ -71,6 +71,11 @@ impl FollowerProgress {
         }
     }
 
+    pub fn on_leader_cut(&mut self, leader_end: Offset) {
+        self.log_end.take_if(|end| *end > leader_end);
+        self.leader_end_at_last_fetch = leader_end;
+    }
+
     pub fn record(&mut self, fetch: &FollowerFetch, now: Instant) {
         if fetch.fetch_offset >= fetch.leader_log_end {
             self.last_caught_up = self.last_caught_up.max(Some(now));

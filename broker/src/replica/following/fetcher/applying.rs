@@ -43,14 +43,20 @@ impl FetcherTask {
             }
             return 0;
         }
+        let source = self.fetcher.source.clone();
         let mut bytes = 0;
         let mut out_of_range = Vec::new();
         let mut cuts = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
                 let id = TopicIdPartition { topic_id: topic.topic_id, partition: PartitionIndex(data.partition_index) };
+                let is_first = bytes == 0;
                 bytes +=
                     data.records.as_ref().and_then(|records| records.as_bytes()).map_or(0, |records| records.len());
+                if let Some(source) = &source {
+                    self.copy_partition(source, id, &data, is_first).await;
+                    continue;
+                }
                 match self.apply_partition(id, &data).await {
                     FollowUp::Done => {}
                     FollowUp::OutOfRange(partition, following) => out_of_range.push((partition, following)),
@@ -58,6 +64,11 @@ impl FetcherTask {
                     FollowUp::Superseded(partition, following) => self.supersede(&partition, following),
                 }
             }
+        }
+        if let (Some(source), Some(link)) = (&source, &self.link) {
+            let now = self.context.world.instant();
+            source.on_received(bytes, now);
+            link.on_applied(bytes, now);
         }
         for (partition, following) in out_of_range {
             if let Some(cut) = self.find_offset(&partition, following).await {
@@ -77,7 +88,7 @@ impl FetcherTask {
 
     /// The partition's role has changed, or is about to. The pause prevents a tight loop if it follows the same leader
     /// still.
-    fn supersede(&self, partition: &Arc<Partition>, following: Following) {
+    pub(super) fn supersede(&self, partition: &Arc<Partition>, following: Following) {
         self.pause_partition(partition.id, following);
         self.fetchers.apply_metadata(partition);
     }
@@ -167,7 +178,7 @@ impl FetcherTask {
         follow_up
     }
 
-    async fn append(
+    pub(super) async fn append(
         &mut self,
         partition: &Arc<Partition>,
         following: Following,
@@ -255,7 +266,7 @@ impl FetcherTask {
         }
     }
 
-    fn pause_partition(&self, id: TopicIdPartition, following: Following) {
+    pub(super) fn pause_partition(&self, id: TopicIdPartition, following: Following) {
         let now = self.context.world.instant();
         self.fetcher.followed.lock().pause(id, following, now);
     }

@@ -12,6 +12,7 @@ use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, Forg
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use super::{FetcherContext, FetcherId};
+use crate::replica::following::source::trouble::SourceTrouble;
 use crate::replica::partition::Partition;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
@@ -28,6 +29,8 @@ pub(super) enum PollError {
     NoEndpoint(String),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Source(#[from] SourceTrouble),
 }
 
 impl PollError {

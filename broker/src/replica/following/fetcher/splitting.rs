@@ -25,6 +25,8 @@ impl FetcherTask {
     /// Splits or ends this fetcher if its load calls for it.
     pub(super) fn balance(&mut self, now: Instant) {
         match self.load.decide(now) {
+            // A source may limit its connections.
+            LoadDecision::Split(_) if self.fetcher.source.is_some() => {}
             LoadDecision::Split(partitions) => self.fetchers.split(self.fetcher.id, &partitions, now),
             LoadDecision::Calm if self.fetcher.id.is_extra => self.fetchers.dissolve(&self.fetcher),
             LoadDecision::Calm | LoadDecision::Keep => {}
@@ -35,8 +37,7 @@ impl FetcherTask {
     pub(super) fn give_up(&mut self, error: &PollError) {
         let leader = self.fetcher.id.leader;
         tracing::debug!(%leader, %error, "an extra fetcher has failed, and returns its partitions");
-        self.connection = None;
-        self.fetcher.followed.lock().session.on_disconnect();
+        self.disconnect();
         self.fetchers.map.lock().splits_paused.insert(leader, self.context.world.instant() + SPLIT_PAUSE);
         self.fetchers.dissolve(&self.fetcher);
     }

@@ -12,6 +12,7 @@ use odradek_node::{Backoff, Connection};
 use odradek_wire::fetch_request::FetchRequest;
 use odradek_wire::fetch_response::FetchResponse;
 
+use super::mirroring::SourceLink;
 use super::requests::{FETCH_VERSION, PollError, connect, fetch_request};
 use super::{Fetcher, FetcherContext, Fetchers};
 use crate::replica::contacts::PeerContact;
@@ -23,24 +24,25 @@ use crate::replica::standing_timer::StandingTimer;
 /// together.
 const END_POLL_AFTER: Duration = Duration::from_millis(3);
 
-/// Runs for as long as the broker.
+/// Runs for as long as the broker, or as its source.
 pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
     let context = fetchers.context.clone();
     let pauses = fetcher.id.is_catching_up.then(|| CatchUpPause::new(context.world.instant()));
     let load = FetcherLoad::new(context.world.instant());
     let timer = StandingTimer::default();
     let mut task = FetcherTask {
+        backoff: context.backoff(fetcher.id),
         fetcher,
         fetchers,
-        backoff: context.backoff(),
         context,
         connection: None,
+        link: None,
         pauses,
         load,
         timer,
         contact: None,
     };
-    loop {
+    while !task.fetcher.source.as_ref().is_some_and(|source| source.is_retired()) {
         task.step().await;
     }
 }
@@ -60,6 +62,8 @@ pub(super) struct FetcherTask {
     pub(super) fetchers: Arc<Fetchers>,
     pub(super) context: Arc<FetcherContext>,
     pub(super) connection: Option<Connection>,
+    /// With each connection to a source.
+    pub(super) link: Option<SourceLink>,
     /// For failures to reach the leader.
     pub(super) backoff: Backoff,
     /// Only in a fetcher for replicas that catch up.
@@ -73,11 +77,18 @@ pub(super) struct FetcherTask {
 
 impl FetcherTask {
     async fn step(&mut self) {
-        let now = self.context.world.instant();
-        let (next, is_idle, syncing) = {
-            let next = self.fetcher.resume(&self.context.quotas, now);
+        let mut now = self.context.world.instant();
+        let mut next = self.fetcher.resume(&self.context.quotas, now);
+        if let Some(source) = self.fetcher.source.clone() {
+            if self.prepare_source(&source).await {
+                return;
+            }
+            now = self.context.world.instant();
+            next = self.fetcher.followed.lock().next_check(now);
+        }
+        let (is_idle, syncing) = {
             let followed = self.fetcher.followed.lock();
-            (next, followed.session.is_idle(), followed.syncing())
+            (followed.session.is_idle(), followed.syncing())
         };
         if !syncing.is_empty() {
             return self.sync(syncing).await;
@@ -87,8 +98,10 @@ impl FetcherTask {
             return;
         }
         if is_idle {
-            self.connection = None;
-            self.fetcher.followed.lock().session.on_disconnect();
+            // Each retry of a paused partition would cost a source a handshake and a login.
+            if self.link.is_none() || next.is_none() {
+                self.disconnect();
+            }
             self.wait_for_change(next).await;
             self.load = FetcherLoad::new(self.context.world.instant());
             return;
@@ -105,15 +118,14 @@ impl FetcherTask {
                 self.pause_after(bytes, now, applied).await;
             }
             Err(error) if self.fetcher.id.is_extra => self.give_up(&error),
-            Err(error) => {
-                if error.is_loss() && self.connection.is_some() {
-                    self.context.lost_leaders.note(self.fetcher.id.leader, self.context.world.instant());
-                }
-                self.connection = None;
-                self.fetcher.followed.lock().session.on_disconnect();
-                self.on_failure(&error).await;
-            }
+            Err(error) => self.on_failure(&error).await,
         }
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.connection = None;
+        self.link = None;
+        self.fetcher.followed.lock().on_disconnect();
     }
 
     /// Notes the start of a poll, so that the heartbeats report a leader that does not answer it.
@@ -142,7 +154,7 @@ impl FetcherTask {
         }
     }
 
-    async fn wait_for_change(&self, until: Option<Instant>) {
+    pub(super) async fn wait_for_change(&self, until: Option<Instant>) {
         match until {
             Some(until) => tokio::select! {
                 biased;
@@ -153,8 +165,15 @@ impl FetcherTask {
         }
     }
 
-    async fn on_failure(&mut self, error: &PollError) {
-        self.log_failure(error);
+    pub(super) async fn on_failure(&mut self, error: &PollError) {
+        if error.is_loss() && self.connection.is_some() && self.fetcher.source.is_none() {
+            self.context.lost_leaders.note(self.fetcher.id.leader, self.context.world.instant());
+        }
+        self.disconnect();
+        match &self.fetcher.source {
+            Some(source) => self.on_source_failed(source, error),
+            None => self.log_failure(error),
+        }
         let until = self.context.world.instant() + self.backoff.next_pause();
         self.wait_for_change(Some(until)).await;
     }
@@ -177,10 +196,12 @@ impl FetcherTask {
         );
     }
 
-    /// Sends one fetch and waits for its response. A partition that is added meanwhile ends the wait.
+    /// Sends one fetch and waits for its response. A partition that is added meanwhile ends the wait, except at a source.
     async fn poll(&mut self, next: Option<Instant>, now: Instant) -> Result<FetchResponse, PollError> {
         let connection = match &mut self.connection {
             Some(connection) => connection,
+            // A connection to a source begins with a comparison of the logs.
+            None if self.fetcher.source.is_some() => return Err(PollError::Io(io::ErrorKind::NotConnected.into())),
             none => none.insert(connect(&self.fetcher.id, &self.context).await?),
         };
         let replication = &self.context.config.replication;
@@ -194,23 +215,28 @@ impl FetcherTask {
             }
             _ => replication.fetch_response_bytes_max,
         };
-        let request = fetch_request(&self.context, session, wait_max, response_bytes_max);
+        let (version, request) = match self.link.as_ref().zip(self.fetcher.source.as_ref()) {
+            Some((link, source)) => {
+                (link.fetch_version, link.fetch_request(&self.context, session, wait_max, source.rate()))
+            }
+            None => (FETCH_VERSION, fetch_request(&self.context, session, wait_max, response_bytes_max)),
+        };
         let world = &self.context.world;
         let (requests, responses) = connection.halves();
         let time_limit = replication.socket_timeout;
         let began = world.instant();
-        let sent = self.timer.timeout(world, began, time_limit, requests.send(FETCH_VERSION, &request)).await;
+        let sent = self.timer.timeout(world, began, time_limit, requests.send(version, &request)).await;
         let correlation_id = sent.map_err(io::Error::from)??;
         let mut ending = None;
-        let response = {
-            let received = responses.receive::<FetchRequest>(FETCH_VERSION, correlation_id);
+        let mut response = {
+            let received = responses.receive::<FetchRequest>(version, correlation_id);
             let received = self.timer.timeout(world, began, time_limit, received);
             tokio::pin!(received);
             loop {
                 tokio::select! {
                     biased;
                     response = &mut received => break response.map_err(io::Error::from)??,
-                    () = self.fetcher.changed.notified(), if ending.is_none() => {}
+                    () = self.fetcher.changed.notified(), if ending.is_none() && self.link.is_none() => {}
                 }
                 self.fetcher.resume(&self.context.quotas, world.instant());
                 let end_poll = {
@@ -230,6 +256,9 @@ impl FetcherTask {
             // Its content is ignored: a leader that does not know such requests has let the poll run its full time.
             let response = responses.receive::<FetchRequest>(FETCH_VERSION, ending);
             world.timeout(time_limit, response).await.map_err(io::Error::from)??;
+        }
+        if let Some(link) = &mut self.link {
+            link.receive(&mut response)?;
         }
         Ok(response)
     }

@@ -37,6 +37,7 @@ fn restrict(view: &mut AlarmsView, topics: &[&str]) {
         | SubjectKind::Broker
         | SubjectKind::Controller
         | SubjectKind::Node
+        | SubjectKind::Mirror
         | SubjectKind::Disk => true,
     };
     let is_shown = |rule: &AlarmRule| match rule.kind.subject() {

@@ -23,6 +23,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut unhonoured = 0;
     let mut has_store_trouble = false;
     let mut has_queue_trouble = false;
+    let mut has_mirror_trouble = false;
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
         (0, _) => None,
         (_, count) if v.is_chinese() => Some(format!("{count} {chinese}")),
@@ -65,6 +66,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 TroubleArea::Security => unhonoured += 1,
                 TroubleArea::Store => has_store_trouble = true,
                 TroubleArea::Queue => has_queue_trouble = true,
+                TroubleArea::Mirror => has_mirror_trouble = true,
             },
             _ => {}
         }
@@ -77,6 +79,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     ));
     clauses.extend(has_store_trouble.then(|| v.t("the object store needs you", "对象存储需要处理").to_owned()));
     clauses.extend(has_queue_trouble.then(|| v.t("a queue needs you", "队列需要处理").to_owned()));
+    clauses.extend(has_mirror_trouble.then(|| v.t("a mirror needs you", "镜像需要处理").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(filling, "disk fills up", "disks fill up", "块磁盘即将写满"));
     clauses.extend(groups::findings::clauses(v, snapshot));
@@ -162,14 +165,19 @@ fn of_quorum(v: &Reader, health: &QuorumHealth) -> Markup {
 /// The node words the problem and the remedy, in English.
 fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
     let id = trouble.node.id;
-    let (node, url) = match trouble.node.kind {
-        NodeKind::Broker => (html! { "Broker " (ui::broker(id)) }, links::broker(id)),
-        NodeKind::Controller => (html! { (v.t("Controller ", "控制器 ")) (id) }, links::cluster()),
+    let (node, url) = match (&trouble.mirror, trouble.node.kind) {
+        (Some(name), _) => (html! { (v.t("Mirror ", "镜像 ")) (ui::name(name)) }, links::mirror(name)),
+        (None, NodeKind::Broker) => (html! { "Broker " (ui::broker(id)) }, links::broker(id)),
+        (None, NodeKind::Controller) => (html! { (v.t("Controller ", "控制器 ")) (id) }, links::cluster()),
     };
     let since = v.time(trouble.since_ms);
     let (label, problem) = match trouble.area() {
         TroubleArea::Store => (v.t("store", "对象存储"), v.t("a problem with the object store", "对象存储问题")),
         TroubleArea::Queue => (v.t("queue", "队列"), v.t("a problem with a queue", "队列问题")),
+        TroubleArea::Mirror if trouble.mirror.is_none() => {
+            (v.t("mirror", "镜像"), v.t("a problem with a mirror", "镜像问题"))
+        }
+        TroubleArea::Mirror => (v.t("mirror", "镜像"), v.t("a problem", "问题")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
     };
     let headline =

@@ -24,7 +24,7 @@ const PROBE_MAX: Duration = Duration::from_secs(2);
 const LEVELS: &[(&str, i16, &str)] = &[
     (RECORDS, features::SECURITY_RECORD_LEVEL, "users, ACLs, delegation tokens and quotas"),
     (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
-    (RECORDS, features::REMOTE_RECORD_LEVEL, "topics can be tiered to an object store"),
+    (RECORDS, features::REMOTE_RECORD_LEVEL, "tiered storage and mirrors"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
     (SHARE_VERSION, 1, "share groups"),

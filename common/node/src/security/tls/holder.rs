@@ -118,7 +118,7 @@ impl<Side: TlsSide> TlsHolder<Side> {
         let name = name.to_owned();
         let settings = settings.clone();
         let holder = world.on_disk(move || Self::load(&own_world, &name, &settings)).await?;
-        world.spawn("tls-watch", watch(world.clone(), Arc::downgrade(&holder.shared)));
+        world.spawn("tls-watch", watch(world.clone(), holder.shared.name.clone(), Arc::downgrade(&holder.shared)));
         Ok(holder)
     }
 
@@ -210,7 +210,7 @@ impl<Side> fmt::Debug for TlsHolder<Side> {
     }
 }
 
-async fn watch<Side: TlsSide>(world: World, state: Weak<HolderState<Side>>) {
+async fn watch<Side: TlsSide>(world: World, name: String, state: Weak<HolderState<Side>>) {
     let mut next_check = world.instant();
     while let Some(state) = state.upgrade() {
         if world.instant() >= next_check {
@@ -222,6 +222,9 @@ async fn watch<Side: TlsSide>(world: World, state: Weak<HolderState<Side>>) {
         state.certified.review(&world, &state.name, state.current().side.revoking()).await;
         drop(state);
         world.sleep(POLL_INTERVAL).await;
+    }
+    for store in ["key", "trust"] {
+        ended("tls.certificate_expiring", format!("{name} {store}"), "the certificate is no longer used");
     }
 }
 

@@ -241,4 +241,20 @@ rules! { |m, f|
         let is_known = ScramMechanism::from_name(&m.mechanism).is_some();
         f.name("user", &m.user).ensure("mechanism", is_known, "is neither SCRAM-SHA-256 nor SCRAM-SHA-512")
     };
+
+    CreateMirrorRequest => {
+        f.name("name", &m.name).required("topics", !m.topics.is_empty()).not_in_batch(m.validate_only, &m.request_id);
+        f.required("source_addresses", !m.source_addresses.is_empty()).addresses("source_addresses", &m.source_addresses)
+    };
+    ListMirrorsRequest => {};
+    DescribeMirrorRequest, PromoteMirrorRequest, VerifyMirrorRequest, TruncateMirrorRequest => {
+        let patterns = m.topics.iter().filter(|text| odradek_metadata::mirrors::is_pattern(text)).count();
+        f.name("name", &m.name).ensure("topics", patterns <= 100, "has more than 100 patterns");
+        f.ensure("topics", m.topics.iter().all(|text| (1..=255).contains(&text.len())), "takes texts of 1 to 255 bytes")
+    };
+    AlterMirrorRequest => f.name("name", &m.name).addresses("source_addresses", &m.source_addresses);
+    DeleteMirrorRequest => f.name("name", &m.name);
+    ReverseMirrorRequest => {
+        f.required("mirror", m.mirror.is_some()).within("mirror", |f| m.mirror.iter().for_each(|mirror| mirror.check(f)))
+    };
 }

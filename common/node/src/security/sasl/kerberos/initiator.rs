@@ -75,7 +75,9 @@ impl KerberosInitiator {
 
     /// Returns the dialogue with the server at `host`, and its first message.
     pub async fn begin(&self, world: &World, host: &str) -> Result<(KerberosDialogue, Vec<u8>), KerberosError> {
-        self.task.get_or_init(|| world.spawn("kerberos-tickets", self.keeper.clone().run(world.clone())));
+        // The world's dialers hold this initiator. A task that held them would keep itself alive.
+        let of_task = || World { dialers: Default::default(), ..world.clone() };
+        self.task.get_or_init(|| world.spawn("kerberos-tickets", self.keeper.clone().run(of_task())));
         let begun = world.timeout(Self::TIMEOUT, self.initiate(world, host)).await.unwrap_or_else(|_| Err(silence()));
         let (context, message) = begun.inspect_err(|error| {
             if error.kind != KerberosFailure::UnknownService {

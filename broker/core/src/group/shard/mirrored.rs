@@ -1,0 +1,90 @@
+//! Offsets that a mirror copies from its source.
+//!
+//! The coordinator is the guard, because only it sees commits and members in their order. It accepts a copy while that mirror writes
+//! the topic, and never lets one replace a position that consumers have reached in this cluster.
+
+use std::sync::Arc;
+
+use odradek_common::{ErrorCode, TopicId, TopicIdPartition};
+use odradek_metadata::mirrors::MirrorId;
+use odradek_wire::OffsetCommitRequest;
+
+use super::GroupShard;
+use crate::coordinator::Ticket;
+use crate::group::commit_api::CommitApi;
+use crate::group::messages::{GroupRefusal, GroupResponse};
+use crate::group::offsets::OffsetView;
+use crate::group::records::{CommittedOffset, OffsetKey};
+use crate::group::turn::GroupTurn;
+
+/// An unchanged copy is written this many times within the retention of offsets, so that it lasts as long as the original.
+const RENEWALS_PER_RETENTION: i64 = 8;
+
+impl GroupShard {
+    pub(super) fn commit_mirrored(
+        &mut self,
+        ticket: Ticket,
+        mirror: MirrorId,
+        request: &OffsetCommitRequest,
+        turn: &mut GroupTurn<'_>,
+    ) {
+        // A commit without a member passes only in an empty group.
+        let of_tool = OffsetCommitRequest {
+            group_id: request.group_id.clone(),
+            generation_id_or_member_epoch: -1,
+            ..Default::default()
+        };
+        if let Err(error) = self.check_commit(&of_tool, CommitApi::OffsetCommit { version: i16::MAX }) {
+            return turn.refuse(ticket, error);
+        }
+        self.now_ms = turn.wall().0;
+        let response = self.record_offsets(request, Some(mirror), turn);
+        turn.reply(ticket, GroupResponse::Commit(response));
+    }
+
+    /// Whether a copy needs a record.
+    ///
+    /// # Errors
+    /// GROUP_SUBSCRIBED_TO_TOPIC: a client has committed an offset here since the mirroring began.
+    pub(super) fn check_copy(
+        &self,
+        mirror: MirrorId,
+        key: &OffsetKey,
+        copy: &CommittedOffset,
+    ) -> Result<bool, ErrorCode> {
+        let since_ms = self.mirrored_since(mirror, copy.topic_id)?;
+        let stored = self.offsets.find(key, copy.topic_id, OffsetView::Latest).map(|(_, stored)| stored);
+        let is_local = stored.is_some_and(|stored| !stored.is_mirrored && stored.commit_timestamp >= since_ms);
+        if is_local || self.offsets.is_pending(key) {
+            return Err(ErrorCode::GroupSubscribedToTopic);
+        }
+        let fresh_from_ms = self.now_ms.saturating_sub(self.config.retention_ms / RENEWALS_PER_RETENTION);
+        Ok(stored.is_none_or(|stored| {
+            stored.commit_timestamp < fresh_from_ms
+                || *copy != CommittedOffset { commit_timestamp: copy.commit_timestamp, ..stored.clone() }
+        }))
+    }
+
+    /// The coordinator of a share group sees no acknowledgements, so any member since the mirroring began counts as progress.
+    pub(super) fn check_share_copy(
+        &self,
+        id: &Arc<str>,
+        mirror: MirrorId,
+        partitions: &[TopicIdPartition],
+    ) -> Result<(), GroupRefusal> {
+        for partition in partitions {
+            let since_ms = self
+                .mirrored_since(mirror, partition.topic_id)
+                .map_err(|code| GroupRefusal::new(code, "This mirror does not write the topic."))?;
+            if self.shares.get(id).is_some_and(|group| group.members.raised_ms >= since_ms) {
+                return Err(GroupRefusal::new(ErrorCode::NonEmptyGroup, "The group has had members in this cluster."));
+            }
+        }
+        Ok(())
+    }
+
+    fn mirrored_since(&self, mirror: MirrorId, topic: TopicId) -> Result<i64, ErrorCode> {
+        let mirrored = self.topics.topic(topic).and_then(|topic| topic.mirrored());
+        mirrored.filter(|it| it.mirror_id == mirror).map(|it| it.since.0).ok_or(ErrorCode::PolicyViolation)
+    }
+}

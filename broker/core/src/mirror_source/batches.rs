@@ -1,0 +1,224 @@
+//! Finds the batches of a source's response that may be stored, and names the first one that may not.
+//!
+//! A batch's checksum covers neither its length, nor its offset, nor its leader epoch. These are compared with the rest of the
+//! source's answers, because a wrong offset or epoch in the copy would make it refuse every later batch.
+
+use std::ops::Range;
+
+use odradek_common::time::Timestamp;
+use odradek_common::{LeaderEpoch, Offset};
+use odradek_records::{BatchError, BatchHeader, BatchSlice, slices};
+
+/// What the batches of one partition in a response must agree with.
+#[derive(Clone, Copy, Debug)]
+pub struct BatchLimits {
+    pub fetch_offset: Offset,
+    /// Of the copy's last record; -1 without one.
+    pub last_epoch: LeaderEpoch,
+    pub high_watermark: Offset,
+    /// Of the source's leader; -1 if it has none.
+    pub leader_epoch: LeaderEpoch,
+    /// These are the first records of their response, so no limit has cut the first batch short (KIP-74).
+    pub is_first_whole: bool,
+    /// The append checks them too, so they are only computed here after it has failed.
+    pub checks_crcs: bool,
+}
+
+/// The good batches at the start of a response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct UsableBatches {
+    pub bytes: usize,
+    /// Of the last batch; -1 without one.
+    pub timestamp: Timestamp,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BatchFault {
+    /// As far as the response shows them.
+    pub offsets: Range<Offset>,
+    pub is_old_format: bool,
+    pub reason: String,
+}
+
+impl BatchFault {
+    /// For a batch whose end is not known.
+    pub fn damaged_at(offset: Offset, reason: impl ToString) -> Self {
+        Self { offsets: offset..Offset(offset.0.saturating_add(1)), is_old_format: false, reason: reason.to_string() }
+    }
+
+    fn up_to(self, end: Offset) -> Self {
+        Self { offsets: self.offsets.start..self.offsets.end.max(end), ..self }
+    }
+}
+
+/// Fails only for the first batch. A later fault is the first one of the next fetch.
+///
+/// A batch that skips offsets or raises the epoch is confirmed by its successor. Without one it waits for the next fetch, which
+/// begins with it.
+pub fn usable_batches(records: &[u8], limits: BatchLimits) -> Result<UsableBatches, BatchFault> {
+    let mut confirmed = UsableBatches { bytes: 0, timestamp: Timestamp::NONE };
+    let mut seen = confirmed;
+    let mut next = limits.fetch_offset;
+    let mut epoch = limits.last_epoch;
+    for batch in slices(records) {
+        if let Ok(BatchSlice { header, .. }) = &batch
+            && seen.bytes > 0
+            && (header.base_offset < next || header.leader_epoch < epoch)
+        {
+            let reason = "the offset or the leader epoch of the batch is beyond that of the next one";
+            return if confirmed.bytes > 0 {
+                Ok(confirmed)
+            } else {
+                Err(BatchFault::damaged_at(limits.fetch_offset, reason))
+            };
+        }
+        let is_cut_short = matches!(batch, Err(BatchError::Incomplete { .. })) && !limits.is_first_whole;
+        let header = match check_batch(batch, next, limits) {
+            Ok(header) => header,
+            Err(_) if seen.bytes > 0 || is_cut_short => break,
+            Err(fault) => return Err(fault.up_to(old_format_end(records))),
+        };
+        confirmed = seen;
+        seen = UsableBatches { bytes: seen.bytes + header.size, timestamp: header.max_timestamp };
+        if header.base_offset <= next && header.leader_epoch <= epoch {
+            confirmed = seen;
+        }
+        next = header.next_offset();
+        epoch = header.leader_epoch;
+    }
+    Ok(if confirmed.bytes > 0 { confirmed } else { seen })
+}
+
+fn check_batch(
+    batch: Result<BatchSlice<'_>, BatchError>,
+    next: Offset,
+    limits: BatchLimits,
+) -> Result<BatchHeader, BatchFault> {
+    let BatchSlice { header, bytes } = batch.map_err(|error| BatchFault {
+        is_old_format: matches!(error, BatchError::OldMagic(_)),
+        ..BatchFault::damaged_at(next, error)
+    })?;
+    if let Some(reason) = misplacement(&header, next, limits) {
+        return Err(BatchFault::damaged_at(next, reason));
+    }
+    if limits.checks_crcs {
+        header.check_crc(bytes).map_err(|error| BatchFault::damaged_at(next, error).up_to(header.next_offset()))?;
+    }
+    Ok(header)
+}
+
+fn misplacement(header: &BatchHeader, next: Offset, limits: BatchLimits) -> Option<String> {
+    let BatchLimits { high_watermark, leader_epoch, .. } = limits;
+    // Kafka reads its high watermark before the records, so batches without a gap may pass it.
+    let leaps = header.base_offset > next && header.last_offset() >= high_watermark;
+    if leaps || header.last_offset() < next {
+        return Some(format!("the batch claims offset {} in a log that ends at {high_watermark}", header.base_offset));
+    }
+    let is_ahead = leader_epoch != LeaderEpoch::NONE && header.leader_epoch > leader_epoch;
+    (is_ahead || header.leader_epoch.0 < 0)
+        .then(|| format!("the batch claims leader epoch {}, and its leader has {leader_epoch}", header.leader_epoch))
+}
+
+/// Whether `found`, the source's first batch from the offset of `copied` on, can belong to the log that this was copied from.
+/// Compaction removes a batch or some of its records, and keeps its offsets and its producer.
+pub fn is_same_history(copied: &BatchHeader, found: &BatchHeader) -> bool {
+    let kept =
+        |it: &BatchHeader| (it.base_offset, it.last_offset_delta, it.leader_epoch, it.producer_id, it.base_sequence);
+    let is_cleaned = |it: &BatchHeader| it.record_count <= it.last_offset_delta || it.attributes.has_delete_horizon();
+    found.crc == copied.crc
+        || found.base_offset > copied.last_offset()
+        || (kept(found) == kept(copied) && (is_cleaned(found) || is_cleaned(copied)))
+}
+
+/// The end of the old messages at the start of `records`. Each begins with its last offset and its length.
+fn old_format_end(mut records: &[u8]) -> Offset {
+    let mut end = Offset::NONE;
+    while let Err(BatchError::OldMagic(_)) = BatchHeader::parse(records)
+        && let Some((offset, rest)) = records.split_first_chunk()
+        && let Some((length, rest)) = rest.split_first_chunk()
+    {
+        end = Offset(i64::from_be_bytes(*offset).saturating_add(1));
+        records = rest.get(u32::from_be_bytes(*length) as usize..).unwrap_or_default();
+    }
+    end
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_records::HEADER_BYTES;
+
+    use super::*;
+
+    const LIMITS: BatchLimits = BatchLimits {
+        fetch_offset: Offset(10),
+        high_watermark: Offset(20),
+        leader_epoch: LeaderEpoch(3),
+        last_epoch: LeaderEpoch(2),
+        is_first_whole: false,
+        checks_crcs: false,
+    };
+
+    /// A header for five offsets, with a wrong checksum.
+    fn batch(offset: i64, epoch: i32, magic: u8) -> Vec<u8> {
+        let mut bytes = [&offset.to_be_bytes()[..], &49_i32.to_be_bytes(), &epoch.to_be_bytes(), &[magic]].concat();
+        bytes.resize(HEADER_BYTES, 0);
+        bytes[26] = 4;
+        bytes
+    }
+
+    /// The number of usable batches, or the offsets of the fault and whether it is an old format.
+    fn judge(batches: &[(i64, i32, u8)], limits: BatchLimits) -> Result<usize, (Range<i64>, bool)> {
+        let bytes: Vec<u8> = batches.iter().flat_map(|(offset, epoch, magic)| batch(*offset, *epoch, *magic)).collect();
+        let usable = usable_batches(&bytes, limits).map(|usable| usable.bytes / HEADER_BYTES);
+        usable.map_err(|fault| (fault.offsets.start.0..fault.offsets.end.0, fault.is_old_format))
+    }
+
+    #[test]
+    fn batches_before_a_fault_are_usable() {
+        assert_eq!(judge(&[], LIMITS), Ok(0));
+        assert_eq!(judge(&[(8, 2, 2), (15, 3, 2), (20, 3, 2)], LIMITS), Ok(3));
+        for second in [(15, 3, 1), (15, 3, 9), (15, 4, 2), (15, 1, 2), (14, 3, 2), (16, 3, 2)] {
+            assert_eq!(judge(&[(10, 2, 2), second], LIMITS), Ok(1), "{second:?}");
+        }
+        for length in 0..HEADER_BYTES {
+            assert_eq!(usable_batches(&batch(10, 3, 2)[..length], LIMITS).map(|usable| usable.bytes), Ok(0));
+        }
+    }
+
+    #[test]
+    fn a_leap_needs_a_successor_that_agrees() {
+        let limits = BatchLimits { high_watermark: Offset(100), ..LIMITS };
+        for (leap, successor) in [((79, 2, 2), (84, 2, 2)), ((15, 3, 2), (20, 3, 2))] {
+            assert_eq!(judge(&[(10, 2, 2), leap, successor], limits), Ok(3));
+            assert_eq!(judge(&[(10, 2, 2), leap, (20, 2, 2)], limits), Ok(1));
+            assert_eq!(judge(&[(10, 2, 2), leap], limits), Ok(1));
+            let again = BatchLimits { fetch_offset: Offset(15), ..limits };
+            assert_eq!(judge(&[leap, (20, 2, 2)], again), Err((15..16, false)));
+            assert_eq!(judge(&[leap], again), Ok(1));
+        }
+    }
+
+    #[test]
+    fn only_compaction_may_have_changed_a_copied_batch() {
+        let copied = BatchHeader { record_count: 5, ..BatchHeader::parse(&batch(10, 0, 2)).unwrap() };
+        let check = |found, expected| assert_eq!(is_same_history(&copied, &found), expected, "{found:?}");
+        check(copied, true);
+        let cleaned = BatchHeader { record_count: 2, ..copied };
+        assert!(is_same_history(&cleaned, &BatchHeader { crc: 1, ..cleaned }), "each side has compressed it anew");
+        check(BatchHeader { crc: 1, record_count: 2, ..copied }, true);
+        check(BatchHeader { crc: 1, base_offset: Offset(15), ..copied }, true);
+        check(BatchHeader { crc: 1, ..copied }, false);
+        check(BatchHeader { crc: 1, record_count: 6, last_offset_delta: 5, ..copied }, false);
+    }
+
+    #[test]
+    fn a_fault_is_named_with_its_offsets() {
+        assert_eq!(judge(&[(10, 0, 0), (14, 0, 1), (15, 3, 2)], LIMITS), Err((10..15, true)));
+        assert_eq!(judge(&[(10, 3, 2)], BatchLimits { checks_crcs: true, ..LIMITS }), Err((10..15, false)));
+        let short = usable_batches(&batch(10, 3, 2)[..40], BatchLimits { is_first_whole: true, ..LIMITS });
+        assert_eq!(short.map_err(|fault| fault.offsets.start), Err(Offset(10)));
+        for first in [(10, 3, 9), (10, 4, 2), (10, -1, 2), (1 << 40, 3, 2), (i64::MAX, 3, 2), (0, 3, 2)] {
+            assert_eq!(judge(&[first], LIMITS), Err((10..11, false)), "{first:?}");
+        }
+    }
+}

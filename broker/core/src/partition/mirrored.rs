@@ -1,0 +1,114 @@
+//! The rules for a log that is a mirror's copy: which records it may give up, and where its last epoch ends.
+//!
+//! The batches keep the leader epochs of the source, and no leader of this cluster adds one. **Invariant:** the leader discards or
+//! skips records only if the metadata names them. A source alone cannot make it do so.
+
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{LeaderEpoch, Offset};
+use odradek_metadata::mirrors::MirroredPartition;
+
+use super::EpochEnd;
+
+/// Why a leader cannot follow its source before the metadata changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MirrorHold {
+    #[error("the source no longer has the records that this cluster has from offset {from} to {}", end.plus(-1))]
+    Diverged { from: Offset, end: Offset, last_epoch: LeaderEpoch },
+    #[error(
+        "the source differs from offset {from} on, but the records before {uploaded_end} are in tiered storage and cannot be \
+         discarded: delete the topic here and mirror it again"
+    )]
+    Uploaded { from: Offset, uploaded_end: Offset },
+    #[error("the source deleted the offsets from {from} to {} before they were copied", to.plus(-1))]
+    Gap { from: Offset, to: Offset },
+    #[error("the source has reached leader epoch {source_epoch}, and the controller has yet to raise the epoch here")]
+    Epoch { source_epoch: LeaderEpoch },
+}
+
+/// One replica of a mirrored partition.
+#[derive(Clone, Copy, Debug)]
+pub struct MirroredLog<'a> {
+    pub end: Offset,
+    /// The epoch of the last record; -1 in an empty log.
+    pub last_epoch: LeaderEpoch,
+    /// The end of the records in tiered storage, which are final.
+    pub uploaded_end: Offset,
+    /// The accepted gaps and the permitted cut.
+    pub decided: Option<&'a MirroredPartition>,
+}
+
+impl MirroredLog<'_> {
+    /// The first of this log's records that an operator has given up.
+    pub fn discardable_from(&self) -> Option<Offset> {
+        let cut = self.decided?.cut?;
+        (cut.from < self.end && self.last_epoch <= cut.epoch_max).then_some(cut.from)
+    }
+
+    /// Checks whether the leader may discard the records from `from` on.
+    pub fn check_cut(&self, from: Offset) -> Result<(), MirrorHold> {
+        let is_permitted = self.discardable_from().is_some_and(|first| first <= from) || active(Bug::MirrorCutsUnasked);
+        if from < self.end && !is_permitted {
+            return Err(MirrorHold::Diverged { from, end: self.end, last_epoch: self.last_epoch });
+        }
+        if from < self.uploaded_end {
+            return Err(MirrorHold::Uploaded { from, uploaded_end: self.uploaded_end });
+        }
+        Ok(())
+    }
+
+    /// Checks whether the leader may continue at `start`, which lies behind its end. A new log may start anywhere.
+    pub fn check_start(&self, start: Offset) -> Result<(), MirrorHold> {
+        let gaps = self.decided.iter().flat_map(|decided| &decided.gaps);
+        let accepted_end = gaps.fold(self.end, |end, gap| if gap.contains(&end) { gap.end } else { end });
+        if self.end == Offset::ZERO || start <= accepted_end {
+            return Ok(());
+        }
+        Err(MirrorHold::Gap { from: self.end, to: start })
+    }
+}
+
+/// The end of a `requested` epoch above the `latest` one of a leader's log. A follower may have that epoch from an earlier leader,
+/// and a consumer from the source. The answer is that of a leader whose own epoch starts at `log_end`.
+pub fn end_of_later_epoch(requested: LeaderEpoch, latest: Option<LeaderEpoch>, log_end: Offset) -> EpochEnd {
+    EpochEnd { epoch: latest.unwrap_or(requested), end: log_end }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_metadata::mirrors::PermittedCut;
+
+    use super::*;
+
+    const LOG: MirroredLog<'_> =
+        MirroredLog { end: Offset(100), last_epoch: LeaderEpoch(5), uploaded_end: Offset::ZERO, decided: None };
+
+    #[test]
+    fn a_cut_stays_within_its_permission_and_behind_tiered_records() {
+        let cut = Some(PermittedCut { from: Offset(80), epoch_max: LeaderEpoch(5) });
+        let decided = MirroredPartition { cut, gaps: Vec::new() };
+        let permitted = MirroredLog { decided: Some(&decided), ..LOG };
+        let diverged = |from, epoch| {
+            Err(MirrorHold::Diverged { from: Offset(from), end: LOG.end, last_epoch: LeaderEpoch(epoch) })
+        };
+        assert_eq!(LOG.check_cut(Offset(100)), Ok(()));
+        assert_eq!(LOG.check_cut(Offset(99)), diverged(99, 5));
+        assert_eq!(permitted.check_cut(Offset(80)), Ok(()));
+        assert_eq!(permitted.check_cut(Offset(79)), diverged(79, 5));
+        // The permission has been used, and these are the source's later records.
+        assert_eq!(MirroredLog { last_epoch: LeaderEpoch(6), ..permitted }.check_cut(Offset(90)), diverged(90, 6));
+        let uploaded_end = Offset(81);
+        let refused = Err(MirrorHold::Uploaded { from: Offset(80), uploaded_end });
+        assert_eq!(MirroredLog { uploaded_end, ..permitted }.check_cut(Offset(80)), refused);
+    }
+
+    #[test]
+    fn every_skipped_offset_is_in_an_accepted_gap() {
+        let gaps = vec![Offset(100)..Offset(200), Offset(200)..Offset(300), Offset(400)..Offset(500)];
+        let decided = MirroredPartition { gaps, cut: None };
+        for (end, start, is_accepted) in [(100, 300, true), (0, 900, true), (100, 450, false), (99, 200, false)] {
+            let log = MirroredLog { end: Offset(end), decided: Some(&decided), ..LOG };
+            let held = (!is_accepted).then_some(MirrorHold::Gap { from: Offset(end), to: Offset(start) });
+            assert_eq!(log.check_start(Offset(start)).err(), held);
+        }
+    }
+}

@@ -1,0 +1,275 @@
+//! What a fetcher does differently at a mirror's source, where it is a consumer of uncommitted records.
+//!
+//! 1. It compares each log with the source's before it fetches: on a new connection, in a new epoch of the source, and after every
+//!    error. Fetches name that epoch, so the source refuses them after its next election.
+//! 2. It appends the batches that pass the core's checks.
+//! 3. Whatever else happens pauses the partition, and is noted as its trouble.
+//!
+//! The fetcher asks for every cut that the source's log calls for. The partition refuses it unless the metadata permits it.
+
+mod link;
+mod lookups;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_broker_core::mirror_source::{
+    BatchFault, BatchLimits, SourceLog, SourceVerdict, UsableBatches, compare, usable_batches,
+};
+use odradek_broker_core::partition::{Isolation, Reader};
+use odradek_broker_storage::AppendError;
+use odradek_common::{ErrorCode, Offset, TopicIdPartition};
+use odradek_proto::broker::MirrorTroubleKind;
+use odradek_wire::fetch_response::PartitionData;
+
+pub(super) use self::link::SourceLink;
+use super::requests::PollError;
+use super::task::FetcherTask;
+use crate::replica::following::followed::FetchTarget;
+use crate::replica::following::source::trouble::SourceTrouble;
+use crate::replica::following::source::{MirrorSource, SourceOffsets};
+use crate::replica::following::truncation::cut_logs;
+use crate::replica::partition::{Cut, FetchPosition, FollowError, LeaderBounds, MirrorHold, Partition};
+
+/// A leader that is this far ahead of its followers pauses for as long. A fast source would otherwise push them out of the ISR.
+const FOLLOWERS_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Why a partition's part of a response was not appended.
+enum CopyFailure {
+    Source(SourceTrouble),
+    Log(FollowError),
+}
+
+impl FetcherTask {
+    /// Compares logs, or waits for a throttle. Returns whether it has waited, so that the step starts over.
+    pub(super) async fn prepare_source(&mut self, source: &MirrorSource) -> bool {
+        let unchecked = self.fetcher.followed.lock().unchecked();
+        if !unchecked.is_empty() {
+            match self.look_up(source, &unchecked).await {
+                Ok(logs) => self.compare_logs(source, unchecked.into_iter().zip(logs).collect()).await,
+                Err(error) => self.on_failure(&error).await,
+            }
+            // The poll comes before the next comparison, so that partitions in trouble cannot starve the others.
+            if self.connection.is_none() {
+                return true;
+            }
+        }
+        let now = self.context.world.instant();
+        let Some(link) = &self.link else { return false };
+        let until = link.muted_until.max(now + source.throttle_wait(now));
+        if until > now {
+            self.wait_for_change(Some(until)).await;
+        }
+        until > now
+    }
+
+    async fn look_up(
+        &mut self,
+        source: &MirrorSource,
+        partitions: &[(Arc<Partition>, FetchTarget)],
+    ) -> Result<Vec<Result<SourceLog, SourceTrouble>>, PollError> {
+        let (mut connection, mut link) = match self.connection.take().zip(self.link.take()) {
+            Some(open) => open,
+            None => SourceLink::open(self.fetcher.id, source, &self.fetchers).await?,
+        };
+        let image = self.context.registry.image();
+        let logs = link.look_up(&mut connection, &source.mirror, &image, partitions).await?;
+        let topics = partitions.iter().filter_map(|(partition, _)| image.topic(partition.id.topic_id));
+        if link.learn(topics) {
+            self.fetcher.followed.lock().session.on_disconnect();
+        }
+        self.connection = Some(connection);
+        self.link = Some(link);
+        Ok(logs)
+    }
+
+    async fn compare_logs(&self, source: &MirrorSource, answers: Vec<LookedUp>) {
+        let mut cuts = Vec::new();
+        for ((partition, target), log) in answers {
+            match log.and_then(|log| self.needed_cut(source, partition.id, target, log)) {
+                Ok(None) => self.fetcher.followed.lock().on_checked(partition.id, target),
+                Ok(Some(cut)) => cuts.push((partition, target.following, cut)),
+                Err(trouble) => self.hold(source, &partition, target, CopyFailure::Source(trouble)),
+            }
+        }
+        for (partition, following, result) in cut_logs(&self.context.world, &self.context.checkpoints, cuts).await {
+            let target = self.fetcher.followed.lock().target(partition.id).filter(|it| it.following == following);
+            match (result, target) {
+                (Err(error), Some(target)) => self.hold(source, &partition, target, CopyFailure::Log(error)),
+                (result, _) => {
+                    if result.is_ok() {
+                        source.update(partition.id, following.epoch, |copy| copy.on_cut());
+                    }
+                    // The log is compared again, because one answer may not reach the last common epoch (KIP-279).
+                    self.supersede(&partition, following);
+                }
+            }
+        }
+    }
+
+    fn needed_cut(
+        &self,
+        source: &MirrorSource,
+        id: TopicIdPartition,
+        target: FetchTarget,
+        log: SourceLog,
+    ) -> Result<Option<Cut>, SourceTrouble> {
+        let FetchPosition { log_end, last_epoch, .. } = target.position;
+        let cut = match compare(target.end(), log) {
+            SourceVerdict::Continues => None,
+            SourceVerdict::Diverges(leader) => Some(Cut::Diverging { fetched_from: target.fetched_from(), leader }),
+            SourceVerdict::Lacks(from) => Some(Cut::To(from)),
+            SourceVerdict::StartsAt(start) => Some(Cut::StartAt(start)),
+            SourceVerdict::Undecided => return Err(ErrorCode::OffsetNotAvailable.into()),
+            SourceVerdict::Outdated => {
+                let message = format!(
+                    "the source's leader has epoch {}, but records of epoch {last_epoch} were copied: it is cut off from its \
+                     cluster, or that was put back to an earlier state",
+                    log.leader_epoch
+                );
+                return Err(SourceTrouble::new(MirrorTroubleKind::Unavailable, message));
+            }
+        };
+        if let Some(high_watermark) = log.high_watermark {
+            let now = self.context.world.instant();
+            source.update(id, target.following.epoch, |copy| {
+                let last_stable_offset = copy.offsets.map_or(Offset::NONE, |known| known.last_stable_offset);
+                let offsets = SourceOffsets { log_start: log.start, high_watermark, last_stable_offset };
+                copy.on_offsets(offsets, cut.is_none() && log_end >= high_watermark, now);
+            });
+        }
+        Ok(cut)
+    }
+
+    /// Applies a partition's part of a source's response. `is_first`: no records come before it.
+    pub(super) async fn copy_partition(
+        &mut self,
+        source: &MirrorSource,
+        id: TopicIdPartition,
+        data: &PartitionData,
+        is_first: bool,
+    ) {
+        let Some((partition, target)) = self.fetcher.followed.lock().as_sent(id) else { return };
+        let (position, batches) = match self.append_usable(&partition, target, data, is_first).await {
+            Ok(appended) => appended,
+            Err(failure) => return self.hold(source, &partition, target, failure),
+        };
+        let now = self.context.world.instant();
+        let readable = partition.leader_bounds(Reader::Client(Isolation::ReadUncommitted));
+        let high_watermark = readable.map_or(position.log_end, |readable| readable.end);
+        let offsets = SourceOffsets {
+            log_start: Offset(data.log_start_offset),
+            high_watermark: Offset(data.high_watermark).max(position.log_end),
+            last_stable_offset: Offset(data.last_stable_offset),
+        };
+        let followers_lag = source.update(id, target.following.epoch, |copy| {
+            copy.on_offsets(offsets, position.log_end == offsets.high_watermark, now);
+            copy.on_copied(batches.bytes, self.link.as_ref().map(|link| link.pulse.clone()));
+            copy.source_epoch = copy.source_epoch.max(position.last_epoch);
+            if batches.bytes > 0 {
+                copy.lag.on_appended(batches.timestamp, position.log_end, high_watermark, now);
+            }
+            copy.lag.of_followers(high_watermark, now)
+        });
+        let mut followed = self.fetcher.followed.lock();
+        followed.go_on(id, target.following, position);
+        if batches.bytes > 0 && followers_lag > Some(FOLLOWERS_LAG_MAX) {
+            followed.rest(id, now + FOLLOWERS_LAG_MAX);
+        }
+    }
+
+    async fn append_usable(
+        &mut self,
+        partition: &Arc<Partition>,
+        target: FetchTarget,
+        data: &PartitionData,
+        is_first_whole: bool,
+    ) -> Result<(FetchPosition, UsableBatches), CopyFailure> {
+        let fetch_offset = target.position.log_end;
+        let records = records_of(data, fetch_offset).map_err(CopyFailure::Source)?;
+        let high_watermark = Offset(data.high_watermark);
+        let bounds = LeaderBounds { high_watermark, log_start: Offset(data.log_start_offset).min(fetch_offset) };
+        let mut limits = BatchLimits {
+            fetch_offset,
+            high_watermark,
+            leader_epoch: target.leader_epoch(),
+            last_epoch: target.position.last_epoch,
+            is_first_whole,
+            checks_crcs: false,
+        };
+        loop {
+            let batches = usable_batches(&records, limits).map_err(|fault| CopyFailure::Source(fault.into()))?;
+            let usable = records.slice(..batches.bytes);
+            match self.append(partition, target.following, target.fetched_from(), usable, bounds).await {
+                Ok((position, effects)) => {
+                    self.context.flusher.carry_out(partition, effects);
+                    return Ok((position, batches));
+                }
+                Err(FollowError::Append(AppendError::Corrupt(_))) if !limits.checks_crcs => limits.checks_crcs = true,
+                Err(error) => return Err(CopyFailure::Log(error)),
+            }
+        }
+    }
+
+    /// Pauses a partition, and notes why.
+    fn hold(&self, source: &MirrorSource, partition: &Arc<Partition>, target: FetchTarget, failure: CopyFailure) {
+        let following = target.following;
+        let trouble = match failure {
+            CopyFailure::Source(trouble) => trouble,
+            CopyFailure::Log(FollowError::Superseded) => return self.supersede(partition, following),
+            CopyFailure::Log(error) => {
+                if let FollowError::Held(MirrorHold::Epoch { source_epoch: epoch }) = error {
+                    source.update(partition.id, following.epoch, |it| it.source_epoch = it.source_epoch.max(epoch));
+                }
+                SourceTrouble::of_log(&error, target.position.log_end)
+            }
+        };
+        tracing::debug!(mirror = %source.mirror.name, partition = %partition.name, %trouble, "copying again soon");
+        source.on_trouble(partition.id, following.epoch, trouble, self.context.world.instant());
+        self.pause_partition(partition.id, following);
+    }
+
+    /// Notes the failure of a whole request in each partition.
+    pub(super) fn on_source_failed(&self, source: &MirrorSource, error: &PollError) {
+        let leader = self.fetcher.id.leader;
+        let trouble = match error {
+            PollError::Source(trouble) => trouble.clone(),
+            PollError::NoEndpoint(_) => ErrorCode::LeaderNotAvailable.into(),
+            PollError::Io(error) => {
+                let address = source.address_of(leader).unwrap_or_default();
+                SourceTrouble::of_io(format_args!("the source's broker {leader} at {address}"), error)
+            }
+        };
+        tracing::debug!(mirror = %source.mirror.name, %trouble, "copying again soon");
+        let now = self.context.world.instant();
+        let unchecked = self.fetcher.followed.lock().unchecked();
+        for (partition, target) in unchecked {
+            source.on_trouble(partition.id, target.following.epoch, trouble.clone(), now);
+        }
+    }
+}
+
+/// A partition with the source's answers about it.
+type LookedUp = ((Arc<Partition>, FetchTarget), Result<SourceLog, SourceTrouble>);
+
+fn records_of(data: &PartitionData, fetch_offset: Offset) -> Result<Bytes, SourceTrouble> {
+    match ErrorCode::from_code(data.error_code) {
+        ErrorCode::None if data.diverging_epoch.epoch >= 0 => Err(SourceTrouble::new(
+            MirrorTroubleKind::Unavailable,
+            "the source's log has changed, and is compared again",
+        )),
+        ErrorCode::None if data.preferred_read_replica >= 0 => Err(SourceTrouble::new(
+            MirrorTroubleKind::Refused,
+            "the source sends the mirror to a follower; its replica.selector.class must let clients without a rack read from \
+             leaders",
+        )),
+        ErrorCode::None => {
+            Ok(data.records.as_ref().and_then(|records| records.as_bytes()).cloned().unwrap_or_default())
+        }
+        ErrorCode::CorruptMessage => {
+            Err(BatchFault::damaged_at(fetch_offset, "the source cannot read its log (CORRUPT_MESSAGE)").into())
+        }
+        code => Err(code.into()),
+    }
+}

@@ -1,0 +1,159 @@
+//! A fetcher's connection to a broker of a source: the versions that it speaks, and how it names the topics.
+//!
+//! The fetcher builds a follower's requests, with this cluster's topic ids. The link turns them into a consumer's, and turns the
+//! topics of the responses back.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_core::fetch_session::{ClientRequest, HIGH_WATERMARK_UNWANTED};
+use odradek_broker_core::mirror_source::response_bytes_max;
+use odradek_client::kafka::BrokerConnection;
+use odradek_common::time::Instant;
+use odradek_common::{ErrorCode, TopicId};
+use odradek_metadata::Topic;
+use odradek_node::{Connection, World};
+use odradek_wire::fetch_request::{FetchRequest, ReplicaState};
+use odradek_wire::fetch_response::FetchResponse;
+use odradek_wire::{ApiKey, Str};
+
+use crate::replica::following::fetcher::requests::{PollError, fetch_request};
+use crate::replica::following::fetcher::{FetcherContext, FetcherId, Fetchers};
+use crate::replica::following::source::{LastResponse, MirrorSource, SOURCE_TIMEOUT, SessionPulse};
+
+/// The first versions of Fetch with the epoch of the last record, and with topic ids.
+const FETCH_WITH_LAST_EPOCH: i16 = 12;
+pub(super) const FETCH_WITH_IDS: i16 = 13;
+/// A consumer cannot end its poll, so a partition that is added waits for up to this time.
+const POLL_WAIT_MAX: Duration = Duration::from_millis(500);
+/// A quota of the source pauses a fetcher for at most this time (KIP-219).
+const MUTED_MAX: Duration = Duration::from_secs(300);
+
+pub struct SourceLink {
+    pub(super) world: World,
+    pub fetch_version: i16,
+    pub(super) metadata_version: i16,
+    pub(super) offsets_version: i16,
+    pub(super) epochs_version: i16,
+    /// By local id. Topics stay until the connection ends, because a session names them once more to forget them.
+    source_topics: BTreeMap<TopicId, WireTopic>,
+    local_topics: BTreeMap<WireTopic, TopicId>,
+    /// The number of partitions that have come with records. Without a session, the next request starts after them.
+    served: usize,
+    pub pulse: SessionPulse,
+    pub muted_until: Instant,
+    /// Its references count this broker's links.
+    links: Arc<()>,
+}
+
+/// A topic in a fetch. The version has one of the two, and the other is empty.
+type WireTopic = (TopicId, Str);
+
+impl SourceLink {
+    pub(super) async fn open(
+        fetcher: FetcherId,
+        source: &MirrorSource,
+        fetchers: &Fetchers,
+    ) -> Result<(Connection, Self), PollError> {
+        let world = &fetchers.context.world;
+        let dialing = source.dialing(world).await?;
+        let address = source.address_of(fetcher.leader);
+        let address = address.ok_or_else(|| PollError::Source(ErrorCode::LeaderNotAvailable.into()))?;
+        // The same on all brokers, so that one quota of the source can name it.
+        let client_id = format!("odradek-mirror-{}", source.mirror.name);
+        let connection = Connection::open(dialing, &address.host, address.port, &client_id, SOURCE_TIMEOUT).await?;
+        let negotiated = world.timeout(SOURCE_TIMEOUT, BrokerConnection::negotiate(connection)).await;
+        let broker = negotiated.map_err(io::Error::from)??;
+        let has_ids = fetcher.source.is_some_and(|key| key.has_topic_ids);
+        let link = Self {
+            world: world.clone(),
+            // Version 10 is the first with zstd.
+            fetch_version: broker.version(ApiKey::Fetch, 10, if has_ids { 17 } else { FETCH_WITH_IDS - 1 })?,
+            metadata_version: broker.version(ApiKey::Metadata, 7, 12)?,
+            offsets_version: broker.version(ApiKey::ListOffsets, 4, 7)?,
+            epochs_version: broker.version(ApiKey::OffsetForLeaderEpoch, 2, 4)?,
+            source_topics: BTreeMap::new(),
+            local_topics: BTreeMap::new(),
+            served: 0,
+            pulse: SessionPulse::default(),
+            muted_until: Instant::default(),
+            links: fetchers.source_links.clone(),
+        };
+        Ok((broker.into_connection(), link))
+    }
+
+    /// Notes how the source names these topics. Returns whether one has replaced a deleted copy: then the session must start
+    /// over, because one request would both add and forget the same partitions.
+    pub(super) fn learn<'a>(&mut self, topics: impl Iterator<Item = &'a Arc<Topic>>) -> bool {
+        let mut has_replaced = false;
+        for topic in topics {
+            let wire = match topic.mirror.as_ref().and_then(|mirrored| mirrored.source_topic_id) {
+                Some(id) if self.fetch_version >= FETCH_WITH_IDS => (id, Str::default()),
+                _ => (TopicId::ZERO, Str::from(&*topic.name)),
+            };
+            self.source_topics.insert(topic.id, wire.clone());
+            has_replaced |= self.local_topics.insert(wire, topic.id).is_some_and(|former| former != topic.id);
+        }
+        has_replaced
+    }
+
+    pub(in crate::replica::following) fn fetch_request(
+        &self,
+        context: &FetcherContext,
+        mut session: ClientRequest,
+        wait_max: Duration,
+        bytes_per_second: Option<u64>,
+    ) -> FetchRequest {
+        if session.is_full() {
+            let first = self.served % session.partitions.len().max(1);
+            session.partitions.rotate_left(first);
+        }
+        let bytes_max = response_bytes_max(Arc::strong_count(&self.links) - 1, bytes_per_second);
+        let mut request = fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max);
+        request.replica_state = ReplicaState::default();
+        request.min_bytes = 1;
+        let wire = |local| self.source_topics.get(&local).cloned().unwrap_or_default();
+        for topic in &mut request.forgotten_topics_data {
+            (topic.topic_id, topic.topic) = wire(topic.topic_id);
+        }
+        for topic in &mut request.topics {
+            (topic.topic_id, topic.topic) = wire(topic.topic_id);
+            for partition in &mut topic.partitions {
+                partition.log_start_offset = -1;
+                partition.high_watermark = HIGH_WATERMARK_UNWANTED.0;
+                if self.fetch_version < FETCH_WITH_LAST_EPOCH {
+                    partition.last_fetched_epoch = -1;
+                }
+            }
+        }
+        request
+    }
+
+    /// Gives the topics their local ids. Fails for an error of the whole request that a new session does not cure.
+    pub(in crate::replica::following::fetcher) fn receive(
+        &mut self,
+        response: &mut FetchResponse,
+    ) -> Result<(), PollError> {
+        let muted = Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0));
+        self.muted_until = self.world.instant() + muted.min(MUTED_MAX);
+        for topic in &mut response.responses {
+            let wire = (topic.topic_id, std::mem::take(&mut topic.topic));
+            topic.topic_id = self.local_topics.get(&wire).copied().unwrap_or_default();
+            let records = topic.partitions.iter().filter_map(|data| data.records.as_ref()?.as_bytes());
+            self.served += records.filter(|records| !records.is_empty()).count();
+        }
+        match ErrorCode::from_code(response.error_code) {
+            ErrorCode::None | ErrorCode::FetchSessionIdNotFound | ErrorCode::InvalidFetchSessionEpoch => Ok(()),
+            code => Err(PollError::Source(code.into())),
+        }
+    }
+
+    /// A response was applied. One that a quota has emptied confirms nothing.
+    pub fn on_applied(&self, bytes: usize, now: Instant) {
+        if self.muted_until <= now {
+            *self.pulse.lock() = LastResponse { at: now, is_empty: bytes == 0 };
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Asks a leader of the source for the bounds and epochs of its logs: four requests for any number of partitions.
+//!
+//! These requests have topic names. So the last one is Metadata, which shows that the answers came from the mirror's cluster, and
+//! from topics that were not created again.
+//!
+//! Epochs and offsets may agree although the records differ. A topic without an id may have been created again, and a broker with
+//! ZooKeeper may keep its epoch after a crash in which it lost records. So the last copied batch is fetched and compared too.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::Arc;
+
+use odradek_broker_core::mirror_source::{SourceLog, SourceVerdict, compare, is_same_history};
+use odradek_broker_core::partition::EpochEnd;
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
+use odradek_metadata::Image;
+use odradek_metadata::mirrors::Mirror;
+use odradek_node::Connection;
+use odradek_node::world::DiskWork;
+use odradek_records::{BatchError, BatchHeader, slices};
+use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use odradek_wire::metadata_request::MetadataRequestTopic;
+use odradek_wire::offset_for_leader_epoch_request::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
+use odradek_wire::{MetadataRequest, Request, Str};
+
+use super::link::{FETCH_WITH_IDS, SourceLink};
+use crate::replica::following::fetcher::requests::PollError;
+use crate::replica::following::followed::FetchTarget;
+use crate::replica::following::source::SOURCE_TIMEOUT;
+use crate::replica::following::source::routing::SourceMetadata;
+use crate::replica::following::source::trouble::SourceTrouble;
+use crate::replica::partition::Partition;
+use crate::replica::types::timestamp;
+
+const CONSUMER_REPLICA_ID: i32 = -1;
+/// The limits of a response with batches to compare.
+const COMPARED_BYTES_MAX: i32 = 256 << 10;
+const COMPARED_PARTITIONS_MAX: usize = 64;
+/// For a batch in the source's tiered storage.
+const COMPARED_WAIT_MS: i32 = 200;
+
+/// Ordered by id.
+type Asked = [(Arc<Partition>, FetchTarget)];
+/// Each with its error code.
+type Answers<T> = BTreeMap<TopicPartition, (i16, T)>;
+
+impl SourceLink {
+    /// The results are in the order of `asked`.
+    pub(super) async fn look_up(
+        &self,
+        connection: &mut Connection,
+        mirror: &Mirror,
+        image: &Image,
+        asked: &Asked,
+    ) -> Result<Vec<Result<SourceLog, SourceTrouble>>, PollError> {
+        let starts = self.list_offsets(connection, asked, timestamp::EARLIEST).await?;
+        let ends = self.list_offsets(connection, asked, timestamp::LATEST).await?;
+        let epoch_ends = self.epoch_ends(connection, asked).await?;
+        let topics = by_topic(asked).map(|(name, _)| MetadataRequestTopic { name: Some(name), ..Default::default() });
+        let request =
+            MetadataRequest { topics: Some(topics.collect()), allow_auto_topic_creation: false, ..Default::default() };
+        let metadata = SourceMetadata::of(self.call(connection, self.metadata_version, &request).await?, mirror)?;
+
+        let log_of = |partition: &Partition, target: &FetchTarget| {
+            let topic = image.topic(partition.id.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
+            metadata.original(topic)?;
+            let epoch_end = answer(&epoch_ends, partition)?;
+            Ok(SourceLog {
+                leader_epoch: target.leader_epoch(),
+                start: answer(&starts, partition)?,
+                high_watermark: answer(&ends, partition).ok().filter(|end| *end >= Offset::ZERO),
+                epoch_end: Some(epoch_end).filter(|end| end.epoch > LeaderEpoch::NONE && end.end >= Offset::ZERO),
+                is_identified: topic.mirror.as_ref().is_some_and(|mirrored| mirrored.source_topic_id.is_some()),
+            })
+        };
+        let mut logs: Vec<_> = asked.iter().map(|(partition, target)| log_of(partition, target)).collect();
+        self.compare_last_batches(connection, asked, &mut logs).await?;
+        Ok(logs)
+    }
+
+    /// Replaces by their trouble the logs that only seem to continue their copies.
+    async fn compare_last_batches(
+        &self,
+        connection: &mut Connection,
+        asked: &Asked,
+        logs: &mut [Result<SourceLog, SourceTrouble>],
+    ) -> io::Result<()> {
+        let mut pending = VecDeque::new();
+        for (at, (partition, target)) in asked.iter().enumerate() {
+            let last = target.position.log_end.plus(-1);
+            let is_open =
+                |log: &SourceLog| compare(target.end(), *log) == SourceVerdict::Continues && log.start <= last;
+            let Some(log) = logs[at].as_ref().ok().copied().filter(is_open) else { continue };
+            if log.high_watermark <= Some(last) {
+                // A new leader serves neither this batch nor a later one yet.
+                logs[at] = Err(ErrorCode::OffsetNotAvailable.into());
+            } else {
+                let read = partition.clone();
+                let copied = self.world.on_lane(partition.lane(DiskWork::Request), move || read.header_at(last)).await;
+                pending.extend(copied.map(|copied| (at, copied)));
+            }
+        }
+        // A source returns the first partition's batch whatever its size. Others come if they are no larger than their copies.
+        while !pending.is_empty() {
+            let mut room = COMPARED_BYTES_MAX as usize;
+            let fitting = pending.iter().map_while(|(_, copied)| room.checked_sub(copied.size).map(|left| room = left));
+            let count = fitting.count().clamp(1, COMPARED_PARTITIONS_MAX);
+            let some: Vec<_> = pending.drain(..count).collect();
+            let found = self.first_headers(connection, asked, &some).await?;
+            for (position, (at, copied)) in some.into_iter().enumerate() {
+                match (answer(&found, &asked[at].0), &mut logs[at]) {
+                    (Ok(Some(header)), log) if !is_same_history(&copied, &header) => {
+                        *log = Err(SourceTrouble::replaced(&copied))
+                    }
+                    // Damage to a batch that is copied already proves nothing, and hinders nothing.
+                    (Ok(Some(_)) | Err(ErrorCode::CorruptMessage), _) => {}
+                    (Ok(None), _) if position > 0 => pending.push_back((at, copied)),
+                    (found, log) => *log = Err(found.err().unwrap_or(ErrorCode::OffsetNotAvailable).into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fetches at the offsets of copied batches, without a session. Each comes with its index in `asked`.
+    async fn first_headers(
+        &self,
+        connection: &mut Connection,
+        asked: &Asked,
+        copied: &[(usize, BatchHeader)],
+    ) -> io::Result<Answers<Option<BatchHeader>>> {
+        let mut request = FetchRequest {
+            max_wait_ms: COMPARED_WAIT_MS,
+            min_bytes: 1,
+            max_bytes: COMPARED_BYTES_MAX,
+            ..Default::default()
+        };
+        for (at, header) in copied {
+            let (partition, target) = &asked[*at];
+            let wanted = FetchPartition {
+                partition: partition.id.partition.0,
+                current_leader_epoch: target.leader_epoch().0,
+                fetch_offset: header.last_offset().0,
+                partition_max_bytes: i32::try_from(header.size).unwrap_or(i32::MAX),
+                ..Default::default()
+            };
+            let topic = Str::from(partition.name.topic.as_str());
+            request.topics.push(FetchTopic { topic, partitions: vec![wanted], ..Default::default() });
+        }
+        let mut answers = Answers::new();
+        for topic in self.call(connection, self.fetch_version.min(FETCH_WITH_IDS - 1), &request).await?.responses {
+            for found in topic.partitions {
+                let first = found.records.as_ref().and_then(|records| slices(records.as_bytes()?).next());
+                let answer = match first {
+                    None | Some(Err(BatchError::Incomplete { .. })) => (found.error_code, None),
+                    Some(Ok(batch)) if batch.header.check_crc(batch.bytes).is_ok() => {
+                        (found.error_code, Some(batch.header))
+                    }
+                    Some(_) => (ErrorCode::CorruptMessage.code(), None),
+                };
+                answers.insert(TopicPartition::new(&*topic.topic, found.partition_index), answer);
+            }
+        }
+        Ok(answers)
+    }
+
+    async fn list_offsets(
+        &self,
+        connection: &mut Connection,
+        asked: &Asked,
+        wanted: i64,
+    ) -> io::Result<Answers<Offset>> {
+        let topics = by_topic(asked).map(|(name, asked)| {
+            let partitions = asked.iter().map(|(partition, target)| ListOffsetsPartition {
+                partition_index: partition.id.partition.0,
+                current_leader_epoch: target.leader_epoch().0,
+                timestamp: wanted,
+                ..Default::default()
+            });
+            ListOffsetsTopic { name, partitions: partitions.collect(), ..Default::default() }
+        });
+        let request =
+            ListOffsetsRequest { replica_id: CONSUMER_REPLICA_ID, topics: topics.collect(), ..Default::default() };
+        let mut answers = Answers::new();
+        for topic in self.call(connection, self.offsets_version, &request).await?.topics {
+            for found in topic.partitions {
+                let name = TopicPartition::new(&*topic.name, found.partition_index);
+                answers.insert(name, (found.error_code, Offset(found.offset)));
+            }
+        }
+        Ok(answers)
+    }
+
+    async fn epoch_ends(&self, connection: &mut Connection, asked: &Asked) -> io::Result<Answers<EpochEnd>> {
+        let topics = by_topic(asked).map(|(topic, asked)| {
+            let partitions = asked.iter().map(|(partition, target)| OffsetForLeaderPartition {
+                partition: partition.id.partition.0,
+                current_leader_epoch: target.leader_epoch().0,
+                leader_epoch: target.position.last_epoch.0,
+                ..Default::default()
+            });
+            OffsetForLeaderTopic { topic, partitions: partitions.collect(), ..Default::default() }
+        });
+        let topics = topics.collect();
+        let request = OffsetForLeaderEpochRequest { replica_id: CONSUMER_REPLICA_ID, topics, ..Default::default() };
+        let mut answers = Answers::new();
+        for topic in self.call(connection, self.epochs_version, &request).await?.topics {
+            for found in topic.partitions {
+                let end = EpochEnd { epoch: LeaderEpoch(found.leader_epoch), end: Offset(found.end_offset) };
+                answers.insert(TopicPartition::new(&*topic.topic, found.partition), (found.error_code, end));
+            }
+        }
+        Ok(answers)
+    }
+
+    async fn call<R: Request>(
+        &self,
+        connection: &mut Connection,
+        version: i16,
+        request: &R,
+    ) -> io::Result<R::Response> {
+        self.world.timeout(SOURCE_TIMEOUT, connection.call(version, request)).await?
+    }
+}
+
+fn by_topic(asked: &Asked) -> std::vec::IntoIter<(Str, &Asked)> {
+    let topics = asked.chunk_by(|(one, _), (other, _)| one.id.topic_id == other.id.topic_id);
+    Vec::from_iter(topics.map(|asked| (Str::from(asked[0].0.name.topic.as_str()), asked))).into_iter()
+}
+
+fn answer<T: Copy>(answers: &Answers<T>, partition: &Partition) -> Result<T, ErrorCode> {
+    match answers.get(&partition.name) {
+        Some((0, found)) => Ok(*found),
+        Some((code, _)) => Err(ErrorCode::from_code(*code)),
+        None => Err(ErrorCode::UnknownServerError),
+    }
+}

@@ -1,0 +1,295 @@
+//! What this broker knows of one mirror's source: where its partitions are led, how far they are copied, and what hinders that.
+//!
+//! [`routing`] finds the leaders, and the fetchers (`fetcher::mirroring`) copy from them. Neither needs a controller. Both note
+//! their [`trouble`] here, from where the controller collects it. Nothing here is durable.
+
+pub(super) mod routing;
+pub(super) mod trouble;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use odradek_broker_core::mirror_source::CopyLag;
+use odradek_broker_core::replication_quota::ReplicationQuota;
+use odradek_client::mirror_source::SourceSettings;
+use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
+use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use odradek_metadata::mirrors::Mirror;
+use odradek_node::{Backoff, World};
+use odradek_proto::broker::MirrorTroubleKind;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, OnceCell};
+
+use self::trouble::SourceTrouble;
+
+/// The pauses after failures. An election passes within the first ones, and the last spares a source that refuses.
+pub(super) const SOURCE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(3));
+/// For connecting, and for requests that the source answers at once.
+pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A source with one set of addresses and settings. A change of these replaces it.
+pub struct MirrorSource {
+    /// As of the last such change.
+    pub mirror: Arc<Mirror>,
+    dialing: OnceCell<World>,
+    state: Mutex<SourceState>,
+    /// Notified when a partition needs a leader.
+    lost: Notify,
+    is_retired: AtomicBool,
+}
+
+#[derive(Clone, Default)]
+struct SourceState {
+    /// The mirror's partitions that this broker leads.
+    partitions: BTreeMap<TopicIdPartition, CopiedPartition>,
+    addresses: BTreeMap<BrokerId, HostPort>,
+    quota: ReplicationQuota,
+    bytes_per_second: Option<u64>,
+    received_bytes: u64,
+}
+
+/// A partition's leader at the source.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SourceRoute {
+    pub leader: BrokerId,
+    pub epoch: LeaderEpoch,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct SourceOffsets {
+    pub log_start: Offset,
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+}
+
+/// The last response in a fetch session. It confirms the partitions that it omits, at no cost for each.
+pub(super) type SessionPulse = Arc<Mutex<LastResponse>>;
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct LastResponse {
+    pub at: Instant,
+    /// It had no records, so none were left out for lack of room.
+    pub is_empty: bool,
+}
+
+#[derive(Clone)]
+pub struct CopiedPartition {
+    /// The epoch at which this broker leads. The trouble was found in it.
+    pub leader_epoch: LeaderEpoch,
+    is_running: bool,
+    route: Option<SourceRoute>,
+    /// `Some` while the partition is in a session that works.
+    pulse: Option<SessionPulse>,
+    /// The highest one that was seen.
+    pub source_epoch: LeaderEpoch,
+    pub offsets: Option<SourceOffsets>,
+    pub lag: CopyLag,
+    /// With the start of the series of troubles.
+    pub trouble: Option<(SourceTrouble, Instant)>,
+    pub copied_bytes: u64,
+}
+
+impl MirrorSource {
+    /// Takes over what the source that it replaces knew of the copies, but nothing that came from its addresses.
+    pub(super) fn new(mirror: Arc<Mirror>, replaced: Option<&Self>) -> Self {
+        let mut state = replaced.map(|old| old.state.lock().clone()).unwrap_or_default();
+        state.addresses.clear();
+        state.partitions.values_mut().for_each(|copy| copy.set_running(false));
+        Self {
+            mirror,
+            dialing: OnceCell::new(),
+            state: Mutex::new(state),
+            lost: Notify::new(),
+            is_retired: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn dials_as(&self, mirror: &Mirror) -> bool {
+        self.mirror.source_addresses == mirror.source_addresses && self.mirror.source_settings == mirror.source_settings
+    }
+
+    /// Its tasks end after their current request.
+    pub(super) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Release);
+        self.lost.notify_one();
+    }
+
+    pub(super) fn is_retired(&self) -> bool {
+        self.is_retired.load(Ordering::Acquire)
+    }
+
+    /// The world that connects with the mirror's credentials.
+    pub(super) async fn dialing(&self, world: &World) -> Result<&World, SourceTrouble> {
+        let Mirror { source_settings, name, .. } = &*self.mirror;
+        let open = || async { SourceSettings::decode(source_settings.expose())?.open(world, name).await };
+        self.dialing.get_or_try_init(open).await.map_err(|error| SourceTrouble::new(MirrorTroubleKind::Refused, error))
+    }
+
+    pub(super) fn address_of(&self, broker: BrokerId) -> Option<HostPort> {
+        self.state.lock().addresses.get(&broker).cloned()
+    }
+
+    // ---- partitions ----
+
+    /// This broker leads a partition. Returns from where to fetch it now.
+    pub(super) fn lead(
+        &self,
+        id: TopicIdPartition,
+        leader_epoch: LeaderEpoch,
+        is_running: bool,
+        now: Instant,
+    ) -> Option<SourceRoute> {
+        let mut state = self.state.lock();
+        let copy = state.partitions.entry(id).or_insert_with(|| CopiedPartition::new(leader_epoch, now));
+        if std::mem::replace(&mut copy.leader_epoch, leader_epoch) != leader_epoch {
+            copy.trouble = None;
+        }
+        if copy.is_running != is_running {
+            copy.set_running(is_running);
+        }
+        if is_running && copy.route.is_none() {
+            self.lost.notify_one();
+        }
+        copy.route
+    }
+
+    pub(super) fn forget(&self, id: TopicIdPartition) {
+        self.state.lock().partitions.remove(&id);
+    }
+
+    /// Changes a partition, unless the news is from another leadership or from before a pause.
+    pub(super) fn update<T>(
+        &self,
+        id: TopicIdPartition,
+        leader_epoch: LeaderEpoch,
+        change: impl FnOnce(&mut CopiedPartition) -> T,
+    ) -> Option<T> {
+        let mut state = self.state.lock();
+        state.partitions.get_mut(&id).filter(|copy| copy.is_running && copy.leader_epoch == leader_epoch).map(change)
+    }
+
+    /// Notes why a partition is not copied, and asks for its leader if another one may help.
+    pub(super) fn on_trouble(&self, id: TopicIdPartition, epoch: LeaderEpoch, trouble: SourceTrouble, now: Instant) {
+        let doubts_route = trouble.doubts_route();
+        self.update(id, epoch, |copy| copy.on_trouble(trouble, now));
+        if doubts_route {
+            self.lost.notify_one();
+        }
+    }
+
+    /// The partitions that this broker leads, as they are now.
+    pub fn partitions(&self) -> BTreeMap<TopicIdPartition, CopiedPartition> {
+        let mut partitions = self.state.lock().partitions.clone();
+        for copy in partitions.values_mut() {
+            copy.note_withheld();
+            copy.leave_session();
+        }
+        partitions
+    }
+
+    // ---- the throttle ----
+
+    /// Returns whether the rate has changed.
+    pub(super) fn set_rate(&self, bytes_per_second: Option<u64>, now: Instant) -> bool {
+        let mut state = self.state.lock();
+        state.quota.set_rate(bytes_per_second, now);
+        std::mem::replace(&mut state.bytes_per_second, bytes_per_second) != bytes_per_second
+    }
+
+    pub(super) fn rate(&self) -> Option<u64> {
+        self.state.lock().bytes_per_second
+    }
+
+    pub(super) fn throttle_wait(&self, now: Instant) -> Duration {
+        self.state.lock().quota.wait(now)
+    }
+
+    pub(super) fn on_received(&self, bytes: usize, now: Instant) {
+        let mut state = self.state.lock();
+        state.quota.record(bytes as u64, now);
+        state.received_bytes += bytes as u64;
+    }
+
+    pub fn received_bytes(&self) -> u64 {
+        self.state.lock().received_bytes
+    }
+}
+
+impl std::fmt::Debug for MirrorSource {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "MirrorSource of {}", self.mirror.name)
+    }
+}
+
+impl CopiedPartition {
+    fn new(leader_epoch: LeaderEpoch, now: Instant) -> Self {
+        Self {
+            leader_epoch,
+            is_running: false,
+            route: None,
+            pulse: None,
+            source_epoch: LeaderEpoch::NONE,
+            offsets: None,
+            lag: CopyLag::new(now),
+            trouble: None,
+            copied_bytes: 0,
+        }
+    }
+
+    /// The records between this cluster's high watermark and the source's last known one.
+    pub fn lag_records(&self, high_watermark: Offset) -> Option<i64> {
+        Some(self.offsets?.high_watermark.0.saturating_sub(high_watermark.0).max(0))
+    }
+
+    fn set_running(&mut self, is_running: bool) {
+        self.is_running = is_running;
+        self.route = None;
+        self.leave_session();
+        // A stopped partition still names the offsets that have stopped it.
+        self.trouble.take_if(|(trouble, _)| is_running || trouble.kind != MirrorTroubleKind::Diverged);
+    }
+
+    /// The source has told its offsets. `is_complete`: the log here has all of its records.
+    pub(super) fn on_offsets(&mut self, offsets: SourceOffsets, is_complete: bool, now: Instant) {
+        self.leave_session();
+        self.offsets = Some(offsets);
+        self.lag.on_answer(is_complete, now);
+    }
+
+    /// A response was applied.
+    pub(super) fn on_copied(&mut self, bytes: usize, pulse: Option<SessionPulse>) {
+        self.copied_bytes += bytes as u64;
+        self.trouble = None;
+        self.pulse = pulse;
+    }
+
+    pub(super) fn on_cut(&mut self) {
+        self.trouble = None;
+        self.lag.on_cut();
+    }
+
+    fn on_trouble(&mut self, trouble: SourceTrouble, now: Instant) {
+        self.leave_session();
+        let since = self.trouble.as_ref().map_or(now, |(_, since)| *since);
+        self.trouble = Some((trouble, since));
+    }
+
+    /// Names a source that has announced records and sends none. No response mentions such a partition again.
+    fn note_withheld(&mut self) {
+        let last = self.pulse.as_ref().map(|pulse| *pulse.lock()).unwrap_or_default();
+        if last.is_empty && !self.lag.is_complete() && self.lag.silence(last.at) > SOURCE_TIMEOUT {
+            let message = "the source returns no records for the last offsets of its log; if compaction has removed them, \
+                           write one more record there";
+            self.on_trouble(SourceTrouble::new(MirrorTroubleKind::Unavailable, message), self.lag.confirmed_at());
+        }
+    }
+
+    fn leave_session(&mut self) {
+        if let Some(pulse) = self.pulse.take() {
+            self.lag.on_unchanged(pulse.lock().at);
+        }
+    }
+}

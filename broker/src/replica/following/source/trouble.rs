@@ -1,0 +1,120 @@
+//! Why a mirrored partition is not copied, in the words that `odradek mirror status` prints.
+//!
+//! The controller chooses by the kind: it stops a topic that has diverged, accepts a gap, or raises an epoch. It also logs lasting
+//! trouble, once for the whole cluster.
+
+use std::fmt::Display;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use odradek_broker_core::mirror_source::BatchFault;
+use odradek_broker_storage::AppendError;
+use odradek_client::kafka::AttemptFailure;
+use odradek_common::{ErrorCode, Offset};
+use odradek_node::security::sasl::DialRefusal;
+use odradek_proto::broker::MirrorTroubleKind as Kind;
+use odradek_records::BatchHeader;
+
+use crate::replica::partition::{FollowError, MirrorHold};
+
+/// A message may quote the source, and is repeated in the report of each partition.
+const MESSAGE_CHARS_MAX: usize = 400;
+
+#[derive(Clone, Debug, thiserror::Error)]
+#[error("{message}")]
+pub struct SourceTrouble {
+    pub kind: Kind,
+    pub message: Arc<str>,
+    /// Both are -1 if the kind names none.
+    pub offsets: Range<Offset>,
+}
+
+impl SourceTrouble {
+    pub fn new(kind: Kind, message: impl Display) -> Self {
+        let message: String = message.to_string().chars().take(MESSAGE_CHARS_MAX).collect();
+        Self { kind, message: message.into(), offsets: Offset::NONE..Offset::NONE }
+    }
+
+    fn at(self, offsets: Range<Offset>) -> Self {
+        Self { offsets, ..self }
+    }
+
+    /// `place` names the source's broker.
+    pub fn of_io(place: impl Display, error: &io::Error) -> Self {
+        if let Some(refusal) = DialRefusal::of(error) {
+            Self::new(Kind::Refused, format_args!("{place}: {refusal}"))
+        } else if error.kind() == io::ErrorKind::Unsupported {
+            Self::new(Kind::Refused, format_args!("{place}: {error}; a source needs Kafka 2.4 or later"))
+        } else {
+            Self::new(Kind::Unavailable, format_args!("{place} does not answer: {error}"))
+        }
+    }
+
+    /// The source has another batch in the place of a copied one. No epoch shows where the histories part, so no cut can mend it.
+    pub fn replaced(copied: &BatchHeader) -> Self {
+        let message = format!(
+            "the source has other records than this cluster at offset {}, and perhaps before it: it has lost records, or the \
+             topic was created again",
+            copied.last_offset()
+        );
+        Self::new(Kind::Diverged, message).at(copied.base_offset..copied.next_offset())
+    }
+
+    /// Of a failed append or cut of a log that ends at `log_end`.
+    pub(in crate::replica) fn of_log(error: &FollowError, log_end: Offset) -> Self {
+        match error {
+            FollowError::Held(hold) => match *hold {
+                MirrorHold::Diverged { from, .. } | MirrorHold::Uploaded { from, .. } => {
+                    Self::new(Kind::Diverged, hold).at(from..log_end)
+                }
+                MirrorHold::Gap { from, to } => Self::new(Kind::Overtaken, hold).at(from..to),
+                MirrorHold::Epoch { .. } => Self::new(Kind::EpochAhead, hold),
+            },
+            FollowError::Append(error) if !matches!(error, AppendError::Log(_)) => {
+                BatchFault::damaged_at(log_end, error).into()
+            }
+            _ => Self::new(Kind::Storage, format_args!("the leader here cannot append: {error}")),
+        }
+    }
+
+    /// Whether the partition may have another leader at the source.
+    pub fn doubts_route(&self) -> bool {
+        matches!(self.kind, Kind::Unavailable | Kind::OtherCluster | Kind::TopicMissing)
+    }
+}
+
+impl From<ErrorCode> for SourceTrouble {
+    fn from(code: ErrorCode) -> Self {
+        let (kind, words) = match code {
+            ErrorCode::TopicAuthorizationFailed => (Kind::Refused, "the source denies access to the topic"),
+            ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId | ErrorCode::InconsistentTopicId => {
+                (Kind::TopicMissing, "a broker of the source does not know the partition")
+            }
+            ErrorCode::LeaderNotAvailable => (Kind::Unavailable, "the partition has no leader at the source"),
+            _ => (Kind::Unavailable, "the source does not serve the partition"),
+        };
+        Self::new(kind, format_args!("{words} ({})", code.name()))
+    }
+}
+
+impl From<AttemptFailure> for SourceTrouble {
+    fn from(failure: AttemptFailure) -> Self {
+        match failure {
+            AttemptFailure::Refused(code) => code.into(),
+            AttemptFailure::NoResponse(reason) => {
+                Self::new(Kind::Unavailable, format_args!("the source does not answer: {reason}"))
+            }
+            AttemptFailure::Final(error) => Self::new(Kind::Refused, error),
+        }
+    }
+}
+
+impl From<BatchFault> for SourceTrouble {
+    fn from(BatchFault { offsets, is_old_format, reason }: BatchFault) -> Self {
+        let kind = if is_old_format { Kind::OldFormat } else { Kind::Damaged };
+        let last = offsets.end.plus(-1);
+        let message = format!("offsets {} to {last} are not copied: {reason}", offsets.start);
+        Self::new(kind, message).at(offsets)
+    }
+}

@@ -1,0 +1,129 @@
+//! The commands of `odradek mirror` that cannot be taken back: `promote`, `failover`, `reverse` and `resume --truncate`.
+//!
+//! Each shows a preview unless it has `--execute`.
+
+use std::io::IsTerminal;
+
+use odradek_client::cluster::mirrors;
+use odradek_client::error::ClientError;
+use odradek_client::text::units;
+use odradek_proto::admin::{
+    MirrorCut, MirrorCuts, PromoteMirrorRequest, PromoteMirrorResponse, ReverseMirrorRequest, TruncateMirrorRequest,
+};
+use odradek_terminal::output::{self, Page, Table, counted, some_of};
+
+use super::{Context, call, create, extent, json};
+use crate::args::mirror::{ExecuteFlags, MirrorPromoteArgs, MirrorSelection, NewMirrorArgs};
+
+pub async fn promote(context: &Context, args: MirrorPromoteArgs) -> Result<(), ClientError> {
+    let MirrorPromoteArgs { selection, quiet_for, wait, mode } = args;
+    let request = PromoteMirrorRequest { quiet_ms: Some(quiet_for.as_millis() as u32), ..promotion(selection, mode) };
+    let mut admin = context.controllers("mirror").await?;
+    let outcome = mirrors::promote(&context.world, &mut admin, request.clone(), wait, show_wait).await?;
+    print_promotion(context, &request, &outcome, mode)?;
+    if mode.execute && !outcome.is_promoted {
+        let waited = if wait.is_zero() { "one attempt".to_owned() } else { units::span(wait) };
+        return Err(ClientError::failed(format!(
+            "nothing is promoted after {waited} (--wait); remove the obstacles and repeat the command, or use \
+             `odradek mirror failover` if the source is gone"
+        )));
+    }
+    Ok(())
+}
+
+pub async fn fail_over(context: &Context, selection: MirrorSelection, mode: ExecuteFlags) -> Result<(), ClientError> {
+    let request = PromoteMirrorRequest { is_failover: true, ..promotion(selection, mode) };
+    let outcome = call(context, &request.name, request.clone()).await?;
+    print_promotion(context, &request, &outcome, mode)?;
+    if mode.execute && !outcome.is_promoted { Err(output::reported()) } else { Ok(()) }
+}
+
+fn promotion(MirrorSelection { name, topics }: MirrorSelection, mode: ExecuteFlags) -> PromoteMirrorRequest {
+    PromoteMirrorRequest { name, topics, validate_only: !mode.execute, ..Default::default() }
+}
+
+fn show_wait(outcome: &PromoteMirrorResponse) {
+    if let Some((first, others)) = outcome.obstacles.split_first().filter(|_| std::io::stderr().is_terminal()) {
+        let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
+        output::note(&format!("waiting: {}{more}", first.message));
+    }
+}
+
+fn print_promotion(
+    context: &Context,
+    request: &PromoteMirrorRequest,
+    outcome: &PromoteMirrorResponse,
+    mode: ExecuteFlags,
+) -> Result<(), ClientError> {
+    let state = match (outcome.is_promoted, request.is_failover) {
+        (true, true) if mode.execute => "has failed over",
+        (true, _) => "has promoted",
+        (false, _) if !outcome.obstacles.is_empty() => "cannot yet promote",
+        (false, true) => "would fail over",
+        (false, false) => "is ready to promote",
+    };
+    let topics = extent(outcome.topics.len(), outcome.partition_count);
+    // The number is also 0 if the source could not be asked.
+    let groups = match outcome.group_count {
+        0 => String::new(),
+        count => format!(" with the offsets of {}", counted(count as usize, "group")),
+    };
+    let next = if outcome.is_promoted {
+        Some("The topics are writable. Start their clients on this cluster.".to_owned())
+    } else {
+        hint(mode)
+    };
+    let page = Page::of(format!("mirror {} {state} {topics}{groups}", request.name))
+        .fields([("topics", output::dash(&some_of(&outcome.topics)))])
+        .fields(outcome.obstacles.iter().map(|one| ("obstacle", one.message.clone())))
+        .fields(outcome.warnings.iter().map(|one| ("warning", one.message.clone())))
+        .lines(next);
+    json::print::<PromoteMirrorRequest>(context, outcome, Some(mode.execute && outcome.is_promoted), page)
+}
+
+pub async fn reverse(context: &Context, args: NewMirrorArgs, mode: ExecuteFlags) -> Result<(), ClientError> {
+    let name = args.name.clone();
+    let mirror = Some(create::request(context, args)?);
+    let request = ReverseMirrorRequest { mirror, validate_only: !mode.execute, ..Default::default() };
+    let cuts = call(context, &name, request).await?;
+    let verb = if mode.execute { "takes over" } else { "would take over" };
+    json::print::<ReverseMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))
+}
+
+pub async fn truncate(context: &Context, selection: MirrorSelection, mode: ExecuteFlags) -> Result<(), ClientError> {
+    let MirrorSelection { name, topics } = selection;
+    let request =
+        TruncateMirrorRequest { name: name.clone(), topics, validate_only: !mode.execute, ..Default::default() };
+    let cuts = call(context, &name, request).await?;
+    let verb = if mode.execute { "resumes" } else { "would resume" };
+    json::print::<TruncateMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))
+}
+
+fn cuts_page(name: &str, verb: &str, MirrorCuts { topics, cuts, .. }: &MirrorCuts, mode: ExecuteFlags) -> Page {
+    let length = |cut: &MirrorCut| cut.end_offset - cut.from_offset;
+    let rows = cuts.iter().map(|cut| {
+        let numbers = [cut.partition.into(), cut.from_offset, cut.end_offset - 1, length(cut)];
+        let [partition, first, last, count] = numbers.map(|number: i64| number.to_string());
+        [cut.topic.clone(), partition, first, last, count]
+    });
+    let table = Table::new(&["TOPIC", "PARTITION", "FIRST", "LAST", "OFFSETS"], rows);
+    let lost = counted(cuts.iter().map(length).sum::<i64>() as usize, "offset");
+    let loss = if mode.execute {
+        format!("This cluster discards the records at {lost}, which the source lacks:")
+    } else {
+        format!(
+            "This cluster would discard the records at {lost}, which the source lacks; `odradek consume` can save them:"
+        )
+    };
+    Page::of(format!("mirror {name} {verb} {}: {}", counted(topics.len(), "topic"), output::dash(&some_of(topics))))
+        .lines((!cuts.is_empty()).then_some(loss))
+        .table(table.alarms(vec![true; cuts.len()]).if_empty("No record is discarded."))
+        .lines(cuts.first().map(|_| "A compacted partition among these is copied again from its start.".to_owned()))
+        .lines(hint(mode))
+}
+
+/// The last line of a preview.
+fn hint(mode: ExecuteFlags) -> Option<String> {
+    let replaced = if mode.dry_run { " instead of --dry-run" } else { "" };
+    (!mode.execute).then(|| format!("Nothing is changed yet. Repeat with --execute{replaced}."))
+}

@@ -1,0 +1,76 @@
+//! Patterns of names as in a shell: `*` matches any text, `?` one character, and every other character itself.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+/// A set of plain names and patterns. Plain names add nothing to the time of a match but a look-up.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct NamePatterns {
+    names: BTreeSet<String>,
+    patterns: BTreeSet<String>,
+}
+
+impl NamePatterns {
+    pub fn new(texts: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let (patterns, names) = texts.into_iter().map(Into::into).partition(|text: &String| is_pattern(text));
+        Self { names, patterns }
+    }
+
+    pub fn matches(&self, name: &str) -> bool {
+        self.has_name(name) || self.patterns.iter().any(|pattern| matches_pattern(pattern, name))
+    }
+
+    /// `false` only if no name with this start matches.
+    pub fn may_match_prefix(&self, prefix: &str) -> bool {
+        let next = self.names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next();
+        let mut heads = self.patterns.iter().filter_map(|pattern| pattern.split(['*', '?']).next());
+        next.is_some_and(|name| name.starts_with(prefix))
+            || heads.any(|head| head.starts_with(prefix) || prefix.starts_with(head))
+    }
+
+    /// Whether the name is listed in full.
+    pub fn has_name(&self, name: &str) -> bool {
+        self.names.contains(name)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.names.is_empty() && self.patterns.is_empty()
+    }
+
+    /// Names and patterns, ascending.
+    pub fn texts(&self) -> impl Iterator<Item = &String> {
+        self.names.union(&self.patterns)
+    }
+
+    pub fn to_vec(&self) -> Vec<String> {
+        self.texts().cloned().collect()
+    }
+}
+
+pub fn is_pattern(text: &str) -> bool {
+    text.contains(['*', '?'])
+}
+
+/// Whether the whole name matches. Only the latest `*` is ever widened, so the time is at most the product of both lengths.
+pub fn matches_pattern(pattern: &str, name: &str) -> bool {
+    let mut pattern = pattern.chars();
+    let mut name = name.chars();
+    let mut after_star = None;
+    loop {
+        let wanted = pattern.next();
+        if wanted == Some('*') {
+            after_star = Some((pattern.clone(), name.clone()));
+            continue;
+        }
+        match (wanted, name.next(), &mut after_star) {
+            (_, None, _) => return wanted.is_none(),
+            (Some(wanted), Some(found), _) if wanted == '?' || wanted == found => {}
+            (_, _, None) => return false,
+            (_, _, Some((rest_of_pattern, rest_of_name))) => {
+                rest_of_name.next();
+                pattern = rest_of_pattern.clone();
+                name = rest_of_name.clone();
+            }
+        }
+    }
+}

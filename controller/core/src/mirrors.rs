@@ -1,0 +1,334 @@
+//! The decisions about mirrors: their creation, changes and deletion.
+//!
+//! `topics` and `access` make this cluster agree with a description of the source, `findings` makes the reports of leaders durable,
+//! and `promotion` ends the mirroring of topics. Each decision names its mirror by id, and checks the mirror's state itself, because
+//! its caller has read the source in the meantime. Permissions are checked by the admin API.
+//!
+//! **Invariant:** the leader epoch of a mirrored partition is above every epoch that its source is known to have. No decision here
+//! deletes a topic.
+
+mod access;
+mod checks;
+mod findings;
+mod promotion;
+mod topics;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::config::HostPort;
+use odradek_common::remote::RemoteHeadKind;
+use odradek_common::{ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition, Uuid};
+use odradek_metadata::mirrors::{
+    Mirror, MirrorEntry, MirrorId, MirrorStopKind, MirroredState, MirroredTopic, NamePatterns, PackedSettings,
+    PermittedCut, producer_id_floor_record,
+};
+use odradek_metadata::proto::{RemoveMirrorRecord, record::Kind};
+use odradek_metadata::{Image, Topic};
+
+pub use self::checks::check_mirror;
+pub(crate) use self::checks::check_not_mirrored;
+pub use self::findings::{MirrorFinding, MirrorFindingKind};
+pub use self::promotion::{MirrorPromotion, PROMOTION_EPOCH_GAP};
+pub use self::topics::SourceTopic;
+use crate::decider::{Context, Decider, Decision, Draft};
+
+/// The distance by which a new mirror moves the producer ids. It is random, so that clusters which mirror each other, or the same
+/// source, do not arrive at the same ids.
+const PRODUCER_ID_JUMPS: Range<u64> = 1 << 40..1 << 48;
+
+/// A local topic that a new mirror continues, because its source has the same topic.
+#[derive(Clone, Debug)]
+pub struct TopicTakeOver {
+    pub topic_id: TopicId,
+    /// The highest leader epoch of the topic at the source.
+    pub source_epoch: LeaderEpoch,
+    pub cuts: Vec<(PartitionIndex, PermittedCut)>,
+}
+
+/// An operator's change of a mirror. `None` leaves a value as it is.
+#[derive(Clone, Debug, Default)]
+pub struct MirrorChange {
+    /// `Some(false)` also lifts the stops of the mirror and of its topics.
+    pub is_paused: Option<bool>,
+    pub throttle_bytes_per_second: Option<u64>,
+    /// Patterns decide only about new topics. A topic that was deleted here is mirrored again if this has its full name.
+    pub topics: Option<NamePatterns>,
+    pub excluded_topics: Option<NamePatterns>,
+    pub groups: Option<NamePatterns>,
+    pub copies_acls: Option<bool>,
+    pub copies_quotas: Option<bool>,
+    pub source_addresses: Option<Vec<HostPort>>,
+    pub source_settings: Option<PackedSettings>,
+    pub cuts: Vec<(TopicIdPartition, PermittedCut)>,
+}
+
+/// Something of the source that is not copied.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MirrorNote {
+    pub kind: MirrorNoteKind,
+    /// The name of a topic, or an ACL or a quota in words.
+    pub subject: String,
+    pub reason: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MirrorNoteKind {
+    /// Another topic has the name here.
+    Conflict,
+    /// An operator has deleted the topic here.
+    DeletedHere,
+    /// The topic, or a partition of it, cannot be created now.
+    Topic,
+    /// A config of a topic.
+    Config,
+    Acl,
+    Quota,
+}
+
+impl MirrorNoteKind {
+    fn note(self, subject: impl Into<String>, reason: impl Into<String>) -> MirrorNote {
+        MirrorNote { kind: self, subject: subject.into(), reason: reason.into() }
+    }
+}
+
+impl Decider {
+    /// Creates a mirror with a new id.
+    ///
+    /// # Errors
+    /// As [`Decider::check_new_mirror`]. UNKNOWN_TOPIC_ID or POLICY_VIOLATION for a topic that cannot be taken over.
+    pub fn create_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        wanted: Mirror,
+        taken_over: &[TopicTakeOver],
+    ) -> Decision<Result<MirrorId, ApiError>> {
+        let mut draft = self.draft(context);
+        let mirror = Mirror { id: Uuid::from_random(context.rng.bytes16()), created_at: context.now.wall, ..wanted };
+        let created = self.check_new_mirror(&mirror).and_then(|()| {
+            if mirror.source_cluster_id.is_empty() {
+                return Err(invalid("The source names no cluster id, so a mirror could not recognise it."));
+            }
+            let jump = PRODUCER_ID_JUMPS.start + context.rng.below(PRODUCER_ID_JUMPS.end - PRODUCER_ID_JUMPS.start);
+            let floor = draft.image.next_producer_id().saturating_add_unsigned(jump);
+            if floor > i64::MAX / 2 {
+                return Err(refused("This cluster has too few producer ids left for another mirror."));
+            }
+            draft.push(mirror.record());
+            draft.push(producer_id_floor_record(floor));
+            checks::check_topic_count(taken_over.len())?;
+            taken_over.iter().try_for_each(|topic| draft.take_over(&mirror, topic))?;
+            Ok(mirror.id)
+        });
+        if created.is_ok() { self.decide(draft, created) } else { self.answer(created) }
+    }
+
+    /// # Errors
+    /// RESOURCE_NOT_FOUND; INVALID_REQUEST as [`check_mirror`]; POLICY_VIOLATION for a promoted mirror, or a cut in a topic that
+    /// the mirror does not write.
+    pub fn alter_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        change: MirrorChange,
+    ) -> Decision<Result<(), ApiError>> {
+        self.decide_on_mirror(context, id, |_, draft, _, mirror| {
+            let changed = change.applied_to(mirror)?;
+            if changed != *mirror {
+                draft.push(changed.record());
+            }
+            let named = change.topics.iter().flat_map(NamePatterns::texts);
+            for name in named.filter(|name| mirror.entries.deleted_topics.contains(name.as_str())) {
+                draft.push(MirrorEntry::DeletedTopic(name).removal(id));
+            }
+            draft.restart_topics(id, &change)
+        })
+    }
+
+    /// Deletes a mirror. Its topics, ACLs and quotas stay. Returns the topics that `force` has failed over.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND; POLICY_VIOLATION without `force` while a topic is not promoted.
+    pub fn delete_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        force: bool,
+    ) -> Decision<Result<Vec<String>, ApiError>> {
+        self.decide_on_mirror(context, id, |_, draft, context, mirror| {
+            let topics = unpromoted_topics(&draft.image, id);
+            if let Some(first) = topics.first().filter(|_| !force) {
+                return Err(refused(format!(
+                    "Mirror {} has topics that are not promoted, such as {}. Promote or delete them first. --force (`force` \
+                     in the API) makes them writable as they are.",
+                    mirror.name,
+                    first.name
+                )));
+            }
+            topics.iter().for_each(|topic| draft.fail_over(topic, id, context.now.wall));
+            draft.push(Kind::RemoveMirror(RemoveMirrorRecord { mirror_id: id.0.to_vec() }));
+            Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
+        })
+    }
+
+    /// Writes all records of `decide`, or none if the response is an error.
+    fn decide_on_mirror<R>(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        decide: impl FnOnce(&Self, &mut Draft, &mut Context<'_>, &Mirror) -> Result<R, ApiError>,
+    ) -> Decision<Result<R, ApiError>> {
+        let mut draft = self.draft(context);
+        let decided = match self.overlay.mirror(id) {
+            Some(mirror) => decide(self, &mut draft, context, mirror),
+            None => Err(ApiError::new(ErrorCode::ResourceNotFound, "The mirror has been deleted.")),
+        };
+        if decided.is_ok() { self.decide(draft, decided) } else { self.answer(decided) }
+    }
+}
+
+impl MirrorChange {
+    fn resumes(&self) -> bool {
+        self.is_paused == Some(false)
+    }
+
+    fn applied_to(&self, mirror: &Mirror) -> Result<Mirror, ApiError> {
+        let old = mirror.clone();
+        let moves = self.source_addresses.as_ref().is_some_and(|new| *new != old.source_addresses);
+        // Otherwise a caller could have the stored password sent to a server of its own.
+        if moves && self.source_settings.is_none() && !old.source_settings.expose().is_empty() {
+            return Err(invalid(
+                "Other addresses need the source's settings again. Add --source-config (`source_settings` in the API).",
+            ));
+        }
+        if old.is_promoted && (self.is_paused.is_some() || self.topics.is_some()) {
+            return Err(refused(format!(
+                "Mirror {} is promoted, and copies nothing any more. Create another one.",
+                old.name
+            )));
+        }
+        let change = self.clone();
+        let new = Mirror {
+            is_paused: change.is_paused.unwrap_or(old.is_paused),
+            stop: old.stop.filter(|_| !self.resumes()),
+            throttle_bytes_per_second: change.throttle_bytes_per_second.unwrap_or(old.throttle_bytes_per_second),
+            topics: change.topics.unwrap_or(old.topics),
+            excluded_topics: change.excluded_topics.unwrap_or(old.excluded_topics),
+            groups: change.groups.unwrap_or(old.groups),
+            copies_acls: change.copies_acls.unwrap_or(old.copies_acls),
+            copies_quotas: change.copies_quotas.unwrap_or(old.copies_quotas),
+            source_addresses: change.source_addresses.unwrap_or(old.source_addresses),
+            source_settings: change.source_settings.unwrap_or(old.source_settings),
+            ..old
+        };
+        check_mirror(&new).map(|()| new)
+    }
+}
+
+impl Draft {
+    fn take_over(&mut self, mirror: &Mirror, wanted: &TopicTakeOver) -> Result<(), ApiError> {
+        let topic = existing_topic(&self.image, wanted.topic_id)?;
+        if topic.is_internal() || topic.mirrored().is_some() {
+            return Err(refused(format!("Topic {} is internal, or a mirror writes it already.", topic.name)));
+        }
+        let mut mirrored = MirroredTopic {
+            mirror_id: mirror.id,
+            source_topic_id: Some(topic.id),
+            since: mirror.created_at,
+            copied_configs: topics::followed_configs(&self.image, &topic),
+            ..MirroredTopic::default()
+        };
+        permit_cuts(&mut mirrored, &topic, &wanted.cuts)?;
+        let epoch = topics::epoch_above(wanted.source_epoch)?.max(epoch_after(&topic, 1));
+        self.push(mirrored.record(topic.id, Some(epoch)));
+        Ok(())
+    }
+
+    /// Lifts stops and permits cuts. The new leader epoch makes leaders compare their logs again, and their earlier reports stale.
+    fn restart_topics(&mut self, id: MirrorId, change: &MirrorChange) -> Result<(), ApiError> {
+        let mut topics = BTreeMap::<TopicId, Vec<_>>::new();
+        if change.resumes() {
+            let stopped = self.image.topics_of_mirror(id).filter(|(_, mirrored)| mirrored.stop().is_some());
+            topics.extend(stopped.map(|(topic, _)| (topic.id, Vec::new())));
+        }
+        for (at, cut) in &change.cuts {
+            topics.entry(at.topic_id).or_default().push((at.partition, *cut));
+        }
+        for (topic_id, cuts) in topics {
+            let topic = existing_topic(&self.image, topic_id)?;
+            let mut mirrored = written_by(&topic, id).ok_or_else(|| not_of_mirror(&topic))?;
+            if change.resumes() {
+                mirrored.state = MirroredState::Mirroring;
+            }
+            permit_cuts(&mut mirrored, &topic, &cuts)?;
+            self.push(mirrored.record(topic_id, Some(epoch_after(&topic, 1))));
+        }
+        Ok(())
+    }
+
+    /// Keeps the mirror of a deleted topic from creating it again. If the source has deleted it too, the name is free for its next topic.
+    pub(crate) fn note_deletion_for_mirror(&mut self, topic: &Topic) {
+        let Some(mirrored) = &topic.mirror else { return };
+        let stop = mirrored.stop().map(|stop| stop.kind());
+        let is_gone_at_source = matches!(stop, Some(MirrorStopKind::TopicDeleted | MirrorStopKind::TopicRecreated));
+        if !is_gone_at_source && self.image.mirror(mirrored.mirror_id).is_some() {
+            self.push(MirrorEntry::DeletedTopic(&topic.name).addition(mirrored.mirror_id));
+        }
+    }
+}
+
+fn permit_cuts(
+    mirrored: &mut MirroredTopic,
+    topic: &Topic,
+    cuts: &[(PartitionIndex, PermittedCut)],
+) -> Result<(), ApiError> {
+    for (index, cut) in cuts {
+        if topic.partition(*index).is_none() || cut.from.0 < 0 {
+            return Err(invalid(format!("Topic {} has no offset {} in a partition {index}.", topic.name, cut.from)));
+        }
+        let head = topic.partition(*index).and_then(|partition| partition.remote.as_ref());
+        if let Some(head) = head.filter(|head| head.kind != RemoteHeadKind::Backup && head.end > cut.from) {
+            return Err(refused(format!(
+                "{}-{index} cannot be truncated at offset {}, because it is tiered up to offset {}. Delete the topic here, and \
+                 mirror it anew.",
+                topic.name, cut.from, head.end
+            )));
+        }
+        mirrored.partitions.entry(*index).or_default().cut = Some(*cut);
+    }
+    Ok(())
+}
+
+/// A copy of the topic's state, if this mirror writes the topic.
+fn written_by(topic: &Topic, id: MirrorId) -> Option<MirroredTopic> {
+    topic.mirrored().filter(|mirrored| mirrored.mirror_id == id).map(|mirrored| MirroredTopic::clone(mirrored))
+}
+
+fn unpromoted_topics(image: &Image, id: MirrorId) -> Vec<Arc<Topic>> {
+    image.topics_of_mirror(id).map(|(topic, _)| topic).filter(|topic| topic.mirrored().is_some()).cloned().collect()
+}
+
+/// The epoch at this distance above those of all partitions.
+fn epoch_after(topic: &Topic, distance: i32) -> LeaderEpoch {
+    let last = topic.partitions().map(|(_, partition)| partition.leader_epoch.0).max();
+    LeaderEpoch(last.unwrap_or(0).saturating_add(distance))
+}
+
+fn existing_topic(image: &Image, id: TopicId) -> Result<Arc<Topic>, ApiError> {
+    let gone = || ApiError::new(ErrorCode::UnknownTopicId, format!("The topic with the id {id} has been deleted."));
+    image.topic(id).cloned().ok_or_else(gone)
+}
+
+fn not_of_mirror(topic: &Topic) -> ApiError {
+    refused(format!("This mirror does not write topic {}.", topic.name))
+}
+
+fn invalid(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::InvalidRequest, message)
+}
+
+fn refused(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::PolicyViolation, message)
+}

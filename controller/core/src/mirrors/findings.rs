@@ -1,0 +1,127 @@
+//! Makes durable what leaders and the mirror's task have found at the source: stops, gaps and epochs.
+//!
+//! Findings are repeated until the metadata shows them. One that is known, stale or about a topic that no longer follows is ignored.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::time::Timestamp;
+use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use odradek_metadata::Topic;
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
+
+use super::topics::epoch_above;
+use super::written_by;
+use crate::decider::{Context, Decider, Decision};
+
+/// A mirror that is slower than the source's retention meets gaps without end.
+const GAPS_PER_PARTITION_MAX: usize = 4;
+const DETAIL_CHARACTERS_MAX: usize = 500;
+
+#[derive(Clone, Debug)]
+pub struct MirrorFinding {
+    pub topic_id: TopicId,
+    /// The partition whose leader reports this, with its leader epoch in this cluster.
+    pub reporter: Option<(PartitionIndex, LeaderEpoch)>,
+    pub kind: MirrorFindingKind,
+}
+
+#[derive(Clone, Debug)]
+pub enum MirrorFindingKind {
+    /// With the detail for people.
+    Stop(MirrorStopKind, String),
+    /// The source has deleted these offsets before they were copied.
+    Gap(PartitionIndex, Range<Offset>),
+    /// The log agrees with the source, so its permitted cut is withdrawn.
+    CutDone(PartitionIndex),
+    SourceEpoch(LeaderEpoch),
+}
+
+impl Decider {
+    /// Stops all topics of a mirror until an operator resumes it. The first reason stays.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND.
+    pub fn stop_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        kind: MirrorStopKind,
+        detail: &str,
+    ) -> Decision<Result<(), ApiError>> {
+        self.decide_on_mirror(context, id, |_, draft, context, mirror| {
+            if mirror.stop.is_none() && !mirror.is_promoted {
+                draft.push(Mirror { stop: Some(stop(kind, detail, context.now.wall)), ..mirror.clone() }.record());
+            }
+            Ok(())
+        })
+    }
+
+    /// Writes at most one record for each topic.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND.
+    pub fn note_mirror_findings(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        findings: &[MirrorFinding],
+    ) -> Decision<Result<(), ApiError>> {
+        let mut by_topic = BTreeMap::<TopicId, Vec<&MirrorFinding>>::new();
+        for finding in findings {
+            by_topic.entry(finding.topic_id).or_default().push(finding);
+        }
+        self.decide_on_mirror(context, id, |decider, draft, context, _| {
+            for (topic_id, findings) in by_topic {
+                let Some(topic) = decider.overlay.topic(topic_id) else { continue };
+                let Some(mut mirrored) = written_by(topic, id).filter(|it| it.stop().is_none()) else { continue };
+                let mut epoch = None;
+                for finding in findings.into_iter().filter(|finding| finding.is_current(topic)) {
+                    match &finding.kind {
+                        MirrorFindingKind::Stop(kind, detail) if mirrored.stop().is_none() => {
+                            mirrored.state = MirroredState::Stopped(stop(*kind, detail, context.now.wall));
+                        }
+                        MirrorFindingKind::Gap(index, gap) if topic.partition(*index).is_some() && !gap.is_empty() => {
+                            add_gap(&mut mirrored.partitions.entry(*index).or_default().gaps, gap.clone());
+                        }
+                        MirrorFindingKind::CutDone(index) => withdraw_cut(&mut mirrored, *index),
+                        MirrorFindingKind::SourceEpoch(source) => epoch = epoch.max(epoch_above(*source).ok()),
+                        MirrorFindingKind::Stop(..) | MirrorFindingKind::Gap(..) => {}
+                    }
+                }
+                draft.update_mirrored(topic, &mirrored, epoch);
+            }
+            Ok(())
+        })
+    }
+}
+
+impl MirrorFinding {
+    fn is_current(&self, topic: &Topic) -> bool {
+        self.reporter.is_none_or(|(index, epoch)| topic.partition(index).is_some_and(|it| it.leader_epoch == epoch))
+    }
+}
+
+pub(super) fn stop(kind: MirrorStopKind, detail: &str, at: Timestamp) -> MirrorStop {
+    MirrorStop { kind: kind.into(), detail: detail.chars().take(DETAIL_CHARACTERS_MAX).collect(), timestamp_ms: at.0 }
+}
+
+/// The gap becomes the last one, and absorbs those that it touches. Later ones are from before a cut.
+fn add_gap(gaps: &mut Vec<Range<Offset>>, mut gap: Range<Offset>) {
+    if gaps.iter().any(|known| known.start <= gap.start && gap.end <= known.end) {
+        return;
+    }
+    while let Some(touched) = gaps.pop_if(|last| last.end >= gap.start) {
+        gap.start = gap.start.min(touched.start);
+    }
+    gaps.push(gap);
+    gaps.drain(..gaps.len().saturating_sub(GAPS_PER_PARTITION_MAX));
+}
+
+fn withdraw_cut(mirrored: &mut MirroredTopic, index: PartitionIndex) {
+    match mirrored.partitions.get_mut(&index) {
+        Some(partition) if !partition.gaps.is_empty() => partition.cut = None,
+        _ => drop(mirrored.partitions.remove(&index)),
+    }
+}

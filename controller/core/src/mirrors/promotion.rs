@@ -1,0 +1,124 @@
+//! The end of a topic's mirroring: its promotion, a failover, or its restoration without its mirror.
+//!
+//! All partitions get one leader epoch far above those of the source. A consumer that remembers an epoch of the source therefore
+//! accepts this cluster's metadata, and the epochs tell the records of both clusters apart even if the source goes on.
+
+use odradek_common::api_error::ApiError;
+use odradek_common::time::Timestamp;
+use odradek_common::{Offset, TopicId};
+use odradek_metadata::Topic;
+use odradek_metadata::mirrors::{Mirror, MirrorEntry, MirrorId, MirroredState, MirroredTopic, TopicPromotion};
+
+use super::{epoch_after, existing_topic, not_of_mirror, refused, unpromoted_topics};
+use crate::decider::{Context, Decider, Decision, Draft};
+
+/// More elections than a source has in one partition after it was last seen. The recovery of a quorum adds a tenth of this,
+/// and must not look like a promotion.
+pub const PROMOTION_EPOCH_GAP: i32 = 1_000_000;
+
+/// A request to make topics of a mirror writable.
+#[derive(Clone, Debug, Default)]
+pub struct MirrorPromotion {
+    pub is_failover: bool,
+    /// The mirror ends too. A failover then includes the topics that are not listed.
+    pub is_whole: bool,
+    /// Each with the ends of its partitions.
+    pub topics: Vec<(TopicId, Vec<Offset>)>,
+}
+
+impl Decider {
+    /// Promotes all topics or none. Those that are promoted already stay as they are.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND; UNKNOWN_TOPIC_ID; POLICY_VIOLATION for a topic of another mirror, and for a planned promotion that
+    /// has missed a stop, a topic or a partition.
+    pub fn promote_mirror(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        request: &MirrorPromotion,
+    ) -> Decision<Result<(), ApiError>> {
+        self.decide_on_mirror(context, id, |_, draft, context, mirror| {
+            for (topic_id, ends) in &request.topics {
+                let topic = existing_topic(&draft.image, *topic_id)?;
+                if topic.mirror.as_ref().is_none_or(|mirrored| mirrored.mirror_id != id) {
+                    return Err(not_of_mirror(&topic));
+                }
+                if !request.is_failover {
+                    check_planned(mirror, &topic, ends)?;
+                }
+                let failover = failover_of(&topic, context.now.wall);
+                draft.promote(
+                    &topic,
+                    id,
+                    TopicPromotion { is_failover: request.is_failover, ends: ends.clone(), ..failover },
+                );
+            }
+            if request.is_whole && !mirror.is_promoted {
+                let others = unpromoted_topics(&draft.image, id);
+                if let Some(topic) = others.first().filter(|_| !request.is_failover) {
+                    return Err(refused(format!("Topic {} has appeared during the promotion. Try again.", topic.name)));
+                }
+                others.iter().for_each(|topic| draft.fail_over(topic, id, context.now.wall));
+                draft.push(Mirror { is_promoted: true, is_paused: false, stop: None, ..mirror.clone() }.record());
+            }
+            Ok(())
+        })
+    }
+}
+
+fn check_planned(mirror: &Mirror, topic: &Topic, ends: &[Offset]) -> Result<(), ApiError> {
+    let Some(mirrored) = topic.mirrored() else { return Ok(()) };
+    if let Some(stop) = mirror.stop.as_ref().or(mirrored.stop()) {
+        return Err(refused(format!(
+            "Topic {} is stopped ({}). Resume the mirror, or fail over.",
+            topic.name, stop.detail
+        )));
+    }
+    if ends.len() != topic.partitions().len() {
+        return Err(refused(format!("Topic {} has got more partitions during the promotion. Try again.", topic.name)));
+    }
+    Ok(())
+}
+
+fn failover_of(topic: &Topic, at: Timestamp) -> TopicPromotion {
+    TopicPromotion { is_failover: true, at, leader_epoch: epoch_after(topic, PROMOTION_EPOCH_GAP), ends: Vec::new() }
+}
+
+impl Draft {
+    /// Promotes a topic whose ends are unknown.
+    pub(super) fn fail_over(&mut self, topic: &Topic, mirror_id: MirrorId, at: Timestamp) {
+        self.promote(topic, mirror_id, failover_of(topic, at));
+    }
+
+    fn promote(&mut self, topic: &Topic, mirror_id: MirrorId, promotion: TopicPromotion) {
+        let Some(mirrored) = topic.mirrored() else { return };
+        let epoch = promotion.leader_epoch;
+        let state = MirroredState::Promoted(promotion);
+        let mut promoted = MirroredTopic { mirror_id, state, ..MirroredTopic::clone(mirrored) };
+        promoted.copied_configs.clear();
+        promoted.partitions.retain(|_, partition| {
+            partition.cut = None;
+            !partition.gaps.is_empty()
+        });
+        self.push(promoted.record(topic.id, Some(epoch)));
+    }
+
+    /// A restored topic returns to its mirror under its former name. Otherwise it becomes writable, and belongs to no mirror.
+    pub(crate) fn note_restoration_for_mirror(&mut self, former: &Topic, at: Timestamp) {
+        let (Some(mirrored), Some(topic)) = (&former.mirror, self.image.topic(former.id).cloned()) else { return };
+        match self.image.mirror(mirrored.mirror_id).filter(|_| topic.name == former.name).cloned() {
+            Some(mirror) => {
+                self.push(MirrorEntry::DeletedTopic(&topic.name).removal(mirror.id));
+                if mirror.is_promoted {
+                    self.fail_over(&topic, mirror.id, at);
+                }
+            }
+            None if topic.mirrored().is_some() => self.fail_over(&topic, MirrorId::ZERO, at),
+            None => {
+                let detached = MirroredTopic { mirror_id: MirrorId::ZERO, ..MirroredTopic::clone(mirrored) };
+                self.push(detached.record(topic.id, None));
+            }
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! Makes the topics of a mirror agree with those of its source: their existence, partitions, configs and leader epochs.
+//!
+//! A config follows the source while it is unset here, or has the value that the mirror has set. Any other value is an operator's,
+//! and stays. A topic that the source does not list is left as it is.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::config::validate_topic_config;
+use odradek_common::{LeaderEpoch, PartitionIndex, TopicId};
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic};
+use odradek_metadata::proto::{TopicRecord, record::Kind};
+use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, Topic, partition_record};
+
+use super::checks::check_topic_count;
+use super::findings::stop;
+use super::{MirrorNote, MirrorNoteKind, refused, written_by};
+use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::topic_name;
+use crate::topics::place;
+
+/// The distance of a partition's leader epoch from the source's. It is restored when half is used, so leaders can follow hundreds
+/// of the source's elections without a controller.
+const EPOCH_HEADROOM: i32 = 1_000;
+/// Leaves room for promotions and elections.
+const SOURCE_EPOCH_MAX: i32 = 2_000_000_000;
+const PARTITIONS_MAX: i32 = 10_000;
+/// More than the records of one topic beside its partitions.
+const RECORDS_PER_TOPIC: usize = 100;
+
+/// A topic as the source describes it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceTopic {
+    pub name: String,
+    /// `None`: the source has no topic ids.
+    pub id: Option<TopicId>,
+    pub partitions: i32,
+    pub replication_factor: i16,
+    /// The highest of its partitions.
+    pub leader_epoch: LeaderEpoch,
+    /// `None`: unknown. Such a topic is not created, because this cluster's default retention might delete its records.
+    pub configs: Option<BTreeMap<String, String>>,
+}
+
+impl Decider {
+    /// Writes nothing if all agrees, or if the mirror does not run. What exceeds one entry is left for the next call.
+    ///
+    /// # Errors
+    /// RESOURCE_NOT_FOUND.
+    pub fn follow_source_topics(
+        &mut self,
+        context: &mut Context<'_>,
+        id: MirrorId,
+        topics: &[SourceTopic],
+    ) -> Decision<Result<Vec<MirrorNote>, ApiError>> {
+        self.decide_on_mirror(context, id, |decider, draft, context, mirror| {
+            let mut round = TopicRound { decider, draft, mirror, topic_count: None, notes: Vec::new() };
+            for source in topics.iter().filter(|_| mirror.is_running()) {
+                if let Err(error) = round.follow(context, source) {
+                    round.note(MirrorNoteKind::Topic, source, error.message);
+                }
+            }
+            round.draft.elect_by_changed_configs(&decider.settings);
+            Ok(round.notes)
+        })
+    }
+}
+
+/// One comparison with the source.
+struct TopicRound<'a> {
+    decider: &'a Decider,
+    draft: &'a mut Draft,
+    mirror: &'a Mirror,
+    /// The mirror's topics, counted at the first creation.
+    topic_count: Option<usize>,
+    notes: Vec<MirrorNote>,
+}
+
+impl TopicRound<'_> {
+    fn follow(&mut self, context: &mut Context<'_>, source: &SourceTopic) -> Result<(), ApiError> {
+        let id = self.mirror.id;
+        match self.draft.image.topic_by_name(&source.name).cloned() {
+            Some(topic) if topic.mirror.as_ref().is_some_and(|mirrored| mirrored.mirror_id == id) => {
+                if let Some(mirrored) = written_by(&topic, id).filter(|mirrored| mirrored.stop().is_none()) {
+                    self.update(context, source, &topic, mirrored)?;
+                }
+            }
+            _ if !self.mirror.selects_topic(&source.name) => {}
+            Some(_) => {
+                let reason = "another topic has this name here; delete that one, or exclude the name from the mirror";
+                self.note(MirrorNoteKind::Conflict, source, reason);
+            }
+            None if self.mirror.entries.deleted_topics.contains(source.name.as_str()) => {
+                let reason =
+                    "it was deleted here; undelete it, or set the mirror's topics with its full name to copy it anew";
+                self.note(MirrorNoteKind::DeletedHere, source, reason);
+            }
+            None => self.create(context, source)?,
+        }
+        Ok(())
+    }
+
+    /// Names that collide in metrics pass, because the source has accepted them.
+    fn create(&mut self, context: &mut Context<'_>, source: &SourceTopic) -> Result<(), ApiError> {
+        topic_name::check(&source.name)?;
+        if source.configs.is_none() {
+            return Err(refused("The source does not show its configs. Grant DESCRIBE_CONFIGS on the topic there."));
+        }
+        let image = &self.draft.image;
+        let count = *self.topic_count.get_or_insert_with(|| image.topics_of_mirror(self.mirror.id).count());
+        check_topic_count(count + 1)?;
+        let brokers = image.brokers().filter(|broker| !broker.decommissioning).count();
+        let wanted = source.replication_factor.max(self.decider.settings.default_replication_factor);
+        let replication_factor = wanted.min(i16::try_from(brokers).unwrap_or(i16::MAX)).max(1);
+        let partitions = self.missing_partitions(context, source, 0, replication_factor)?;
+        let id = source.id.filter(|id| is_unused(image, *id)).unwrap_or_else(|| self.decider.new_topic_id(context));
+        self.topic_count = Some(count + 1);
+        self.draft.push(Kind::Topic(TopicRecord { name: source.name.clone(), topic_id: id.0.to_vec() }));
+        let mut mirrored = MirroredTopic {
+            mirror_id: self.mirror.id,
+            source_topic_id: source.id,
+            since: context.now.wall,
+            ..MirroredTopic::default()
+        };
+        self.follow_configs(source, &mut mirrored.copied_configs);
+        self.push_partitions(id, 0, &partitions);
+        self.draft.push(mirrored.record(id, None));
+        self.note_fewer_replicas(source, replication_factor);
+        Ok(())
+    }
+
+    fn update(
+        &mut self,
+        context: &mut Context<'_>,
+        source: &SourceTopic,
+        topic: &Topic,
+        mut mirrored: MirroredTopic,
+    ) -> Result<(), ApiError> {
+        self.check_room(0)?;
+        if let Some((old, new)) = mirrored.source_topic_id.zip(source.id).filter(|(old, new)| old != new) {
+            let detail = format!("the source has created the topic again: its id was {old}, and is {new}");
+            mirrored.state = MirroredState::Stopped(stop(MirrorStopKind::TopicRecreated, &detail, context.now.wall));
+            self.draft.update_mirrored(topic, &mirrored, None);
+            return Ok(());
+        }
+        let epoch = epoch_above(source.leader_epoch)?;
+        // An upgrade of the source gives its topics ids.
+        mirrored.source_topic_id = mirrored.source_topic_id.or(source.id);
+        self.follow_configs(source, &mut mirrored.copied_configs);
+        self.draft.update_mirrored(topic, &mirrored, Some(epoch));
+        let replicas = topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().len() as i16);
+        self.note_fewer_replicas(source, replicas);
+        if source.partitions > topic.partition_count() {
+            let partitions = self.missing_partitions(context, source, topic.partition_count(), replicas)?;
+            self.push_partitions(topic.id, topic.partition_count(), &partitions);
+        }
+        Ok(())
+    }
+
+    fn missing_partitions(
+        &self,
+        context: &mut Context<'_>,
+        source: &SourceTopic,
+        existing: i32,
+        replication_factor: i16,
+    ) -> Result<Vec<PartitionRegistration>, ApiError> {
+        if !(1..=PARTITIONS_MAX).contains(&source.partitions) {
+            let found = source.partitions;
+            return Err(refused(format!("It has {found} partitions, and a mirrored topic has 1 to {PARTITIONS_MAX}.")));
+        }
+        let count = source.partitions - existing;
+        self.check_room(count as usize)?;
+        let leader_epoch = epoch_above(source.leader_epoch)?;
+        let placed = place(&self.draft.image, count, replication_factor, context)?;
+        Ok(placed.into_iter().map(|partition| PartitionRegistration { leader_epoch, ..partition }).collect())
+    }
+
+    fn push_partitions(&mut self, id: TopicId, first: i32, partitions: &[PartitionRegistration]) {
+        for (index, partition) in (first..).zip(partitions) {
+            self.draft.push(Kind::Partition(partition_record(id, PartitionIndex(index), partition)));
+        }
+    }
+
+    fn check_room(&self, partitions: usize) -> Result<(), ApiError> {
+        if self.draft.records.len() + RECORDS_PER_TOPIC + partitions > RECORDS_PER_REQUEST_MAX {
+            return Err(refused("It follows after the topics before it."));
+        }
+        Ok(())
+    }
+
+    fn follow_configs(&mut self, source: &SourceTopic, copied: &mut Configs) {
+        let Some(configs) = &source.configs else { return };
+        let resource = ConfigResource::topic(&*source.name);
+        let local = self.draft.image.resource_configs(&resource).cloned().unwrap_or_default();
+        copied.retain(|name, value| local.get(name) == Some(value));
+        let mut changes = BTreeMap::new();
+        for name in BTreeSet::from_iter(configs.keys().map(String::as_str).chain(copied.keys().map(|name| &**name))) {
+            let wanted = configs.get(name).map(String::as_str);
+            let present = local.get(name).map(|value| &**value);
+            let invalidity = || validate_topic_config(name, wanted?).err();
+            if wanted == present {
+                continue;
+            } else if is_of_cluster(name) {
+                self.note_config(source, name, "it depends on the brokers or the object store of its cluster");
+            } else if present.is_some() && !copied.contains_key(name) {
+                self.note_config(source, name, "it has another value here; unset that to follow the source");
+            } else if let Some(problem) = invalidity() {
+                self.note_config(source, name, &problem.to_string());
+            } else {
+                changes.insert(name.to_owned(), wanted.map(str::to_owned));
+            }
+        }
+        // Some configs are valid only together. One that is refused must not hold back the others.
+        if !changes.is_empty() && self.decider.write_configs(self.draft, &resource, changes.clone()).is_err() {
+            changes.retain(|name, value| {
+                let written = self.decider.write_configs(self.draft, &resource, [(name.clone(), value.clone())].into());
+                written.inspect_err(|error| self.note_config(source, name, &error.message)).is_ok()
+            });
+        }
+        for (name, value) in changes {
+            match value {
+                Some(value) => copied.insert(name.into(), value.into()),
+                None => copied.remove(name.as_str()),
+            };
+        }
+    }
+
+    fn note_fewer_replicas(&mut self, source: &SourceTopic, here: i16) {
+        if here < source.replication_factor {
+            let reason =
+                format!("the replication factor is {here} here, and {} at the source", source.replication_factor);
+            self.note(MirrorNoteKind::Config, source, reason);
+        }
+    }
+
+    fn note_config(&mut self, source: &SourceTopic, name: &str, reason: &str) {
+        self.note(MirrorNoteKind::Config, source, format!("{name:.100} is not copied: {reason:.400}"));
+    }
+
+    fn note(&mut self, kind: MirrorNoteKind, source: &SourceTopic, reason: impl Into<String>) {
+        self.notes.push(kind.note(&source.name, reason));
+    }
+}
+
+impl Draft {
+    /// Writes the state if it has changed, or if a partition's leader epoch is too far below `epoch`.
+    pub(super) fn update_mirrored(&mut self, topic: &Topic, mirrored: &MirroredTopic, epoch: Option<LeaderEpoch>) {
+        let lowest = topic.partitions().map(|(_, partition)| partition.leader_epoch.0).min().unwrap_or(0);
+        let raised = epoch.filter(|epoch| lowest < epoch.0 - EPOCH_HEADROOM / 2);
+        if raised.is_some() || topic.mirror.as_deref() != Some(mirrored) {
+            self.push(mirrored.record(topic.id, raised));
+        }
+    }
+}
+
+/// The leader epoch for a partition whose source has this one.
+pub(super) fn epoch_above(source: LeaderEpoch) -> Result<LeaderEpoch, ApiError> {
+    if source.0 > SOURCE_EPOCH_MAX {
+        return Err(refused(format!("The source's leader epoch {source} is above the limit of {SOURCE_EPOCH_MAX}.")));
+    }
+    Ok(LeaderEpoch(source.0.max(0) + EPOCH_HEADROOM))
+}
+
+/// The configs of a local topic that follow the source after a take-over.
+pub(super) fn followed_configs(image: &Image, topic: &Topic) -> Configs {
+    let configs = image.resource_configs(&ConfigResource::topic(topic.name.clone())).cloned().unwrap_or_default();
+    Arc::unwrap_or_clone(configs).into_iter().filter(|(name, _)| !is_of_cluster(name)).collect()
+}
+
+/// Whether a config names brokers, or is about tiered storage.
+fn is_of_cluster(name: &str) -> bool {
+    name.ends_with(".throttled.replicas") || name.starts_with("remote.") || name.starts_with("local.retention.")
+}
+
+/// The id of a deleted topic is not used again: a broker that was down would take its old logs for the new topic's.
+fn is_unused(image: &Image, id: TopicId) -> bool {
+    let was_used =
+        image.existing_or_kept_topic(id).is_some() || image.is_removed_topic(id) || image.has_remote_purge(id);
+    !was_used && ![TopicId::ZERO, TopicId::ONE].contains(&id)
+}

@@ -1,0 +1,263 @@
+//! Creates, changes, describes and deletes mirrors. `cutover` has the calls that end, reverse and check one.
+//!
+//! The source's settings leave a request before it reaches the decider, because the log keeps a fast hash of each request. A
+//! refusal is returned by the decision, so that the repetition of a successful call receives its first outcome.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use odradek_client::mirror_source::SourceSettings;
+use odradek_client::relay::status::{status, status_of_state, status_with};
+use odradek_common::config::HostPort;
+use odradek_common::security::{Operation, Resource};
+use odradek_common::{ApiError, ErrorCode};
+use odradek_controller_core::mirrors::MirrorChange;
+use odradek_metadata::Image;
+use odradek_metadata::mirrors::{Mirror, NamePatterns, PackedSettings, is_pattern};
+use odradek_proto::admin::{self as proto, MirrorRemark};
+use tonic::{Code, Status};
+
+use super::Call;
+use super::call::not_active;
+use crate::mirrors::remarks::remark;
+use crate::mirrors::source::SourceReader;
+use crate::mirrors::status::MirrorStatus;
+
+const PROBLEMS_MAX: usize = 100;
+const NOTES_MAX: usize = 1_000;
+
+pub async fn create(
+    call: Call,
+    mut request: proto::CreateMirrorRequest,
+) -> Result<proto::CreateMirrorResponse, Status> {
+    let planned = plan(&call, &mut request).await;
+    let decided = call.decide(request, move |decider, context, request| {
+        let (mirror, preview) = match planned {
+            Ok(planned) => planned,
+            Err(refusal) => return decider.answer(Err(refusal)),
+        };
+        decider.create_mirror(context, mirror, &[]).map(|created| match created {
+            Ok(_) if request.validate_only => Ok(preview),
+            Ok(id) => Ok(proto::CreateMirrorResponse { mirror_id: id.to_string(), ..preview }),
+            Err(error) => Err(refused(&error)),
+        })
+    });
+    decided.await
+}
+
+async fn plan(
+    call: &Call,
+    request: &mut proto::CreateMirrorRequest,
+) -> Result<(Mirror, proto::CreateMirrorResponse), Status> {
+    let mirror = wanted(call, request).await?;
+    let steward = call.api.mirrors.clone();
+    let (preview, mirror) = call.api.mirrors.apart(async move { (steward.preview(&mirror).await, mirror) }).await?;
+    let mut preview = preview.map_err(|error| refused(&error))?;
+    if !call.grant.is_private && !mirror.source_settings.expose().is_empty() {
+        let message = "the source's settings travel in the clear, because the controllers have no TLS";
+        let remedy = "give the mirror a user of its own, and delete that user after the move";
+        preview.notes.insert(0, remark("settings", message, remedy));
+    }
+    if preview.acl_count() > 0 && !call.grant.rights.authorizer.is_enabled() {
+        let message = "the source has ACLs, and this cluster lets everybody read the copy";
+        preview.notes.insert(0, remark("acl", message, "set authorizer.class.name to enforce them"));
+    }
+    limit(&mut preview.notes, NOTES_MAX);
+    Ok((mirror, preview))
+}
+
+/// The checked mirror of a request, with the id of the cluster at its addresses. Takes the settings out of the request.
+pub(super) async fn wanted(call: &Call, request: &mut proto::CreateMirrorRequest) -> Result<Mirror, Status> {
+    let mirror = Mirror {
+        name: request.name.as_str().into(),
+        source_addresses: addresses(&request.source_addresses),
+        source_settings: take_settings(&mut request.source_settings).unwrap_or_default(),
+        topics: NamePatterns::new(&request.topics),
+        excluded_topics: NamePatterns::new(&request.excluded_topics),
+        groups: NamePatterns::new(&request.groups),
+        copies_acls: request.copies_acls,
+        copies_quotas: request.copies_quotas,
+        throttle_bytes_per_second: request.throttle_bytes_per_second,
+        ..Default::default()
+    };
+    let checked =
+        call.api.decider.decide(move |decider, _| decider.answer(decider.check_new_mirror(&mirror).map(|()| mirror)));
+    let mirror = checked.await.map_err(not_active)?.map_err(|error| refused(&error))?;
+    Ok(Mirror { source_cluster_id: identify(call, mirror.clone()).await?, ..mirror })
+}
+
+async fn identify(call: &Call, mirror: Mirror) -> Result<Arc<str>, Status> {
+    let steward = call.api.mirrors.clone();
+    let identified = call.api.mirrors.apart(async move {
+        let client = &mut steward.source(&mirror).await?;
+        SourceReader { client, mirror: &mirror }.identify().await.map_err(ApiError::from)
+    });
+    identified.await?.map_err(|error| status_of_state(&error))
+}
+
+pub async fn alter(call: Call, mut request: proto::AlterMirrorRequest) -> Result<proto::AlterMirrorResponse, Status> {
+    let patterns = |field: &Option<proto::MirrorPatterns>| field.as_ref().map(|list| NamePatterns::new(&list.patterns));
+    let change = MirrorChange {
+        is_paused: request.is_paused,
+        throttle_bytes_per_second: request.throttle_bytes_per_second,
+        topics: patterns(&request.topics),
+        excluded_topics: patterns(&request.excluded_topics),
+        groups: patterns(&request.groups),
+        copies_acls: request.copies_acls,
+        copies_quotas: request.copies_quotas,
+        source_addresses: Some(addresses(&request.source_addresses)).filter(|addresses| !addresses.is_empty()),
+        source_settings: take_settings(&mut request.source_settings),
+        ..Default::default()
+    };
+    let checked = check_change(&call, &request.name, &change).await;
+    let decided = call.decide(request, move |decider, context, _| match checked {
+        Ok(mirror) => decider
+            .alter_mirror(context, mirror.id, change)
+            .map(|result| result.map(|()| proto::AlterMirrorResponse::default()).map_err(|error| refused(&error))),
+        Err(refusal) => decider.answer(Err(refusal)),
+    });
+    decided.await
+}
+
+/// New addresses and settings must lead to the mirror's source. The stored settings never go to a new address.
+async fn check_change(call: &Call, name: &str, change: &MirrorChange) -> Result<Arc<Mirror>, Status> {
+    require_active(call).await?;
+    let mirror = find(&call.api.mirrors.image(), name)?;
+    let source_settings = match (&change.source_settings, &change.source_addresses) {
+        (Some(settings), _) => settings.clone(),
+        (None, Some(_)) if mirror.source_settings.expose().is_empty() => PackedSettings::default(),
+        // The decision refuses other addresses.
+        (None, _) => return Ok(mirror),
+    };
+    let source_addresses = change.source_addresses.as_ref().unwrap_or(&mirror.source_addresses).clone();
+    identify(call, Mirror { source_addresses, source_settings, ..Mirror::clone(&mirror) }).await?;
+    Ok(mirror)
+}
+
+pub async fn delete(call: Call, request: proto::DeleteMirrorRequest) -> Result<proto::DeleteMirrorResponse, Status> {
+    let decided = call.decide(request, |decider, context, request| match find(decider.image(), &request.name) {
+        Ok(mirror) => decider.delete_mirror(context, mirror.id, request.force).map(|result| match result {
+            Ok(failed_over_topics) => Ok(proto::DeleteMirrorResponse { failed_over_topics, ..Default::default() }),
+            Err(error) => Err(refused(&error)),
+        }),
+        Err(refusal) => decider.answer(Err(refusal)),
+    });
+    decided.await
+}
+
+pub async fn list(call: Call, _: proto::ListMirrorsRequest) -> Result<proto::ListMirrorsResponse, Status> {
+    if call.image.has_mirrors() {
+        require_active(&call).await?;
+    }
+    let steward = call.api.mirrors.clone();
+    let listed = steward.apart(async move {
+        let asked = Vec::from_iter(call.image.mirrors().map(|mirror| visible_status(&call, mirror)));
+        let mut mirrors = Vec::from_iter(join_all(asked).await.into_iter().map(|status| status.listing));
+        mirrors.sort_by(|one, other| one.name.cmp(&other.name));
+        proto::ListMirrorsResponse { mirrors, ..Default::default() }
+    });
+    listed.await
+}
+
+pub async fn describe(
+    call: Call,
+    request: proto::DescribeMirrorRequest,
+) -> Result<proto::DescribeMirrorResponse, Status> {
+    let mirror = find(&call.image, &request.name)?;
+    require_active(&call).await?;
+    let steward = call.api.mirrors.clone();
+    let described = steward.apart(async move {
+        let MirrorStatus { listing, mut topics, notes, group_count } = visible_status(&call, &mirror).await;
+        let selection = NamePatterns::new(request.topics);
+        topics.retain(|topic| selection.is_empty() || selection.matches(&topic.name));
+        if !request.include_partitions {
+            topics.iter_mut().for_each(|topic| topic.partitions.clear());
+        }
+        let settings = SourceSettings::decode(mirror.source_settings.expose());
+        proto::DescribeMirrorResponse {
+            mirror: Some(listing),
+            topic_patterns: visible_patterns(&call, &mirror.topics, Resource::Topic),
+            excluded_topic_patterns: visible_patterns(&call, &mirror.excluded_topics, Resource::Topic),
+            group_patterns: visible_patterns(&call, &mirror.groups, Resource::Group),
+            copies_acls: mirror.copies_acls,
+            copies_quotas: mirror.copies_quotas,
+            throttle_bytes_per_second: mirror.throttle_bytes_per_second,
+            source_security: settings.map(|settings| settings.summary()).unwrap_or_default(),
+            created_timestamp_ms: mirror.created_at.0,
+            topics,
+            group_count,
+            notes,
+            ..Default::default()
+        }
+    });
+    described.await
+}
+
+/// A mirror whose problems are hidden must not seem well, so one problem stands for them.
+async fn visible_status(call: &Call, mirror: &Mirror) -> MirrorStatus {
+    let mut status = call.api.mirrors.status(mirror).await;
+    let is_visible = |remark: &MirrorRemark| match remark.kind.as_str() {
+        "config" => call.allows(Operation::DescribeConfigs, Resource::Topic(&remark.topic)),
+        "quota" => call.allows(Operation::DescribeConfigs, Resource::Cluster),
+        _ if !remark.topic.is_empty() => call.allows(Operation::Describe, Resource::Topic(&remark.topic)),
+        _ => remark.group.is_empty() || call.allows(Operation::Describe, Resource::Group(&remark.group)),
+    };
+    let problems = &mut status.listing.problems;
+    if let Some(hidden) = problems.iter_mut().find(|problem| !is_visible(problem)) {
+        let message = "topics or groups that you may not describe have problems".to_owned();
+        *hidden = MirrorRemark { kind: hidden.kind.clone(), message, ..Default::default() };
+    }
+    problems.retain(is_visible);
+    limit(problems, PROBLEMS_MAX);
+    status.notes.retain(is_visible);
+    limit(&mut status.notes, NOTES_MAX);
+    status.topics.retain(|topic| call.allows(Operation::Describe, Resource::Topic(&topic.name)));
+    status
+}
+
+fn visible_patterns<'a>(call: &Call, patterns: &'a NamePatterns, resource: fn(&'a str) -> Resource<'a>) -> Vec<String> {
+    patterns
+        .texts()
+        .filter(|&text| is_pattern(text) || call.allows(Operation::Describe, resource(text)))
+        .cloned()
+        .collect()
+}
+
+/// Replaces the end of a long list with its number.
+fn limit(remarks: &mut Vec<MirrorRemark>, count_max: usize) {
+    if let Some(kind) = remarks.get(count_max).map(|remark| remark.kind.clone()) {
+        let message = format!("and {} more", remarks.drain(count_max - 1..).count());
+        remarks.push(MirrorRemark { kind, message, ..Default::default() });
+    }
+}
+
+pub(super) fn find(image: &Image, name: &str) -> Result<Arc<Mirror>, Status> {
+    image.mirror_by_name(name).cloned().ok_or_else(|| {
+        let message = format!("there is no mirror {name}; `odradek mirror list` shows all");
+        status(&ApiError::new(ErrorCode::ResourceNotFound, message))
+    })
+}
+
+/// Only the active controller follows the sources.
+pub(super) async fn require_active(call: &Call) -> Result<(), Status> {
+    call.api.decider.decide(|decider, _| decider.answer(())).await.map_err(not_active)
+}
+
+pub(super) fn refused(error: &ApiError) -> Status {
+    match error.code {
+        ErrorCode::DuplicateResource => status_with(Code::AlreadyExists, error, Vec::new()),
+        // Clients take POLICY_VIOLATION for a request that is too large.
+        ErrorCode::PolicyViolation => status_of_state(&ApiError::new(ErrorCode::InvalidRequest, error.message.clone())),
+        ErrorCode::InvalidRequest => status(error),
+        _ => status_of_state(error),
+    }
+}
+
+/// The rules for fields have refused a text that is no address.
+fn addresses(texts: &[String]) -> Vec<HostPort> {
+    texts.iter().filter_map(|text| text.parse().ok()).collect()
+}
+
+fn take_settings(field: &mut Option<proto::MirrorSourceSettings>) -> Option<PackedSettings> {
+    field.take().map(|settings| PackedSettings::new(&settings.packed))
+}

@@ -1,0 +1,162 @@
+//! The active controller's work for mirrors. Brokers copy the records; everything else follows the source from here.
+//!
+//! - `task`: the loops of one mirror, and its conditions in the log
+//! - `source`: reads the source's topics, configs, ACLs and quotas; `reconcile` passes them to the decider
+//! - `reports`: what the leaders of this cluster know; `status` judges it; `preview` describes a mirror before it exists
+//! - `sides`, `queries`: requests to the leaders of both clusters
+//! - `source_groups`, `offsets`: the offsets of groups
+//! - `promote`, `cuts`, `verify`, `comparison`: the operations that end, reverse and check a mirror
+//!
+//! No request changes the source. Nothing here is durable: a new active controller reads both sides again.
+
+mod comparison;
+pub mod cuts;
+pub mod offsets;
+pub mod preview;
+pub mod promote;
+mod queries;
+mod reconcile;
+pub mod remarks;
+pub mod reports;
+pub mod sides;
+pub mod source;
+mod source_groups;
+pub mod status;
+mod task;
+pub mod verify;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_client::kafka::BrokerClient;
+use odradek_client::mirror_source::SourceSettings;
+use odradek_client::relay::{BrokerRoute, Relay};
+use odradek_common::{ApiError, ErrorCode};
+use odradek_metadata::Image;
+use odradek_metadata::mirrors::{Mirror, MirrorId};
+use odradek_node::World;
+use odradek_node::world::TaskHandle;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tonic::Status;
+
+use self::offsets::OffsetCopier;
+use self::sides::MirrorSides;
+use self::status::MirrorKnowledge;
+use crate::decider::DeciderHandle;
+use crate::raft::RaftNode;
+
+/// The time for one request to the source, with its retries.
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for retries at this cluster's brokers.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Runs a task for each mirror while this controller is active, and shares their state with the admin calls. Cheap to clone.
+#[derive(Clone)]
+pub struct MirrorSteward {
+    pub world: World,
+    node: RaftNode,
+    decider: DeciderHandle,
+    route: Arc<BrokerRoute>,
+    memories: Arc<Mutex<BTreeMap<MirrorId, Arc<MirrorMemory>>>>,
+}
+
+/// What a mirror's task and the calls for that mirror share.
+#[derive(Default)]
+struct MirrorMemory {
+    /// A client without connections, and the mirror that it was opened for. It has the tokens and the last known brokers.
+    source: Mutex<Option<(Mirror, BrokerClient)>>,
+    /// Held from a read of the source until its decisions, so that no older state follows a newer one.
+    reconciling: tokio::sync::Mutex<()>,
+    copier: Arc<tokio::sync::Mutex<OffsetCopier>>,
+    knowledge: Mutex<MirrorKnowledge>,
+}
+
+/// Ends its task when it is dropped.
+struct TaskGuard(TaskHandle);
+
+impl Drop for TaskGuard {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+impl MirrorSteward {
+    pub fn new(world: World, node: RaftNode, decider: DeciderHandle, route: Arc<BrokerRoute>) -> Self {
+        Self { world, node, decider, route, memories: Arc::default() }
+    }
+
+    /// Starts and ends the tasks. Never ends, and has no timer.
+    pub async fn run(&self) {
+        let mut applied = self.node.view.subscribe();
+        let mut tasks = BTreeMap::new();
+        loop {
+            self.assign_tasks(&mut tasks);
+            tokio::select! {
+                biased;
+                () = self.node.leader_changed() => {}
+                Ok(()) = applied.changed() => {}
+            }
+        }
+    }
+
+    fn assign_tasks(&self, tasks: &mut BTreeMap<MirrorId, (Arc<Mirror>, TaskGuard)>) {
+        let image = self.image();
+        let is_active = self.decider.is_leader();
+        let wanted = |id: &MirrorId| image.mirror(*id).filter(|_| is_active);
+        tasks.retain(|id, (started, _)| wanted(id).is_some_and(|mirror| is_same_source(started, mirror)));
+        self.memories.lock().retain(|id, _| wanted(id).is_some());
+        for mirror in image.mirrors().filter(|_| is_active) {
+            let start = || TaskGuard(self.world.spawn("mirror", task::run(self.clone(), mirror.clone())));
+            tasks.entry(mirror.id).or_insert_with(|| (mirror.clone(), start()));
+        }
+    }
+
+    pub fn image(&self) -> Image {
+        self.node.view.image()
+    }
+
+    /// A client for this cluster's brokers, with the controller's own rights.
+    pub fn local(&self) -> Relay {
+        let view = self.node.view.clone();
+        Relay::new(&self.world, move || view.image(), LOCAL_TIMEOUT).by_route((*self.route).clone())
+    }
+
+    /// A client for the source. It has not connected yet, so its user checks the cluster's id.
+    pub async fn source(&self, mirror: &Mirror) -> Result<BrokerClient, ApiError> {
+        if let Some((opened_for, client)) = &*self.memory(mirror.id).source.lock()
+            && is_same_source(opened_for, mirror)
+        {
+            return Ok(client.sibling());
+        }
+        let opening =
+            async { SourceSettings::decode(mirror.source_settings.expose())?.open(&self.world, &mirror.name).await };
+        let world = opening.await.map_err(|error| ApiError::new(ErrorCode::InvalidRequest, error.message))?;
+        Ok(BrokerClient::new(&world, mirror.source_addresses.clone(), SOURCE_TIMEOUT))
+    }
+
+    pub async fn sides(&self, mirror: &Mirror) -> Result<MirrorSides, ApiError> {
+        Ok(MirrorSides::new(&self.world, self.source(mirror).await?, self.local()))
+    }
+
+    pub fn copier(&self, id: MirrorId) -> Arc<tokio::sync::Mutex<OffsetCopier>> {
+        self.memory(id).copier.clone()
+    }
+
+    /// Runs the work of a call away from Raft's thread, which serves the calls. The work ends with the call.
+    pub async fn apart<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> Result<T, Status> {
+        let (sender, result) = oneshot::channel();
+        let _task = TaskGuard(self.world.spawn("mirror call", async move { drop(sender.send(work.await)) }));
+        result.await.map_err(|_| Status::unavailable("this controller is stopping"))
+    }
+
+    /// Nothing is kept for a mirror that does not exist yet.
+    fn memory(&self, id: MirrorId) -> Arc<MirrorMemory> {
+        self.image().mirror(id).map(|_| self.memories.lock().entry(id).or_default().clone()).unwrap_or_default()
+    }
+}
+
+fn is_same_source(one: &Mirror, other: &Mirror) -> bool {
+    one.source_addresses == other.source_addresses && one.source_settings == other.source_settings
+}

@@ -1,0 +1,305 @@
+//! Copies the offsets of a source's groups to the coordinators of this cluster.
+//!
+//! An offset is clamped to the local high watermark, so that no consumer starts beyond the log. The coordinators guard the groups
+//! that consume here. Nothing is ever deleted: an offset that the source no longer has expires here by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
+use odradek_client::relay::{CoordinatorKey, LeaderAnswers, Relay, each, first_code};
+use odradek_common::time::Instant;
+use odradek_common::{ApiError, ErrorCode, TopicId, TopicIdPartition};
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirroredState};
+use odradek_metadata::{Image, Topic};
+use odradek_wire::alter_share_group_offsets_request::{
+    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use odradek_wire::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse,
+    RawTaggedField, own,
+};
+
+use super::sides::{MirrorSides, list_offsets};
+use super::source_groups::{GroupPosition, GroupPositions, SourceGroupReader, SourceGroups};
+
+/// Unchanged offsets are sent again this often, because an operator may have deleted them here.
+const RESEND_INTERVAL: Duration = Duration::from_secs(30);
+/// The first version with the ids of topics.
+const OFFSET_COMMIT: i16 = 10;
+const ALTER_SHARE_OFFSETS: i16 = 0;
+/// The limit of one commit, whose records must fit into one batch of the coordinator's log.
+const COMMIT_BYTES_MAX: usize = 512 << 10;
+/// The size of an offset's record with the longest name of a topic, without its group and its metadata.
+const OFFSET_BYTES: usize = 330;
+
+/// The outcome of one round.
+#[derive(Clone, Default, Debug)]
+pub struct OffsetsReport {
+    /// The groups whose offsets follow the source's.
+    pub group_count: usize,
+    /// The groups that consume in this cluster, and keep their own offsets.
+    pub local_groups: BTreeSet<String>,
+    /// A group, or an empty name, with a sentence.
+    pub problems: Vec<(String, String)>,
+}
+
+/// Remembers what the coordinators have accepted. A round reads and writes under one lock, so that no older offset follows a newer one.
+#[derive(Default)]
+pub struct OffsetCopier {
+    groups: BTreeMap<String, CopiedGroup>,
+    resend_at: Instant,
+}
+
+#[derive(Default)]
+struct CopiedGroup {
+    is_share: bool,
+    accepted: GroupPositions,
+}
+
+/// The part of a local log that consumers can read.
+#[derive(Clone, Copy)]
+struct ArrivedLog {
+    high_watermark: i64,
+    leader_epoch: i32,
+}
+
+/// One request to a coordinator.
+struct GroupCopy {
+    mirror: MirrorId,
+    group: String,
+    is_share: bool,
+    /// Sorted.
+    positions: Vec<(TopicIdPartition, GroupPosition)>,
+}
+
+impl OffsetCopier {
+    /// Copies the offsets in all topics that the mirror fetches.
+    pub async fn sync(&mut self, sides: &mut MirrorSides, mirror: &Mirror) -> OffsetsReport {
+        let image = sides.local.image();
+        let topics = Vec::from_iter(
+            image
+                .topics_of_mirror(mirror.id)
+                .filter(|(_, it)| it.state == MirroredState::Mirroring)
+                .map(|(topic, _)| topic.clone()),
+        );
+        if topics.is_empty() {
+            return OffsetsReport::default();
+        }
+        let report = self.sync_topics(sides, mirror, &topics).await;
+        report.unwrap_or_else(|error| OffsetsReport {
+            problems: vec![(String::new(), error.message)],
+            ..Default::default()
+        })
+    }
+
+    async fn sync_topics(
+        &mut self,
+        sides: &mut MirrorSides,
+        mirror: &Mirror,
+        topics: &[Arc<Topic>],
+    ) -> Result<OffsetsReport, ApiError> {
+        let now = sides.world.instant();
+        if now >= self.resend_at {
+            self.resend(now);
+        }
+        sides.refresh(mirror, topics).await?;
+        let read = SourceGroupReader::new(sides, topics, false).read(&mirror.groups, self.known_groups()).await?;
+        let unread = BTreeSet::from_iter(read.problems.iter().map(|(group, _)| group));
+        self.groups.retain(|group, _| read.groups.contains_key(group) || unread.contains(group));
+        sides.renew();
+        let ends =
+            list_offsets(&sides.local, if read.groups.is_empty() { &[] } else { topics }, OffsetQuery::LATEST).await;
+        Ok(self.copy(&sides.local, mirror.id, &read, &ends).await)
+    }
+
+    /// The groups that have had offsets, and whether they are share groups.
+    pub fn known_groups(&self) -> BTreeMap<String, bool> {
+        self.groups.iter().map(|(name, group)| (name.clone(), group.is_share)).collect()
+    }
+
+    /// Makes the next round send all offsets. Coordinators write only those that differ.
+    pub fn resend(&mut self, now: Instant) {
+        self.groups.values_mut().for_each(|group| group.accepted.clear());
+        self.resend_at = now + RESEND_INTERVAL;
+    }
+
+    /// Commits the offsets that have changed. `ends` are the local high watermarks; a partition without one is left out.
+    pub async fn copy(
+        &mut self,
+        local: &Relay,
+        mirror: MirrorId,
+        read: &SourceGroups,
+        ends: &LeaderAnswers<PartitionOffset>,
+    ) -> OffsetsReport {
+        let copies = self.plan(mirror, read, &arrived_logs(&local.image(), ends));
+        let mut local_groups = BTreeSet::new();
+        let mut failures = BTreeMap::new();
+        for (outcome, copy) in each(copies, |copy| async move { (copy.send(local).await, copy) }).await {
+            match outcome {
+                Ok(()) => self.groups.entry(copy.group).or_default().accepted.extend(copy.positions),
+                Err(error) if is_in_use(error.code) => _ = local_groups.insert(copy.group),
+                Err(error) => _ = failures.insert(copy.group, error.message),
+            }
+        }
+        let follows = |group: &&String| !local_groups.contains(*group) && !failures.contains_key(*group);
+        let group_count = read.groups.keys().filter(follows).count();
+        let failures = failures.iter().map(|(group, reason)| {
+            (group.clone(), format!("the offsets of group {group} cannot be committed here: {reason}"))
+        });
+        OffsetsReport { group_count, local_groups, problems: read.problems.iter().cloned().chain(failures).collect() }
+    }
+
+    fn plan(
+        &mut self,
+        mirror: MirrorId,
+        read: &SourceGroups,
+        logs: &BTreeMap<TopicIdPartition, ArrivedLog>,
+    ) -> Vec<GroupCopy> {
+        let mut copies = Vec::new();
+        for (name, group) in &read.groups {
+            let copied = self.groups.entry(name.clone()).or_default();
+            copied.is_share = group.is_share;
+            let wanted = group.positions.iter().filter_map(|(at, position)| Some((*at, logs.get(at)?.fit(position))));
+            let changed = Vec::from_iter(wanted.filter(|(at, position)| copied.accepted.get(at) != Some(position)));
+            // A commit without a response may have taken effect.
+            changed.iter().for_each(|(at, _)| drop(copied.accepted.remove(at)));
+            let metadata_bytes = changed.iter().map(|(_, position)| position.metadata.len()).max().unwrap_or(0);
+            let chunks = changed.chunks(COMMIT_BYTES_MAX.div_ceil(OFFSET_BYTES + name.len() + metadata_bytes));
+            copies.extend(chunks.map(|chunk| GroupCopy {
+                mirror,
+                group: name.clone(),
+                is_share: group.is_share,
+                positions: chunk.to_vec(),
+            }));
+        }
+        copies
+    }
+}
+
+fn arrived_logs(image: &Image, ends: &LeaderAnswers<PartitionOffset>) -> BTreeMap<TopicIdPartition, ArrivedLog> {
+    let logs = ends.partitions.iter().filter_map(|(at, end)| {
+        let topic = image.topic_by_name(&at.topic).filter(|topic| topic.mirrored().is_some())?;
+        let log = ArrivedLog {
+            high_watermark: end.as_ref().ok()?.offset,
+            leader_epoch: topic.partition(at.partition)?.leader_epoch.0,
+        };
+        Some((TopicIdPartition { topic_id: topic.id, partition: at.partition }, log))
+    });
+    logs.collect()
+}
+
+impl ArrivedLog {
+    /// The epoch of a clamped offset is that of another record. With an epoch above the partition's, Java's consumer would take
+    /// all metadata of this cluster for outdated.
+    fn fit(self, position: &GroupPosition) -> GroupPosition {
+        let is_fitting = position.offset <= self.high_watermark && position.leader_epoch < self.leader_epoch;
+        GroupPosition {
+            offset: position.offset.min(self.high_watermark),
+            leader_epoch: if is_fitting { position.leader_epoch } else { -1 },
+            metadata: position.metadata.clone(),
+        }
+    }
+}
+
+impl GroupCopy {
+    async fn send(&self, local: &Relay) -> Result<(), ApiError> {
+        let key = CoordinatorKey::Group(&self.group);
+        let code = if self.is_share {
+            let request = self.alter_request(&local.image());
+            alter_code(&local.ask_coordinator(key, ALTER_SHARE_OFFSETS, &request, alter_code).await?.response)
+        } else {
+            commit_code(&local.ask_coordinator(key, OFFSET_COMMIT, &self.commit_request(), commit_code).await?.response)
+        };
+        match code {
+            ErrorCode::None => Ok(()),
+            ErrorCode::OffsetMetadataTooLarge => {
+                Err(ApiError::new(code, "raise offset.metadata.max.bytes to the source's value"))
+            }
+            ErrorCode::UnsupportedVersion => Err(ApiError::new(code, "run `odradek quorum features upgrade`")),
+            _ => Err(ApiError::new(code, code.to_string())),
+        }
+    }
+
+    fn topics(&self) -> impl Iterator<Item = (TopicId, &[(TopicIdPartition, GroupPosition)])> {
+        self.positions.chunk_by(|one, next| one.0.topic_id == next.0.topic_id).map(|rows| (rows[0].0.topic_id, rows))
+    }
+
+    fn tags(&self) -> Vec<RawTaggedField> {
+        vec![RawTaggedField { tag: own::MIRROR_COMMIT, data: self.mirror.0.to_vec().into() }]
+    }
+
+    fn commit_request(&self) -> OffsetCommitRequest {
+        let topics = self.topics().map(|(topic_id, rows)| {
+            let partitions = rows.iter().map(|(at, position)| OffsetCommitRequestPartition {
+                partition_index: at.partition.0,
+                committed_offset: position.offset,
+                committed_leader_epoch: position.leader_epoch,
+                committed_metadata: Some((&*position.metadata).into()),
+                ..Default::default()
+            });
+            OffsetCommitRequestTopic { topic_id, partitions: partitions.collect(), ..Default::default() }
+        });
+        OffsetCommitRequest {
+            group_id: self.group.as_str().into(),
+            topics: topics.collect(),
+            unknown_tagged_fields: self.tags(),
+            ..Default::default()
+        }
+    }
+
+    fn alter_request(&self, image: &Image) -> AlterShareGroupOffsetsRequest {
+        let topics = self.topics().filter_map(|(topic_id, rows)| {
+            let partitions = rows.iter().map(|(at, position)| AlterShareGroupOffsetsRequestPartition {
+                partition_index: at.partition.0,
+                start_offset: position.offset,
+                ..Default::default()
+            });
+            let topic_name = (&*image.topic(topic_id)?.name).into();
+            Some(AlterShareGroupOffsetsRequestTopic {
+                topic_name,
+                partitions: partitions.collect(),
+                ..Default::default()
+            })
+        });
+        AlterShareGroupOffsetsRequest {
+            group_id: self.group.as_str().into(),
+            topics: topics.collect(),
+            unknown_tagged_fields: self.tags(),
+        }
+    }
+}
+
+/// A failure outweighs the refusal to replace a local offset.
+fn commit_code(response: &OffsetCommitResponse) -> ErrorCode {
+    let codes =
+        response.topics.iter().flat_map(|topic| &topic.partitions).map(|it| ErrorCode::from_code(it.error_code));
+    codes.filter(|code| code.is_error()).min_by_key(|code| is_in_use(*code)).unwrap_or(ErrorCode::None)
+}
+
+fn alter_code(response: &AlterShareGroupOffsetsResponse) -> ErrorCode {
+    let of_partitions = response.responses.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code);
+    first_code([response.error_code].into_iter().chain(of_partitions))
+}
+
+/// The group has members here, or its own offsets, or is of another kind.
+fn is_in_use(code: ErrorCode) -> bool {
+    use ErrorCode::{GroupIdNotFound, GroupSubscribedToTopic, NonEmptyGroup, UnknownMemberId};
+    matches!(code, UnknownMemberId | NonEmptyGroup | GroupSubscribedToTopic | GroupIdNotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offset_keeps_its_epoch_only_if_both_fit_the_local_log() {
+        let log = ArrivedLog { high_watermark: 10, leader_epoch: 50 };
+        for ((offset, leader_epoch), expected) in [((10, 3), (10, 3)), ((11, 3), (10, -1)), ((4, 50), (4, -1))] {
+            let fitted = log.fit(&GroupPosition { offset, leader_epoch, metadata: "note".into() });
+            assert_eq!(((fitted.offset, fitted.leader_epoch), &*fitted.metadata), (expected, "note"));
+        }
+    }
+}

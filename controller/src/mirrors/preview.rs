@@ -1,0 +1,168 @@
+//! Describes a mirror before it exists: what it will copy, what it cannot, and what the source must allow.
+//!
+//! The decisions of a running mirror are taken on a copy of the decider, so the preview has no rules of its own.
+
+use std::collections::BTreeSet;
+
+use odradek_client::cluster::users;
+use odradek_client::kafka::BrokerClient;
+use odradek_client::kafka::log_dirs::ReplicaSizes;
+use odradek_client::text::some_of;
+use odradek_common::ApiError;
+use odradek_controller_core::mirrors::SourceTopic;
+use odradek_controller_core::{Context, Decider};
+use odradek_metadata::mirrors::{Mirror, MirrorEntries, MirrorId, NamePatterns};
+use odradek_proto::admin::{CreateMirrorResponse, MirrorRemark, PlannedMirrorTopic, SourceGrant};
+use odradek_wire::ListGroupsRequest;
+
+use super::reconcile::{FollowDecision, by_decision};
+use super::remarks::{MirrorRemarks, remark};
+use super::source::{SourceError, SourceReader, SourceState, by_name};
+use super::status::count;
+use super::{MirrorSteward, SOURCE_TIMEOUT};
+
+/// Enough for 10,000 ACLs. Heartbeats wait for all decisions of one dry run.
+const REHEARSALS_MAX: usize = 6;
+
+impl MirrorSteward {
+    pub async fn preview(&self, mirror: &Mirror) -> Result<CreateMirrorResponse, ApiError> {
+        let client = &mut self.source(mirror).await?;
+        let SourceState { topics, acls, quotas, mut remarks, .. } =
+            SourceReader { client, mirror }.read(&self.local()).await?;
+        let for_groups = &mut client.sibling();
+        let (planned, group_count) =
+            futures::join!(sized(client, mirror, &topics), group_count(for_groups, &mirror.groups));
+        let mut response = CreateMirrorResponse {
+            source_cluster_id: mirror.source_cluster_id.to_string(),
+            topics: planned?,
+            group_count,
+            grants: grants(mirror),
+            ..Default::default()
+        };
+        remarks.notes.extend(users_note(client).await);
+        for topics in by_decision(topics) {
+            self.rehearse(mirror, &mut remarks, move |copy, context, id| {
+                copy.follow_source_topics(context, id, &topics)
+            })
+            .await?;
+        }
+        if let Some(acls) = acls {
+            let set = self
+                .rehearse(mirror, &mut remarks, move |copy, context, id| copy.follow_source_acls(context, id, &acls));
+            response.acl_count = set.await?.map(|entries| count(entries.acls.len()));
+        }
+        if let Some(quotas) = quotas {
+            let set = self.rehearse(mirror, &mut remarks, move |copy, context, id| {
+                copy.follow_source_quotas(context, id, &quotas)
+            });
+            response.quota_count = set.await?.map(|entries| count(entries.quotas.len()));
+        }
+        let hindered = BTreeSet::from_iter(remarks.problems.iter().map(|problem| &problem.topic));
+        response.topics.retain(|topic| !hindered.contains(&topic.name));
+        response.notes = [remarks.problems, remarks.notes].concat();
+        Ok(response)
+    }
+
+    /// Creates the mirror in a dry run, and repeats one decision for it. Returns what the mirror has set then, unless more
+    /// would follow.
+    async fn rehearse(
+        &self,
+        mirror: &Mirror,
+        remarks: &mut MirrorRemarks,
+        follow: impl Fn(&mut Decider, &mut Context<'_>, MirrorId) -> FollowDecision + Send + 'static,
+    ) -> Result<Option<MirrorEntries>, ApiError> {
+        let wanted = mirror.clone();
+        let decided = self.decide(mirror, move |decider, context, _| {
+            decider.dry_run(|copy| {
+                let outcome = copy.create_mirror(context, wanted, &[]).response.and_then(|id| {
+                    let is_settled = (0..REHEARSALS_MAX).any(|_| follow(copy, context, id).records.is_empty());
+                    let left_out = follow(copy, context, id).response?;
+                    Ok((
+                        left_out,
+                        copy.image().mirror(id).filter(|_| is_settled).map(|created| created.entries.clone()),
+                    ))
+                });
+                copy.answer(outcome)
+            })
+        });
+        let (left_out, entries) = decided.await?;
+        remarks.add_left_out(mirror, left_out);
+        Ok(entries)
+    }
+}
+
+async fn sized(
+    client: &mut BrokerClient,
+    mirror: &Mirror,
+    topics: &[SourceTopic],
+) -> Result<Vec<PlannedMirrorTopic>, SourceError> {
+    let metadata = SourceReader { client, mirror }.metadata(None).await?;
+    let sizes = ReplicaSizes::fetch(client).await;
+    let listed = by_name(&metadata);
+    let bytes = |name: &str| {
+        listed.get(name)?.partitions.iter().try_fold(0_i64, |sum, partition| {
+            sum.checked_add_unsigned(sizes.largest(&partition.replica_nodes, name, partition.partition_index)?)
+        })
+    };
+    let planned = |topic: &SourceTopic| PlannedMirrorTopic {
+        name: topic.name.clone(),
+        partitions: topic.partitions,
+        bytes: bytes(&topic.name),
+    };
+    Ok(topics.iter().map(planned).collect())
+}
+
+async fn group_count(client: &mut BrokerClient, patterns: &NamePatterns) -> Option<i32> {
+    let lists = client.call_all(SOURCE_TIMEOUT / 2, (0, 3), &ListGroupsRequest::default()).await;
+    let is_complete = lists.len() == client.addresses.len() && lists.values().all(|list| list.error_code == 0);
+    let names = lists.values().flat_map(|list| &list.groups).map(|group| group.group_id.as_str());
+    is_complete.then(|| count(BTreeSet::from_iter(names.filter(|name| patterns.matches(name))).len()))
+}
+
+async fn users_note(client: &mut BrokerClient) -> Option<MirrorRemark> {
+    let known = match users::list(client).await {
+        Ok(users) if users.is_empty() => return None,
+        Ok(users) => format!(" ({})", some_of(users.keys())),
+        Err(_) => String::new(),
+    };
+    let message = format!("SCRAM users{known} and delegation tokens are not copied: no API exports SCRAM keys");
+    Some(remark("users", message, "create the users here with `odradek user create`"))
+}
+
+fn grants(mirror: &Mirror) -> Vec<SourceGrant> {
+    let grant = |kind: &str, (name, is_prefix): (&str, bool), operations: &[&str], purpose: &str| SourceGrant {
+        resource_type: kind.to_owned(),
+        resource_name: name.to_owned(),
+        is_prefix,
+        operations: operations.iter().copied().map(str::to_owned).collect(),
+        purpose: purpose.to_owned(),
+    };
+    let topics =
+        covering(&mirror.topics).map(|name| grant("topic", name, &["Read", "DescribeConfigs"], "records and configs"));
+    let groups = covering(&mirror.groups).map(|name| grant("group", name, &["Describe"], "committed offsets"));
+    let acls =
+        mirror.copies_acls.then(|| grant("cluster", ("", false), &["Describe"], "ACLs, and the sizes of topics"));
+    let quotas = mirror.copies_quotas.then(|| grant("cluster", ("", false), &["DescribeConfigs"], "quotas"));
+    topics.chain(groups).chain(acls).chain(quotas).collect()
+}
+
+/// The narrowest resources of ACLs that cover these patterns, and whether each is a prefix.
+fn covering(patterns: &NamePatterns) -> impl Iterator<Item = (&str, bool)> {
+    let resources = patterns.texts().map(|text| match text.split_once(['*', '?']) {
+        None => (text.as_str(), false),
+        Some(("", _)) => ("*", false),
+        Some((prefix, _)) => (prefix, true),
+    });
+    BTreeSet::from_iter(resources).into_iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pattern_needs_an_acl_for_the_text_before_its_first_wildcard() {
+        let patterns = NamePatterns::new(["orders", "shop.*", "shop.?u", "*-log"]);
+        assert_eq!(Vec::from_iter(covering(&patterns)), [("*", false), ("orders", false), ("shop.", true)]);
+    }
+}

@@ -1,0 +1,102 @@
+//! Says what a failover loses. It has no obstacles, and waits only briefly for a source that may still answer.
+//!
+//! Without the source, the loss is known only up to each leader's last contact with it. Leaders abort the open transactions
+//! themselves, when they apply the promotion.
+
+use std::time::Duration;
+
+use odradek_client::relay::records::OffsetQuery;
+use odradek_common::TopicPartition;
+use odradek_proto::broker::MirrorPartitionReport;
+
+use super::findings::records;
+use super::{LogEnds, MirrorPromoter, PromotionFindings, PromotionOutlook, ends_by_topic};
+use crate::mirrors::reports::PartitionReports;
+use crate::mirrors::sides::{list_offsets, partitions_of};
+
+const SOURCE_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl MirrorPromoter {
+    pub async fn assess_failover(self) -> PromotionOutlook {
+        let topics = self.topics();
+        let mut warnings = PromotionFindings::default();
+        if topics.is_empty() {
+            return PromotionOutlook::default();
+        }
+        let mut source_ends = None;
+        let copied = self.steward.world.timeout(SOURCE_TIMEOUT, self.ask_source(&mut source_ends)).await.ok().flatten();
+        let reports = PartitionReports::read(&self.steward.local(), self.mirror.id).await;
+        if source_ends.is_some() {
+            let message =
+                "the source still answers: stop its producers, or both clusters get records that the other one lacks";
+            warnings.add("source_alive", message.to_owned());
+        }
+        warnings.add_gaps(&topics);
+        let mut contact_ages_ms = Vec::new();
+        for (topic, at) in topics.iter().flat_map(|topic| partitions_of(topic).map(move |at| (topic, at))) {
+            let Some(report) = reports.of(topic, at.partition) else {
+                warnings.add_at("unknown", &at, format!("the leader of {at} has not reported, so its loss is unknown"));
+                continue;
+            };
+            let present_end = source_ends.as_ref().and_then(|ends| ends.of(&at).ok()).map(|end| end.offset);
+            contact_ages_ms.extend(report.source.filter(|_| present_end.is_none()).map(|source| source.age_ms));
+            warnings.add_loss(&at, report, present_end.or(report.source.map(|source| source.high_watermark)));
+        }
+        if let Some(age_ms) = contact_ages_ms.into_iter().max() {
+            let seconds = age_ms / 1_000 + 1;
+            warnings
+                .add("unknown", format!("records that the source has accepted in the last {seconds} s may be missing"));
+        }
+        if copied.is_none() && !self.mirror.groups.is_empty() {
+            let message = "the last committed offsets may be missing, so consumers may receive records again";
+            warnings.add("offsets", message.to_owned());
+        }
+        let ends = ends_by_topic(&topics, |topic, at| Some(reports.of(topic, at.partition)?.log_end));
+        PromotionOutlook { ends, group_count: copied.unwrap_or(0), warnings, ..Default::default() }
+    }
+
+    /// Reads the source's ends, and copies the offsets once more. Returns the number of groups if all were copied.
+    async fn ask_source(&self, ends: &mut Option<LogEnds>) -> Option<usize> {
+        let topics = self.topics();
+        let mut sides = self.steward.sides(&self.mirror).await.ok()?;
+        sides.refresh(&self.mirror, &topics).await.ok()?;
+        *ends = Some(list_offsets(&sides.source, &topics, OffsetQuery::LATEST).await);
+        let image = self.steward.image();
+        if topics.iter().any(|topic| image.running_mirror_of(topic).is_none()) {
+            return None;
+        }
+        let report = self.steward.copier(self.mirror.id).lock().await.sync(&mut sides, &self.mirror).await;
+        report.problems.is_empty().then_some(report.group_count)
+    }
+}
+
+impl PromotionFindings {
+    fn add_loss(&mut self, at: &TopicPartition, report: &MirrorPartitionReport, source_end: Option<i64>) {
+        let end = report.high_watermark;
+        match source_end.map(|source_end| source_end.saturating_sub(end)) {
+            Some(count @ 1..) => {
+                self.add_at(
+                    "missing",
+                    at,
+                    format!("{at} lacks {} of the source, from offset {end} on", records(count)),
+                )
+                .records = Some(count);
+            }
+            Some(_) => {}
+            None => {
+                _ = self.add_at(
+                    "unknown",
+                    at,
+                    format!("{at} ends at offset {end}, and its leader does not know the source's end"),
+                )
+            }
+        }
+        for open in &report.open_transactions {
+            let message = format!(
+                "{at}: the transaction of producer {} from offset {} is aborted here, even if the source has committed it",
+                open.producer_id, open.transaction_start
+            );
+            self.add_at("transaction", at, message);
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Questions to the leaders of either side of a mirror: batches, and the offset up to which two logs have the same history.
+//!
+//! Each side receives one request for each leader. All versions exist in Kafka 2.4 or have an older form there.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use odradek_client::relay::LeaderQuery;
+use odradek_common::{ApiError, ErrorCode, TopicPartition};
+use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
+use odradek_wire::fetch_response::AbortedTransaction;
+use odradek_wire::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
+use odradek_wire::{
+    FetchRequest, FetchResponse, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, Records, Str,
+};
+
+use super::sides::{MirrorSides, at_source};
+
+const FETCH_PARTITION_BYTES: i32 = 1 << 20;
+const FETCH_WAIT_MS: i32 = 500;
+
+/// Asks for the batches from an offset on.
+#[derive(Clone, Copy)]
+pub struct BatchesQuery {
+    pub offset: i64,
+    /// Kafka applies the isolation to a whole request, so all of its queries must agree.
+    pub reads_committed: bool,
+}
+
+#[derive(Clone, Default)]
+pub struct FetchedBatches {
+    pub bytes: Bytes,
+    pub aborted: Vec<AbortedTransaction>,
+    pub last_stable_offset: i64,
+}
+
+impl LeaderQuery for BatchesQuery {
+    type Request = FetchRequest;
+    type Answer = FetchedBatches;
+    /// The last version with the names of topics.
+    const VERSION: i16 = 12;
+
+    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> FetchRequest {
+        let mut request =
+            FetchRequest { replica_id: -1, max_wait_ms: FETCH_WAIT_MS, min_bytes: 1, ..Default::default() };
+        for (topic, queries) in topics {
+            request.isolation_level = queries.iter().any(|(_, query)| query.reads_committed).into();
+            let partitions = queries.into_iter().map(|(partition, query)| FetchPartition {
+                partition,
+                fetch_offset: query.offset,
+                partition_max_bytes: FETCH_PARTITION_BYTES,
+                ..Default::default()
+            });
+            request.topics.push(FetchTopic { topic, partitions: partitions.collect(), ..Default::default() });
+        }
+        request
+    }
+
+    fn answers(response: FetchResponse, mut report: impl FnMut(&str, i32, i16, FetchedBatches)) {
+        for topic in response.responses {
+            for one in topic.partitions {
+                let fetched = FetchedBatches {
+                    bytes: one.records.and_then(Records::into_bytes).unwrap_or_default(),
+                    aborted: one.aborted_transactions.unwrap_or_default(),
+                    last_stable_offset: one.last_stable_offset,
+                };
+                report(&topic.topic, one.partition_index, one.error_code, fetched);
+            }
+        }
+    }
+}
+
+/// Asks for the log's last epoch that is not above this one.
+#[derive(Clone, Copy)]
+pub struct EpochQuery(pub i32);
+
+/// Both numbers are -1 if the leader does not know the epoch.
+#[derive(Clone, Copy)]
+pub struct EpochAnswer {
+    pub epoch: i32,
+    pub end_offset: i64,
+}
+
+impl LeaderQuery for EpochQuery {
+    type Request = OffsetForLeaderEpochRequest;
+    type Answer = EpochAnswer;
+    const VERSION: i16 = 4;
+
+    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> OffsetForLeaderEpochRequest {
+        let partition = |(partition, Self(leader_epoch))| OffsetForLeaderPartition {
+            partition,
+            leader_epoch,
+            ..Default::default()
+        };
+        let topics = topics.map(|(topic, queries)| OffsetForLeaderTopic {
+            topic,
+            partitions: queries.into_iter().map(partition).collect(),
+            ..Default::default()
+        });
+        OffsetForLeaderEpochRequest { replica_id: -1, topics: topics.collect(), ..Default::default() }
+    }
+
+    fn answers(response: OffsetForLeaderEpochResponse, mut report: impl FnMut(&str, i32, i16, EpochAnswer)) {
+        for topic in response.topics {
+            for one in topic.partitions {
+                let answer = EpochAnswer { epoch: one.leader_epoch, end_offset: one.end_offset };
+                report(&topic.topic, one.partition, one.error_code, answer);
+            }
+        }
+    }
+}
+
+/// The part of a local log that belongs to the source's history.
+#[derive(Clone, Copy)]
+pub struct CommonPrefix {
+    pub end_offset: i64,
+    /// The last epoch of the local log, and the log's end.
+    pub local: EpochAnswer,
+}
+
+/// Walks down the epochs of both logs until they agree on one, as a follower does (KIP-279).
+pub async fn common_prefixes(
+    sides: &MirrorSides,
+    partitions: Vec<TopicPartition>,
+) -> Result<BTreeMap<TopicPartition, CommonPrefix>, ApiError> {
+    let image = sides.local.image();
+    let current =
+        |at: &TopicPartition| image.partition_by_name(&at.topic, at.partition).map_or(-1, |it| it.leader_epoch.0);
+    let mut left = BTreeMap::from_iter(partitions.iter().map(|at| (at.clone(), EpochQuery(current(at)))));
+    let mut prefixes = BTreeMap::new();
+    while !left.is_empty() {
+        let here = sides.local.ask_leaders(left.clone()).await;
+        let known =
+            here.partitions.iter().filter_map(|(at, own)| Some((at.clone(), EpochQuery(own.as_ref().ok()?.epoch))));
+        let there = sides.source.ask_leaders(known.collect()).await;
+        for (at, EpochQuery(asked)) in std::mem::take(&mut left) {
+            let local = here.of(&at)?;
+            let source = there.of(&at).map_err(at_source)?;
+            if local.end_offset < 0 || source.end_offset < 0 || source.epoch > local.epoch || local.epoch > asked {
+                let message =
+                    format!("{at}: the leader epochs do not show which records the source and this cluster share");
+                return Err(ApiError::new(ErrorCode::UnknownLeaderEpoch, message));
+            }
+            let prefix = prefixes.entry(at.clone()).or_insert(CommonPrefix { end_offset: local.end_offset, local });
+            prefix.end_offset = prefix.end_offset.min(local.end_offset).min(source.end_offset);
+            if source.epoch < local.epoch {
+                left.insert(at, EpochQuery(source.epoch));
+            }
+        }
+    }
+    Ok(prefixes)
+}

@@ -1,0 +1,166 @@
+//! Passes the state of a source to the decider, which compares it with this cluster's and decides what changes.
+
+use std::sync::Arc;
+
+use odradek_client::kafka::BrokerClient;
+use odradek_client::relay::Relay;
+use odradek_common::{ApiError, ErrorCode};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorNote, SourceTopic};
+use odradek_controller_core::{Context, Decider, Decision};
+use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind};
+use odradek_proto::admin::MirrorRemark;
+
+use super::remarks::{MirrorRemarks, remark};
+use super::source::{SourceError, SourceReader, SourceState};
+use super::{MirrorSteward, is_same_source};
+
+/// Heartbeats wait for each decision.
+const FINDINGS_PER_DECISION: usize = 500;
+/// A decision holds about twice as many.
+const RECORDS_PER_DECISION: usize = 5_000;
+/// Each of these decisions changes some thousand ACLs or quotas.
+const DECISIONS_PER_LIST_MAX: usize = 100;
+
+/// A decision that follows the source, and returns what it has left out.
+pub(super) type FollowDecision = Decision<Result<Vec<MirrorNote>, ApiError>>;
+
+impl MirrorSteward {
+    /// Makes topics, partitions, configs, ACLs and quotas follow the source now. Returns the problems that remain.
+    pub async fn reconcile(&self, mirror: &Mirror) -> Result<Vec<MirrorRemark>, ApiError> {
+        Ok(self.reconcile_with(mirror, &mut self.source(mirror).await?, &self.local()).await)
+    }
+
+    pub(super) async fn reconcile_with(
+        &self,
+        mirror: &Mirror,
+        client: &mut BrokerClient,
+        local: &Relay,
+    ) -> Vec<MirrorRemark> {
+        let memory = self.memory(mirror.id);
+        let _turn = memory.reconciling.lock().await;
+        let state = SourceReader { client, mirror }.read(local).await;
+        *memory.source.lock() = Some((mirror.clone(), client.sibling()));
+        let outcome = match state {
+            Ok(state) => self.follow(mirror, state).await,
+            Err(error) => self.explain(mirror, client, error).await,
+        };
+        let remarks = outcome.unwrap_or_else(|error| {
+            let message = format!("the source's changes cannot be applied: {}", error.message);
+            MirrorRemarks::of_problem(remark("unknown", message, "`odradek status` shows the controllers"))
+        });
+        memory.knowledge.lock().source = Some(remarks.clone());
+        remarks.problems
+    }
+
+    async fn follow(&self, mirror: &Mirror, state: SourceState) -> Result<MirrorRemarks, ApiError> {
+        let SourceState { topics, losses, acls, quotas, mut remarks } = state;
+        self.note_findings(mirror, losses).await?;
+        // ACLs come before the topics that they protect. Those that the source does not show hold up no topic.
+        if let Some(acls) = acls {
+            let left_out =
+                self.settle(mirror, move |decider, context, id| decider.follow_source_acls(context, id, &acls));
+            remarks.add_left_out(mirror, left_out.await?);
+        }
+        for topics in by_decision(topics) {
+            let left_out =
+                self.decide(mirror, move |decider, context, id| decider.follow_source_topics(context, id, &topics));
+            remarks.add_left_out(mirror, left_out.await?);
+        }
+        if let Some(quotas) = quotas {
+            let left_out =
+                self.settle(mirror, move |decider, context, id| decider.follow_source_quotas(context, id, &quotas));
+            remarks.add_left_out(mirror, left_out.await?);
+        }
+        Ok(remarks)
+    }
+
+    /// Repeats a decision until it changes nothing.
+    async fn settle(
+        &self,
+        mirror: &Mirror,
+        follow: impl Fn(&mut Decider, &mut Context<'_>, MirrorId) -> FollowDecision + Send + Sync + 'static,
+    ) -> Result<Vec<MirrorNote>, ApiError> {
+        for follow in std::iter::repeat_n(Arc::new(follow), DECISIONS_PER_LIST_MAX) {
+            let decided = self.decide(mirror, move |decider, context, id| {
+                let decision = follow(decider, context, id);
+                let is_settled = decision.records.is_empty();
+                decision.map(|result| result.map(|left_out| is_settled.then_some(left_out)))
+            });
+            if let Some(left_out) = decided.await? {
+                return Ok(left_out);
+            }
+        }
+        Err(ApiError::new(ErrorCode::PolicyViolation, "its ACLs or quotas take more than one round"))
+    }
+
+    /// Only the mirror's own addresses can stop it. The address of a former broker may belong to anybody by now.
+    async fn explain(
+        &self,
+        mirror: &Mirror,
+        client: &BrokerClient,
+        mut error: SourceError,
+    ) -> Result<MirrorRemarks, ApiError> {
+        if let SourceError::OtherCluster { .. } = error {
+            let client = &mut BrokerClient::new(&client.world, mirror.source_addresses.clone(), client.timeout);
+            let confirmed = SourceReader { client, mirror }.identify().await.err();
+            error = confirmed.unwrap_or_else(|| SourceError::Silent("one address leads to another cluster".to_owned()));
+        }
+        if let SourceError::OtherCluster { .. } = error {
+            let kind = MirrorStopKind::OtherCluster;
+            let detail = error.to_string();
+            self.decide(mirror, move |decider, context, id| decider.stop_mirror(context, id, kind, &detail)).await?;
+        }
+        Ok(MirrorRemarks::of_problem(remark("source", error.to_string(), error.remedy())))
+    }
+
+    pub(super) async fn note_findings(&self, mirror: &Mirror, findings: Vec<MirrorFinding>) -> Result<(), ApiError> {
+        for findings in findings.chunks(FINDINGS_PER_DECISION).map(<[_]>::to_vec) {
+            self.decide(mirror, move |decider, context, id| decider.note_mirror_findings(context, id, &findings))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Takes a decision on what was read from this source, unless the mirror has other addresses or settings by now.
+    pub(super) async fn decide<T: Send + 'static>(
+        &self,
+        mirror: &Mirror,
+        decide: impl FnOnce(&mut Decider, &mut Context<'_>, MirrorId) -> Decision<Result<T, ApiError>> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        let read_for = mirror.clone();
+        let decided = self.decider.decide(move |decider, context| {
+            if decider.image().mirror(read_for.id).is_some_and(|mirror| !is_same_source(mirror, &read_for)) {
+                return decider.answer(Err(ApiError::new(ErrorCode::InvalidRequest, "the mirror has just changed")));
+            }
+            decide(decider, context, read_for.id)
+        });
+        decided.await.map_err(|refusal| ApiError::new(ErrorCode::NotController, refusal.to_string()))?
+    }
+}
+
+/// Divides topics so that one decision can create each part.
+pub(super) fn by_decision(topics: Vec<SourceTopic>) -> Vec<Vec<SourceTopic>> {
+    let mut parts = Vec::<(usize, Vec<SourceTopic>)>::new();
+    for topic in topics {
+        let records = 2 + topic.partitions.unsigned_abs() as usize + topic.configs.iter().flatten().count();
+        match parts.last_mut().filter(|(sum, _)| sum + records <= RECORDS_PER_DECISION) {
+            Some((sum, part)) => {
+                *sum += records;
+                part.push(topic);
+            }
+            None => parts.push((records, vec![topic])),
+        }
+    }
+    parts.into_iter().map(|(_, part)| part).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_topic_has_a_decision_of_its_own() {
+        let topics = [2_000, 2_000, 2_000, 9_000, 1].map(|partitions| SourceTopic { partitions, ..Default::default() });
+        assert_eq!(Vec::from_iter(by_decision(topics.into()).iter().map(Vec::len)), [2, 1, 1, 1]);
+    }
+}

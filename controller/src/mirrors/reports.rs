@@ -1,0 +1,85 @@
+//! What the leaders of this cluster know of a mirror's partitions, and the decisions that they wait for.
+//!
+//! The controller polls, so a finding is repeated until the metadata has settled it.
+
+use std::collections::BTreeMap;
+
+use odradek_client::relay::Relay;
+use odradek_common::{BrokerId, LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind};
+use odradek_metadata::mirrors::{MirrorId, MirrorStopKind, MirroredState, PermittedCut};
+use odradek_metadata::{Image, Topic};
+use odradek_proto::broker::{MirrorPartitionReport, MirrorReports, MirrorTroubleKind};
+use odradek_wire::{DescribeClusterRequest, RawTaggedField, own};
+use prost::Message;
+
+const DESCRIBE_CLUSTER: i16 = 0;
+
+#[derive(Default)]
+pub struct PartitionReports {
+    reports: BTreeMap<(BrokerId, TopicId, PartitionIndex), MirrorPartitionReport>,
+    /// Why brokers have not reported.
+    pub failures: BTreeMap<BrokerId, String>,
+}
+
+impl PartitionReports {
+    /// Asks all live brokers, once.
+    pub async fn read(local: &Relay, mirror: MirrorId) -> Self {
+        let field = RawTaggedField { tag: own::MIRROR_REPORTS, data: mirror.0.to_vec().into() };
+        let request = DescribeClusterRequest { unknown_tagged_fields: vec![field], ..Default::default() };
+        let (responses, silent) = local.ask_all(&local.brokers(), DESCRIBE_CLUSTER, &request).await;
+        let mut read = Self::default();
+        read.failures.extend(silent.into_iter().map(|failure| (BrokerId(failure.broker_id), failure.message)));
+        for (broker, response) in responses {
+            let field = own::field(&response.unknown_tagged_fields, own::MIRROR_REPORTS);
+            let Some(reports) = field.and_then(|bytes| MirrorReports::decode(&bytes[..]).ok()) else {
+                read.failures
+                    .insert(broker, format!("broker {broker} refuses; add the controllers to its super.users"));
+                continue;
+            };
+            read.reports.extend(reports.partitions.into_iter().filter_map(|report| {
+                let topic_id = Uuid(report.topic_id.as_slice().try_into().ok()?);
+                Some(((broker, topic_id, PartitionIndex(report.partition)), report))
+            }));
+        }
+        read
+    }
+
+    /// The report of the partition's leader at its present epoch.
+    pub fn of(&self, topic: &Topic, index: PartitionIndex) -> Option<&MirrorPartitionReport> {
+        let partition = topic.partition(index)?;
+        let report = self.reports.get(&(partition.leader, topic.id, index))?;
+        (report.leader_epoch == partition.leader_epoch.0).then_some(report)
+    }
+
+    pub(super) fn findings(&self, image: &Image, mirror: MirrorId) -> Vec<MirrorFinding> {
+        let topics = image.topics_of_mirror(mirror).filter(|(_, mirrored)| mirrored.state == MirroredState::Mirroring);
+        let findings = topics.flat_map(|(topic, mirrored)| {
+            topic.partitions().filter_map(move |(index, partition)| {
+                let cut = mirrored.cut(index).filter(|_| partition.isr.len() == partition.replicas.len());
+                let kind = finding(self.of(topic, index)?, cut)?;
+                Some(MirrorFinding { topic_id: topic.id, reporter: Some((index, partition.leader_epoch)), kind })
+            })
+        });
+        findings.collect()
+    }
+}
+
+fn finding(report: &MirrorPartitionReport, cut: Option<PermittedCut>) -> Option<MirrorFindingKind> {
+    let index = PartitionIndex(report.partition);
+    let Some(trouble) = &report.trouble else {
+        // The high watermark passes the cut only when all replicas in sync have made it. Until then another leader needs it.
+        let is_done = report.source.is_some() && report.high_watermark > cut?.from.0;
+        return is_done.then_some(MirrorFindingKind::CutDone(index));
+    };
+    match trouble.kind() {
+        MirrorTroubleKind::Diverged => {
+            Some(MirrorFindingKind::Stop(MirrorStopKind::Diverged, format!("partition {index}: {}", trouble.message)))
+        }
+        MirrorTroubleKind::Overtaken => {
+            Some(MirrorFindingKind::Gap(index, Offset(trouble.from_offset)..Offset(trouble.to_offset)))
+        }
+        MirrorTroubleKind::EpochAhead => Some(MirrorFindingKind::SourceEpoch(LeaderEpoch(report.source_epoch))),
+        _ => None,
+    }
+}

@@ -1,0 +1,150 @@
+//! Both clusters of a mirror behind the same client, for the work that compares them: offsets, promotion, verification and cuts.
+//!
+//! The source's relay takes its brokers and leaders from the source's last Metadata response. That response is used only if it has
+//! the mirror's cluster id, and a topic only if it has the mirrored topic's id.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_client::cluster::image;
+use odradek_client::error::ClientError;
+use odradek_client::kafka::{AttemptFailure, BrokerClient};
+use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
+use odradek_client::relay::{LeaderAnswers, Relay};
+use odradek_common::{ApiError, ErrorCode, TopicPartition};
+use odradek_metadata::mirrors::Mirror;
+use odradek_metadata::{Image, Topic};
+use odradek_node::World;
+use odradek_proto::admin::ConfigResourceType;
+use odradek_wire::DescribeConfigsRequest;
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use parking_lot::Mutex;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time for retries within one round. The source's relay learns of new leaders only in the next round.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(1);
+const DESCRIBE_CONFIGS: i16 = 4;
+/// If the source shows this topic, a partition of it without a leader proves that groups are missing from the list.
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
+pub const LAST_STABLE: OffsetQuery = OffsetQuery { reads_committed: true, ..OffsetQuery::LATEST };
+
+pub struct MirrorSides {
+    pub world: World,
+    pub source: Relay,
+    pub local: Relay,
+    /// The topics that the last refresh has left out of the source's image, with the reasons.
+    pub unknown_topics: BTreeMap<Arc<str>, ApiError>,
+    /// False after a refusal, because the source may log each one.
+    shows_offsets_topic: bool,
+    bootstrap: BrokerClient,
+    source_image: Arc<Mutex<Image>>,
+}
+
+impl MirrorSides {
+    /// `local` has the controller's own rights.
+    pub fn new(world: &World, source: BrokerClient, local: Relay) -> Self {
+        let source_image = Arc::new(Mutex::new(Image::new()));
+        let shared = source_image.clone();
+        Self {
+            world: world.clone(),
+            source: Relay::new(&source.world, move || shared.lock().clone(), RETRY_TIMEOUT)
+                .with_answer_timeout(ANSWER_TIMEOUT),
+            local,
+            unknown_topics: BTreeMap::new(),
+            shows_offsets_topic: true,
+            bootstrap: source,
+            source_image,
+        }
+    }
+
+    /// Begins a round of requests.
+    pub fn renew(&mut self) {
+        self.source.renew(RETRY_TIMEOUT);
+        self.local.renew(RETRY_TIMEOUT);
+    }
+
+    /// Reads the source's leaders of these local topics, and begins a round. A topic that is not this mirror's yet must have the
+    /// same id on both sides.
+    pub async fn refresh(&mut self, mirror: &Mirror, topics: &[Arc<Topic>]) -> Result<(), ApiError> {
+        let names = Vec::from_iter(
+            topics.iter().map(|topic| &*topic.name).chain(self.shows_offsets_topic.then_some(OFFSETS_TOPIC)),
+        );
+        let answer = self.bootstrap.refresh_with(Some(&names), false).await;
+        self.renew();
+        let mut metadata = answer.map_err(|failure| match failure {
+            AttemptFailure::NoResponse(reason) => unavailable(ClientError::unreachable(reason)),
+            failure => unavailable(self.bootstrap.error_for("cluster", failure)),
+        })?;
+        if metadata.cluster_id.as_deref() != Some(&*mirror.source_cluster_id) {
+            let message = format!("the source's addresses no longer lead to cluster {}", mirror.source_cluster_id);
+            return Err(ApiError::new(ErrorCode::InconsistentClusterId, message));
+        }
+        let listed = BTreeMap::from_iter(metadata.topics.iter().map(|topic| (topic.name.as_deref(), topic)));
+        self.shows_offsets_topic = listed.get(&Some(OFFSETS_TOPIC)).is_some_and(|topic| topic.error_code == 0);
+        let unknown = topics.iter().filter_map(|topic| {
+            let mirrored = topic.mirror.as_ref().filter(|mirrored| mirrored.mirror_id == mirror.id);
+            let expected_id = mirrored.map_or(Some(topic.id), |mirrored| mirrored.source_topic_id);
+            let code = match listed.get(&Some(&*topic.name)) {
+                None => ErrorCode::UnknownTopicOrPartition,
+                Some(found) if found.error_code != 0 => ErrorCode::from_code(found.error_code),
+                Some(found) if expected_id.is_some_and(|id| id != found.topic_id) => ErrorCode::InconsistentTopicId,
+                Some(_) => return None,
+            };
+            let message = match code {
+                ErrorCode::UnknownTopicOrPartition => format!("the source has no topic {}", topic.name),
+                ErrorCode::InconsistentTopicId => {
+                    format!("the source's topic {} is another topic of the same name", topic.name)
+                }
+                _ => format!("the source returns {code} for topic {}", topic.name),
+            };
+            Some((topic.name.clone(), ApiError::new(code, message)))
+        });
+        self.unknown_topics = unknown.collect();
+        metadata.topics.retain(|it| {
+            it.error_code == 0 && !self.unknown_topics.contains_key(it.name.as_deref().unwrap_or_default())
+        });
+        let image = image::of_metadata(metadata).map_err(unavailable)?;
+        *self.source_image.lock() = image;
+        Ok(())
+    }
+
+    /// The topics that either side compacts. A source that refuses to tell counts as equal to this cluster.
+    pub async fn compacted_topics(&self, topics: &[Arc<Topic>]) -> Result<BTreeSet<String>, ApiError> {
+        let resources = topics.iter().map(|topic| DescribeConfigsResource {
+            resource_type: ConfigResourceType::Topic as i8,
+            resource_name: (&*topic.name).into(),
+            configuration_keys: Some(vec!["cleanup.policy".into()]),
+            ..Default::default()
+        });
+        let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+        let mut results = self.local.ask_any(DESCRIBE_CONFIGS, &request).await?.results;
+        results.extend(self.source.ask_any(DESCRIBE_CONFIGS, &request).await.map_err(at_source)?.results);
+        results.retain(|it| {
+            it.configs.iter().filter_map(|config| config.value.as_ref()).any(|policy| policy.contains("compact"))
+        });
+        Ok(results.into_iter().map(|result| result.resource_name.into()).collect())
+    }
+}
+
+pub fn partitions_of(topic: &Arc<Topic>) -> impl Iterator<Item = TopicPartition> {
+    (0..topic.partition_count()).map(|index| TopicPartition::new(&*topic.name, index))
+}
+
+/// Asks one side for the same position in all partitions of these topics.
+pub async fn list_offsets(side: &Relay, topics: &[Arc<Topic>], query: OffsetQuery) -> LeaderAnswers<PartitionOffset> {
+    let queries = BTreeMap::from_iter(topics.iter().flat_map(partitions_of).map(|at| (at, query)));
+    let mut answers = side.ask_leaders(queries).await;
+    answers.partitions.retain(|_, answer| !answer.as_ref().is_ok_and(|found| found.offset < 0));
+    answers
+}
+
+/// Marks an error of the source's relay, whose words would otherwise seem to be about this cluster.
+pub fn at_source(error: ApiError) -> ApiError {
+    ApiError::new(error.code, format!("at the source: {}", error.message))
+}
+
+fn unavailable(error: ClientError) -> ApiError {
+    ApiError::new(ErrorCode::BrokerNotAvailable, format!("the source cannot be read: {error}"))
+}

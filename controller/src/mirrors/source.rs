@@ -1,0 +1,328 @@
+//! Reads what a mirror copies beside records and offsets: the source's topics with their configs, its ACLs and its quotas.
+//!
+//! What cannot be read is unknown, never absent. One broker may be out of date, so a topic counts as deleted or replaced only if
+//! all brokers say so twice.
+
+mod configs;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_client::cluster::{acls, quotas};
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::kafka::{AttemptFailure, BrokerClient};
+use odradek_client::relay::Relay;
+use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
+use odradek_common::{ApiError, ErrorCode, LeaderEpoch, TopicId};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceTopic};
+use odradek_metadata::mirrors::{Mirror, MirrorStopKind, MirroredState, is_pattern, matches_pattern};
+use odradek_metadata::{Image, Topic};
+use odradek_proto::admin::MirrorRemark;
+use odradek_wire::metadata_request::MetadataRequestTopic;
+use odradek_wire::metadata_response::MetadataResponseTopic;
+use odradek_wire::{ApiKey, ApiVersionsRequest, MetadataRequest, MetadataResponse};
+
+use super::remarks::{MirrorRemarks, on_topic, remark};
+
+/// The time that the source's brokers get to learn of a topic that they all lack.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Version 4 is the first one that does not create the topics that it names.
+const METADATA: (i16, i16) = (4, 12);
+/// Kafka 2.4 has added this version.
+const OLDEST_METADATA: i16 = 9;
+
+#[derive(Debug, thiserror::Error)]
+pub enum SourceError {
+    #[error("the source does not answer ({0})")]
+    Silent(String),
+    #[error("the source refuses the mirror: {0}")]
+    Refused(String),
+    #[error("the source is another cluster now: its addresses lead to {found}, and the mirror copies {expected}")]
+    OtherCluster { found: String, expected: Arc<str> },
+}
+
+impl From<ClientError> for SourceError {
+    fn from(error: ClientError) -> Self {
+        match error.kind {
+            // The client's own words give advice about the wrong cluster.
+            ErrorKind::Unreachable => Self::Silent("a request has timed out".to_owned()),
+            _ => Self::Refused(error.message),
+        }
+    }
+}
+
+/// The code is never the source's, which a client would apply to this cluster.
+impl From<SourceError> for ApiError {
+    fn from(error: SourceError) -> Self {
+        Self::new(ErrorCode::InvalidRequest, format!("{error}; {}", error.remedy()))
+    }
+}
+
+impl SourceError {
+    pub(super) fn remedy(&self) -> &'static str {
+        match self {
+            Self::Silent(_) => "check that it runs, and that this cluster's controllers and brokers reach its brokers",
+            Self::Refused(_) => "check the source's listener and user, and the settings in --source-config",
+            Self::OtherCluster { .. } => "check the addresses in --source",
+        }
+    }
+}
+
+/// One reading of the source.
+#[derive(Default)]
+pub(super) struct SourceState {
+    /// The selected and the mirrored topics, ordered by name.
+    pub topics: Vec<SourceTopic>,
+    /// The mirrored topics that the source no longer has.
+    pub losses: Vec<MirrorFinding>,
+    /// `None`: unknown, or not wanted.
+    pub acls: Option<Vec<AclBinding>>,
+    pub quotas: Option<Vec<(QuotaEntity, QuotaKey, f64)>>,
+    pub remarks: MirrorRemarks,
+}
+
+pub struct SourceReader<'a> {
+    pub client: &'a mut BrokerClient,
+    pub mirror: &'a Mirror,
+}
+
+impl SourceReader<'_> {
+    /// Returns the id of the cluster at the mirror's addresses. It must be the mirror's, if that has one already.
+    pub async fn identify(&mut self) -> Result<Arc<str>, SourceError> {
+        let id = self.metadata(Some(&[])).await?.cluster_id.filter(|id| !id.is_empty());
+        if self.highest_version(ApiKey::Metadata).await? < Some(OLDEST_METADATA) {
+            return Err(SourceError::Refused("it is older than Kafka 2.4".to_owned()));
+        }
+        id.map(|id| id.as_str().into()).ok_or_else(|| SourceError::Refused("it has no cluster id".to_owned()))
+    }
+
+    pub(super) async fn read(&mut self, local: &Relay) -> Result<SourceState, SourceError> {
+        let mut state = SourceState::default();
+        // The image is the older one, so it has no topic that the source has created after this response.
+        let image = local.image();
+        let metadata = self.metadata(None).await?;
+        let doubted = state.select(self.mirror, &image, &metadata);
+        configs::read(self.client, local, &mut state).await?;
+        state.topics.retain(|topic| topic.configs.is_some() || image.topic_id(&topic.name).is_some());
+        self.confirm_losses(doubted, &mut state).await;
+        if self.mirror.copies_acls {
+            self.read_acls(&mut state).await?;
+        }
+        if self.mirror.copies_quotas {
+            self.read_quotas(&mut state).await?;
+        }
+        // The client may have connected again since the first check of the cluster's id.
+        self.metadata(Some(&[])).await?;
+        Ok(state)
+    }
+
+    pub(super) async fn metadata(&mut self, topics: Option<&[&str]>) -> Result<MetadataResponse, SourceError> {
+        let known = self.client.addresses.clone();
+        let metadata = self.client.refresh_with(topics, false).await.map_err(|failure| match failure {
+            AttemptFailure::NoResponse(reason) => SourceError::Silent(reason),
+            failure => self.client.error_for("cluster", failure).into(),
+        })?;
+        let expected = self.mirror.source_cluster_id.clone();
+        let found = metadata.cluster_id.as_deref().unwrap_or_default().to_owned();
+        let error = if metadata.brokers.is_empty() {
+            SourceError::Silent("its broker has no metadata yet".to_owned())
+        } else if !expected.is_empty() && found != *expected {
+            SourceError::OtherCluster { found, expected }
+        } else {
+            return Ok(metadata);
+        };
+        self.client.addresses = known;
+        *self.client = self.client.sibling();
+        Err(error)
+    }
+
+    async fn highest_version(&mut self, key: ApiKey) -> Result<Option<i16>, SourceError> {
+        let offered = self.client.call((0, 0), &ApiVersionsRequest::default()).await?.api_keys;
+        Ok(offered.iter().find(|api| api.api_key == key.code()).map(|api| api.max_version))
+    }
+
+    async fn confirm_losses(&mut self, doubted: Vec<Arc<Topic>>, state: &mut SourceState) {
+        if doubted.is_empty() {
+            return;
+        }
+        let mut lost = self.lost_at_all_brokers(&doubted).await;
+        if !lost.is_empty() {
+            self.client.world.sleep(CONFIRMATION_DELAY).await;
+            let again = self.lost_at_all_brokers(&doubted).await;
+            lost = again.into_iter().filter(|(id, _)| lost.contains_key(id)).collect();
+        }
+        for topic in doubted {
+            let Some(&kind) = lost.get(&topic.id) else {
+                let message = format!("the source no longer shows topic {} to the mirror", topic.name);
+                let remedy = "check that all its brokers run, and that it grants DESCRIBE and READ on the topic";
+                state.remarks.problems.push(on_topic(&topic.name, remark("topic", message, remedy)));
+                continue;
+            };
+            let detail = match kind {
+                MirrorStopKind::TopicDeleted => "it was deleted at the source",
+                _ => "it was deleted and created again at the source",
+            };
+            let kind = MirrorFindingKind::Stop(kind, detail.to_owned());
+            state.losses.push(MirrorFinding { topic_id: topic.id, reporter: None, kind });
+        }
+    }
+
+    /// A request by name tells a deleted topic from one that the mirror may no longer describe.
+    async fn lost_at_all_brokers(&mut self, topics: &[Arc<Topic>]) -> BTreeMap<TopicId, MirrorStopKind> {
+        let names =
+            topics.iter().map(|topic| MetadataRequestTopic { name: Some((&*topic.name).into()), ..Default::default() });
+        let request =
+            MetadataRequest { topics: Some(names.collect()), allow_auto_topic_creation: false, ..Default::default() };
+        let mut answers = self.client.call_all(CONFIRMATION_TIMEOUT, METADATA, &request).await;
+        answers.retain(|_, it| {
+            !it.brokers.is_empty() && it.cluster_id.as_deref() == Some(&*self.mirror.source_cluster_id)
+        });
+        if answers.len() < self.client.addresses.len() {
+            return BTreeMap::new();
+        }
+        let views = Vec::from_iter(answers.values().map(by_name));
+        let lost = topics.iter().filter_map(|topic| {
+            let kinds = views.iter().map(|view| loss_of(topic, view.get(&*topic.name)?));
+            Some((topic.id, kinds.reduce(Option::and)??))
+        });
+        lost.collect()
+    }
+
+    async fn read_acls(&mut self, state: &mut SourceState) -> Result<(), SourceError> {
+        match acls::list(self.client).await {
+            Ok(acls) => state.acls = Some(Vec::from_iter(acls)),
+            Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => {}
+            Err(error) => state.remarks.problems.push(self.unreadable("ACLs", "DESCRIBE", error)?),
+        }
+        Ok(())
+    }
+
+    async fn read_quotas(&mut self, state: &mut SourceState) -> Result<(), SourceError> {
+        if self.highest_version(ApiKey::DescribeClientQuotas).await?.is_none() {
+            let message = "quotas are not copied: the source lacks the API that Kafka 2.6 has added for them";
+            state.remarks.notes.push(remark("quota", message, "set them with `odradek quota set`"));
+            return Ok(());
+        }
+        match quotas::list(self.client).await {
+            Ok(all) => {
+                state.quotas = Some(all.into_iter().map(|((entity, key), limit)| (entity, key, limit)).collect())
+            }
+            Err(error) => state.remarks.problems.push(self.unreadable("quotas", "DESCRIBE_CONFIGS", error)?),
+        }
+        Ok(())
+    }
+
+    /// A refused list does not hold up the rest.
+    fn unreadable(&self, list: &str, operation: &str, error: ClientError) -> Result<MirrorRemark, SourceError> {
+        if error.kind == ErrorKind::Unreachable {
+            return Err(error.into());
+        }
+        let reason = error.code.map_or(error.message, |code| code.name().to_owned());
+        let remedy = format!(
+            "grant {operation} on the source's cluster, or run `odradek mirror alter {} --no-{}`",
+            self.mirror.name,
+            list.to_lowercase()
+        );
+        Ok(remark("source", format!("the source's {list} cannot be read: {reason}"), remedy))
+    }
+}
+
+impl SourceState {
+    /// Takes the topics to follow from a list of all. Returns the mirrored ones that the list lacks, or has replaced.
+    fn select(&mut self, mirror: &Mirror, image: &Image, metadata: &MetadataResponse) -> Vec<Arc<Topic>> {
+        let listed = by_name(metadata);
+        let own = BTreeMap::from_iter(
+            image.topics_of_mirror(mirror.id).map(|(topic, it)| (&*topic.name, (topic, &it.state))),
+        );
+        let is_doubted = |topic: &Topic| listed.get(&*topic.name).is_none_or(|found| loss_of(topic, found).is_some());
+        for (name, found) in &listed {
+            let is_followed = match own.get(name) {
+                Some((topic, state)) => **state == MirroredState::Mirroring && !is_doubted(topic),
+                None => !found.is_internal && mirror.selects_topic(name),
+            };
+            if is_followed && found.error_code != 0 {
+                let message = format!("the source returns {} for topic {name}", ErrorCode::from_code(found.error_code));
+                self.remarks.problems.push(on_topic(name, remark("topic", message, "check the topic at the source")));
+            } else if is_followed {
+                self.topics.push(source_topic(name, found));
+            }
+        }
+        let has_match = |text: &str| {
+            let is_known = listed.contains_key(text) || own.contains_key(text);
+            is_known || is_pattern(text) && listed.keys().chain(own.keys()).any(|name| matches_pattern(text, name))
+        };
+        for text in mirror.topics.texts().filter(|text| !has_match(text)) {
+            let message = format!("{text} matches no topic that the source shows to the mirror");
+            let remedy = "patterns have only * and ?; a topic is copied once it exists and may be described";
+            self.remarks.notes.push(on_topic(text, remark("topic", message, remedy)));
+        }
+        let doubted = own.values().filter(|(topic, state)| **state == MirroredState::Mirroring && is_doubted(topic));
+        doubted.map(|(topic, _)| Arc::clone(topic)).collect()
+    }
+}
+
+pub(super) fn by_name(metadata: &MetadataResponse) -> BTreeMap<&str, &MetadataResponseTopic> {
+    metadata.topics.iter().filter_map(|topic| Some((topic.name.as_deref()?, topic))).collect()
+}
+
+fn source_topic(name: &str, found: &MetadataResponseTopic) -> SourceTopic {
+    // A partition that is being moved has more replicas.
+    let replicas = found.partitions.iter().map(|partition| partition.replica_nodes.len()).min().unwrap_or(1);
+    SourceTopic {
+        name: name.to_owned(),
+        id: Some(found.topic_id).filter(|id| !id.is_zero()),
+        partitions: i32::try_from(found.partitions.len()).unwrap_or(i32::MAX),
+        replication_factor: i16::try_from(replicas.max(1)).unwrap_or(i16::MAX),
+        leader_epoch: LeaderEpoch(found.partitions.iter().map(|partition| partition.leader_epoch).fold(0, i32::max)),
+        configs: None,
+    }
+}
+
+fn loss_of(topic: &Topic, found: &MetadataResponseTopic) -> Option<MirrorStopKind> {
+    loss(topic.mirror.as_ref()?.source_topic_id, topic.partitions().len(), found)
+}
+
+/// What one broker says has become of the topic with this id and this number of partitions.
+fn loss(id: Option<TopicId>, partitions: usize, found: &MetadataResponseTopic) -> Option<MirrorStopKind> {
+    let is_other = match id {
+        Some(id) if !found.topic_id.is_zero() => id != found.topic_id,
+        _ => found.partitions.len() < partitions,
+    };
+    match ErrorCode::from_code(found.error_code) {
+        ErrorCode::UnknownTopicOrPartition => Some(MirrorStopKind::TopicDeleted),
+        ErrorCode::None if is_other => Some(MirrorStopKind::TopicRecreated),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use MirrorStopKind::{TopicDeleted, TopicRecreated};
+    use odradek_common::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn neither_a_refusal_nor_a_missing_id_is_a_loss() {
+        for (known_id, found_id, partitions, code, expected) in [
+            (Some(1), 1, 1, ErrorCode::None, None),
+            (Some(1), 2, 2, ErrorCode::None, Some(TopicRecreated)),
+            (Some(1), 0, 2, ErrorCode::None, None),
+            (None, 2, 3, ErrorCode::None, None),
+            (None, 0, 1, ErrorCode::None, Some(TopicRecreated)),
+            (Some(1), 0, 0, ErrorCode::UnknownTopicOrPartition, Some(TopicDeleted)),
+            (Some(1), 0, 0, ErrorCode::TopicAuthorizationFailed, None),
+            (None, 0, 0, ErrorCode::LeaderNotAvailable, None),
+        ] {
+            let found = MetadataResponseTopic {
+                error_code: code.code(),
+                topic_id: Uuid([found_id; 16]),
+                partitions: vec![Default::default(); partitions],
+                ..Default::default()
+            };
+            assert_eq!(loss(known_id.map(|byte| Uuid([byte; 16])), 2, &found), expected, "{found:?}");
+        }
+    }
+}

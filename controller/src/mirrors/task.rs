@@ -1,0 +1,243 @@
+//! The loops of one mirror on the active controller. They run side by side, so a silent source does not delay the leaders' findings.
+//!
+//! The task is started again when the source's addresses or settings change. Each round reads the rest of the mirror anew.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_client::kafka::BrokerClient;
+use odradek_client::relay::records::OffsetQuery;
+use odradek_client::text::counted;
+use odradek_common::time::Instant;
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind};
+use odradek_metadata::Image;
+use odradek_metadata::mirrors::Mirror;
+use odradek_node::{Backoff, log};
+use odradek_proto::admin::MirrorRemark;
+
+use super::remarks::{MirrorRemarks, on_topic, remark};
+use super::reports::PartitionReports;
+use super::sides::{MirrorSides, list_offsets, partitions_of};
+use super::verify::epochs_before_promotion;
+use super::{LOCAL_TIMEOUT, MirrorMemory, MirrorSteward};
+
+/// The shortest pause between two rounds for offsets and for reports.
+const ROUND_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for topics, configs, ACLs and quotas.
+const SOURCE_INTERVAL: Duration = Duration::from_secs(2);
+/// A pause is this many times as long as its round, so that a large source is not kept busy. It grows at most by that factor.
+const PAUSE_FACTOR: u32 = 5;
+/// The restart of a broker on either side is no condition.
+const STALL_GRACE_MS: u64 = 15_000;
+
+struct MirrorTask {
+    steward: MirrorSteward,
+    /// The mirror as the task has found it.
+    started: Arc<Mirror>,
+    memory: Arc<MirrorMemory>,
+}
+
+pub(super) async fn run(steward: MirrorSteward, started: Arc<Mirror>) {
+    let task = MirrorTask { memory: steward.memory(started.id), steward, started };
+    let at_source = async {
+        let client = task.open_source().await;
+        let sides = || MirrorSides::new(&task.steward.world, client.sibling(), task.steward.local());
+        futures::join!(
+            task.follow_source(client.sibling()),
+            task.follow_offsets(sides()),
+            task.watch_promoted(sides())
+        );
+    };
+    futures::join!(at_source, task.follow_leaders());
+}
+
+impl MirrorTask {
+    async fn open_source(&self) -> BrokerClient {
+        let mut backoff = Backoff::RESOURCE;
+        loop {
+            let error = match self.steward.source(&self.started).await {
+                Ok(client) => return client,
+                Err(error) => error,
+            };
+            let remedy = format!("run `odradek mirror alter {} --source-config FILE`", self.started.name);
+            self.memory.knowledge.lock().source =
+                Some(MirrorRemarks::of_problem(remark("source", error.message, remedy)));
+            self.steward.world.back_off(&mut backoff).await;
+        }
+    }
+
+    async fn follow_source(&self, mut client: BrokerClient) {
+        let mut local = self.steward.local();
+        let mut began = None;
+        loop {
+            let mirror = self.next_round(&mut began, SOURCE_INTERVAL).await;
+            if mirror.is_running() {
+                local.renew(LOCAL_TIMEOUT);
+                self.steward.reconcile_with(&mirror, &mut client, &local).await;
+            } else {
+                self.memory.knowledge.lock().source = None;
+                self.await_image(|image| image.mirror(mirror.id).is_some_and(|mirror| mirror.is_running())).await;
+                began = None;
+            }
+        }
+    }
+
+    async fn follow_offsets(&self, mut sides: MirrorSides) {
+        let mut began = None;
+        loop {
+            let mirror = self.next_round(&mut began, ROUND_INTERVAL).await;
+            if mirror.is_running() {
+                let report = self.memory.copier.lock().await.sync(&mut sides, &mirror).await;
+                self.memory.knowledge.lock().offsets = report;
+            }
+        }
+    }
+
+    /// The source is expected to go away after the promotion, or to refuse the mirror's user.
+    async fn watch_promoted(&self, mut sides: MirrorSides) {
+        let mut backoff = Backoff::RESOURCE;
+        let mut began = None;
+        loop {
+            let mirror = self.next_round(&mut began, SOURCE_INTERVAL).await;
+            match source_writes(&mut sides, &mirror).await {
+                Some(writes) => {
+                    self.memory.knowledge.lock().source_writes = writes;
+                    backoff.reset();
+                }
+                None => self.steward.world.back_off(&mut backoff).await,
+            }
+        }
+    }
+
+    async fn await_image(&self, holds: impl Fn(&Image) -> bool) {
+        let mut applied = self.steward.node.view.subscribe();
+        while !holds(&self.steward.image()) && applied.changed().await.is_ok() {}
+    }
+
+    async fn follow_leaders(&self) {
+        let mut local = self.steward.local();
+        let mut began = None;
+        loop {
+            let mirror = self.next_round(&mut began, ROUND_INTERVAL).await;
+            let mut reports = PartitionReports::default();
+            if mirror.is_running() {
+                local.renew(LOCAL_TIMEOUT);
+                reports = PartitionReports::read(&local, mirror.id).await;
+            }
+            let image = self.steward.image();
+            let findings = reports.findings(&image, mirror.id);
+            log_gaps(&mirror.name, &image, &findings);
+            if let Err(error) = self.steward.note_findings(&mirror, findings).await {
+                tracing::debug!(mirror = %mirror.name, error = error.message, "the leaders' findings wait for the next round");
+            }
+            log_conditions(&mirror.name, &self.steward.judge(&mirror, &reports).listing.problems, "has ended");
+        }
+    }
+
+    /// Pauses after the round that `began`, and returns the present mirror. A leader that is cut off may have a successor, and waits.
+    async fn next_round(&self, began: &mut Option<Instant>, interval: Duration) -> Arc<Mirror> {
+        let MirrorSteward { world, node, .. } = &self.steward;
+        loop {
+            if let Some(began) = *began {
+                let work = world.instant().saturating_since(began);
+                world.sleep((work.min(interval) * PAUSE_FACTOR).max(interval)).await;
+            }
+            let now = *began.insert(world.instant());
+            if let Some(mirror) = self.steward.image().mirror(self.started.id).filter(|_| node.hears_majority(now)) {
+                return mirror.clone();
+            }
+        }
+    }
+}
+
+impl Drop for MirrorTask {
+    fn drop(&mut self) {
+        log_conditions(&self.started.name, &[], "is no longer watched here");
+    }
+}
+
+/// Names the promoted topics that have grown at the source. `None` if that is unknown.
+async fn source_writes(sides: &mut MirrorSides, mirror: &Mirror) -> Option<Vec<MirrorRemark>> {
+    let image = sides.local.image();
+    let mut topics = Vec::from_iter(image.topics_of_mirror(mirror.id).map(|(topic, _)| topic.clone()));
+    topics.retain(|topic| topic.promotion().is_some());
+    if topics.is_empty() {
+        return Some(Vec::new());
+    }
+    sides.refresh(mirror, &topics).await.ok()?;
+    let ends = list_offsets(&sides.source, &topics, OffsetQuery::LATEST).await;
+    // Leaders copy until they learn of a failover, so only their logs tell where the source's records end.
+    let copied = sides.local.ask_leaders(epochs_before_promotion(&topics)).await;
+    let source = sides.source.image();
+    let written = topics.iter().filter_map(|topic| {
+        let promotion = topic.promotion()?;
+        let excess = partitions_of(topic).enumerate().filter_map(|(index, at)| {
+            // A source that has reached the promoted epoch is reversed, and grows by this cluster's records.
+            source.partition_by_name(&at.topic, at.partition).filter(|it| it.leader_epoch < promotion.leader_epoch)?;
+            let end =
+                if promotion.is_failover { copied.of(&at).ok()?.end_offset } else { promotion.ends.get(index)?.0 };
+            usize::try_from(ends.of(&at).ok()?.offset).ok()?.checked_sub(usize::try_from(end).ok()?)
+        });
+        let records = counted(excess.reduce(usize::saturating_add).filter(|records| *records > 0)?, "record");
+        let message = format!("topic {} is promoted, and the source has {records} that this cluster lacks", topic.name);
+        let remedy = "move the remaining producers here, and produce these records again; then delete the mirror";
+        Some(on_topic(&topic.name, remark("source_writes", message, remedy)))
+    });
+    Some(written.collect())
+}
+
+fn log_gaps(mirror: &str, image: &Image, findings: &[MirrorFinding]) {
+    let mut gaps = findings.iter().filter_map(|finding| match &finding.kind {
+        MirrorFindingKind::Gap(index, gap) => Some((&image.topic(finding.topic_id)?.name, index, gap)),
+        _ => None,
+    });
+    if let Some((topic, index, gap)) = gaps.next() {
+        tracing::warn!(
+            event = "mirror.overtaken", recurring = mirror, mirror, partitions = gaps.count() + 1,
+            partition = %format!("{topic}-{index}"), from = gap.start.0, to = gap.end.0 - 1,
+            remedy = format!("`odradek mirror status {mirror}` names the offsets"),
+            "the source deleted records before they were copied"
+        );
+    }
+}
+
+/// All who may describe the cluster see a `reason`, so a problem of a topic or a group is only a `detail` in the log.
+fn log_conditions(mirror: &str, problems: &[MirrorRemark], ending: &str) {
+    macro_rules! condition {
+        ($level:ident!(event = $event:literal, grace_ms = $grace_ms:expr, $message:literal), $kinds:pat) => {
+            match problems.iter().find(|problem| matches!(problem.kind.as_str(), $kinds)) {
+                Some(problem) => {
+                    let is_public = problem.topic.is_empty() && problem.group.is_empty();
+                    tracing::$level!(
+                        event = $event,
+                        ongoing = mirror,
+                        grace_ms = $grace_ms,
+                        mirror,
+                        reason = is_public.then_some(&problem.message),
+                        detail = (!is_public).then_some(&problem.message),
+                        remedy = format!("`odradek mirror status {mirror}` has the causes and their remedies"),
+                        $message
+                    );
+                }
+                None => log::ended($event, mirror, format_args!("this problem of mirror {mirror} {ending}")),
+            }
+        };
+    }
+    condition!(
+        error!(event = "mirror.stopped", grace_ms = 0_u64, "topics have stopped following the source"),
+        "stopped"
+    );
+    condition!(
+        warn!(event = "mirror.stalled", grace_ms = STALL_GRACE_MS, "not everything is being copied"),
+        "source" | "partition" | "topic" | "unknown" | "offsets"
+    );
+    condition!(warn!(event = "mirror.lagging", grace_ms = 0_u64, "it lags"), "lag");
+    condition!(
+        warn!(
+            event = "mirror.source_written",
+            grace_ms = 0_u64,
+            "the source has records that the promoted topics lack"
+        ),
+        "source_writes"
+    );
+}

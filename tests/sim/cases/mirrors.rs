@@ -1,0 +1,18 @@
+//! Two clusters with a mirror. `tests/sim/src/scripts/mirrors.rs` describes the stories and their rules.
+
+use crate::play;
+
+#[test]
+fn records_that_the_source_has_lost_stay_until_an_operator_discards_them() {
+    play("diverged-source");
+}
+
+#[test]
+fn a_mirror_that_was_overtaken_names_its_gap_and_goes_on() {
+    play("overtaken-mirror");
+}
+
+#[test]
+fn a_failover_aborts_transactions_and_a_reverse_undoes_what_followed_it() {
+    play("failover-and-back");
+}
