@@ -1,6 +1,6 @@
 //! `sat fetch`, which reads a topic as fast as it can, and `sat e2e`, which times records from producer to consumer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -130,13 +130,17 @@ pub fn e2e(a: &Args) -> Res<()> {
     let epoch = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
     let received = Arc::new(AtomicU64::new(0));
-    let mut brokers = homes.clone();
-    brokers.sort();
-    brokers.dedup();
-    let consumers: Vec<_> = brokers
-        .iter()
+    let read = match a.0.get("mirror") {
+        Some(mirror) => leaders(mirror, &topic)?.into_iter().flatten().collect(),
+        None => homes.clone(),
+    };
+    if read.len() != homes.len() {
+        return Err(format!("the cluster of --mirror does not serve all partitions of {topic}").into());
+    }
+    let consumers: Vec<_> = BTreeSet::from_iter(&read)
+        .into_iter()
         .map(|home| {
-            let mine: Vec<i32> = homes.iter().enumerate().filter(|(_, h)| *h == home).map(|(p, _)| p as i32).collect();
+            let mine: Vec<i32> = read.iter().enumerate().filter(|(_, h)| *h == home).map(|(p, _)| p as i32).collect();
             let mut conn = Conn::open(home)?;
             let mut at = log_ends(&mut conn, &topic, &mine)?;
             let mut rack = String::new();
@@ -159,7 +163,10 @@ pub fn e2e(a: &Args) -> Res<()> {
                                 .filter(|(q, _)| *q == fetched.index)
                                 .for_each(|s| s.1 = base + i64::from(count));
                             // The value starts with a magic word, the run, and the time that it was due.
-                            if let Some(i) = batch.windows(16).position(|w| w[..8] == *b"sat-due:" && w[8..] == run) {
+                            // MirrorMaker joins records into new batches.
+                            let marks = batch.windows(16).enumerate();
+                            let marks = marks.filter(|(_, w)| w[..8] == *b"sat-due:" && w[8..] == run);
+                            for (i, _) in marks.take(count as usize) {
                                 let due = u64::from_be_bytes(batch[i + 16..i + 24].try_into().unwrap());
                                 if due <= now {
                                     h.add(now - due);
@@ -177,7 +184,7 @@ pub fn e2e(a: &Args) -> Res<()> {
     std::thread::sleep(Duration::from_millis(300));
     let cpu0 = usage(&pids).0;
     let mut producers: HashMap<String, Conn> = HashMap::new();
-    for home in &brokers {
+    for home in BTreeSet::from_iter(&homes) {
         let conn = Conn::open(home)?;
         if conn.tls.is_some() {
             return Err("e2e reads and writes a connection from two threads, which its TLS does not support".into());

@@ -20,6 +20,9 @@
 //!               [--seconds 10]    open loop: RATE one-record batches a second, acks=all; latency from the time that
 //!                                 each was due to the time that a consumer has it
 //!               [--rack A,B,…]     consumers read from a follower, in the first of these racks for which the leader names one
+//!               [--mirror HOST:PORT]   consumers read the copy of the topic in that cluster
+//!   sat copy    --bootstrap HOST:PORT --topic T --mirror HOST:PORT [--pids …]   prints READY, and times the arrival of the records
+//!               that the other cluster lacks; `share` is the measured part of them
 //!   sat idle    --bootstrap HOST:PORT,… [--connections 1000]   opens so many connections, prints READY, and holds them until
 //!               standard input ends; then each of them must answer
 //!               [--rate N --topic T --seconds 10 --pids …]   before that, they take turns to produce N records a second
@@ -66,6 +69,7 @@
 //! nothing was done.
 
 mod connections;
+mod copies;
 mod fetch;
 mod gap;
 mod limit;
@@ -127,6 +131,7 @@ fn main() {
         "produce" => produce::produce(&args),
         "fetch" => fetch::fetch(&args),
         "e2e" => fetch::e2e(&args),
+        "copy" => copies::copy(&args),
         "create" => create_timed(&args),
         "gap" => gap::gap(&args),
         "first" => first(&args),
@@ -141,7 +146,7 @@ fn main() {
         "user" => rules::user(&args),
         "rules" => rules::rules(&args),
         "limit" => limit::limit(&args),
-        _ => Err("usage: sat produce|fetch|e2e|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
+        _ => Err("usage: sat produce|fetch|e2e|copy|idle|first|create|delete|ready|gap|settle|transactions|queue|join|certify|user|rules|limit --bootstrap HOST:PORT --topic T … (see the top of main.rs)".into()),
     });
     if let Err(e) = outcome {
         eprintln!("sat: {e}");
