@@ -125,7 +125,9 @@ pub fn e2e(a: &Args) -> Res<()> {
     let rate = a.num("rate", 1000) as u64;
     let record_bytes = a.num("record-bytes", 1024).max(24) as usize;
     let pids = a.pids();
-    let total = (rate as f64 * a.duration(10)?.as_secs_f64()).ceil() as u64;
+    let batch_records = a.num("batch-records", 1).max(1) as usize;
+    let batch_count = (rate as f64 * a.duration(10)?.as_secs_f64()).ceil() as u64;
+    let total = batch_count * batch_records as u64;
     let run = u64::from(std::process::id()).to_be_bytes(); // records of earlier runs do not count
     let epoch = Instant::now();
     let stop = Arc::new(AtomicBool::new(false));
@@ -195,14 +197,14 @@ pub fn e2e(a: &Args) -> Res<()> {
     }
     let t0 = Instant::now();
     let start = epoch.elapsed().as_micros() as u64;
-    for i in 0..total {
+    for i in 0..batch_count {
         let due = start + i * 1_000_000 / rate;
         let now = epoch.elapsed().as_micros() as u64;
         if due > now {
             std::thread::sleep(Duration::from_micros(due - now));
         }
         let p = (i as usize) % homes.len();
-        let batch = record_batch(1, |_| {
+        let batch = record_batch(batch_records, |_| {
             let mut v = b"sat-due:".to_vec();
             v.extend(run);
             v.extend(due.to_be_bytes());

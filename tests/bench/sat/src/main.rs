@@ -20,6 +20,7 @@
 //!               [--seconds 10]    open loop: RATE one-record batches a second, acks=all; latency from the time that
 //!                                 each was due to the time that a consumer has it
 //!               [--rack A,B,…]     consumers read from a follower, in the first of these racks for which the leader names one
+//!               [--batch-records N]   each batch has N records
 //!               [--mirror HOST:PORT]   consumers read the copy of the topic in that cluster
 //!   sat copy    --bootstrap HOST:PORT --topic T --mirror HOST:PORT [--pids …]   prints READY, and times the arrival of the records
 //!               that the other cluster lacks; `share` is the measured part of them

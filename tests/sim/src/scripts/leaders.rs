@@ -14,7 +14,8 @@ pub(super) const SCRIPTS: &[Script] = &[Script {
     about: "a leader sleeps while another one leads, and leads again when it wakes",
     controllers: 3,
     brokers: 3,
-    settings: &[],
+    // Broker 3 must stay in the ISR while it is paused.
+    settings: &["odradek.fence.witnessed.ms=3000"],
     play: missed_leader,
 }];
 
