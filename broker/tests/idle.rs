@@ -138,7 +138,8 @@ async fn check(world: &World, what: &str, before: isize) {
             world.sleep(Duration::from_millis(2)).await;
         }
     };
-    let _ = world.timeout(LIMIT, freed).await;
+    // After 10 s, the check of the files frees the summaries, which would hide their cost.
+    let _ = world.timeout(Duration::from_secs(5), freed).await;
     let each = bytes_of_each();
     assert!((200..=BYTES_MAX).contains(&each), "{what}: {each} bytes for each partition");
     eprintln!("{what}: {each} bytes for each partition");

@@ -79,10 +79,6 @@ pub struct ProducerStates {
     ongoing: BTreeMap<i64, i64>,
     /// Ended transactions whose marker is not below the high watermark yet: first offset -> offset of the marker.
     unreplicated: BTreeMap<i64, i64>,
-    verifications: BTreeMap<i64, Verification>,
-    /// Start times of the verifications of open transactions, if verifications expire
-    /// ([`ProducerStateConfig::verification_lasts_ms`]).
-    verified: BTreeMap<i64, Timestamp>,
     /// All batches below have been applied.
     pub(crate) end: i64,
     /// Offset of the newest snapshot.
@@ -92,13 +88,27 @@ pub struct ProducerStates {
     /// A mirror has copied the batches of lower leader epochs. Their producers have an entry only during a transaction, and it has
     /// no batches.
     pub(crate) first_own_epoch: Option<LeaderEpoch>,
+    notes: Option<Box<ProducerNotes>>,
+}
+
+/// Only a partition with transactions or a mirror has these.
+#[derive(Clone, Debug, Default)]
+struct ProducerNotes {
+    verifications: BTreeMap<i64, Verification>,
+    /// Start times of the verifications of open transactions, if verifications expire
+    /// ([`ProducerStateConfig::verification_lasts_ms`]).
+    verified: BTreeMap<i64, Timestamp>,
     /// The producers of the last copied batches, the latest first.
-    pub(crate) copied: Vec<ActiveProducer>,
+    copied: Vec<ActiveProducer>,
 }
 
 impl ProducerStates {
     pub fn new(config: ProducerStateConfig, start: i64) -> Self {
         Self { config, end: start, snapshot: start, replayed_from: start, ..Self::default() }
+    }
+
+    pub(crate) fn copied(&self) -> &[ActiveProducer] {
+        self.notes.as_ref().map_or(&[], |notes| &notes.copied)
     }
 
     /// Finds an earlier batch with the same epoch and sequences.
@@ -131,7 +141,7 @@ impl ProducerStates {
     /// Whether the verification of an open transaction is still valid. The clock may have been set back.
     fn is_verified(&self, producer: ProducerId, now: Timestamp) -> bool {
         self.config.verification_lasts_ms.is_none_or(|lasts_ms| {
-            let begun = self.verified.get(&producer.0);
+            let begun = self.notes.as_ref().and_then(|notes| notes.verified.get(&producer.0));
             begun.is_some_and(|begun| (0..lasts_ms).contains(&now.0.saturating_sub(begun.0)))
         })
     }
@@ -156,7 +166,8 @@ impl ProducerStates {
         if !needs_verification || (self.has_ongoing(producer, epoch) && self.is_verified(producer, now)) {
             return Ok(None);
         }
-        let verification = self.verifications.entry(producer.0).or_insert_with(|| Verification {
+        let notes = self.notes.get_or_insert_default();
+        let verification = notes.verifications.entry(producer.0).or_insert_with(|| Verification {
             guard: VerificationGuard(NEXT_GUARD.fetch_add(1, Ordering::Relaxed)),
             sequence_min: sequence,
             epoch: epoch.0,
@@ -174,7 +185,7 @@ impl ProducerStates {
     /// Checks that the first batch of a transaction was verified and has the expected sequence.
     fn check_verified(&self, header: &BatchHeader, origin: AppendOrigin) -> Result<(), ProducerError> {
         let producer = header.producer_id;
-        let verification = self.verifications.get(&producer.0);
+        let verification = self.notes.as_ref().and_then(|notes| notes.verifications.get(&producer.0));
         if !self.has_ongoing(producer, header.producer_epoch)
             && self.config.verify_transactions
             && !active(Bug::PartitionNotVerified)
@@ -268,13 +279,14 @@ impl ProducerStates {
                 header.leader_epoch < own || (marker.is_some() && self.has_copied_transaction(header.producer_id))
             });
             if header.attributes.is_transactional() {
-                let verification = self.verifications.remove(&producer);
+                let notes = self.notes.get_or_insert_default();
+                let verification = notes.verifications.remove(&producer);
                 if marker.is_some() {
-                    self.verified.remove(&producer);
+                    notes.verified.remove(&producer);
                 } else if let Some(verification) = verification
                     && self.config.verification_lasts_ms.is_some()
                 {
-                    self.verified.insert(producer, verification.begun);
+                    notes.verified.insert(producer, verification.begun);
                 }
             }
             match marker {
@@ -313,9 +325,10 @@ impl ProducerStates {
 
     fn forget_copied(&mut self, producer: ProducerId) {
         let Some(entry) = self.producers.get_mut(&producer.0) else { return };
-        self.copied.retain(|known| known.producer_id != producer);
-        self.copied.truncate(COPIED_PRODUCERS_MAX - 1);
-        self.copied.insert(0, entry.describe(producer.0));
+        let copied = &mut self.notes.get_or_insert_default().copied;
+        copied.retain(|known| known.producer_id != producer);
+        copied.truncate(COPIED_PRODUCERS_MAX - 1);
+        copied.insert(0, entry.describe(producer.0));
         if !entry.reduce_to_transaction() {
             self.producers.remove(&producer.0);
         }
@@ -411,7 +424,9 @@ impl ProducerStates {
         producers.retain(|_, entry| !self.is_expired(entry, now));
         self.producers = producers;
         let expiration_ms = self.config.producer_id_expiration_ms;
-        self.verifications.retain(|_, verification| now.0.saturating_sub(verification.begun.0) < expiration_ms);
+        if let Some(notes) = &mut self.notes {
+            notes.verifications.retain(|_, verification| now.0.saturating_sub(verification.begun.0) < expiration_ms);
+        }
         before - self.producers.len()
     }
 

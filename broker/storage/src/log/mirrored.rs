@@ -54,7 +54,7 @@ impl Log {
 
     /// The producers of the last copied batches since the log was opened, the latest first.
     pub fn copied_producers(&self) -> &[ActiveProducer] {
-        &self.producers.copied
+        self.producers.copied()
     }
 
     /// Whether the producer has an open transaction that began at the source.
