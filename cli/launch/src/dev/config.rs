@@ -153,10 +153,8 @@ mod tests {
                 [last.offsets.topic_replication_factor, last.transactions.topic_replication_factor],
                 [replicas; 2]
             );
-            assert_eq!(
-                (last.share.topic_replication_factor, last.share.topic_insync_replicas_min),
-                (replicas, in_sync)
-            );
+            // Unless it is set, the factor of the share groups' topic follows that of the offsets.
+            assert!(!last.written.contains_key("share.coordinator.state.topic.replication.factor"));
             assert_eq!(last.transactions.topic_insync_replicas_min, in_sync);
             assert_eq!([last.topic_creation.partitions_default, controller.topic_creation.partitions_default], [4, 4]);
             assert_eq!(last.log_dirs, [broker_dir(&layout(count).root, count)]);
