@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path
@@ -110,8 +111,21 @@ class Release:
         directory = self.scratch / "manual"
         if not directory.exists():
             directory.mkdir()
-            run([*self.arch.emulator(), self.program("odradek"), "manual", directory], env=self._environment())
+            run([*self.arch.emulator(), self._beside_console(), "manual", directory], env=self._environment())
         return {page.name: page.read_bytes() for page in sorted(directory.iterdir())}
+
+    def _beside_console(self) -> Path:
+        """Returns `odradek` beside a console that it can start. The emulator does not follow into child processes."""
+        program = self.program("odradek")
+        console = program.with_name("odradek-console")
+        if self.arch.is_native or not console.exists():
+            return program
+        script = self.scratch / "emulated" / console.name
+        script.parent.mkdir()
+        script.write_text(f'#!/bin/sh\nexec {shlex.join([*self.arch.emulator(), str(console)])} "$@"\n')
+        script.chmod(0o755)
+        os.link(program, script.with_name(program.name))
+        return script.with_name(program.name)
 
     def completion(self, shell: str) -> bytes:
         return run([*self.arch.emulator(), self.program("odradek"), "completions", shell], env=self._environment())
