@@ -11,7 +11,7 @@
 use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use odradek_node::security::tls::HANDSHAKE_BYTE;
@@ -128,8 +128,8 @@ impl Network {
     pub fn heal(&self, reset: bool) {
         self.shared.rules.send_modify(|rules| {
             rules.delay = Duration::ZERO;
-            for link in rules.blocked.drain() {
-                *rules.resets.entry(link).or_default() += u64::from(reset);
+            for link in rules.blocked.drain().filter(|_| reset) {
+                *rules.resets.entry(link).or_default() += 1;
             }
         });
     }
@@ -160,8 +160,8 @@ struct ProxiedConnection {
     ports: (u16, u16),
     from: Arc<OnceCell<LinkEnd>>,
     to: LinkEnd,
-    /// The resets of its link before it was opened.
-    former_resets: u64,
+    /// The rules when it was opened.
+    former: LinkRules,
 }
 
 impl ProxiedConnection {
@@ -177,7 +177,7 @@ impl ProxiedConnection {
 
     /// Whether it is blocked: there, or back.
     async fn is_blocked(&self, rules: &LinkRules, is_back: bool) -> bool {
-        if rules.blocked.is_empty() {
+        if !rules.blocked.iter().any(|(from, to)| self.to == if is_back { *from } else { *to }) {
             return false;
         }
         let from = self.from().await;
@@ -185,15 +185,19 @@ impl ProxiedConnection {
         rules.blocked.contains(&if is_back { (to, from) } else { (from, to) })
     }
 
-    async fn resets(&self, rules: &LinkRules) -> u64 {
-        if rules.resets.is_empty() { 0 } else { rules.resets((self.from().await, self.to)) }
+    async fn is_reset(&self, rules: &LinkRules) -> bool {
+        if rules.resets == self.former.resets {
+            return false;
+        }
+        let link = (self.from().await, self.to);
+        rules.resets(link) != self.former.resets(link)
     }
 
     /// Waits while one way is blocked, and for ever after a reset: the rules may change between the checks of `reset` and this one.
     async fn passable(&self, rules: &mut watch::Receiver<LinkRules>, is_back: bool) {
         loop {
             let now = rules.borrow_and_update().clone();
-            let is_open = !self.is_blocked(&now, is_back).await && self.resets(&now).await == self.former_resets;
+            let is_open = !self.is_blocked(&now, is_back).await && !self.is_reset(&now).await;
             // The network outlives its connections: it owns the runtime that they are tasks of.
             if is_open || rules.changed().await.is_err() {
                 return;
@@ -205,7 +209,7 @@ impl ProxiedConnection {
     async fn reset(&self, rules: &mut watch::Receiver<LinkRules>) {
         loop {
             let now = rules.borrow_and_update().clone();
-            if self.resets(&now).await != self.former_resets || rules.changed().await.is_err() {
+            if self.is_reset(&now).await || rules.changed().await.is_err() {
                 return;
             }
         }
@@ -224,9 +228,8 @@ async fn connect(
     first.truncate(count);
     let mut rules = shared.rules.subscribe();
     let ports = (peer.port(), client.local_addr()?.port());
-    let mut ends = ProxiedConnection { shared, first: first.into(), ports, from: Arc::default(), to, former_resets: 0 };
-    let before = rules.borrow_and_update().clone();
-    ends.former_resets = ends.resets(&before).await;
+    let former = rules.borrow_and_update().clone();
+    let ends = ProxiedConnection { shared, first: first.into(), ports, from: Arc::default(), to, former };
     tokio::select! {
         biased;
         () = ends.reset(&mut rules) => Ok(()),
@@ -301,7 +304,14 @@ fn client_id(first: &[u8]) -> Option<&str> {
 
 /// The inode of the socket with these ports. Its own port alone is ambiguous: connections to other destinations may share it.
 fn inode((own, remote): (u16, u16)) -> Option<String> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    // The kernel walks all sockets of the machine for this table, so callers that wait together share one reading.
+    static TABLE: Mutex<(Option<Instant>, String)> = Mutex::new((None, String::new()));
+    let asked_at = Some(Instant::now());
+    let mut last = TABLE.lock();
+    if last.0 <= asked_at {
+        *last = (Some(Instant::now()), std::fs::read_to_string("/proc/net/tcp").ok()?);
+    }
+    let table = &last.1;
     // The number of the line ends with a colon, so that this is the own address and not the peer's.
     let place = table.find(&format!(": 0100007F:{own:04X} 0100007F:{remote:04X} "))?;
     Some(table.get(place + 2..)?.split_whitespace().nth(8)?.to_owned())
