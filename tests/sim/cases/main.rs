@@ -50,14 +50,15 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// By default only scenarios run here, because the other tests and `tests/sim/run --bugs` run the scripts.
+/// By default only the mixed scenarios run here. The comparison of traces checks the rules in one seed of each scenario.
 #[test]
 fn no_rule_is_broken_in_any_seed() {
-    let is_long = std::env::var_os("ODRADEK_LONG").is_some();
     let mut many = Command::new(PROGRAM);
-    many.args(["many", "--seed", "2", "--seeds", if is_long { "20" } else { "1" }]);
-    if !is_long {
-        many.args(scenarios().flat_map(|name| ["--scenario", name]));
+    many.args(["many", "--seed", "2"]);
+    if std::env::var_os("ODRADEK_LONG").is_some() {
+        many.args(["--seeds", "20"]);
+    } else {
+        many.args(["--seeds", "1", "--scenario", "all", "--scenario", "bad-days"]);
     }
     let output = many.output().expect("the program starts");
     let text = String::from_utf8_lossy(&output.stdout);

@@ -112,6 +112,9 @@ fn leave(mut kafka: KafkaNode, target: &Cluster, protocols: &[&str]) -> anyhow::
 
 #[test]
 fn batches_settings_and_clients_move_from_a_secured_kafka() {
+    if !is_long_or_say("a mirror of a secured Kafka") {
+        return;
+    }
     let Some(tools) = KafkaTools::new() else { return };
     small(1).secured(Security::beside_plaintext()).run(|target| {
         let properties = [SMALL_KAFKA, &[("connections.max.reauth.ms", "5000")]].concat();
