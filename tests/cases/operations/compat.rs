@@ -3,6 +3,7 @@
 //! Each archive has the controllers and three brokers, and beside it the content that the release served before it ended. The nodes
 //! always run on the day of the recording, by a shifted clock. Producers, transactions and offsets would otherwise expire.
 
+mod bucket;
 mod content;
 pub mod later;
 mod requests;
@@ -109,23 +110,23 @@ fn with_clock(body: impl FnOnce(&Path)) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The directory of each release's archives.
-fn releases() -> anyhow::Result<Vec<PathBuf>> {
+/// The directory of each release that has this archive.
+fn releases(archive: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = files(&repository().join("tests/compat"))?;
-    found.retain(|path| path.ends_with("sled.tar.gz"));
-    ensure!(!found.is_empty(), "tests/compat has no archive");
+    found.retain(|path| path.ends_with(archive));
+    ensure!(!found.is_empty(), "tests/compat has no {archive}");
     Ok(found.iter().filter_map(|path| Some(path.parent()?.to_owned())).collect())
 }
 
 #[test]
 fn directories_of_a_clean_stop_on_sled_open_whole() -> anyhow::Result<()> {
-    let releases = releases()?;
+    let releases = releases("sled.tar.gz")?;
     with_clock(|clock| releases.iter().for_each(|release| open(release, SLED, clock, None)))
 }
 
 #[test]
 fn directories_of_a_crash_on_segments_open_whole() -> anyhow::Result<()> {
-    let releases = releases()?;
+    let releases = releases("sled.tar.gz")?;
     with_clock(|clock| releases.iter().for_each(|release| open(release, SEGMENTS, clock, None)))
 }
 
@@ -168,23 +169,8 @@ fn record(out: &Path, kind: ArchiveKind, clock: &Path, released: &Path) {
             Ok(snapshots.iter().any(|path| path.extension().is_some_and(|end| end == "snapshot")).then_some(()))
         })?;
         end(cluster, kind.is_killed)?;
-        let mut tar = Command::new("tar");
-        tar.args([
-            "--create",
-            "--gzip",
-            "--sparse",
-            "--sort=name",
-            "--owner=0",
-            "--group=0",
-            "--numeric-owner",
-            "--file",
-        ]);
-        tar.arg(kind.file(out, "tar.gz")).current_dir(top(cluster)?);
-        for dir in cluster.nodes().iter().flat_map(|node| node.log_dirs()) {
-            tar.arg(dir.strip_prefix(top(cluster)?)?);
-        }
-        tar.args([later::BACKUP, later::CONSOLE]);
-        run_ok(tar, LIMIT).map(drop)
+        let dirs = cluster.nodes().iter().flat_map(|node| node.log_dirs());
+        pack(&kind.file(out, "tar.gz"), top(cluster)?, dirs.chain([later::BACKUP.into(), later::CONSOLE.into()]))
     });
 }
 
@@ -198,6 +184,16 @@ fn end(cluster: &Cluster, is_killed: bool) -> anyhow::Result<()> {
 /// The directory that holds those of the nodes.
 fn top(cluster: &Cluster) -> anyhow::Result<&Path> {
     cluster.broker(1).dir.parent().context("a directory")
+}
+
+fn pack(archive: &Path, top: &Path, paths: impl IntoIterator<Item = PathBuf>) -> anyhow::Result<()> {
+    let mut tar = Command::new("tar");
+    tar.args(["--create", "--gzip", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--file"]);
+    tar.arg(archive).current_dir(top);
+    for path in paths {
+        tar.arg(path.strip_prefix(top).unwrap_or(&path));
+    }
+    run_ok(tar, LIMIT).map(drop)
 }
 
 pub fn unpack(archive: &Path, into: &Path) -> anyhow::Result<()> {
@@ -245,7 +241,7 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         cluster.start_all()?;
         cluster.wait_served()?;
         compare().context("after the second start")?;
-        if released.is_none() {
+        if released.is_none() && !expected.contains("feature odradek.metadata.records 3\n") {
             upgrade_features(cluster, &expected)?;
         }
         continue_clients(cluster, kind)?;

@@ -1,6 +1,6 @@
 //! Tiered storage with real processes: one topic's life in a directory, a restore, and a large segment in a real S3 server.
 
-mod disasters;
+pub mod disasters;
 mod restore;
 mod s3;
 mod tools;

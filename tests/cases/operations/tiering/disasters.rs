@@ -11,12 +11,12 @@ use super::{LIMIT, files, tiered};
 /// Both are tiered. A mirror writes the second one.
 const TOPICS: [&str; 2] = ["own", "copied"];
 
-fn spec(store: &Path) -> Spec {
+pub fn spec(store: &Path) -> Spec {
     tiered(1, &format!("file://{}", store.display())).set("odradek.remote.max.loss.ms", 1_000).small_internal_topics()
 }
 
 /// Adds the record at `offset` to each topic. The share group receives only that, and the store serves all.
-fn advance(cluster: &Cluster, source: &Cluster, offset: i64) -> anyhow::Result<()> {
+pub fn advance(cluster: &Cluster, source: &Cluster, offset: i64) -> anyhow::Result<()> {
     for (topic, writer) in TOPICS.into_iter().zip([cluster, source]) {
         ensure_eq!(writer.client().produce(topic, 0, &[offset.to_string().into_bytes()])?, offset, "{topic}");
     }
@@ -36,7 +36,8 @@ fn advance(cluster: &Cluster, source: &Cluster, offset: i64) -> anyhow::Result<(
     Ok(())
 }
 
-fn undelete_and_recover(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+/// Creates the topics, the mirror `m` and the share group, with a first record.
+pub fn begin(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
     let cli = cluster.cli();
     source.cli().ok("topic create copied -p 1")?;
     cli.ok("topic create own -p 1")?;
@@ -46,8 +47,22 @@ fn undelete_and_recover(cluster: &Cluster, source: &Cluster) -> anyhow::Result<(
         let line = format!("config set topic/{topic} remote.storage.enable=true local.retention.ms=1");
         wait_for("the topic", LIMIT, || cli.ok(&line).map(Some))?;
     }
-    advance(cluster, source, 0)?;
+    advance(cluster, source, 0)
+}
 
+/// Waits for a backup in which both topics end at `end`, and the share group starts there.
+pub fn wait_backup(store: &Path, end: i64) -> anyhow::Result<()> {
+    wait_for("a backup with all records and start offsets", LIMIT, || {
+        let newest = fs::read_to_string(files(store, "backup")?.last().context("a backup")?)?;
+        let parts = [format!("\"end\":{end},"), format!("\"offset\":{end}")];
+        ensure!(parts.iter().all(|part| newest.matches(part).count() == 2), "{newest}");
+        Ok(Some(()))
+    })
+}
+
+fn undelete_and_recover(cluster: &Cluster, source: &Cluster) -> anyhow::Result<()> {
+    let cli = cluster.cli();
+    begin(cluster, source)?;
     for topic in TOPICS {
         cli.ok(&format!("topic delete {topic}"))?;
         cli.ok(&format!("topic undelete {topic}"))?;
@@ -75,11 +90,7 @@ fn tiered_and_mirrored_queues_survive_an_undeletion_a_recovery_and_both_restores
     spec(store).run(|cluster| {
         Spec::new(1, 1).run_beside(cluster, |source| undelete_and_recover(cluster, source))?;
         cluster.cli().ok(&format!("cluster backup {file}"))?;
-        wait_for("a backup with all records and start offsets", LIMIT, || {
-            let newest = fs::read_to_string(files(store, "backup")?.last().context("a backup")?)?;
-            ensure!(["\"end\":3,", "\"offset\":3"].iter().all(|part| newest.matches(part).count() == 2), "{newest}");
-            Ok(Some(()))
-        })
+        wait_backup(store, 3)
     });
     spec(store).run(|cluster| {
         cluster.cli().ok(&format!("cluster restore --from-bucket file://{}", store.display()))?;
