@@ -16,3 +16,9 @@ fn a_mirror_that_was_overtaken_names_its_gap_and_goes_on() {
 fn a_failover_aborts_transactions_and_a_reverse_undoes_what_followed_it() {
     play("failover-and-back");
 }
+
+/// In this seed, a leader's disk stalls during a reverse.
+#[test]
+fn a_cut_stays_permitted_until_the_leader_has_made_it() {
+    crate::one("mirror", 290_003);
+}

@@ -86,6 +86,8 @@ pub struct CopiedPartition {
     /// The highest one that was seen.
     pub source_epoch: LeaderEpoch,
     pub offsets: Option<SourceOffsets>,
+    /// The last comparison in this leader epoch called for no cut.
+    pub agrees: bool,
     pub lag: CopyLag,
     /// With the start of the series of troubles.
     pub trouble: Option<(SourceTrouble, Instant)>,
@@ -145,6 +147,7 @@ impl MirrorSource {
         let mut state = self.state.lock();
         let copy = state.partitions.entry(id).or_insert_with(|| CopiedPartition::new(leader_epoch, now));
         if std::mem::replace(&mut copy.leader_epoch, leader_epoch) != leader_epoch {
+            copy.agrees = false;
             copy.trouble = None;
         }
         if copy.is_running != is_running {
@@ -233,6 +236,7 @@ impl CopiedPartition {
             pulse: None,
             source_epoch: LeaderEpoch::NONE,
             offsets: None,
+            agrees: false,
             lag: CopyLag::new(now),
             trouble: None,
             copied_bytes: 0,

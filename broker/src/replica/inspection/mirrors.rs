@@ -87,6 +87,8 @@ fn report(
     now: Now,
 ) -> MirrorPartitionReport {
     let trouble = copy.trouble.as_ref().filter(|_| copy.leader_epoch == log.leader_epoch);
+    // With the source's bounds, the controller would take the old high watermark as proof of the cut, and withdraw its permission.
+    let awaits_cut = log.may_be_cut && !(copy.agrees && copy.leader_epoch == log.leader_epoch);
     MirrorPartitionReport {
         mirror_id: mirror.0.to_vec(),
         topic_id: id.topic_id.0.to_vec(),
@@ -98,7 +100,7 @@ fn report(
         last_epoch: log.last_epoch.0,
         open_transactions: log.open_transactions.iter().map(producer).collect(),
         recent_producers: log.recent_producers.iter().map(producer).collect(),
-        source: copy.offsets.map(|offsets| SourceBounds {
+        source: copy.offsets.filter(|_| !awaits_cut).map(|offsets| SourceBounds {
             log_start: offsets.log_start.0,
             high_watermark: offsets.high_watermark.0,
             last_stable_offset: offsets.last_stable_offset.0,

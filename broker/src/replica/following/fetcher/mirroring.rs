@@ -131,6 +131,7 @@ impl FetcherTask {
                 return Err(SourceTrouble::new(MirrorTroubleKind::Unavailable, message));
             }
         };
+        source.update(id, target.following.epoch, |copy| copy.agrees = cut.is_none());
         if let Some(high_watermark) = log.high_watermark {
             let now = self.context.world.instant();
             source.update(id, target.following.epoch, |copy| {
