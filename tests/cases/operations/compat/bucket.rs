@@ -54,7 +54,7 @@ fn record(out: &Path, clock: &Path) -> anyhow::Result<()> {
             advance(cluster, source, 1)?;
             cluster.cli().ok("mirror pause m").map(drop)
         })?;
-        join_streams(&cluster.bootstrap(), "counter", "instance", "own")?;
+        join_streams(cluster.bootstrap(), "counter", "instance", "own")?;
         wait_backup(store.path(), 2)?;
         end(cluster, false)?;
         pack(&out.join(NODES), top(cluster)?, cluster.nodes().iter().flat_map(|node| node.log_dirs()))
