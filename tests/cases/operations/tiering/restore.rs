@@ -121,7 +121,8 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         })?;
         ensure!(former.iter().all(|object| object.exists()), "an object of the former cluster is deleted");
         cli.says(&format!("remote take-over {config} --execute"), 0, "took over")?;
-        cli.says(&format!("remote take-over {config}"), 0, "has no other cluster")?;
+        // The objects of the purged topic stay while a backup has it, so they may be left to delete.
+        ensure_eq!(cli.json(&format!("remote take-over {config}"))?["incarnations"], json!([]));
         wait_for("the former objects are deleted", LIMIT, || {
             Ok(former.iter().all(|object| !object.exists()).then_some(()))
         })?;
