@@ -69,7 +69,7 @@ fn finding(report: &MirrorPartitionReport, cut: Option<PermittedCut>) -> Option<
     let index = PartitionIndex(report.partition);
     let Some(trouble) = &report.trouble else {
         // The high watermark passes the cut only when all replicas in sync have made it. Until then another leader needs it.
-        let is_done = report.source.is_some() && report.high_watermark > cut?.from.0;
+        let is_done = report.agrees && report.high_watermark > cut?.from.0;
         return is_done.then_some(MirrorFindingKind::CutDone(index));
     };
     match trouble.kind() {

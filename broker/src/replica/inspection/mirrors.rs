@@ -86,9 +86,8 @@ fn report(
     log: &MirrorSample,
     now: Now,
 ) -> MirrorPartitionReport {
-    let trouble = copy.trouble.as_ref().filter(|_| copy.leader_epoch == log.leader_epoch);
-    // With the source's bounds, the controller would take the old high watermark as proof of the cut, and withdraw its permission.
-    let awaits_cut = log.may_be_cut && !(copy.agrees && copy.leader_epoch == log.leader_epoch);
+    let is_current = copy.leader_epoch == log.leader_epoch;
+    let trouble = copy.trouble.as_ref().filter(|_| is_current);
     MirrorPartitionReport {
         mirror_id: mirror.0.to_vec(),
         topic_id: id.topic_id.0.to_vec(),
@@ -100,7 +99,7 @@ fn report(
         last_epoch: log.last_epoch.0,
         open_transactions: log.open_transactions.iter().map(producer).collect(),
         recent_producers: log.recent_producers.iter().map(producer).collect(),
-        source: copy.offsets.filter(|_| !awaits_cut).map(|offsets| SourceBounds {
+        source: copy.offsets.map(|offsets| SourceBounds {
             log_start: offsets.log_start.0,
             high_watermark: offsets.high_watermark.0,
             last_stable_offset: offsets.last_stable_offset.0,
@@ -117,6 +116,7 @@ fn report(
             age_ms: now.instant.saturating_since(*since).as_millis() as i64,
         }),
         copied_bytes: copy.copied_bytes as i64,
+        agrees: is_current && copy.agrees,
     }
 }
 

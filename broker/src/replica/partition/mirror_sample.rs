@@ -16,8 +16,6 @@ pub(in crate::replica) struct MirrorSample {
     pub log_end: Offset,
     /// Of the last record below the high watermark.
     pub last_epoch: LeaderEpoch,
-    /// The metadata permits discarding some of these records.
-    pub may_be_cut: bool,
     /// The oldest first.
     pub open_transactions: Vec<ActiveProducer>,
     /// The latest first.
@@ -40,7 +38,6 @@ impl Partition {
             high_watermark,
             log_end: log.log_end(),
             last_epoch: log.epoch_at(high_watermark.plus(-1)).or(tiered_epoch).unwrap_or(LeaderEpoch::NONE),
-            may_be_cut: inner.mirrored_log(log).is_some_and(|log| log.discardable_from().is_some()),
             open_transactions,
             recent_producers: log.copied_producers().to_vec(),
         })
