@@ -91,7 +91,7 @@ pub struct ProducerStates {
     notes: Option<Box<ProducerNotes>>,
 }
 
-/// Only a partition with transactions or a mirror has these.
+/// Only a leader that verifies transactions has these, and a replica of a mirrored partition.
 #[derive(Clone, Debug, Default)]
 struct ProducerNotes {
     verifications: BTreeMap<i64, Verification>,
@@ -278,8 +278,9 @@ impl ProducerStates {
             let is_copied = self.first_own_epoch.is_some_and(|own| {
                 header.leader_epoch < own || (marker.is_some() && self.has_copied_transaction(header.producer_id))
             });
-            if header.attributes.is_transactional() {
-                let notes = self.notes.get_or_insert_default();
+            if header.attributes.is_transactional()
+                && let Some(notes) = &mut self.notes
+            {
                 let verification = notes.verifications.remove(&producer);
                 if marker.is_some() {
                     notes.verified.remove(&producer);
