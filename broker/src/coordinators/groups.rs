@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use odradek_broker_core::coordinator::{RuntimeConfig, TransactionEnd};
 use odradek_broker_core::group::{
-    Assignor, BoundedTime, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard,
-    MigrationPolicy, OFFSETS_TOPIC, OffsetKey,
+    Assignor, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard, MigrationPolicy,
+    OFFSETS_TOPIC, OffsetKey,
 };
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
@@ -235,24 +235,8 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
 const REGEX_REFRESH_INTERVAL_MS: i64 = 10 * 60 * 1_000;
 
 fn consumer_config(groups: &odradek_common::config::GroupConfig) -> ConsumerConfig {
-    let bounded = |value, min, max| BoundedTime { value_ms: millis(value), min_ms: millis(min), max_ms: millis(max) };
     ConsumerConfig {
         assignors: groups.assignor_names().filter_map(Assignor::by_name).collect(),
-        session_timeout: bounded(
-            groups.consumer_session_timeout,
-            groups.consumer_session_timeout_min,
-            groups.consumer_session_timeout_max,
-        ),
-        heartbeat_interval: bounded(
-            groups.consumer_heartbeat_interval,
-            groups.consumer_heartbeat_interval_min,
-            groups.consumer_heartbeat_interval_max,
-        ),
-        assignment_interval: bounded(
-            groups.consumer_assignment_interval,
-            groups.consumer_assignment_interval_min,
-            groups.consumer_assignment_interval_max,
-        ),
         size_max: groups.consumer_size_max,
         migration: match groups.consumer_migration_policy.to_ascii_lowercase().as_str() {
             "upgrade" => MigrationPolicy::Upgrade,

@@ -78,11 +78,35 @@ pub struct GroupLimits {
 impl Default for GroupLimits {
     /// Kafka's defaults.
     fn default() -> Self {
-        Self::from(|name| broker_definition(name).and_then(|definition| definition.default))
+        Self::with(&[])
     }
 }
 
+/// The configs in force for one consumer group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConsumerGroupSettings {
+    pub session_timeout_ms: i32,
+    pub heartbeat_interval_ms: i32,
+    pub assignment_interval_ms: i32,
+}
+
 impl GroupLimits {
+    /// Those of a node that sets only these configs.
+    pub fn with(configs: &[(&str, &str)]) -> Self {
+        let set = |name: &str| configs.iter().find(|(set, _)| *set == name).map(|(_, value)| *value);
+        Self::from(|name| set(name).or_else(|| broker_definition(name)?.default))
+    }
+
+    /// The settings of a consumer group. `own` returns a config that is set for the group.
+    pub fn consumer<'a>(&self, own: impl Fn(&str) -> Option<&'a str>) -> ConsumerGroupSettings {
+        let own = &own;
+        ConsumerGroupSettings {
+            session_timeout_ms: self.value(own, "consumer.session.timeout.ms"),
+            heartbeat_interval_ms: self.value(own, "consumer.heartbeat.interval.ms"),
+            assignment_interval_ms: self.value(own, "consumer.assignment.interval.ms"),
+        }
+    }
+
     pub(super) fn read(reader: &ConfigReader<'_>) -> Self {
         Self::from(|name| reader.text(name))
     }

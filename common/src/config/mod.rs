@@ -52,7 +52,7 @@ pub use definition::{
     client_metrics_definitions, edit_list, group_definition, group_definitions, topic_definition, topic_definitions,
 };
 pub use dynamic::{DynamicConfigs, Overrides, check_dynamic, without_effect};
-pub use group::{GroupLimits, group_synonym};
+pub use group::{ConsumerGroupSettings, GroupLimits, group_synonym};
 pub use ignored::IgnoredConfig;
 pub use invalid::{InvalidConfig, ValueProblem};
 pub use jvm_options::JVM_VARIABLES;

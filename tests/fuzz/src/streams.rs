@@ -7,8 +7,8 @@ use bytes::Bytes;
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
 use odradek_broker_core::coordinator::{Runtime, RuntimeConfig, Ticket};
 use odradek_broker_core::group::{
-    Assignor, BoundedTime, ConsumerConfig, GroupClient, GroupConfig, GroupRequest, GroupResponse, GroupShard,
-    MigrationPolicy, StreamsRequest,
+    Assignor, ConsumerConfig, GroupClient, GroupConfig, GroupRequest, GroupResponse, GroupShard, MigrationPolicy,
+    StreamsRequest,
 };
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::{Instant, Now, Timestamp};
@@ -70,7 +70,6 @@ fn image() -> Image {
 }
 
 fn config() -> GroupConfig {
-    let time = BoundedTime { value_ms: 5_000, min_ms: 0, max_ms: 60_000 };
     GroupConfig {
         broker_id: BrokerId(1),
         initial_rebalance_delay_ms: 0,
@@ -82,9 +81,6 @@ fn config() -> GroupConfig {
         retention_check_interval: Duration::from_secs(600),
         consumer: ConsumerConfig {
             assignors: Assignor::ALL.to_vec(),
-            session_timeout: time,
-            heartbeat_interval: time,
-            assignment_interval: time,
             size_max: 4,
             migration: MigrationPolicy::Bidirectional,
             regex_refresh_interval_ms: 600_000,

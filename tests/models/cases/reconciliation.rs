@@ -17,9 +17,9 @@ use std::time::Duration;
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
 use odradek_broker_core::coordinator::{Runtime, RuntimeConfig, Ticket};
 use odradek_broker_core::group::{
-    Assignor, BoundedTime, ConsumerConfig, GroupClient, GroupConfig, GroupRequest, GroupResponse, GroupShard,
-    MigrationPolicy,
+    Assignor, ConsumerConfig, GroupClient, GroupConfig, GroupRequest, GroupResponse, GroupShard, MigrationPolicy,
 };
+use odradek_common::config::GroupLimits;
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerId, ErrorCode, Offset, TopicId, Uuid};
@@ -116,7 +116,6 @@ enum GroupStep {
 }
 
 fn coordinator(image: &Image) -> Runtime<GroupShard> {
-    let session_ms = SESSION_MS as i32;
     let config = GroupConfig {
         broker_id: BrokerId(1),
         initial_rebalance_delay_ms: 0,
@@ -130,12 +129,12 @@ fn coordinator(image: &Image) -> Runtime<GroupShard> {
         journal_bytes_max: 10_000,
         share_size_max: 4,
         streams_size_max: 4,
-        limits: Default::default(),
+        limits: GroupLimits::with(&[
+            ("group.consumer.session.timeout.ms", &SESSION_MS.to_string()),
+            ("group.consumer.assignment.interval.ms", "0"),
+        ]),
         consumer: ConsumerConfig {
             assignors: Assignor::ALL.to_vec(),
-            session_timeout: BoundedTime { value_ms: session_ms, min_ms: 40_000, max_ms: 60_000 },
-            heartbeat_interval: BoundedTime { value_ms: 5_000, min_ms: 5_000, max_ms: 15_000 },
-            assignment_interval: BoundedTime { value_ms: 0, min_ms: 0, max_ms: 15_000 },
             size_max: 10,
             migration: MigrationPolicy::Disabled,
             regex_refresh_interval_ms: 600_000,

@@ -32,7 +32,7 @@ pub struct GroupConfig {
     pub share_size_max: usize,
     /// `group.streams.max.size`.
     pub streams_size_max: usize,
-    /// The defaults and bounds of the configs of share groups and streams groups.
+    /// The defaults and bounds of the configs that a group may override.
     pub limits: GroupLimits,
     /// `odradek.group.journal.entries.max`: rebalances kept of each group; 0: none.
     pub journal_entries_max: usize,

@@ -33,9 +33,7 @@ mod turn;
 
 pub use self::classic::{ClassicGroup, ClassicMember, ClassicState};
 pub use self::config::GroupConfig;
-pub use self::consumer::{
-    Assignor, BoundedTime, ConsumerConfig, ConsumerGroup, ConsumerMember, ConsumerState, MigrationPolicy,
-};
+pub use self::consumer::{Assignor, ConsumerConfig, ConsumerGroup, ConsumerMember, ConsumerState, MigrationPolicy};
 pub use self::journal::{Cause, CauseKind, PartitionMove, RebalanceEntry, RebalanceHistory, RebalanceOutcome};
 pub use self::messages::{
     GroupClient, GroupQuery, GroupRequest, GroupResponse, ShareRequest, ShareStateDue, ShareStateWork, StreamsRequest,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use odradek_common::config::GroupLimits;
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
@@ -65,7 +66,7 @@ fn config() -> GroupConfig {
         retention_check_interval: Duration::from_secs(600),
         share_size_max: 4,
         streams_size_max: 4,
-        limits: Default::default(),
+        limits: GroupLimits::with(&[("group.consumer.assignment.interval.ms", "0")]),
         consumer: consumer::config(),
     }
 }

@@ -21,10 +21,11 @@ use bytes::Bytes;
 use odradek_broker_core::coordinator::memory_log::MemoryLog;
 use odradek_broker_core::coordinator::{Completion, InTransaction, Runtime, RuntimeConfig, Shard as _, Ticket};
 use odradek_broker_core::group::{
-    Assigned, Assignor, BoundedTime, ConsumerConfig, ConsumerGroup, ConsumerRecord, GroupClient, GroupConfig,
-    GroupQuery, GroupRecord, GroupRequest, GroupResponse, GroupShard, MemberState, MigrationPolicy, RebalanceHistory,
+    Assigned, Assignor, ConsumerConfig, ConsumerGroup, ConsumerRecord, GroupClient, GroupConfig, GroupQuery,
+    GroupRecord, GroupRequest, GroupResponse, GroupShard, MemberState, MigrationPolicy, RebalanceHistory,
     ShareStateWork, TopicFilter,
 };
+use odradek_common::config::GroupLimits;
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerId, ErrorCode, Offset, ProducerEpoch, ProducerId, TopicId, Uuid};
@@ -54,6 +55,10 @@ mod streams;
 const RECORDS_BYTES_MAX: usize = 1 << 20;
 const START_MS: i64 = 1_000_000;
 
+fn limits(assignment_interval_ms: i32) -> GroupLimits {
+    GroupLimits::with(&[("group.consumer.assignment.interval.ms", &assignment_interval_ms.to_string())])
+}
+
 fn config() -> GroupConfig {
     GroupConfig {
         broker_id: BrokerId(1),
@@ -68,12 +73,9 @@ fn config() -> GroupConfig {
         retention_check_interval: Duration::from_secs(600),
         share_size_max: 4,
         streams_size_max: 4,
-        limits: Default::default(),
+        limits: limits(0),
         consumer: ConsumerConfig {
             assignors: Assignor::ALL.to_vec(),
-            session_timeout: BoundedTime { value_ms: 45_000, min_ms: 40_000, max_ms: 60_000 },
-            heartbeat_interval: BoundedTime { value_ms: 5_000, min_ms: 5_000, max_ms: 15_000 },
-            assignment_interval: BoundedTime { value_ms: 0, min_ms: 0, max_ms: 15_000 },
             size_max: 4,
             migration: MigrationPolicy::Bidirectional,
             regex_refresh_interval_ms: 600_000,
@@ -504,7 +506,7 @@ impl Bench {
                 self.load();
             }
             "interval" => {
-                self.config.consumer.assignment_interval.value_ms = words.number(1);
+                self.config.limits = limits(words.number(1));
                 self.load();
             }
             "join" => self.beat(&words, words.word(1), 0),

@@ -96,7 +96,7 @@ pub(in crate::group) fn heartbeat_response(
     ConsumerGroupHeartbeatResponse {
         member_id: Some(Str::from(&*decision.member.id)),
         member_epoch: current.epoch,
-        heartbeat_interval_ms: context.heartbeat_interval_ms(group),
+        heartbeat_interval_ms: context.settings(group).heartbeat_interval_ms,
         assignment: has_assignment.then(|| wire_assignment(&current.assigned)),
         ..ConsumerGroupHeartbeatResponse::default()
     }

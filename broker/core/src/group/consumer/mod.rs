@@ -31,13 +31,13 @@ mod update;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use odradek_common::config::{ConsumerGroupSettings, GroupLimits};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, ErrorCode, TopicId};
-use odradek_metadata::ConfigResource;
 
 pub use self::assign::Assignor;
 pub(super) use self::assign::{AssignorInput, MemberQuota};
-pub use self::config::{BoundedTime, ConsumerConfig, MigrationPolicy};
+pub use self::config::{ConsumerConfig, MigrationPolicy};
 pub(super) use self::heartbeat::{
     KnownMember, check_heartbeat, check_names, claimed_partitions, heartbeat_refused, heartbeat_response, updated_info,
 };
@@ -59,26 +59,13 @@ pub(super) struct ConsumerContext<'a> {
     /// The broker whose dynamic configs apply.
     pub broker_id: BrokerId,
     pub config: &'a ConsumerConfig,
+    pub limits: &'a GroupLimits,
     pub topics: &'a GroupTopics,
 }
 
 impl ConsumerContext<'_> {
-    fn group_config(&self, id: &str, name: &str) -> Option<&str> {
-        self.topics.image().config(&ConfigResource::group(id), name)
-    }
-
-    pub fn session_timeout_ms(&self, id: &str) -> i32 {
-        self.config.session_timeout.of(self.group_config(id, "consumer.session.timeout.ms"))
-    }
-
-    pub fn heartbeat_interval_ms(&self, id: &str) -> i32 {
-        self.config.heartbeat_interval.of(self.group_config(id, "consumer.heartbeat.interval.ms"))
-    }
-
-    pub fn assignment_interval_ms(&self, id: &str) -> i32 {
-        let of_broker = self.topics.image().broker_config(self.broker_id, "group.consumer.assignment.interval.ms");
-        let own = self.group_config(id, "consumer.assignment.interval.ms");
-        self.config.assignment_interval.of(own.or(of_broker))
+    pub fn settings(&self, id: &str) -> ConsumerGroupSettings {
+        self.limits.consumer(self.topics.image().group_configs(self.broker_id, id))
     }
 }
 

@@ -149,7 +149,8 @@ impl MemberUpdate<'_> {
     ) -> (i32, Partitions) {
         let Self { group, .. } = self;
         let now_ms = turn.wall().0;
-        let is_due = self.may_assign && group.is_assignment_due(now_ms, context.assignment_interval_ms(&group.id));
+        let is_due =
+            self.may_assign && group.is_assignment_due(now_ms, context.settings(&group.id).assignment_interval_ms);
         if !is_due || epoch <= group.target_epoch() {
             return (group.target_epoch(), group.target_of(&decision.member));
         }

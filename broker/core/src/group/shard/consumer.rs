@@ -94,7 +94,7 @@ impl GroupShard {
         let decision = update.decide(&context, turn)?;
         let response = heartbeat_response(id, request, &update.known.member.current, &decision, &context);
         let session = GroupTimer::Session { group: group.id.clone(), member: decision.member.id.clone() };
-        turn.schedule(session, millis(context.session_timeout_ms(id)));
+        turn.schedule(session, millis(context.settings(id).session_timeout_ms));
         // Only these heartbeats cause a resolution, because it needs a client's rights. Each member with an expression sends them.
         if decision.has_regexes_to_resolve {
             turn.schedule(GroupTimer::Regexes(group.id.clone()), Duration::ZERO);

@@ -75,7 +75,7 @@ pub struct GroupShard {
 
 /// The facts that decisions about consumer groups depend on.
 fn context<'a>(config: &'a GroupConfig, topics: &'a GroupTopics) -> ConsumerContext<'a> {
-    ConsumerContext { broker_id: config.broker_id, config: &config.consumer, topics }
+    ConsumerContext { broker_id: config.broker_id, config: &config.consumer, limits: &config.limits, topics }
 }
 
 impl GroupShard {
@@ -344,7 +344,9 @@ impl Shard for GroupShard {
             self.groups.values().filter(|group| !group.events.is_empty()).map(|group| group.id.clone()).collect();
         with_events.iter().for_each(|id| self.journal_events(id, false));
         let context = context(&self.config, &self.topics);
-        self.consumers.iter().for_each(|(id, group)| start_sessions(group, context.session_timeout_ms(id), turn));
+        self.consumers
+            .iter()
+            .for_each(|(id, group)| start_sessions(group, context.settings(id).session_timeout_ms, turn));
         for (id, group) in &self.shares {
             start_sessions(&group.members, self.config.share(id, &self.topics).session_timeout_ms, turn);
             turn.schedule(GroupTimer::ShareState(id.clone()), Duration::ZERO);

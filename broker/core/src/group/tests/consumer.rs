@@ -5,9 +5,6 @@ use super::*;
 pub(super) fn config() -> ConsumerConfig {
     ConsumerConfig {
         assignors: Assignor::ALL.to_vec(),
-        session_timeout: BoundedTime { value_ms: 45_000, min_ms: 45_000, max_ms: 60_000 },
-        heartbeat_interval: BoundedTime { value_ms: 5_000, min_ms: 5_000, max_ms: 15_000 },
-        assignment_interval: BoundedTime { value_ms: 0, min_ms: 0, max_ms: 15_000 },
         size_max: 100,
         migration: MigrationPolicy::Bidirectional,
         regex_refresh_interval_ms: 600_000,

@@ -57,7 +57,7 @@ impl World {
     fn new(rng: &mut SplitMix64) -> Self {
         let mut bench = Bench::new();
         (bench.config.size_max, bench.config.consumer.size_max) = (10, 10);
-        bench.config.consumer.assignment_interval.value_ms = [0, 1_000][rng.below(2) as usize];
+        bench.config.limits = super::limits([0, 1_000][rng.below(2) as usize]);
         bench.config.consumer.migration =
             [MigrationPolicy::Bidirectional, MigrationPolicy::Upgrade][rng.below(2) as usize];
         bench.load();

@@ -134,7 +134,7 @@ fn a_partition_never_has_two_owners_and_groups_become_stable() {
         let mut bench = Bench::new();
         bench.config.size_max = 6;
         bench.config.consumer.size_max = 6;
-        bench.config.consumer.assignment_interval.value_ms = [0, 1_000][rng.below(2) as usize];
+        bench.config.limits = super::limits([0, 1_000][rng.below(2) as usize]);
         bench.load();
         for (topic, partitions) in [("t", 4), ("u", 3)] {
             bench.run(&format!("topic {topic} {partitions}"));
