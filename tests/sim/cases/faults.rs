@@ -132,6 +132,6 @@ fn a_clean_shutdown_elects_no_replica_with_a_truncated_log() {
         cluster.restart("broker-1");
         cluster.await_full_isr(TIMEOUT);
         check(&mut cluster);
-        assert!(cluster.replicas_agree(TOPIC.name, 0));
+        assert!(cluster.replicas_agree(TOPIC.name, 0, 0));
     });
 }

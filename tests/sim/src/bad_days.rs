@@ -161,7 +161,8 @@ fn finish(cluster: &mut Cluster<'_>, topic: Topic, (group, consumed): (Rc<Consum
     // The next step reports a rule that the last check found broken.
     cluster.run_for(Duration::from_millis(10));
     for partition in 0..PARTITIONS {
-        let agree = cluster.wait_for(Duration::from_secs(60), |cluster| cluster.replicas_agree(topic.name, partition));
+        let agree =
+            cluster.wait_for(Duration::from_secs(60), |cluster| cluster.replicas_agree(topic.name, partition, 0));
         assert!(agree, "rule 2: the replicas of partition {partition} differ");
     }
 }

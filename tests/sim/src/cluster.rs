@@ -724,12 +724,18 @@ impl<'a> Cluster<'a> {
         segments.flat_map(|path| node.fs.content(&path).unwrap_or_default()).collect()
     }
 
-    /// Whether all brokers have the same bytes of a partition that each of them replicates. Ignores brokers with damaged
-    /// disks. Panics if no broker has any.
-    pub fn replicas_agree(&self, topic: &str, partition: i32) -> bool {
+    /// Whether all brokers have the same bytes of a partition that each of them replicates. Their files may differ before
+    /// `log_start`. Ignores brokers with damaged disks. Panics if no broker has any.
+    pub fn replicas_agree(&self, topic: &str, partition: i32, log_start: i64) -> bool {
         let mut brokers = self.node_names("broker-");
         brokers.retain(|broker| !self.damaged(broker));
-        let logs: Vec<Vec<u8>> = brokers.iter().map(|broker| self.log_bytes(broker, topic, partition)).collect();
+        let from_start = |mut log: Vec<u8>| {
+            let deleted =
+                odradek_records::slices(&log).flatten().take_while(|it| it.header.last_offset().0 < log_start);
+            let deleted_bytes = deleted.map(|slice| slice.bytes.len()).sum();
+            log.split_off(deleted_bytes)
+        };
+        let logs = Vec::from_iter(brokers.iter().map(|broker| from_start(self.log_bytes(broker, topic, partition))));
         assert!(logs.iter().any(|log| !log.is_empty()), "{topic}-{partition} has no log");
         logs.windows(2).all(|pair| pair[0] == pair[1])
     }

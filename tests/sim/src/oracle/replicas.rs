@@ -9,7 +9,7 @@ use odradek_records::Batches;
 use crate::cluster::Cluster;
 
 /// The batches of one replica by their base offset.
-pub fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
+pub(super) fn batches(log: Vec<u8>) -> BTreeMap<i64, Bytes> {
     let mut found = BTreeMap::new();
     for slice in odradek_records::slices(&log).flatten() {
         found.insert(slice.header.base_offset.0, Bytes::copy_from_slice(slice.bytes));

@@ -10,10 +10,9 @@ use odradek_common::rng::Rng;
 use odradek_test_disks::Crash;
 
 use super::plain::{check_kept, create_assigned, elect, found, insist, recreate, send};
-use super::{LONG, PartitionWatcher, Script, ask, broker};
+use super::{LONG, PartitionWatcher, Script, ask, broker, replicas_agree};
 use crate::client::{Client, RequestFailure};
 use crate::cluster::Cluster;
-use crate::oracle::replicas;
 use crate::workload::RETRY_PAUSE;
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -216,11 +215,7 @@ fn undelete(cluster: &mut Cluster<'_>) {
         elect(cluster, name, false);
         check_kept(cluster, name, &acknowledged);
         assert_eq!(found(cluster, name).keys().next(), Some(&5), "deleted records have returned");
-        // A replica that has lost its log starts at offset 5. The files of the others still have the deleted records.
-        cluster.run_until_so("rule 2: the replicas agree", |cluster| {
-            let is_whole = |id| replicas::batches(cluster.log_bytes(&broker(id), name, 0)).contains_key(&5);
-            (1..=3).all(is_whole) && replicas::difference(cluster, name, 0, false).is_none()
-        });
+        replicas_agree(cluster, name, 5);
     }
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }

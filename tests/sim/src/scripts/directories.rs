@@ -121,7 +121,7 @@ fn missing_log(cluster: &mut Cluster<'_>) {
     cluster.restart("broker-1");
     cluster.await_full_isr(super::LONG);
     check_kept(cluster, TOPIC, &acknowledged);
-    replicas_agree(cluster, TOPIC);
+    replicas_agree(cluster, TOPIC, 0);
     stop(cluster);
 }
 

@@ -69,7 +69,7 @@ fn missed_leader(cluster: &mut Cluster<'_>) {
     cluster.restart(&one);
     watcher.until_in_sync(cluster, 3);
     check_kept(cluster, TOPIC, &acknowledged);
-    replicas_agree(cluster, TOPIC);
+    replicas_agree(cluster, TOPIC, 0);
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }
 

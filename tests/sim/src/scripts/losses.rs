@@ -318,7 +318,7 @@ fn idle_elections(cluster: &mut Cluster<'_>) {
     }
     send(cluster, TOPIC, -1, 3);
     watcher.until_in_sync(cluster, 3);
-    replicas_agree(cluster, TOPIC);
+    replicas_agree(cluster, TOPIC, 0);
     stop(cluster);
 }
 

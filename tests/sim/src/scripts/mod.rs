@@ -201,7 +201,7 @@ impl PartitionLoad {
         let records = read_all(cluster, self.topic.name);
         workload::check(0, &records, &self.history);
         self.report_broken(cluster);
-        replicas_agree(cluster, self.topic.name);
+        replicas_agree(cluster, self.topic.name, 0);
         let mut acknowledged = std::mem::take(&mut *self.history.acknowledged.lock());
         let checked = self.history.checked.load(Ordering::Relaxed);
         cluster.history.checked.fetch_add(checked, Ordering::Relaxed);
@@ -220,9 +220,9 @@ fn read_all(cluster: &mut Cluster<'_>, topic: &'static str) -> Vec<(i64, Vec<u8>
 }
 
 /// Checks rule 2 within a bound: a connection that has lost a message is given up after `replica.socket.timeout.ms`.
-fn replicas_agree(cluster: &mut Cluster<'_>, topic: &str) {
+fn replicas_agree(cluster: &mut Cluster<'_>, topic: &str, log_start: i64) {
     let mut seconds = 0;
-    while !cluster.replicas_agree(topic, 0) {
+    while !cluster.replicas_agree(topic, 0, log_start) {
         assert!(seconds < 60, "rule 2: the replicas of {topic}-0 differ");
         cluster.run_for(Duration::from_secs(1));
         seconds += 1;

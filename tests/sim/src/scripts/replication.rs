@@ -168,6 +168,6 @@ fn replaced_log(cluster: &mut Cluster<'_>) {
     }
     watcher.until_in_sync(cluster, 3);
     send(cluster, TOPIC, -1, 5);
-    replicas_agree(cluster, TOPIC);
+    replicas_agree(cluster, TOPIC, 0);
     cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
 }
