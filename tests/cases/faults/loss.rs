@@ -2,7 +2,8 @@
 //! again at random, and at last all of them together. Every acknowledged record must be there once, in order, and the
 //! replicas must be equal byte for byte.
 //!
-//! `ODRADEK_LOSS_SECONDS` sets how long nodes die (30 s when unset, ten minutes with `ODRADEK_LONG`); `ODRADEK_LOSS_SEED` replays which ones and when.
+//! `ODRADEK_LOSS_SECONDS` sets how long nodes die (30 s when unset, ten minutes with `ODRADEK_LONG`); `ODRADEK_LOSS_SEED` replays
+//! which ones and when. A run of more than a minute is paced, so that its disk space and its final check stay bounded.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,6 +19,9 @@ use rand::{Rng, SeedableRng, rngs::SmallRng, seq::IndexedRandom};
 
 const PARTITIONS: i32 = 6;
 const PRODUCERS: u32 = 3;
+const FULL_SPEED_MAX: Duration = Duration::from_secs(60);
+/// Of a paced run; about 1 GiB on each broker.
+const RECORDS_MAX: u32 = 5_000_000;
 /// After the last fault everything is well again within this.
 const HEAL_LIMIT: Duration = Duration::from_secs(60);
 
@@ -51,6 +55,8 @@ fn nothing_acknowledged_is_lost_while_nodes_are_killed() {
     let seed = seed.unwrap_or_else(|| odradek_tests::wire::now_ms() as u64);
     let during = seconds_from_env("ODRADEK_LOSS_SECONDS", if is_long() { 600 } else { 30 });
     eprintln!("ODRADEK_LOSS_SEED={seed}, {during:?}");
+    let rounds = RECORDS_MAX / (PRODUCERS * PARTITIONS as u32);
+    let pause = if during > FULL_SPEED_MAX { during / rounds } else { Duration::ZERO };
     Spec::new(3, 3).run(|cluster| {
         let mut client = cluster.client();
         client.limit = HEAL_LIMIT;
@@ -62,7 +68,11 @@ fn nothing_acknowledged_is_lost_while_nodes_are_killed() {
                 .map(|id| {
                     let ledger = ledger.clone();
                     let stop = &stop;
-                    scope.spawn(move || Writer::new(cluster.bootstrap(), id, PARTITIONS, "loss", &ledger)?.run(stop))
+                    scope.spawn(move || {
+let mut writer = Writer::new(cluster.bootstrap(), id, PARTITIONS, "loss", &ledger)?;
+writer.pause = pause;
+writer.run(stop)
+})
                 })
                 .collect();
             let outcome = break_it(cluster, &ledger, seed, during);
