@@ -95,21 +95,13 @@ def seaweed() -> Iterator[int]:
     user = {"name": KEY_ID, "credentials": [{"accessKey": KEY_ID, "secretKey": SECRET}], "actions": ["Admin"]}
     words = [
         *("chrt", "--idle", "0"),
-        str(ROOT / "target/interop/seaweedfs/bin/weed"),
-        *("server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.peers=none"),
-        *(
-            "-master.volumeSizeLimitMB=1024",
-            "-volume.max=256",
-            "-volume.minFreeSpace=0",
-            "-filer.localSocket=filer.sock",
-        ),
-        *("-s3", "-s3.port.iceberg=0", "-s3.config=users.json", "-s3.localSocket=s3.sock"),
+        str(ROOT / "tests/interop/seaweedfs/run"),
+        *("-master.volumeSizeLimitMB=1024", "-volume.max=256"),
         *(f"-{name}={port}" for name, port in ports.items()),
     ]
     with tempfile.TemporaryDirectory(prefix="odradek-seaweed-") as home, open(Path(home, "log"), "w") as log:
         Path(home, "users.json").write_text(json.dumps({"identities": [user]}))
-        env = {"HOME": home, "TMPDIR": home}
-        with subprocess.Popen(words, cwd=home, env=env, stdout=log, stderr=log) as server:
+        with subprocess.Popen(words, cwd=home, stdout=log, stderr=log) as server:
             try:
                 if not is_writable(ports):
                     sys.exit(f"SeaweedFS accepts no write:\n{Path(log.name).read_text()}")

@@ -48,16 +48,10 @@ impl SeaweedServer {
         let log = File::create(dir.path().join("log"))?;
         let guard = Command::new("sh")
             .args(["-c", GUARD, "sh"])
-            .arg(repository.join("target/interop/seaweedfs/bin/weed"))
-            .args(["-logtostderr", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"])
-            .args(["-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=256"])
-            .args(["-volume.max=64", "-volume.minFreeSpace=0", "-filer.localSocket=filer.sock"])
-            .args(["-s3", "-s3.port.iceberg=0", "-s3.config=users.json", "-s3.localSocket=s3.sock"])
+            .arg(repository.join("tests/interop/seaweedfs/run"))
+            .args(["-master.volumeSizeLimitMB=256", "-volume.max=64"])
             .args(options.iter().zip(&ports).map(|(option, port)| format!("-{option}={port}")))
             .current_dir(dir.path())
-            // It would take an administrator's key from the variables of AWS, and configs from the home directory.
-            .env_clear()
-            .envs([("HOME", dir.path()), ("TMPDIR", dir.path())])
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
