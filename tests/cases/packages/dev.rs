@@ -99,7 +99,7 @@ fn stored(ready: &Value, topic: &str) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
-fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> anyhow::Result<()> {
+fn transactions_and_all_kinds_of_groups_work_with_one_and_three_brokers() -> anyhow::Result<()> {
     let _permit = Permit::take();
     for brokers in [1, 3] {
         let (mut process, ready) =
@@ -128,6 +128,10 @@ fn transactions_and_both_group_protocols_work_with_one_and_three_brokers() -> an
             assert_eq!(message.payload(), Some(&b"committed"[..]), "{protocol}");
             consumer.commit_message(&message, CommitMode::Sync)?;
         }
+        odradek(&ready, "group reset-offsets workers --share --topic orders --to-earliest --execute")?;
+        let state: Value = serde_json::from_str(&odradek(&ready, "topic describe __share_group_state --output json")?)?;
+        assert_eq!(state["partitions"][0]["replicas"].as_array().map(Vec::len), Some(brokers));
+        assert_eq!(state["configs"]["min.insync.replicas"], brokers.div_ceil(2).to_string());
         drop(process.child.stdin.take());
         assert!(process.end()?.success());
         assert!(process.line().is_err(), "nothing follows the line of readiness");

@@ -1,7 +1,7 @@
 //! `odradek cluster restore --from-bucket` and `odradek remote take-over`, between two secured clusters with different ids.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, ensure};
 use odradek_tests::secure::{Login, Security};
@@ -77,7 +77,10 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
     fs::write(newest.with_file_name(name), &backup[..100])?;
     let line = backup.lines().find(|line| line.contains("given-up")).context("a topic")?;
     let manifest = serde_json::from_str::<serde_json::Value>(line)?["logs"][0]["head"]["manifest"].clone();
-    fs::remove_file(store.join(manifest.as_str().context("a manifest")?))?;
+    let manifest = store.join(manifest.as_str().context("a manifest")?);
+    fs::remove_file(&manifest)?;
+    let given_up_objects = fs::read_dir(manifest.parent().context("a partition's directory")?)?.count() as u64;
+    let former_backups = files(store, "backup")?;
     let former = files(store, "segment")?;
 
     spec(1, store).run(|cluster| {
@@ -121,8 +124,11 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         })?;
         ensure!(former.iter().all(|object| object.exists()), "an object of the former cluster is deleted");
         cli.says(&format!("remote take-over {config} --execute"), 0, "took over")?;
-        // The objects of the purged topic stay while a backup has it, so they may be left to delete.
-        ensure_eq!(cli.json(&format!("remote take-over {config}"))?["incarnations"], json!([]));
+        let left = cli.json(&format!("remote take-over {config}"))?;
+        ensure_eq!(left["incarnations"], json!([]));
+        ensure_eq!(former_backups.iter().find(|backup| backup.exists()), None::<&PathBuf>);
+        // The objects of the purged topic stay while a backup has it, so they alone may be left to delete.
+        ensure!(left["deleted_objects"].as_u64().is_some_and(|count| count <= given_up_objects), "{left}");
         wait_for("the former objects are deleted", LIMIT, || {
             Ok(former.iter().all(|object| !object.exists()).then_some(()))
         })?;
