@@ -9,7 +9,7 @@ use odradek_controller::raft::segment_store::SegmentStore;
 use odradek_controller::raft::snapshot::SnapshotFile;
 use odradek_controller::raft::{convert, snapshot};
 use odradek_metadata::snapshot::Position;
-use odradek_metadata::{Image, batch};
+use odradek_metadata::{Image, batch, broker_copy};
 use odradek_proto::metadata::{Batch, Record, TopicRecord, record};
 use odradek_proto::raft as proto;
 use odradek_test_disks::MemFs;
@@ -106,6 +106,18 @@ pub fn metadata_snapshot_seeds() -> Vec<Vec<u8>> {
         out
     });
     written.collect()
+}
+
+/// A broker's `metadata.image`.
+pub fn metadata_copy(data: &[u8]) {
+    let _ = broker_copy::read_position(&mut &*data, "ours");
+    if let Ok(copy) = broker_copy::read(&mut &*data) {
+        copy.image.to_records().for_each(drop);
+    }
+}
+
+pub fn metadata_copy_seeds() -> Vec<Vec<u8>> {
+    vec![include_bytes!("../../../common/metadata/tests/golden/metadata.image").to_vec()]
 }
 
 fn snapshot_file(fs: &MemFs, bytes: &[u8]) -> SnapshotFile {

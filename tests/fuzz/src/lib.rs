@@ -6,6 +6,7 @@
 //! added to `TARGETS` belongs there too; a test sees to it.
 
 mod acls;
+mod backups;
 mod configs;
 mod controller;
 mod coordinators;
@@ -59,10 +60,13 @@ pub const TARGETS: &[Target] = &[
     target("raft_messages", controller::raft_messages, controller::raft_messages_seeds),
     target("metadata_batch", controller::metadata_batch, controller::metadata_batch_seeds),
     target("metadata_snapshot", controller::metadata_snapshot, controller::metadata_snapshot_seeds),
+    target("metadata_copy", controller::metadata_copy, controller::metadata_copy_seeds),
     // Written by people.
     target("properties", texts::properties, texts::properties_seeds),
     target("patterns", texts::patterns, texts::patterns_seeds),
     target("meta_properties", texts::meta_properties, texts::meta_properties_seeds),
+    target("backup", backups::backup, backups::backup_seeds),
+    target("source_settings", mirrors::source_settings, mirrors::source_settings_seeds),
     // From clients that log in, their servers, and identity providers.
     target("sasl_plain", sasl::plain, sasl::plain_seeds),
     target("scram_server", sasl::scram_server, sasl::scram_server_seeds),

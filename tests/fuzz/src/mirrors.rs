@@ -1,10 +1,11 @@
-//! The batches with which a mirror's source answers a fetch.
+//! The batches with which a mirror's source answers a fetch, and the settings with which nodes connect to it.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use odradek_broker_core::mirror_source::{BatchLimits, usable_batches};
 use odradek_broker_storage::{Log, LogConfig, LogDir, LogLocation, ProducerStateConfig, Recovery, ReplicatedBatches};
+use odradek_client::mirror_source::SourceSettings;
 use odradek_common::fs::Fs as _;
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, TopicPartition, Uuid};
@@ -109,4 +110,20 @@ mod tests {
     fn the_seeds_are_copied_whole() {
         super::source_batches_seeds().iter().for_each(|seed| assert_eq!(&super::copy(seed), seed));
     }
+}
+
+/// The settings of a source, which every node reads from the metadata.
+pub fn source_settings(data: &[u8]) {
+    let _ = SourceSettings::decode(data).map(|settings| settings.summary()).map_err(|error| error.to_string());
+}
+
+pub fn source_settings_seeds() -> Vec<Vec<u8>> {
+    let with_password = "security.protocol=SASL_SSL\nsasl.mechanism=SCRAM-SHA-512\n\
+        sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=\"a\" password=\"b\";\n\
+        ssl.truststore.type=PEM\nssl.truststore.location=/ca.pem\nfile./ca.pem=AAAA\n";
+    let with_keytab = "security.protocol=SASL_PLAINTEXT\nsasl.kerberos.service.name=kafka\n\
+        sasl.jaas.config=com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true keyTab=\"/k\" principal=\"a@B\";\n\
+        file./k=BQI=\n";
+    let valid = |text: &str| SourceSettings::decode(text.as_bytes()).map(|_| text.into()).expect("valid settings");
+    [with_password, with_keytab].map(valid).into()
 }
