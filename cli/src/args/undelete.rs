@@ -19,7 +19,7 @@ pub struct TopicUndeleteArgs {
     /// One of several deleted topics of this name. Default: the most recent one.
     #[arg(long, value_name = "ID", allow_hyphen_values = true, value_parser = topic_id)]
     pub id: Option<TopicId>,
-    /// Restore it under this name. Groups then begin without their offsets.
+    /// Restore it under this name.
     #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub new_name: Option<String>,
     /// Restore it even if partitions have lost their records.
