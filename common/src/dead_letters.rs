@@ -18,6 +18,8 @@ pub const MESSAGE_HEADER: &str = "__dlq.errors.message";
 pub const TOPIC_ID_HEADER: &str = "odradek.dlq.topic.id";
 /// The original's timestamp. Exactly the letters with a whole copy have it.
 pub const TIMESTAMP_HEADER: &str = "odradek.dlq.timestamp";
+/// The original's timestamp in a letter without a copy. A restore or a failover keeps the topic's id, and may use an offset again.
+pub const EXPECTED_TIMESTAMP_HEADER: &str = "odradek.dlq.expected.timestamp";
 /// Precedes the name of each copied header, which could otherwise pass for one of the letter, or delay the letter.
 pub const COPIED_HEADER_PREFIX: &str = "odradek.dlq.header.";
 

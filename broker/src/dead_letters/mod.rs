@@ -135,8 +135,13 @@ impl DeadLetters {
         let source = format.key.partition;
         self.provide_topic(topic).await?;
         let destination = self.destination(topic, source.partition)?;
-        if format.copies && pending.originals.end <= next {
-            pending.originals = self.read(source, next, pending).await.map_err(DeadLetterError::Unreadable)?;
+        if pending.originals.end <= next {
+            pending.originals = match self.read(source, next, pending).await {
+                Ok(originals) => originals,
+                Err(code) if format.copies => return Err(DeadLetterError::Unreadable(code)),
+                // The timestamp alone is no reason to hold a record.
+                Err(_) => OriginalRecords::none_before(next.plus(1)),
+            };
         }
         let batch = pending.batch(format, self.parts.world.timestamp(), destination.batch_bytes_max);
         let count = batch.letters.count() as u64;

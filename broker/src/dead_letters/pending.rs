@@ -76,28 +76,29 @@ impl PendingLetters {
         self.written_until = end;
     }
 
-    /// The next letters. With copies, the batch ends where `originals` end.
+    /// The next letters. The batch ends where `originals` end.
     pub fn batch(&self, format: &LetterFormat<'_>, now: Timestamp, bytes_max: usize) -> LetterBatch {
         let mut batch = LetterBatch { letters: RecordBatchBuilder::new(), end: self.written_until, without_copy: 0 };
         let offsets = offsets_from(&self.ranges, self.written_until);
-        for (offset, range) in offsets.take_while(|(offset, _)| !format.copies || *offset < self.originals.end) {
-            let size_alone = |original| {
+        for (offset, range) in offsets.take_while(|(offset, _)| *offset < self.originals.end) {
+            let original = self.originals.records.get(&offset);
+            let size_alone = |copies| {
                 let mut alone = RecordBatchBuilder::new();
-                format.append(&mut alone, now, offset, range, original);
+                LetterFormat { copies, ..*format }.append(&mut alone, now, offset, range, original);
                 alone.size()
             };
-            let mut original = self.originals.records.get(&offset).filter(|_| format.copies);
-            let mut size = size_alone(original);
-            let is_oversized = original.take_if(|_| size > bytes_max).is_some();
-            if is_oversized {
-                size = size_alone(None);
+            let mut copies = format.copies && original.is_some();
+            let mut size = size_alone(copies);
+            if copies && size > bytes_max {
+                copies = false;
+                size = size_alone(copies);
             }
             let total = batch.letters.size() + size - HEADER_BYTES + POSITION_BYTES_MAX;
             if total > bytes_max.min(BATCH_BYTES_MAX) && !batch.letters.is_empty() {
                 break;
             }
-            format.append(&mut batch.letters, now, offset, range, original);
-            batch.without_copy += usize::from(format.copies && original.is_none());
+            LetterFormat { copies, ..*format }.append(&mut batch.letters, now, offset, range, original);
+            batch.without_copy += usize::from(format.copies && !copies);
             batch.end = offset.plus(1);
         }
         batch
@@ -162,7 +163,9 @@ impl LetterFormat<'_> {
             (names::MESSAGE_HEADER, range.cause.message().to_owned()),
             (names::TOPIC_ID_HEADER, self.key.partition.topic_id.to_string()),
         ];
-        facts.extend(original.map(|record| (names::TIMESTAMP_HEADER, record.timestamp.0.to_string())));
+        let timestamp_header = if self.copies { names::TIMESTAMP_HEADER } else { names::EXPECTED_TIMESTAMP_HEADER };
+        facts.extend(original.map(|record| (timestamp_header, record.timestamp.0.to_string())));
+        let original = original.filter(|_| self.copies);
         let copied = original.into_iter().flat_map(|record| &record.headers);
         let copied =
             Vec::from_iter(copied.map(|header| {

@@ -61,7 +61,9 @@ async fn list_groups(context: &Context) -> Result<(), ClientError> {
         });
         Table::new(&["GROUP", "TOPIC", "LETTERS IN TOPIC"], rows)
             .alarms(entries.iter().map(|one| one.letters.is_none()))
-            .if_empty(format!("No group writes dead letters. A group's config {GROUP_TOPIC_CONFIG} turns them on."))
+            .if_empty(format!(
+                "No group that you may see writes dead letters. A group's config {GROUP_TOPIC_CONFIG} turns them on."
+            ))
     })
 }
 

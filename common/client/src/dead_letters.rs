@@ -145,13 +145,11 @@ impl OriginalReader {
             return Ok(LetterOriginal::Whole(letter.copy(Timestamp(timestamp))));
         }
         let has_copy = own.key.is_some() || own.value.is_some();
-        // Without the topic's id, the offset may be that of a later topic of the same name.
-        let is_original = |found: &Record| {
-            if has_copy {
-                found.key == own.key && found.value == own.value
-            } else {
-                letter.origin.topic_id.is_some() || found.timestamp <= own.timestamp
-            }
+        // The offset may have been used again: after a restore or a failover, or in a later topic of the same name.
+        let is_original = |found: &Record| match header(own, names::EXPECTED_TIMESTAMP_HEADER) {
+            Some(expected) => found.timestamp == Timestamp(expected),
+            None if has_copy => found.key == own.key && found.value == own.value,
+            None => found.timestamp <= own.timestamp,
         };
         Ok(match self.read(&letter.origin).await? {
             Some(found) if is_original(&found) => LetterOriginal::Whole(found),

@@ -131,6 +131,40 @@ fn a_replay_restores_each_record_from_its_copy_or_its_topic_and_never_another() 
     });
 }
 
+/// The restore keeps the topic's id, and none of its records. All timestamps are older than the letters.
+#[test]
+fn a_letter_does_not_stand_for_another_record_at_its_offset_after_a_restore() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let backup = dir.path().join("backup").display().to_string();
+    let at = now_ms() - 5_000;
+    let mut old_letters = Vec::new();
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok("topic create jobs")?;
+        cli.ok(&format!("topic create dlq.jobs -c {ACCEPTS_LETTERS}"))?;
+        configure(&cli, "g", "dlq.jobs", "")?;
+        cli.ok(&format!("cluster backup {backup}"))?;
+        produce(&cli, "jobs", [json!({"value": "poison", "timestamp_ms": at})])?;
+        cli.ok("consume jobs --share g -n 1 --ack reject")?;
+        ensure_eq!(letters(&cli, "g", 1)?[0]["record"]["value"], "poison");
+        old_letters = records(&cli, "dlq.jobs")?;
+        Ok(())
+    });
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok(&format!("cluster restore {backup}"))?;
+        produce(&cli, "dlq.jobs", old_letters.clone())?;
+        produce(&cli, "jobs", [json!({"value": "another", "timestamp_ms": at + 1})])?;
+        cli.says("dlq replay g --execute", 1, "the record is deleted and was not copied: 1 letter")?;
+
+        cli.ok("consume jobs --share g -n 1 --ack reject")?;
+        let found = letters(&cli, "g", 2)?;
+        ensure_eq!([&found[0]["record"], &found[1]["record"]["value"]], [&Value::Null, &json!("another")]);
+        Ok(())
+    });
+    Ok(())
+}
+
 /// Two records for each of two partitions.
 fn awkward_records() -> [Value; 4] {
     let at = now_ms() - 5_000;

@@ -87,7 +87,8 @@ struct LetterReplay<'a> {
     command: &'a DlqReplayArgs,
     reader: LetterReader,
     targets: BTreeMap<String, ReplayTarget>,
-    seen: HashSet<LetterOrigin>,
+    /// With the record's timestamp, if it is known: a restore or a failover may use an offset again.
+    seen: HashSet<(LetterOrigin, Option<i64>)>,
     pacer: Option<CopyPacer>,
     /// Behind the last letter that `report` includes.
     positions: BTreeMap<i32, i64>,
@@ -124,7 +125,8 @@ impl LetterReplay<'_> {
             self.report.deleted += 1;
             return Ok(());
         };
-        if !self.seen.insert(letter.origin.clone()) {
+        let is_whole = matches!(original, LetterOriginal::Whole(_));
+        if !self.seen.insert((letter.origin.clone(), record.timestamp.filter(|_| is_whole).map(|time| time.0))) {
             self.report.repeated += 1;
             return Ok(());
         }
@@ -158,7 +160,7 @@ impl LetterReplay<'_> {
         let volume = self.report.topics.entry(name.clone()).or_default();
         volume.records += 1;
         volume.bytes += record.size() as u64;
-        self.report.without_headers += usize::from(matches!(original, LetterOriginal::KeyAndValue(_)));
+        self.report.without_headers += usize::from(!is_whole);
         Ok(())
     }
 
