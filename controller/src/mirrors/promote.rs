@@ -19,8 +19,8 @@ use odradek_client::relay::LeaderAnswers;
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_common::time::Instant;
 use odradek_common::{ApiError, ErrorCode, Offset, TopicId, TopicPartition};
-use odradek_metadata::Topic;
 use odradek_metadata::mirrors::{Mirror, NamePatterns, is_pattern};
+use odradek_metadata::{ConfigResource, Image, Topic};
 use odradek_proto::admin::MirrorRemark;
 
 pub use self::findings::PromotionFindings;
@@ -148,7 +148,7 @@ impl MirrorPromoter {
         let is_quiet = outlook.obstacles.is_empty();
         self.check_topics(sides, &last, problems, &mut outlook.obstacles);
         self.check_logs(sides, &first, &last, &mut outlook.obstacles).await?;
-        outlook.add_groups(&last);
+        outlook.add_groups(&last, &self.steward.image());
         self.check_names(&last, outlook);
         outlook.ends = ends_by_topic(&last.topics, |_, at| last.source_ends.of(at).ok().map(|end| end.offset));
         *quiet_since = Some(if is_quiet { first } else { last });
@@ -268,7 +268,7 @@ impl MirrorPromoter {
 }
 
 impl PromotionOutlook {
-    fn add_groups(&mut self, last: &SourceObservation) {
+    fn add_groups(&mut self, last: &SourceObservation, image: &Image) {
         self.group_count = last.offsets.group_count;
         for (group, problem) in &last.offsets.problems {
             self.obstacles.add("offsets", problem.clone()).group = group.clone();
@@ -281,6 +281,14 @@ impl PromotionOutlook {
             let message =
                 format!("group {group} has members at the source; what they commit after the promotion is not copied");
             self.warnings.add("source_members", message).group = group.clone();
+        }
+        let has_configs =
+            |group: &str| image.resource_configs(&ConfigResource::group(group)).is_some_and(|own| !own.is_empty());
+        for (group, _) in last.groups.groups.iter().filter(|(name, group)| group.is_share && !has_configs(name)) {
+            let message = format!(
+                "the configs of share group {group} are not copied; if it has dead letters or delays, set them here first"
+            );
+            self.warnings.add("group_configs", message).group = group.clone();
         }
     }
 }

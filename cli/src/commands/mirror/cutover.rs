@@ -15,6 +15,8 @@ use odradek_terminal::output::{self, Page, Table, counted, some_of};
 use super::{Context, call, create, extent, json};
 use crate::args::mirror::{ExecuteFlags, MirrorPromoteArgs, MirrorSelection, NewMirrorArgs};
 
+const STRANDED_GROUPS: &str = "Reset each group that the mirror does not copy, if it has read these records: it would skip new records at their offsets.";
+
 pub async fn promote(context: &Context, args: MirrorPromoteArgs) -> Result<(), ClientError> {
     let MirrorPromoteArgs { selection, quiet_for, wait, mode } = args;
     let request = PromoteMirrorRequest { quiet_ms: Some(quiet_for.as_millis() as u32), ..promotion(selection, mode) };
@@ -119,6 +121,7 @@ fn cuts_page(name: &str, verb: &str, MirrorCuts { topics, cuts, .. }: &MirrorCut
         .lines((!cuts.is_empty()).then_some(loss))
         .table(table.alarms(vec![true; cuts.len()]).if_empty("No record is discarded."))
         .lines(cuts.first().map(|_| "A compacted partition among these is copied again from its start.".to_owned()))
+        .lines(cuts.first().map(|_| STRANDED_GROUPS.to_owned()))
         .lines(hint(mode))
 }
 

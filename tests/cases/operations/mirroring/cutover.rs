@@ -117,7 +117,9 @@ fn a_promotion_waits_for_writers_and_brings_the_last_offsets() {
         cli.ok(&format!("mirror create empty --source {} --topics typo*", source.bootstrap()))?;
         cli.says("mirror promote empty --quiet-for 100ms --wait 0 --execute", 1, "has no topic")?;
         cli.ok("mirror resume m")?;
-        cli.says("mirror promote m --execute", 0, "group moved has consumed in this cluster")?;
+        let promoted = cli.run("mirror promote m --execute")?;
+        promoted.expect(0, "group moved has consumed in this cluster")?;
+        promoted.expect(0, "the configs of share group queue are not copied")?;
         let end = source.client().end_offset(TOPIC, 0)?;
         ensure_eq!(write(target, 1)?, end);
         for (group, offset) in [("reader", 2), ("moved", 2), ("ahead", end)] {
@@ -159,6 +161,7 @@ fn a_former_source_follows_after_a_failover_and_is_promoted_again() {
         ensure_eq!(write(first, 1)?, 8);
         let cuts = json!([{"topic": TOPIC, "partition": 0, "from_offset": 5, "end_offset": 9}]);
         ensure_eq!(first.cli().json(&reverse)?["cuts"], cuts);
+        first.cli().says(&reverse, 0, "would skip new records")?;
         ensure_eq!(first.cli().json(&format!("{reverse} --execute"))?["cuts"], cuts);
         first.cli().ok("mirror promote back --quiet-for 100ms --execute")?;
         await_copy(second, first)?;
