@@ -145,6 +145,8 @@ launch() { # NODE [ARGUMENT...]; sets `pid`
         setsid "$bin/odradek-${1%-*}" "${@:2}" </dev/null >/dev/null 2>>"$at/log" 9<&- &
     } 8<"$at"
     pid=$!
+    # Bash would report a node that is killed while this script builds the console.
+    disown "$pid" 2>/dev/null || true
     printf '%s\n' "$pid" >"$at/pid"
     printf '%s %s%s\n' "$pid" "${address_of[$1]}" "${clients_of[$1]:+ ${clients_of[$1]}}" >"$at/address"
 }
