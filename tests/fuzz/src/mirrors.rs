@@ -104,14 +104,6 @@ pub fn source_batches_seeds() -> Vec<Vec<u8>> {
     (0..placed.len()).map(|first| placed[first..].concat()).chain([distant]).collect()
 }
 
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_seeds_are_copied_whole() {
-        super::source_batches_seeds().iter().for_each(|seed| assert_eq!(&super::copy(seed), seed));
-    }
-}
-
 /// The settings of a source, which every node reads from the metadata.
 pub fn source_settings(data: &[u8]) {
     let _ = SourceSettings::decode(data).map(|settings| settings.summary()).map_err(|error| error.to_string());
@@ -126,4 +118,12 @@ pub fn source_settings_seeds() -> Vec<Vec<u8>> {
         file./k=BQI=\n";
     let valid = |text: &str| SourceSettings::decode(text.as_bytes()).map(|_| text.into()).expect("valid settings");
     [with_password, with_keytab].map(valid).into()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_seeds_are_copied_whole() {
+        super::source_batches_seeds().iter().for_each(|seed| assert_eq!(&super::copy(seed), seed));
+    }
 }
