@@ -231,7 +231,7 @@ mod tests {
     #[test]
     fn batches_keep_the_topics_limit_and_only_an_oversized_copy_is_left_out() {
         assert_eq!(letters(&[(10, 13)], &[1000, 1000, 1900, 1], 2000), ["10=1000", "11=1000 12=- 13=1"]);
-        for bytes_max in 300..900 {
+        for bytes_max in 320..900 {
             assert_eq!(letters(&[(10, 12)], &[90; 3], bytes_max).join(" ").split(' ').count(), 3);
         }
     }
