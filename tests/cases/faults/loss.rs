@@ -69,10 +69,10 @@ fn nothing_acknowledged_is_lost_while_nodes_are_killed() {
                     let ledger = ledger.clone();
                     let stop = &stop;
                     scope.spawn(move || {
-let mut writer = Writer::new(cluster.bootstrap(), id, PARTITIONS, "loss", &ledger)?;
-writer.pause = pause;
-writer.run(stop)
-})
+                        let mut writer = Writer::new(cluster.bootstrap(), id, PARTITIONS, "loss", &ledger)?;
+                        writer.pause = pause;
+                        writer.run(stop)
+                    })
                 })
                 .collect();
             let outcome = break_it(cluster, &ledger, seed, during);
