@@ -6,6 +6,7 @@ import fcntl
 import hashlib
 import os
 import platform
+import re
 import shlex
 import sys
 from collections.abc import Mapping
@@ -43,9 +44,7 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
         target = "--target={}.{}.{}".format(arch.target, *GLIBC)
         packages = [f"--package={crate}" for crate in crates.values()]
         command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", f"--profile={profile}", "--locked", target, *packages]
-        # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
-        # does not inherit CARGO_PROFILE_RELEASE_STRIP.
-        command += [f"--config=profile.release.package.{crate}.strip='none'" for crate in SAMPLED_CRATES]
+        command += [f"--config=profile.release.package.{setting}" for setting in crate_settings(root)]
         variables = environment(root, directory, tools, sysroot)
         if merger:
             variables = train(root, programs, command, variables, merger)
@@ -55,6 +54,21 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
         if needed > GLIBC:
             raise PackageError("{} needs glibc {}.{}; check cargo's config for a linker".format(name, *needed))
     return programs
+
+
+def crate_settings(root: Path) -> list[str]:
+    """Overrides the release profile, which accepts larger programs for a short first build."""
+    manifest = (root / "Cargo.toml").read_text(encoding="utf-8")
+    overrides = manifest.partition("[profile.release.package]")[2].partition("\n[")[0]
+    unoptimised = re.findall(r"^([\w-]+)\.opt-level = 0$", overrides, re.MULTILINE)
+    return [
+        *(f"{crate}.opt-level='z'" for crate in [*unoptimised, "odradek-console"]),
+        # Each further unit has its own copies of generic functions.
+        *(f"{crate}.codegen-units=1" for crate in ("odradek-cli", "odradek-console")),
+        # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
+        # does not inherit CARGO_PROFILE_RELEASE_STRIP.
+        *(f"{crate}.strip='none'" for crate in SAMPLED_CRATES),
+    ]
 
 
 def train(root: Path, programs: Path, command: list[str], variables: dict[str, str], merger: str) -> dict[str, str]:

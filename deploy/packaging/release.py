@@ -78,7 +78,9 @@ class Release:
                 )
             elf.requirements(source, self.arch)
             copy.parent.mkdir(exist_ok=True)
-            run([self.arch.strip(), "--strip-debug", "-o", copy, source])
+            # A third of the symbols label exception tables, and nothing reads them.
+            labels = ["--wildcard", "--strip-symbol=GCC_except_table*"]
+            run([self.arch.strip(), "--strip-debug", *labels, "-o", copy, source])
             copy.chmod(0o755)
             reported = run([*self.arch.emulator(), copy, "--version"]).decode(errors="replace").strip()
             if reported.split()[:2] != [name, self.version]:
