@@ -266,11 +266,7 @@ mod tests {
 
     #[test]
     fn a_session_is_longer_than_the_nodes_heartbeat_interval() {
-        let node = |name: &str| match name {
-            "group.consumer.heartbeat.interval.ms" => Some("50000"),
-            _ => broker_definition(name).and_then(|definition| definition.default),
-        };
-        let limits = GroupLimits::from(node);
+        let limits = GroupLimits::with(&[("group.consumer.heartbeat.interval.ms", "50000")]);
         assert_eq!(limits.check([]), Ok(()));
         let expected = "consumer.session.timeout.ms must be greater than consumer.heartbeat.interval.ms";
         assert_eq!(limits.check([("consumer.session.timeout.ms", "46000")]).unwrap_err().to_string(), expected);
