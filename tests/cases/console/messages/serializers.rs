@@ -74,6 +74,7 @@ fn start_apicurio(project: &Path, dir: &Path) -> Result<(Process, String)> {
     let jar = files.into_iter().find(|path| path.to_string_lossy().ends_with("-runner.jar")).context("no server")?;
     let port = free_port();
     let mut java = Command::new("java");
+    java.arg(odradek_tests::java::temporary_dir_option());
     java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dquarkus.http.host=127.0.0.1"]);
     java.arg(format!("-Dquarkus.http.port={port}")).arg("-jar").arg(jar).current_dir(dir);
     let server = Process::start(java, &dir.join("log"))?;

@@ -59,8 +59,6 @@ fn application(cluster: &Cluster, framework: &str) -> anyhow::Result<Command> {
         "--seconds",
         "0",
     ]);
-    // An example that is stopped leaves its temporary directory behind.
-    command.env("JDK_JAVA_OPTIONS", format!("-Djava.io.tmpdir={}", cluster.scratch("state")?.display()));
     command.arg("--command-config").arg(own).arg("--admin-config").arg(admin);
     Ok(command)
 }
