@@ -124,6 +124,7 @@ impl Api {
             role: NodeKind::Controller,
             node_id,
             address: address.to_string(),
+            protocol: None,
         };
         let image = self.cache.image();
         if image.controllers().next().is_none() {

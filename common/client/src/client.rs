@@ -8,12 +8,12 @@ use odradek_common::config::{HostPort, SaslMechanism};
 use odradek_common::security::{NodeKind, ScramMechanism, Secret};
 use odradek_node::World;
 use odradek_node::security::sasl::Dialer;
-use odradek_proto::admin::{BrokerDescription, ListBrokersRequest, QuorumStatusRequest};
+use odradek_proto::admin::{ListBrokersRequest, QuorumStatusRequest};
 
 use crate::ClusterOptions;
 use crate::admin::Admin;
 use crate::cluster::identity::{NodeIdentity, identify, probe};
-use crate::cluster::{BrokerClient, ClusterAdmin};
+use crate::cluster::{BrokerClient, ClusterAdmin, brokers};
 use crate::error::{ClientError, Denial};
 use crate::insight::ReaderClock;
 use crate::kafka::TopicClient;
@@ -151,7 +151,9 @@ impl Client {
     pub async fn brokers(&self) -> Result<BrokerClient, ClientError> {
         if let (Err(_), Some(mut admin)) = (self.bootstrap(), self.named_controllers()?) {
             let cluster_id = admin.call("quorum", QuorumStatusRequest { local: true }).await?.cluster_id;
-            let listed = endpoints(&admin.call("brokers", ListBrokersRequest::default()).await?.brokers);
+            let protocol = brokers::dialed_protocol(&self.world);
+            let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
+            let listed = Vec::from_iter(registered.iter().flat_map(|broker| brokers::addresses_for(broker, protocol)));
             let nodes = identify(&self.world, NodeKind::Broker, &listed, self.options.timeout).await.into_iter();
             let own: Vec<_> = nodes.filter(|node| node.cluster_id == cluster_id).map(|node| node.address).collect();
             if own.is_empty() {
@@ -263,8 +265,8 @@ impl Client {
 
     /// Brokers that do not respond cannot name their cluster, so the controllers must know one of their addresses.
     async fn check_registered(&self, named: &[HostPort]) -> Result<(), ClientError> {
-        let registered = endpoints(&self.admin()?.call("brokers", ListBrokersRequest::default()).await?.brokers);
-        if named.iter().any(|address| registered.contains(address)) {
+        let registered = brokers::list(&mut self.admin()?).await?;
+        if registered.iter().flat_map(brokers::addresses).any(|address| named.contains(&address)) {
             return Ok(());
         }
         Err(ClientError::unreachable(format!(
@@ -274,12 +276,4 @@ impl Client {
             joined(&self.target()?.addresses.controllers)
         )))
     }
-}
-
-fn endpoints(brokers: &[BrokerDescription]) -> Vec<HostPort> {
-    brokers
-        .iter()
-        .flat_map(|broker| &broker.endpoints)
-        .filter_map(|endpoint| endpoint.split_once("://")?.1.parse().ok())
-        .collect()
 }

@@ -94,6 +94,8 @@ pub struct NodePeer {
     pub node_id: Option<i32>,
     /// `HOST:PORT`.
     pub address: String,
+    /// The security protocol of a broker's listener, as `SASL_SSL`. Controllers before release 0.3.0 name none.
+    pub protocol: Option<String>,
 }
 
 impl NodeQuery {

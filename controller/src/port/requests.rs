@@ -186,6 +186,7 @@ impl KafkaRequests {
             role: NodeKind::Broker,
             node_id: Some(id.0),
             address: HostPort { host: endpoint.host.clone(), port: endpoint.port }.to_string(),
+            protocol: Some(endpoint.security_protocol.name().to_owned()),
         });
         peers.collect()
     }

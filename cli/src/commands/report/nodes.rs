@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use odradek_client::cluster::brokers::dialed_protocol;
 use odradek_client::cluster::identity::wrong_protocol;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerConnection;
@@ -18,7 +19,7 @@ use odradek_common::config::HostPort;
 use odradek_common::security::NodeKind;
 use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
+use odradek_node::diagnostics::{NodeIdentity, NodePeer, NodeQuery};
 use odradek_wire::{ApiKey, DescribeClusterRequest, DescribeClusterResponse, Request, own};
 
 use crate::commands::Context;
@@ -95,7 +96,7 @@ pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -
             }
             let field = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
             let identity: Option<NodeIdentity> = field.and_then(|field| serde_json::from_slice(field).ok());
-            expected.extend(named_nodes(&node, &response, identity.as_ref()));
+            expected.extend(named_nodes(&node, &response, identity.as_ref(), dialed_protocol(world)));
             Ok(identity)
         });
         answers.insert((node.role, node.address), answer);
@@ -107,12 +108,17 @@ fn named_nodes(
     asked: &NodeAddress,
     response: &DescribeClusterResponse,
     identity: Option<&NodeIdentity>,
+    protocol: &str,
 ) -> Vec<NodeAddress> {
     let same_role = response.brokers.iter().filter_map(|node| {
         let address = HostPort { host: node.host.to_string(), port: node.port.try_into().ok()? };
         Some(NodeAddress { role: asked.role, id: Some(node.broker_id), address })
     });
-    let peers = identity.iter().flat_map(|identity| &identity.peers).filter_map(|peer| {
+    // A listener of another protocol would report the attempt as a problem. It is tried only for lack of a better one.
+    let peers = identity.map_or(&[][..], |identity| &identity.peers);
+    let fits = |peer: &NodePeer| peer.protocol.as_deref() == Some(protocol);
+    let fitting: BTreeSet<_> = peers.iter().filter(|peer| fits(peer)).map(|peer| peer.node_id).collect();
+    let peers = peers.iter().filter(|peer| fits(peer) || !fitting.contains(&peer.node_id)).filter_map(|peer| {
         Some(NodeAddress { role: peer.role, id: peer.node_id, address: peer.address.parse().ok()? })
     });
     let itself = identity.map(|identity| NodeAddress { id: Some(identity.node_id), ..asked.clone() });

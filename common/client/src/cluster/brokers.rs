@@ -1,5 +1,7 @@
 //! Lists the brokers, and decommissions one. Only Odradek's controllers offer a decommission.
 
+use odradek_common::config::HostPort;
+use odradek_node::World;
 use odradek_proto::admin::{
     BrokerDescription, DecommissionBrokerRequest, DecommissionStatus, DescribeDecommissionRequest, ListBrokersRequest,
     RecommissionBrokerRequest,
@@ -16,6 +18,36 @@ pub async fn list(admin: &mut ClusterAdmin) -> Result<Vec<BrokerDescription>, Cl
     let mut brokers = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
     brokers.sort_by_key(|broker| broker.broker_id);
     Ok(brokers)
+}
+
+/// The security protocol in which this world connects to brokers.
+pub fn dialed_protocol(world: &World) -> &'static str {
+    let dialer = &world.dialers.brokers;
+    match (dialer.has_login(), dialer.has_tls()) {
+        (false, false) => "PLAINTEXT",
+        (false, true) => "SSL",
+        (true, false) => "SASL_PLAINTEXT",
+        (true, true) => "SASL_SSL",
+    }
+}
+
+/// The addresses of all listeners of a broker.
+pub fn addresses(broker: &BrokerDescription) -> Vec<HostPort> {
+    broker.endpoints.iter().filter_map(|endpoint| address_of(endpoint)).collect()
+}
+
+/// The addresses for a client of this protocol. Other listeners would refuse it, and report that as a problem.
+///
+/// Without such a listener, the result has all: a proxy may end TLS, and older controllers name no protocols.
+pub fn addresses_for(broker: &BrokerDescription, protocol: &str) -> Vec<HostPort> {
+    let listeners = broker.endpoints.iter().zip(&broker.endpoint_protocols);
+    let fitting = listeners.filter(|(_, own)| *own == protocol).filter_map(|(endpoint, _)| address_of(endpoint));
+    let fitting: Vec<_> = fitting.collect();
+    if fitting.is_empty() { addresses(broker) } else { fitting }
+}
+
+fn address_of(endpoint: &str) -> Option<HostPort> {
+    endpoint.split_once("://")?.1.parse().ok()
 }
 
 /// Starts a decommission. `None` if an earlier attempt, whose response was lost, has removed the broker already.
@@ -59,4 +91,26 @@ pub async fn bytes_left(client: &Client, status: &DecommissionStatus) -> Option<
 pub async fn recommission(client: &Client, id: i32) -> Result<i32, ClientError> {
     let request = RecommissionBrokerRequest { broker_id: Some(id), ..Default::default() };
     Ok(client.controllers("broker recommission").await?.call("recommission", request).await?.undone)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_dials_the_listeners_of_its_protocol_or_else_all() {
+        let ports = |protocols: &[&str], dialed: &str| {
+            let broker = BrokerDescription {
+                endpoints: ["INNER://a:1", "OUTER://[::1]:2", "OTHER://a:3"].map(str::to_owned).into(),
+                endpoint_protocols: protocols.iter().map(|&name| name.to_owned()).collect(),
+                ..Default::default()
+            };
+            Vec::from_iter(addresses_for(&broker, dialed).iter().map(|address| address.port))
+        };
+        let protocols = ["SSL", "SASL_SSL", "SASL_SSL"];
+        assert_eq!(ports(&protocols, "SSL"), [1]);
+        assert_eq!(ports(&protocols, "SASL_SSL"), [2, 3]);
+        assert_eq!(ports(&protocols, "PLAINTEXT"), [1, 2, 3]);
+        assert_eq!(ports(&[], "SSL"), [1, 2, 3]);
+    }
 }

@@ -20,13 +20,7 @@ impl ClusterCall for proto::ListBrokersRequest {
         let image = super::image::read(brokers, &[]).await?;
         let lists_fenced = brokers.serves(ApiKey::DescribeCluster, super::image::WITH_FENCED).await?;
         // Metadata has only the listener of this connection, and not its name.
-        let dialer = &brokers.world.dialers.brokers;
-        let protocol = match (dialer.has_login(), dialer.has_tls()) {
-            (false, false) => "PLAINTEXT",
-            (false, true) => "SSL",
-            (true, false) => "SASL_PLAINTEXT",
-            (true, true) => "SASL_SSL",
-        };
+        let protocol = super::brokers::dialed_protocol(&brokers.world);
         let described = image.brokers().map(|broker| proto::BrokerDescription {
             broker_id: broker.id.0,
             broker_epoch: -1,

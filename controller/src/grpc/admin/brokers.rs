@@ -28,11 +28,13 @@ pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::Lis
         let broker = summary.broker;
         let (hidden_leaders, hidden_replicas) = hidden.get(&broker.id).copied().unwrap_or_default();
         let endpoints = broker.endpoints.iter().map(ToString::to_string);
+        let protocols = broker.endpoints.iter().map(|endpoint| endpoint.security_protocol.name().to_owned());
         proto::BrokerDescription {
             broker_id: broker.id.0,
             broker_epoch: broker.epoch.0,
             incarnation_id: broker.incarnation.to_string(),
             endpoints: endpoints.collect(),
+            endpoint_protocols: protocols.collect(),
             rack: broker.rack.clone(),
             fenced: broker.fenced,
             in_controlled_shutdown: broker.in_controlled_shutdown,

@@ -90,6 +90,9 @@ fn late_trust_store(cluster: &Cluster) -> anyhow::Result<()> {
     fs::copy(cluster.secured().authority_file(), &trust)?;
     wait_for("the late store", LIMIT, || is_served(cluster, &alice).map(Some))?;
     wait_for("the end of the findings", LIMIT, || admin.ok("status").map(Some))?;
+    // The commands have no certificate, and learn the broker's listeners from the controller.
+    admin.ok(&format!("report {} --stack-seconds 0 --collect-seconds 20", cluster.scratch("report")?.display()))?;
+    ensure!(!cluster.broker(1).log_text().contains("tls.handshake_failed"), "a command has dialed the listener SSL");
 
     // The operator can also take the config back while the listener is closed.
     fs::remove_file(&trust)?;

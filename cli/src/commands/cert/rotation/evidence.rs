@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use odradek_client::Client;
+use odradek_client::cluster::brokers;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::config::{HostPort, KeyStoreSettings, TlsSettings, TrustStoreSettings};
 use odradek_common::security::{NodeKind, NodeName, Secret};
@@ -56,8 +57,7 @@ pub async fn list_nodes(client: &Client, without: &[NodeName]) -> Result<ListedN
     let mut admin = client.controllers("cert rotate-authority").await?;
     let mut nodes = ListedNodes::new();
     for broker in admin.call("brokers", ListBrokersRequest::default()).await?.brokers {
-        let addresses = broker.endpoints.iter().filter_map(|endpoint| endpoint.split_once("://")?.1.parse().ok());
-        nodes.insert(NodeName { kind: NodeKind::Broker, id: broker.broker_id }, addresses.collect());
+        nodes.insert(NodeName { kind: NodeKind::Broker, id: broker.broker_id }, brokers::addresses(&broker));
     }
     for controller in admin.call("quorum", QuorumStatusRequest::default()).await?.controllers {
         let address = u16::try_from(controller.port).ok().map(|port| HostPort { host: controller.host, port });

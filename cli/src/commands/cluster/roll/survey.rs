@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use odradek_client::admin::{self, Admin};
 use odradek_client::cluster::facts::MIN_ISR;
-use odradek_client::cluster::{BrokerClient, configs};
+use odradek_client::cluster::{BrokerClient, brokers, configs};
 use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
@@ -108,7 +108,7 @@ impl ClusterSurvey {
 
     /// The first listener of a broker, or the port of a controller.
     pub fn address(&self, id: i32) -> Option<HostPort> {
-        let of_broker = || self.brokers.get(&id)?.endpoints.first()?.split_once("://")?.1.parse().ok();
+        let of_broker = || brokers::addresses(self.brokers.get(&id)?).into_iter().next();
         of_broker().or_else(|| Some(self.controllers.get(&id)?.address.clone()))
     }
 }
@@ -251,8 +251,9 @@ impl ClusterSurveyor {
     /// Each new client begins with another broker, in case the last one was behind.
     fn broker_client(&mut self, survey: &ClusterSurvey) -> BrokerClient {
         if self.broker_addresses.is_empty() {
-            let endpoints = survey.brokers.values().flat_map(|broker| &broker.endpoints);
-            self.broker_addresses = endpoints.filter_map(|one| one.split_once("://")?.1.parse().ok()).collect();
+            let protocol = brokers::dialed_protocol(&self.world);
+            let addresses = survey.brokers.values().flat_map(|broker| brokers::addresses_for(broker, protocol));
+            self.broker_addresses = addresses.collect();
         }
         let count = self.broker_addresses.len();
         self.broker_addresses.rotate_left(count.min(1));
