@@ -135,14 +135,20 @@ pub struct Announcement {
     pub wants_vote: bool,
     /// The directory has taken its id because it is an outdated copy of the member's.
     pub is_copy: bool,
+    /// The receiver has not found the controller at the address of its own config. Counts only for one that is no member.
+    pub has_moved: bool,
 }
 
 impl Announcement {
+    fn first_member(&self) -> QuorumMember {
+        QuorumMember { has_moved: self.has_moved, ..QuorumMember::announced(self.directory, self.address.clone()) }
+    }
+
     /// The member that this announcement would make, if it states a new directory or address.
     pub fn new_member(&self, membership: &QuorumMembership) -> Option<QuorumMember> {
         match membership.members.get(&self.id) {
             Some(member) => Some(member.updated(self)).filter(|updated| updated != member),
-            None => Some(QuorumMember::announced(self.directory, self.address.clone())),
+            None => Some(self.first_member()),
         }
     }
 
@@ -236,7 +242,7 @@ impl QuorumSurvey {
             if self.membership.members.len() >= MEMBERS_MAX {
                 return Err(invalid(format!("A quorum has at most {MEMBERS_MAX} controllers. Remove one first.")));
             }
-            return register(QuorumMember::announced(announcement.directory, announcement.address.clone()));
+            return register(announcement.first_member());
         };
         let is_voter = self.membership.voters.contains(&id);
         if member.directory.is_some_and(|known| known != announcement.directory) {

@@ -41,6 +41,7 @@ fn announcement(request: &AnnounceRequest) -> Result<Announcement, Malformed> {
         address,
         wants_vote: request.wants_vote,
         is_copy: request.is_copy,
+        has_moved: false,
     })
 }
 

@@ -58,6 +58,7 @@ impl QuorumAnnouncer {
             address: seat.address.clone(),
             wants_vote: auto_join,
             is_copy: false,
+            has_moved: false,
         };
         Self {
             steward,

@@ -112,7 +112,8 @@ impl QuorumSteward {
     ///
     /// # Errors
     /// As [`Self::carry_out`], and INVALID_REQUEST for an address at which it does not.
-    pub async fn receive(&self, announcement: Announcement) -> Result<(), QuorumRefusal> {
+    pub async fn receive(&self, mut announcement: Announcement) -> Result<(), QuorumRefusal> {
+        announcement.has_moved = self.has_left_configured_address(&announcement).await;
         let outcome = async {
             self.check_announced(&announcement).await.map_err(QuorumRefusal::Refused)?;
             self.node.roster.on_announcement(&announcement);
@@ -125,6 +126,19 @@ impl QuorumSteward {
         };
         self.refusals.note(&announcement, reason, self.world.instant());
         outcome
+    }
+
+    /// The quorum forgets the moves of a controller that it unregisters, and config files may still name its first address.
+    async fn has_left_configured_address(&self, announcement: &Announcement) -> bool {
+        let roster = &self.node.roster;
+        let is_member = roster.member(announcement.id).is_some();
+        match roster.new_address(announcement).filter(|address| !is_member && *address != announcement.address) {
+            Some(configured) => {
+                let found = self.node.formation.identify(&self.world, &configured).await;
+                !found.is_ok_and(|(id, _)| id == announcement.id)
+            }
+            None => false,
+        }
     }
 
     async fn check_announced(&self, announcement: &Announcement) -> Result<(), ApiError> {

@@ -271,6 +271,7 @@ impl QuorumWorld {
                         address: address(),
                         wants_vote: false,
                         is_copy: false,
+                        has_moved: false,
                     }),
                 )
             }

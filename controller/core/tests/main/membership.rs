@@ -29,7 +29,14 @@ fn announce(id: u64, disk: u64, port: u64) -> QuorumRequest {
 }
 
 fn announcement(id: u64, disk: u64, port: u64) -> Announcement {
-    Announcement { id, directory: directory(disk), address: address(port), wants_vote: false, is_copy: false }
+    Announcement {
+        id,
+        directory: directory(disk),
+        address: address(port),
+        wants_vote: false,
+        is_copy: false,
+        has_moved: false,
+    }
 }
 
 fn add(id: u64) -> QuorumRequest {
@@ -149,6 +156,12 @@ fn an_address_follows_the_controller_and_an_operators_address_outlasts_announcem
     assert_eq!(run(&mut state, &QuorumRequest::Move { id: 2, address: address(21) }), "register 2");
     assert_eq!(run(&mut state, &announce(2, 2, 20)), "done");
     assert_eq!(registered(&state), (21, true));
+
+    let mut state = survey(&[1, 3], &[], &[]);
+    let returning = QuorumRequest::Announce(Announcement { has_moved: true, ..announcement(2, 2, 20) });
+    assert_eq!(run(&mut state, &returning), "register 2, done");
+    assert_eq!(run(&mut state, &announce(2, 2, 20)), "done");
+    assert_eq!(registered(&state), (20, true));
 }
 
 #[test]

@@ -130,6 +130,8 @@ fn new_controllers(cluster: &mut Cluster<'_>) {
 }
 
 /// The broker runs throughout the first round. After the second one it knows no address, and starts with an updated file.
+///
+/// Between the rounds, one controller is unregistered and returns. The files of the others still name its first address.
 fn moved_controllers(cluster: &mut Cluster<'_>) {
     create_assigned(cluster, "first", &[1], &[]);
     let controllers = roles(cluster);
@@ -140,6 +142,14 @@ fn moved_controllers(cluster: &mut Cluster<'_>) {
         cluster.await_whole_quorum();
         cluster.run_for(Duration::from_secs(2));
     }
+    let returning = &controllers[0];
+    let id = cluster.id_of(returning);
+    cluster.shut_down(returning, ELECTIONS);
+    cluster.run_for(ELECTIONS);
+    carry_out(cluster, vec![VoterChange::Remove(id)]);
+    cluster.restart(returning);
+    carry_out(cluster, vec![VoterChange::Add(id)]);
+    cluster.await_whole_quorum();
     create_assigned(cluster, "second", &[1], &[]);
     for name in &controllers {
         cluster.kill(name, Crash::PowerTears);
