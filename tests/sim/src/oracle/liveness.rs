@@ -136,14 +136,17 @@ impl Probes {
             let response = context.client().metadata_of(&host, port).await;
             (host, response)
         };
-        let responses = join_all(context.bootstrap.iter().cloned().map(ask)).await;
+        // A decommission may end after the last fault.
+        let left = context.history.left.lock().clone();
+        let expected = Vec::from_iter(context.bootstrap.iter().filter(|(host, _)| !left.contains(host)).cloned());
+        let responses = join_all(expected.iter().cloned().map(ask)).await;
         let responses: Vec<(String, MetadataResponse)> =
             responses.into_iter().filter_map(|(host, response)| Some((host, response.ok()?))).collect();
-        self.silent.retain(|host| !responses.iter().any(|(answered, _)| answered == host));
+        self.silent.retain(|host| !left.contains(host) && !responses.iter().any(|(answered, _)| answered == host));
         if responses.is_empty() {
             return;
         }
-        self.compare(&responses, context.bootstrap.len());
+        self.compare(&responses, expected.len());
         self.probe(context).await;
         if context.history.progress.lock().values().any(|at| *at <= self.since) {
             self.feed(context).await;
