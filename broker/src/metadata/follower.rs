@@ -4,6 +4,8 @@
 //! The follower publishes nothing before the metadata holds this broker's own registration. Controllers that have just
 //! started know at most an early part of their log as committed, and serve that part: a broker that acted on it would take
 //! its own logs for those of unknown topics. A controller of another history sends nothing (`history`).
+//!
+//! It stops before the registration of another process with this broker's id. What follows is meant for that process and its logs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +18,7 @@ use odradek_node::world::BoxFuture;
 use odradek_node::{Backoff, World};
 use odradek_proto::broker::metadata_update::Kind;
 use odradek_proto::broker::{MetadataRequest, MetadataUpdate};
-use odradek_proto::metadata::Record;
+use odradek_proto::metadata::{Record, record};
 use tonic::{Code, Status};
 
 use super::history::is_other_history;
@@ -75,6 +77,8 @@ enum MetadataStreamEnd {
     Replay(#[from] ReplayError),
     #[error("a gap: offset {got} came where {expected} was due")]
     Gap { expected: i64, got: i64 },
+    #[error("another process has registered with this broker's id")]
+    Replaced,
     #[error("the active controller fell silent")]
     ActiveSilent,
     #[error("it is behind the active controller while another broker is silent")]
@@ -234,6 +238,7 @@ impl Follower {
                     return Err(MetadataStreamEnd::Gap { expected, got: delta.offset });
                 }
                 if delta.offset == expected {
+                    self.check_not_replaced(&delta.records, delta.offset)?;
                     self.tracker.apply_records(&delta.records, delta.offset)?;
                     self.lineage.follow(broker_copy::position_after(&update, delta.offset));
                     if let Some(entries) = &mut self.entries {
@@ -242,6 +247,7 @@ impl Follower {
                 }
             }
             Some(Kind::Snapshot(chunk)) => {
+                self.check_not_replaced(&chunk.records, chunk.last_offset)?;
                 let mut image = self.snapshot.take().unwrap_or_default();
                 replay_all(&mut image, &chunk.records, chunk.last_offset)?;
                 if !chunk.is_last {
@@ -250,9 +256,8 @@ impl Follower {
                     return Ok(());
                 }
                 image.set_offset(chunk.last_offset);
-                // The broker's state must not go back. A process that is replaced is about to end.
-                let is_replaced = image.broker(self.broker_id).is_some_and(|own| own.epoch > self.registered);
-                if image.offset() > self.tracker.image().offset() && !is_replaced {
+                // The broker's state must not go back.
+                if image.offset() > self.tracker.image().offset() {
                     self.client.stream_counters.snapshots.increment();
                     let lineage = Lineage::of_image(update.lineage, image.offset(), 0);
                     self.start_over(MetadataCopy { image, lineage });
@@ -260,6 +265,18 @@ impl Follower {
             }
         }
         Ok(())
+    }
+
+    /// The active controller ends a replaced process at its next heartbeat, but the metadata may arrive first.
+    fn check_not_replaced(&self, records: &[Record], offset: i64) -> Result<(), MetadataStreamEnd> {
+        let replaces = |record: &Record| match &record.kind {
+            Some(record::Kind::RegisterBroker(new)) if new.broker_id == self.broker_id.0 => {
+                let epoch = if new.broker_epoch == 0 { offset } else { new.broker_epoch };
+                epoch > self.registered.0
+            }
+            _ => false,
+        };
+        if records.iter().any(replaces) { Err(MetadataStreamEnd::Replaced) } else { Ok(()) }
     }
 }
 

@@ -33,6 +33,11 @@ fn the_old_machine_of_a_moved_controller_does_not_vote() {
 }
 
 #[test]
+fn a_replaced_broker_does_not_lead_in_the_epoch_of_its_successor() {
+    play("replaced-broker");
+}
+
+#[test]
 fn a_controller_that_is_put_back_elects_no_controller_that_lags() {
     play("outdated-voter");
 }

@@ -1,12 +1,13 @@
-//! Stories of a copy of one controller's directory, and of an address that is wrong.
+//! Stories of a copy of one node's directory, and of an address that is wrong.
 
 use std::time::Duration;
 
 use odradek_test_disks::Crash;
 
-use super::Script;
 use super::membership::{check_topics, roles};
 use super::plain::create_assigned;
+use super::{Script, ask};
+use crate::client::Client;
 use crate::cluster::{CONTROLLER_PORT, Cluster, voters};
 
 pub(super) const SCRIPTS: &[Script] = &[
@@ -17,6 +18,14 @@ pub(super) const SCRIPTS: &[Script] = &[
         brokers: 1,
         settings: &[],
         play: twin_controllers,
+    },
+    Script {
+        name: "replaced-broker",
+        about: "a second process has taken a broker's id, and the first one reaches only the followers among the controllers",
+        controllers: 3,
+        brokers: 1,
+        settings: &[],
+        play: replaced_broker,
     },
     Script {
         name: "outdated-voter",
@@ -70,6 +79,39 @@ fn twin_controllers(cluster: &mut Cluster<'_>) {
     cluster.await_whole_quorum();
     assert_eq!(cluster.settled_membership(), registered, "the registration stays with the new machine");
     check_topics(cluster, &["first", "second"]);
+}
+
+/// Rule 1: a replaced process does not lead in its successor's epoch. It would acknowledge records into a log that nobody reads.
+fn replaced_broker(cluster: &mut Cluster<'_>) {
+    create_assigned(cluster, "first", &[1], &[]);
+    let [leader, followers @ ..] = roles(cluster);
+    let (old, port) = cluster.bootstrap().remove(0);
+    let leadership = |cluster: &mut Cluster<'_>, host: &str| {
+        let host = host.to_owned();
+        ask(cluster, "a broker names the leader", move |world| async move {
+            let metadata = Client::new(world, Vec::new()).metadata_of(&host, port).await.ok()?;
+            let partition = metadata.topics.first()?.partitions.first()?;
+            Some((partition.leader_id, partition.leader_epoch))
+        })
+    };
+    followers.iter().chain([&leader]).for_each(|controller| cluster.part(&old, controller));
+    let twin = cluster.start_twin(&old, None);
+    cluster.run_for(ELECTIONS * 4);
+    let succession = leadership(cluster, &twin);
+    assert!(matches!(succession, Some((1, 1..))), "{twin} does not lead: {succession:?}");
+
+    followers.iter().for_each(|controller| cluster.heal(&old, controller));
+    cluster.run_for(ELECTIONS);
+    let own = leadership(cluster, &old);
+    assert!(matches!(own, Some((-1, _))), "rule 1: {old} has not stopped at its fencing: {own:?}");
+
+    cluster.allow_stop(&old, true);
+    cluster.heal(&old, &leader);
+    cluster.run_until_so("the replaced process stops", |cluster| !cluster.is_up(&old));
+    cluster.kill(&twin, Crash::Process);
+    cluster.restart(&old);
+    cluster.allow_stop(&old, false);
+    check_topics(cluster, &["first"]);
 }
 
 /// Rule 11: a copy does not vote before it has caught up. It is of the same start as the original, so only the leader knows that it
