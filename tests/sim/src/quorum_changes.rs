@@ -191,14 +191,14 @@ pub(crate) fn recover(cluster: &mut Cluster<'_>, admissible: &[Fault]) {
     cluster.await_whole_quorum();
 }
 
-/// Recovers the quorum on a controller, and starts it and the silent brokers.
+/// Recovers the quorum on a controller, and starts it and the brokers that need it.
 pub(crate) fn restart_from(cluster: &mut Cluster<'_>, survivor: &str) {
     if cluster.is_up(survivor) {
         stop(cluster, survivor);
     }
-    let silent = cluster.recover_quorum(survivor);
+    let brokers = cluster.recover_quorum(survivor);
     cluster.restart(survivor);
-    silent.iter().for_each(|name| cluster.restart(name));
+    brokers.iter().for_each(|name| cluster.restart(name));
 }
 
 /// Starts members of a replaced quorum. Each must stop by itself.

@@ -170,7 +170,8 @@ impl Cluster<'_> {
         self.history.has_other_history.store(true, Ordering::Relaxed);
     }
 
-    /// Does the work of `odradek quorum recover --execute` on a stopped controller. Returns the brokers that did not answer.
+    /// Does the work of `odradek quorum recover --execute` on a stopped controller. Returns the brokers that have to start again:
+    /// those that did not answer, and those that have not heard of this controller.
     pub fn recover_quorum(&mut self, survivor: &str) -> Vec<String> {
         self.recover(survivor, Vec::new())
     }
@@ -205,8 +206,13 @@ impl Cluster<'_> {
             metadata.add_copy(MetadataSource::Log, log.copy.clone());
             let mut client = Client::new(world, Vec::new());
             let mut silent = Vec::new();
+            let mut uninformed = Vec::new();
             for (id, (host, port)) in (1..).map(BrokerId).zip(hosts) {
                 if let Ok(copy) = client.copy_of(&host, port).await {
+                    let known = Vec::from_iter(copy.image.controllers().map(|controller| controller.id));
+                    if !known.is_empty() && !known.contains(&log.registration().id) {
+                        uninformed.push(host);
+                    }
                     metadata.add_copy(MetadataSource::RunningBroker(id), copy);
                     continue;
                 }
@@ -224,7 +230,7 @@ impl Cluster<'_> {
                 plan.recovered.lineage.position().offset
             ));
             log.replace_quorum(&plan).await.expect("the disk works");
-            silent
+            [silent, uninformed].concat()
         })
     }
 }

@@ -103,7 +103,7 @@ fn replaced_broker(cluster: &mut Cluster<'_>) {
     followers.iter().for_each(|controller| cluster.heal(&old, controller));
     cluster.run_for(ELECTIONS);
     let own = leadership(cluster, &old);
-    assert!(matches!(own, Some((-1, _))), "rule 1: {old} has not stopped at its fencing: {own:?}");
+    assert!(matches!(own, Some((1, 0) | (-1, _))), "rule 1: {old} leads in place of {twin}: {own:?}");
 
     cluster.allow_stop(&old, true);
     cluster.heal(&old, &leader);
