@@ -272,7 +272,8 @@ impl Follower {
         let replaces = |record: &Record| match &record.kind {
             Some(record::Kind::RegisterBroker(new)) if new.broker_id == self.broker_id.0 => {
                 let epoch = if new.broker_epoch == 0 { offset } else { new.broker_epoch };
-                epoch > self.registered.0
+                // An earlier registration can have a higher epoch: one that was adopted from Kafka.
+                offset.min(epoch) > self.registered.0
             }
             _ => false,
         };
