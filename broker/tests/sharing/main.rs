@@ -151,7 +151,13 @@ async fn sharing(is_secured: bool) -> usize {
     assert!(lines.remove(&tracer::line_of(Arc::as_ptr(&polls).addr())), "the trace has missed a shared counter");
     let mut count = 0;
     for line in lines {
-        let writer = tracer::writer_of(line, cluster.turn(0)).await;
+        // One turn may lack the write, or the tracer may miss it.
+        let work = async {
+            for turn in 0..2 * ROUNDS {
+                cluster.turn(turn % 2).await;
+            }
+        };
+        let writer = tracer::writer_of(line, work).await;
         if !writer.contains(CHILD_REAPER) {
             eprintln!("{line:#x} is written by {writer}");
             count += 1;
