@@ -55,8 +55,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
 /// A list without epochs is a broker's copy, in which a dead broker serves for as long as no controller is active.
 async fn mark_silent(context: &Context, entries: &mut [BrokerEntry]) {
     let unconfirmed = entries.iter().filter(|entry| entry.broker_epoch.is_none() && !entry.fenced);
-    let address =
-        |entry: &BrokerEntry| Some((entry.broker_id, entry.endpoints.first()?.split_once("://")?.1.parse().ok()?));
+    let address = |entry: &BrokerEntry| Some((entry.broker_id, brokers::address_of(entry.endpoints.first()?)?));
     let mut brokers = BrokerClient::new(&context.world, Vec::new(), context.options.timeout);
     let responses = evidence::roll_call(&mut brokers, unconfirmed.filter_map(address).collect()).await;
     for entry in entries.iter_mut().filter(|entry| responses.get(&entry.broker_id) == Some(&false)) {

@@ -9,13 +9,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use odradek_client::cluster::brokers::dialed_protocol;
+use odradek_client::cluster::brokers::{dialed_protocol, is_dialed};
 use odradek_client::cluster::identity::wrong_protocol;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerConnection;
 use odradek_client::target::ClusterAddresses;
 use odradek_common::ErrorCode;
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, SecurityProtocol};
 use odradek_common::security::NodeKind;
 use odradek_common::time::Instant;
 use odradek_node::World;
@@ -108,17 +108,18 @@ fn named_nodes(
     asked: &NodeAddress,
     response: &DescribeClusterResponse,
     identity: Option<&NodeIdentity>,
-    protocol: &str,
+    dialed: SecurityProtocol,
 ) -> Vec<NodeAddress> {
     let same_role = response.brokers.iter().filter_map(|node| {
         let address = HostPort { host: node.host.to_string(), port: node.port.try_into().ok()? };
         Some(NodeAddress { role: asked.role, id: Some(node.broker_id), address })
     });
-    // A listener of another protocol would report the attempt as a problem. It is tried only for lack of a better one.
     let peers = identity.map_or(&[][..], |identity| &identity.peers);
-    let fits = |peer: &NodePeer| peer.protocol.as_deref() == Some(protocol);
-    let fitting: BTreeSet<_> = peers.iter().filter(|peer| fits(peer)).map(|peer| peer.node_id).collect();
-    let peers = peers.iter().filter(|peer| fits(peer) || !fitting.contains(&peer.node_id)).filter_map(|peer| {
+    let is_chosen = |peer: &&NodePeer| {
+        let listeners = peers.iter().filter(|other| other.node_id == peer.node_id);
+        is_dialed(dialed, peer.protocol.as_deref(), listeners.filter_map(|other| other.protocol.as_deref()))
+    };
+    let peers = peers.iter().filter(is_chosen).filter_map(|peer| {
         Some(NodeAddress { role: peer.role, id: peer.node_id, address: peer.address.parse().ok()? })
     });
     let itself = identity.map(|identity| NodeAddress { id: Some(identity.node_id), ..asked.clone() });

@@ -1,6 +1,6 @@
 //! Lists the brokers, and decommissions one. Only Odradek's controllers offer a decommission.
 
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, SecurityProtocol};
 use odradek_node::World;
 use odradek_proto::admin::{
     BrokerDescription, DecommissionBrokerRequest, DecommissionStatus, DescribeDecommissionRequest, ListBrokersRequest,
@@ -21,14 +21,17 @@ pub async fn list(admin: &mut ClusterAdmin) -> Result<Vec<BrokerDescription>, Cl
 }
 
 /// The security protocol in which this world connects to brokers.
-pub fn dialed_protocol(world: &World) -> &'static str {
+pub fn dialed_protocol(world: &World) -> SecurityProtocol {
     let dialer = &world.dialers.brokers;
-    match (dialer.has_login(), dialer.has_tls()) {
-        (false, false) => "PLAINTEXT",
-        (false, true) => "SSL",
-        (true, false) => "SASL_PLAINTEXT",
-        (true, true) => "SASL_SSL",
-    }
+    SecurityProtocol::with(dialer.has_tls(), dialer.has_login())
+}
+
+/// Whether a client dials a listener with the protocol `own`, on a node whose listeners have the protocols `all`.
+///
+/// A listener of another protocol would refuse the client, and report that as a problem. It is dialed only if none fits: a proxy
+/// may end TLS, and older controllers name no protocols.
+pub fn is_dialed<'a>(dialed: SecurityProtocol, own: Option<&str>, mut all: impl Iterator<Item = &'a str>) -> bool {
+    own == Some(dialed.name()) || !all.any(|protocol| protocol == dialed.name())
 }
 
 /// The addresses of all listeners of a broker.
@@ -36,17 +39,16 @@ pub fn addresses(broker: &BrokerDescription) -> Vec<HostPort> {
     broker.endpoints.iter().filter_map(|endpoint| address_of(endpoint)).collect()
 }
 
-/// The addresses for a client of this protocol. Other listeners would refuse it, and report that as a problem.
-///
-/// Without such a listener, the result has all: a proxy may end TLS, and older controllers name no protocols.
-pub fn addresses_for(broker: &BrokerDescription, protocol: &str) -> Vec<HostPort> {
-    let listeners = broker.endpoints.iter().zip(&broker.endpoint_protocols);
-    let fitting = listeners.filter(|(_, own)| *own == protocol).filter_map(|(endpoint, _)| address_of(endpoint));
-    let fitting: Vec<_> = fitting.collect();
-    if fitting.is_empty() { addresses(broker) } else { fitting }
+/// The addresses that a client of this protocol dials.
+pub fn addresses_for(broker: &BrokerDescription, dialed: SecurityProtocol) -> Vec<HostPort> {
+    let protocols = || broker.endpoint_protocols.iter().map(String::as_str);
+    let chosen =
+        broker.endpoints.iter().enumerate().filter(|(at, _)| is_dialed(dialed, protocols().nth(*at), protocols()));
+    chosen.filter_map(|(_, endpoint)| address_of(endpoint)).collect()
 }
 
-fn address_of(endpoint: &str) -> Option<HostPort> {
+/// The address in `NAME://HOST:PORT`.
+pub fn address_of(endpoint: &str) -> Option<HostPort> {
     endpoint.split_once("://")?.1.parse().ok()
 }
 
@@ -105,7 +107,7 @@ mod tests {
                 endpoint_protocols: protocols.iter().map(|&name| name.to_owned()).collect(),
                 ..Default::default()
             };
-            Vec::from_iter(addresses_for(&broker, dialed).iter().map(|address| address.port))
+            Vec::from_iter(addresses_for(&broker, dialed.parse().unwrap()).iter().map(|address| address.port))
         };
         let protocols = ["SSL", "SASL_SSL", "SASL_SSL"];
         assert_eq!(ports(&protocols, "SSL"), [1]);

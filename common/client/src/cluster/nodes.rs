@@ -20,7 +20,7 @@ impl ClusterCall for proto::ListBrokersRequest {
         let image = super::image::read(brokers, &[]).await?;
         let lists_fenced = brokers.serves(ApiKey::DescribeCluster, super::image::WITH_FENCED).await?;
         // Metadata has only the listener of this connection, and not its name.
-        let protocol = super::brokers::dialed_protocol(&brokers.world);
+        let protocol = super::brokers::dialed_protocol(&brokers.world).name();
         let described = image.brokers().map(|broker| proto::BrokerDescription {
             broker_id: broker.id.0,
             broker_epoch: -1,

@@ -28,12 +28,7 @@ impl ClientSecurity {
     }
 
     pub fn protocol(&self) -> SecurityProtocol {
-        match (self.tls.is_some(), self.sasl.is_some()) {
-            (false, false) => SecurityProtocol::Plaintext,
-            (true, false) => SecurityProtocol::Ssl,
-            (false, true) => SecurityProtocol::SaslPlaintext,
-            (true, true) => SecurityProtocol::SaslSsl,
-        }
+        SecurityProtocol::with(self.tls.is_some(), self.sasl.is_some())
     }
 }
 
