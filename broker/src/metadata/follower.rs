@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::{FutureExt, Stream, StreamExt};
 use odradek_common::config::HostPort;
 use odradek_common::{BrokerEpoch, BrokerId};
-use odradek_metadata::{Delta, DeltaTracker, Image, Lineage, MetadataCopy, ReplayError, broker_copy};
+use odradek_metadata::{Delta, DeltaTracker, Image, Lineage, MetadataCopy, ReplayError, broker_copy, registered_epoch};
 use odradek_node::world::BoxFuture;
 use odradek_node::{Backoff, World};
 use odradek_proto::broker::metadata_update::Kind;
@@ -271,9 +271,8 @@ impl Follower {
     fn check_not_replaced(&self, records: &[Record], offset: i64) -> Result<(), MetadataStreamEnd> {
         let replaces = |record: &Record| match &record.kind {
             Some(record::Kind::RegisterBroker(new)) if new.broker_id == self.broker_id.0 => {
-                let epoch = if new.broker_epoch == 0 { offset } else { new.broker_epoch };
                 // An earlier registration can have a higher epoch: one that was adopted from Kafka.
-                offset.min(epoch) > self.registered.0
+                offset.min(registered_epoch(new, offset).0) > self.registered.0
             }
             _ => false,
         };

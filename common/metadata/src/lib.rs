@@ -40,7 +40,7 @@ pub use delta::{Delta, DeltaTracker, TopicDelta};
 pub use image::{Configs, Image};
 pub use lineage::{Kinship, Lineage, LogPosition, MetadataCopy, OTHER_HISTORY_REMEDY};
 pub use records::{partition_record, register_broker_record};
-pub use replay::ReplayError;
+pub use replay::{ReplayError, registered_epoch};
 pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};
 pub use types::{
     BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,

@@ -67,6 +67,11 @@ pub enum ReplayError {
     RemoteHead(#[from] RemoteHeadError),
 }
 
+/// The epoch of a registration in the batch at `offset`. In the record, 0 stands for that offset.
+pub fn registered_epoch(record: &proto::RegisterBrokerRecord, offset: i64) -> BrokerEpoch {
+    BrokerEpoch(if record.broker_epoch == 0 { offset } else { record.broker_epoch })
+}
+
 impl Image {
     /// Applies one record of the entry at `offset`.
     ///
@@ -228,7 +233,7 @@ impl Image {
         log_dirs.sort_unstable();
         let registration = BrokerRegistration {
             id: BrokerId(record.broker_id),
-            epoch: BrokerEpoch(if record.broker_epoch == 0 { offset } else { record.broker_epoch }),
+            epoch: registered_epoch(record, offset),
             incarnation: uuid("incarnation_id", &record.incarnation_id)?,
             endpoints: record.endpoints.iter().map(endpoint).collect::<Result<_, _>>()?,
             rack: record.rack.clone(),
