@@ -12,6 +12,7 @@ use odradek_controller_core::membership::{
 };
 use odradek_node::{Backoff, World};
 use tokio::sync::Mutex;
+use tonic::Status;
 
 use super::refusals::AnnouncementRefusals;
 use crate::decider::{DeciderHandle, NotActive};
@@ -113,9 +114,8 @@ impl QuorumSteward {
     /// # Errors
     /// As [`Self::carry_out`], and INVALID_REQUEST for an address at which it does not.
     pub async fn receive(&self, mut announcement: Announcement) -> Result<(), QuorumRefusal> {
-        announcement.has_moved = self.has_left_configured_address(&announcement).await;
         let outcome = async {
-            self.check_announced(&announcement).await.map_err(QuorumRefusal::Refused)?;
+            self.check_announced(&mut announcement).await.map_err(QuorumRefusal::Refused)?;
             self.node.roster.on_announcement(&announcement);
             self.on_announcement(announcement.clone()).await
         };
@@ -128,27 +128,23 @@ impl QuorumSteward {
         outcome
     }
 
-    /// The quorum forgets the moves of a controller that it unregisters, and config files may still name its first address.
-    async fn has_left_configured_address(&self, announcement: &Announcement) -> bool {
+    async fn check_announced(&self, announcement: &mut Announcement) -> Result<(), ApiError> {
         let roster = &self.node.roster;
-        let is_member = roster.member(announcement.id).is_some();
-        match roster.new_address(announcement).filter(|address| !is_member && *address != announcement.address) {
-            Some(configured) => {
-                let found = self.node.formation.identify(&self.world, &configured).await;
-                !found.is_ok_and(|(id, _)| id == announcement.id)
-            }
-            None => false,
+        let Some(mut address) = roster.new_address(announcement) else { return Ok(()) };
+        let mut found = self.node.formation.identify(&self.world, &address).await;
+        let is_there = found.as_ref().is_ok_and(|(id, _)| *id == announcement.id);
+        // The quorum forgets the moves of a controller that it unregisters, and config files may still name its first address.
+        if !is_there && address != announcement.address && roster.member(announcement.id).is_none() {
+            announcement.has_moved = true;
+            address = announcement.address.clone();
+            found = self.node.formation.identify(&self.world, &address).await;
         }
-    }
-
-    async fn check_announced(&self, announcement: &Announcement) -> Result<(), ApiError> {
-        let Some(address) = self.node.roster.new_address(announcement) else { return Ok(()) };
         let remedy = if announcement.is_copy {
             "Stop the process that runs on an outdated copy of its directory, and delete the copy."
         } else {
             "Correct its advertised.listeners, or its own entry in controller.quorum.voters."
         };
-        self.check_address(announcement.id, Some(announcement.directory), &address, remedy).await
+        check_found(found, (announcement.id, Some(announcement.directory)), &address, remedy)
     }
 
     /// Takes the steps that an announcement needs now. A step that has to wait follows the next announcement.
@@ -174,26 +170,8 @@ impl QuorumSteward {
             return Ok(());
         }
         let directory = membership.members.get(&id).and_then(|member| member.directory);
-        self.check_address(id, directory, address, "Start it there first.").await
-    }
-
-    async fn check_address(
-        &self,
-        id: NodeId,
-        directory: Option<Uuid>,
-        address: &HostPort,
-        remedy: &str,
-    ) -> Result<(), ApiError> {
-        let problem = match self.node.formation.identify(&self.world, address).await {
-            Ok(found) if found == (id, directory) => return Ok(()),
-            Ok((found, _)) if found == id => "It answers there with another directory".to_owned(),
-            Ok((found, _)) => format!("Controller {found} answers there"),
-            Err(status) => format!("No controller answers there ({})", odradek_node::grpc::cause(&status)),
-        };
-        Err(ApiError::new(
-            ErrorCode::InvalidRequest,
-            format!("Controller {id} is not at {address}. {problem}. {remedy}"),
-        ))
+        let found = self.node.formation.identify(&self.world, address).await;
+        check_found(found, (id, directory), address, "Start it there first.")
     }
 
     /// Brokers learn the members from the metadata.
@@ -230,4 +208,23 @@ impl QuorumSteward {
             }
         }
     }
+}
+
+/// A controller's id and directory.
+type ControllerIdentity = (NodeId, Option<Uuid>);
+
+fn check_found(
+    found: Result<ControllerIdentity, Status>,
+    expected: ControllerIdentity,
+    address: &HostPort,
+    remedy: &str,
+) -> Result<(), ApiError> {
+    let (id, _) = expected;
+    let problem = match found {
+        Ok(found) if found == expected => return Ok(()),
+        Ok((found, _)) if found == id => "It answers there with another directory".to_owned(),
+        Ok((found, _)) => format!("Controller {found} answers there"),
+        Err(status) => format!("No controller answers there ({})", odradek_node::grpc::cause(&status)),
+    };
+    Err(ApiError::new(ErrorCode::InvalidRequest, format!("Controller {id} is not at {address}. {problem}. {remedy}")))
 }
