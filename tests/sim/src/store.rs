@@ -1,7 +1,7 @@
 //! An object store in memory, shared by all brokers of a run. The seed decides the time of each request, and which requests a fault
 //! hits. It checks that no key is written twice with different bytes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
@@ -88,6 +88,9 @@ struct StoreState {
     has_held: bool,
     /// The key of each read so far.
     reads: Vec<String>,
+    /// Until then, writes may be those of a broker that has overslept its successor's sweeps.
+    overdue_until: Duration,
+    overdue: BTreeSet<String>,
     broken: Option<String>,
 }
 
@@ -95,6 +98,9 @@ impl StoreState {
     fn write(&mut self, key: String, body: Bytes) {
         if self.objects.get(&key).is_some_and(|old| *old != body) {
             self.broken.get_or_insert(format!("store: {key} is written twice with different bytes"));
+        }
+        if self.now < self.overdue_until {
+            self.overdue.insert(key.clone());
         }
         self.objects.insert(key, body);
     }
@@ -134,6 +140,8 @@ impl SimStore {
             held_suffix: None,
             has_held: false,
             reads: Vec::new(),
+            overdue_until: Duration::ZERO,
+            overdue: BTreeSet::new(),
             broken: None,
         })))
     }
@@ -171,6 +179,20 @@ impl SimStore {
     /// The keys of the reads since the last call.
     pub fn take_reads(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock().reads)
+    }
+
+    /// A broker goes on after a pause. A new leader sweeps once more after two timeouts, so a longer pause can outlast that.
+    pub(crate) fn on_resume(&self, pause: Duration) {
+        let timeout = Duration::from_millis(TIMEOUT_MS);
+        if pause > timeout {
+            let mut state = self.0.lock();
+            state.overdue_until = state.now + timeout;
+        }
+    }
+
+    /// Whether the key was written just after a long pause. Only the daily sweep is sure to find such an orphan.
+    pub fn is_overdue(&self, key: &str) -> bool {
+        self.0.lock().overdue.contains(key)
     }
 
     pub fn has_late_writes(&self) -> bool {

@@ -45,5 +45,11 @@ pub(super) fn start(cluster: &mut Cluster<'_>, fault: Fault, victim: Option<&str
 fn pause(cluster: &mut Cluster<'_>, prefix: &str, victim: Option<&str>) -> Option<ActiveFault> {
     let node = pick(cluster, prefix, victim)?;
     cluster.pause(&node);
-    Some(ActiveFault::new(vec![node.clone()], move |cluster| cluster.resume(&node)))
+    let began = cluster.elapsed();
+    Some(ActiveFault::new(vec![node.clone()], move |cluster| {
+        cluster.resume(&node);
+        if node.starts_with("broker-") {
+            cluster.store.on_resume(cluster.elapsed() - began);
+        }
+    }))
 }

@@ -12,7 +12,7 @@ use crate::store::SimStore;
 /// Covers the longest pause after failed uploads, and the sweep that follows.
 const TIDY_MAX: Duration = Duration::from_secs(90);
 
-/// Waits until the store has no orphan and lacks nothing.
+/// Waits until the store lacks nothing, and has no orphan but those that are left to the daily sweep.
 pub fn until_tidy(cluster: &mut Cluster<'_>) {
     let end = cluster.elapsed() + TIDY_MAX;
     while let Some(disorder) = disorder(&cluster.store) {
@@ -50,7 +50,8 @@ fn disorder(store: &SimStore) -> Option<String> {
         reached.extend(keys.iter().map(ToString::to_string));
     }
     let missing = reached.difference(&stored).next().map(|key| format!("{key} is missing"));
-    missing.or_else(|| stored.difference(&reached).next().map(|key| format!("{key} is an orphan")))
+    let orphan = stored.difference(&reached).find(|key| !store.is_overdue(key));
+    missing.or_else(|| orphan.map(|key| format!("{key} is an orphan")))
 }
 
 fn reached_from(store: &SimStore, root: ObjectKey) -> Option<Vec<ObjectKey>> {
