@@ -32,6 +32,7 @@ mod sites;
 pub(crate) const CONTROLLER_PORT: u16 = 9192;
 const BROKER_PORT: u16 = 9092;
 pub(crate) const CLUSTER_ID: &str = "c2ltdWxhdGVkLWNsdXN0ZQ";
+const TWIN_PREFIX: &str = "twin-";
 
 /// Bounds of the latency of a message, without faults.
 pub(crate) const LATENCY_MIN: Duration = Duration::from_micros(100);
@@ -356,6 +357,11 @@ impl<'a> Cluster<'a> {
         of_site.filter(|name| name.starts_with(prefix) && !self.retired.contains(*name)).cloned().collect()
     }
 
+    /// As [`Self::node_names`], without the second processes that [`Self::start_twin`] has started.
+    pub fn original_node_names(&self, prefix: &str) -> Vec<String> {
+        self.node_names(prefix).into_iter().filter(|name| !name.starts_with(TWIN_PREFIX)).collect()
+    }
+
     /// Starts a client, which runs beside all others until its future ends.
     pub fn client<F>(&mut self, client: impl FnOnce(World) -> F + 'static)
     where
@@ -566,7 +572,7 @@ impl<'a> Cluster<'a> {
         let id = node.id;
         let fs = old.unwrap_or_else(|| node.fs.copy());
         self.twins += 1;
-        let twin = format!("twin-{}-of-{name}", self.twins);
+        let twin = format!("{TWIN_PREFIX}{}-of-{name}", self.twins);
         self.history.note_at(self.sim.elapsed(), format_args!("{twin} is started"));
         if name.starts_with("controller-") {
             self.add_controller(&twin, id, fs);

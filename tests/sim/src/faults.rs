@@ -387,8 +387,8 @@ fn draw_pause(cluster: &mut Cluster<'_>, fault: Fault) -> Duration {
 
 /// The nodes with this prefix that no fault has reserved.
 fn free(cluster: &Cluster<'_>, prefix: &str) -> Vec<String> {
-    let mut names = cluster.node_names(prefix);
-    names.retain(|name| !cluster.is_busy(name) && !name.starts_with("twin-"));
+    let mut names = cluster.original_node_names(prefix);
+    names.retain(|name| !cluster.is_busy(name));
     names
 }
 

@@ -41,10 +41,9 @@ pub fn check(cluster: &mut Cluster<'_>, topics: &[Topic]) {
 
 /// Returns the preview.
 pub fn lose_and_restore(cluster: &mut Cluster<'_>) -> RestoreSurvey {
-    let mut nodes = cluster.node_names("");
-    nodes.iter().for_each(|name| cluster.kill(name, Crash::Process));
+    cluster.node_names("").iter().for_each(|name| cluster.kill(name, Crash::Process));
     // A second process with a node's id is left over from a fault, and is no part of the new cluster.
-    nodes.retain(|name| !name.starts_with("twin-"));
+    let nodes = cluster.original_node_names("");
     cluster.begin_other_history();
     nodes.iter().for_each(|name| cluster.replace_disk(name));
     nodes.iter().for_each(|name| cluster.restart(name));
