@@ -185,7 +185,7 @@ impl Spec {
         let cluster = self.start(permit).unwrap_or_else(|error| panic!("the cluster did not start: {error:#}"));
         let outcome = body(&cluster).and_then(|()| cluster.check_logs());
         if let Err(error) = outcome {
-            cluster.keep_evidence();
+            cluster.keep_evidence(&error);
             panic!("{error:#}");
         }
     }
@@ -193,7 +193,7 @@ impl Spec {
     /// Runs a second cluster in the body of [`Spec::run`]. Both count as one, or the second would wait for the end of the first.
     pub fn run_beside(self, first: &Cluster, body: impl FnOnce(&Cluster) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let cluster = self.start(first.permit.clone()).context("the second cluster did not start")?;
-        body(&cluster).and_then(|()| cluster.check_logs()).inspect_err(|_| cluster.keep_evidence())
+        body(&cluster).and_then(|()| cluster.check_logs()).inspect_err(|error| cluster.keep_evidence(error))
     }
 
     /// As [`Spec::run`], of a cluster whose storage `prepare` makes ready, from the files of the nodes that are laid out.
@@ -207,7 +207,7 @@ impl Spec {
         let started = prepare(&cluster).and_then(|()| cluster.start_all()).and_then(|()| cluster.wait_served());
         let outcome = started.and_then(|()| body(&cluster)).and_then(|()| cluster.check_logs());
         if let Err(error) = outcome {
-            cluster.keep_evidence();
+            cluster.keep_evidence(&error);
             panic!("{error:#}");
         }
     }
@@ -220,7 +220,7 @@ impl Spec {
         cluster.format()?;
         let started = cluster.start_all().and_then(|()| cluster.wait_served());
         if let Err(error) = started {
-            cluster.keep_evidence();
+            cluster.keep_evidence(&error);
             return Err(error);
         }
         cluster.spec = self;
@@ -695,8 +695,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Shows the end of each log and keeps the files.
-    fn keep_evidence(&self) {
+    /// Shows the end of each log and keeps the files. The file `failure` names the case and its error.
+    fn keep_evidence(&self, error: &anyhow::Error) {
         for node in self.nodes.iter().filter(|_| !self.is_attached()) {
             let text = node.log_text();
             let lines: Vec<&str> = text.lines().collect();
@@ -704,6 +704,8 @@ impl Cluster {
             lines[lines.len().saturating_sub(LOG_LINES)..].iter().for_each(|line| eprintln!("{line}"));
         }
         let Some(dir) = &self.dir else { return };
+        let case = std::thread::current().name().unwrap_or_default().to_owned();
+        let _ = fs::write(dir.path().join("failure"), format!("{case}\n{error:#}\n"));
         let kept = std::env::temp_dir().join("odradek-failed").join(dir.path().file_name().unwrap_or_default());
         let _ = fs::create_dir_all(kept.parent().unwrap_or(&kept));
         // A node that has ended already is no error.
@@ -718,7 +720,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() && self.dir.as_ref().is_some_and(|dir| dir.path().exists()) {
-            self.keep_evidence();
+            self.keep_evidence(&anyhow::anyhow!("the case panicked"));
         }
     }
 }
