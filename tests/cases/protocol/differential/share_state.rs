@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use odradek_common::rng::{Rng, SplitMix64};
 use odradek_tests::differential::Pair;
-use odradek_tests::wait_for;
 use odradek_tests::wire::Batch;
+use odradek_tests::{is_long, wait_for};
 use odradek_wire::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -181,7 +181,7 @@ fn merges(state: &mut StatePair<'_>) -> anyhow::Result<()> {
         state.write("overlapping batches", (0, 0), position, &batches)?;
         state.read(&format!("after {position:?} {batches:?}"), 0)?;
     }
-    state.pair.same("lag without finished records", |_| describe(GROUP, Some(&[TOPIC])), |_| {})
+    state.pair.same("lag without finished records", |_| describe(GROUP, Some(&[(TOPIC, 2)])), |_| {})
 }
 
 fn batch(first_offset: i64, last_offset: i64, delivery_state: i8, delivery_count: i16) -> StateBatch {
@@ -195,8 +195,12 @@ fn offsets(pair: &mut Pair) -> anyhow::Result<()> {
     pair.same("an unknown group", |_| delete(group, &[TOPIC]), |_| {})?;
     pair.same("creates the group", |_| alter(group, &[TOPIC, topics[0]], 15), |_| {})?;
     pair.same_soon("all topics", |_| describe(group, None), |_| {})?;
-    pair.same("named topics", |_| describe(group, Some(&[topics[0], TOPIC])), |_| {})?;
-    pair.same("a topic without state", |_| describe(group, Some(&[UNREAD])), |_| {})?;
+    pair.same("named topics", |_| describe(group, Some(&[(topics[0], 2), (TOPIC, 2)])), |_| {})?;
+    pair.same("a topic without state", |_| describe(group, Some(&[(UNREAD, 1)])), |_| {})?;
+    // Apache Kafka retries for half a minute before it answers.
+    if is_long() {
+        pair.same("a partition that does not exist", |_| describe(group, Some(&[(TOPIC, 3)])), |_| {})?;
+    }
     pair.same("no topics", |_| describe(group, Some(&[])), |_| {})?;
     pair.same("no topics", |_| alter(group, &[], 0), |_| {})?;
     pair.same("no topics", |_| delete(group, &[]), |_| {})?;
@@ -233,10 +237,11 @@ fn offsets(pair: &mut Pair) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn describe(group: &str, topics: Option<&[&str]>) -> DescribeShareGroupOffsetsRequest {
-    let topic = |name: &&str| DescribeShareGroupOffsetsRequestTopic {
-        topic_name: (*name).into(),
-        partitions: vec![0, 1, 2],
+/// Each topic comes with the number of partitions to ask for.
+fn describe(group: &str, topics: Option<&[(&str, i32)]>) -> DescribeShareGroupOffsetsRequest {
+    let topic = |&(name, count): &(&str, i32)| DescribeShareGroupOffsetsRequestTopic {
+        topic_name: name.into(),
+        partitions: (0..count).collect(),
         ..Default::default()
     };
     let topics = topics.map(|names| names.iter().map(topic).collect());
