@@ -402,7 +402,8 @@ impl ReplicationState {
             return Ok(());
         }
         let elected = &self.brokers[now.leader.0 as usize - 1];
-        if elected.log.starts_with(&self.committed) || self.is_lost {
+        // The controller may elect a broker before it learns of its power cut. That one never leads: it is fenced before it returns.
+        if elected.log.starts_with(&self.committed) || elected.lost_power || self.is_lost {
             return Ok(());
         }
         // The last known leader leads when nobody else is left that is known to have everything. If its power was cut, what it
@@ -848,6 +849,23 @@ fn no_order_breaks_a_rule_when_one_of_two_replicas_is_fenced_and_messages_come_t
 fn no_short_order_breaks_a_rule_when_one_of_three_replicas_loses_its_power() {
     let scope = ReplicationScope { crashes: 1, power_cuts: 1, ..NONE };
     check("a power cut, of three", if is_long() { large(scope) } else { scope });
+}
+
+/// Broker 2 is the last one in sync and is elected, although it has lost its power. Only broker 1 has what is committed.
+#[test]
+fn no_order_breaks_a_rule_after_the_election_of_a_broker_without_power() {
+    let scope = ReplicationScope { crashes: 1, power_cuts: 1, suspicions: 1, ..NONE };
+    let steps = [
+        ReplicationStep::Produce(0),
+        ReplicationStep::Fetch(1),
+        ReplicationStep::Deliver { to: 1, again: false },
+        ReplicationStep::Fetch(1),
+        ReplicationStep::LookForLaggards(0),
+        ReplicationStep::Crash { at: 1, loses_power: true },
+        ReplicationStep::Decide { proposal: 0, is_heard: true, again: false },
+        ReplicationStep::Fence(0),
+    ];
+    assert!(check_after("a dead broker is elected, of three", &steps, scope), "the scope is larger than was thought");
 }
 
 #[test]
