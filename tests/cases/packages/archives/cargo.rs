@@ -24,6 +24,8 @@ fn programs_from_a_git_url_serve_records() -> anyhow::Result<()> {
     }
     let shell = UserShell::start()?;
     let mut install = cargo("install", shell.dir())?;
+    // In a directory that has built an earlier commit, cargo would reuse that commit's code.
+    install.arg("--target-dir").arg(shell.dir().join("build"));
     install.arg("--git").arg(format!("file://{}", repository().display())).args(CRATES);
     run_ok(install, BUILD_LIMIT)?;
     use_and_remove(shell)
