@@ -1,6 +1,6 @@
 //! Whole-cluster tests. Each module is one area; only `repository` starts no cluster.
 //!
-//! `ODRADEK_TEST_CLUSTERS` clusters run at a time (see `Permit`), whatever the number of test threads.
+//! `Permit` bounds how many clusters run at a time, whatever the number of test threads.
 
 mod clients;
 mod commands;

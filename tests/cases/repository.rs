@@ -1,5 +1,6 @@
 //! The repository itself: its borders, its map and its scripts. No case starts a cluster.
 
+mod environment;
 mod installers;
 mod map;
 mod runner;

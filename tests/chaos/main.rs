@@ -122,7 +122,7 @@ fn promises_are_kept_whatever_happens_to_the_nodes() {
     let prepare = |cluster: &Cluster| {
         let data = cluster.broker(1).data();
         std::fs::create_dir_all(&data)?;
-        let mounted = SmallDisk::mount(data, DISK_MEBIBYTES)?;
+        let mounted = SmallDisk::is_available().then(|| SmallDisk::mount(data, DISK_MEBIBYTES)).transpose()?;
         disk.get_or_init(|| Mutex::new(mounted));
         let slowed = cluster.broker(2);
         let library = SlowDisk::build(&cluster.broker(2).dir)?;

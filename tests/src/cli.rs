@@ -49,11 +49,6 @@ impl Cli {
         let mut command = program("odradek");
         command.args(&self.flags).args(line.split(' ').filter(|word| !word.is_empty()));
         command.env("XDG_CONFIG_HOME", "/nonexistent");
-        for name in
-            ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"]
-        {
-            command.env_remove(name);
-        }
         command
     }
 

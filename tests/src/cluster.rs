@@ -18,15 +18,16 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use odradek_common::security::{NodeKind, NodeName};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
 
 use crate::client::{Client, Connection};
 use crate::faults::Network;
+pub use crate::permit::Permit;
 pub use crate::ports::{free_port, free_port_range};
 use crate::process::{self, Process};
 use crate::secure::{Secured, Security};
-use crate::{Cli, append_line, wait_for};
+use crate::{Cli, wait_for};
 
 /// The longest start of a cluster, on a machine that compiles something at the same time.
 const START_LIMIT: Duration = Duration::from_secs(30);
@@ -41,20 +42,20 @@ pub fn bin_dir() -> PathBuf {
 }
 
 /// The directory with the programs of the last release: `ODRADEK_RELEASED_DIR`, or else as [`first_release_bin_dir`].
-pub fn released_bin_dir(case: &str) -> Option<PathBuf> {
+pub fn released_bin_dir() -> Option<PathBuf> {
     if let Some(dir) = std::env::var_os("ODRADEK_RELEASED_DIR") {
         return Some(std::path::absolute(dir).expect("ODRADEK_RELEASED_DIR names a directory"));
     }
-    built_release("0.2.0", case)
+    built_release("0.2.0")
 }
 
-/// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`, and `case` is
+/// The directory with the programs of release 0.1.0, which `tests/compat/build` makes. A long run builds them. `None`,
 /// reported as skipped, if they do not exist.
-pub fn first_release_bin_dir(case: &str) -> Option<PathBuf> {
-    built_release("0.1.0", case)
+pub fn first_release_bin_dir() -> Option<PathBuf> {
+    built_release("0.1.0")
 }
 
-fn built_release(version: &str, case: &str) -> Option<PathBuf> {
+fn built_release(version: &str) -> Option<PathBuf> {
     let dir = repository().join("target/released").join(version);
     if !dir.exists() && crate::is_long() {
         let mut build = Command::new(repository().join("tests/compat/build"));
@@ -62,7 +63,7 @@ fn built_release(version: &str, case: &str) -> Option<PathBuf> {
         process::run_ok(build, Duration::from_secs(3_600)).expect("the release is built");
     }
     if !dir.exists() {
-        crate::skip(&format!("{case}: the programs of release {version} are not built (tests/compat/build {version})"));
+        crate::skip(&format!("needs an earlier release: tests/compat/build {version}"));
         return None;
     }
     Some(dir)
@@ -84,40 +85,6 @@ fn program_in(bin: &Path, name: &str) -> Command {
     let mut command = Command::new(path);
     command.env("RUST_BACKTRACE", "1");
     command
-}
-
-// ---------------------------------------------------------------- how many at once
-
-static RUNNING: (Mutex<usize>, Condvar) = (Mutex::new(0), Condvar::new());
-
-/// The right to run a cluster. As many as `ODRADEK_TEST_CLUSTERS` says (1 when unset) run at a time. How long each case held
-/// it is appended to the file that `ODRADEK_TIMES` names.
-#[derive(Debug)]
-pub struct Permit {
-    began: Instant,
-}
-
-impl Permit {
-    pub fn take() -> Self {
-        let most = std::env::var("ODRADEK_TEST_CLUSTERS").ok().and_then(|text| text.parse().ok()).unwrap_or(1).max(1);
-        let mut running = RUNNING.0.lock();
-        while *running >= most {
-            RUNNING.1.wait(&mut running);
-        }
-        *running += 1;
-        Self { began: Instant::now() }
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        *RUNNING.0.lock() -= 1;
-        RUNNING.1.notify_one();
-        // The test runner names each thread after its case.
-        let thread = std::thread::current();
-        let case = thread.name().unwrap_or_default();
-        append_line("ODRADEK_TIMES", &format!("{:7.1} {case}\n", self.began.elapsed().as_secs_f64()));
-    }
 }
 
 // ---------------------------------------------------------------- what to start

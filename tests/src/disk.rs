@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 
 use anyhow::{Context, ensure};
 
-use crate::skip;
+use crate::install::is_permitted;
 
 /// As `cp -a`: a directory that exists receives the copy inside.
 pub fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
@@ -30,16 +30,20 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// `None`, reported as skipped, where mounting is not permitted.
-    pub fn mount(path: PathBuf, mebibytes: u32) -> anyhow::Result<Option<Self>> {
+    /// Whether mounting is permitted. If not, the test is reported as skipped.
+    pub fn is_available() -> bool {
+        is_permitted(|| {
+            let dir = tempfile::tempdir()?;
+            Self::mount(dir.path().to_owned(), 1).map(drop)
+        })
+    }
+
+    pub fn mount(path: PathBuf, mebibytes: u32) -> anyhow::Result<Self> {
         let mut command = Command::new("mount");
         command.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "odradek-test"]).arg(&path);
-        let mounted = command.output();
-        if !mounted.as_ref().is_ok_and(|output| output.status.success()) {
-            skip("full disks: mounting a small tmpfs is not permitted here");
-            return Ok(None);
-        }
-        Ok(Some(Self { path, mebibytes }))
+        let output = command.output().context("mount")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(Self { path, mebibytes })
     }
 
     pub fn path(&self) -> &Path {

@@ -9,6 +9,7 @@
 //! `history` remembers what was acknowledged and compares it with what is stored, `writer` is a producer that tells it;
 //! `disk` is a disk that can be filled, `slow_disk` one that can stall; `console` runs the web console and reads its pages;
 //! `cli` runs `odradek`, and `http` sends requests to the console and to the nodes' metrics; `verdicts` reads their claims of health.
+//! `permit` bounds how many cases run at a time, `skips` reports those that cannot run, and `environment` cleans what programs inherit.
 //! The tests themselves are in `cases/`. The harness builds nothing: it takes the binaries from `ODRADEK_BIN_DIR`, or
 //! else from `target/release`.
 
@@ -18,6 +19,7 @@ pub mod cluster;
 pub mod console;
 pub mod differential;
 pub mod disk;
+mod environment;
 pub mod faults;
 pub mod go;
 pub mod history;
@@ -25,6 +27,7 @@ pub mod http;
 pub mod install;
 pub mod java;
 pub mod kafka;
+mod permit;
 mod ports;
 pub mod preload;
 pub mod process;
@@ -33,6 +36,7 @@ pub mod scripts;
 pub mod seaweed;
 pub mod secure;
 pub mod share;
+mod skips;
 pub mod slow_disk;
 pub mod tool_shell;
 pub mod verdicts;
@@ -40,13 +44,13 @@ pub mod wire;
 pub mod writer;
 
 use std::fmt::Debug;
-use std::io::Write;
 use std::panic::Location;
 use std::time::{Duration, Instant};
 
 pub use cli::Cli;
 pub use client::Client;
 pub use cluster::{Cluster, Spec};
+pub use skips::{may_use, skip};
 
 /// The first pause between two checks of a condition that the harness waits for.
 pub const POLL: Duration = Duration::from_millis(5);
@@ -97,39 +101,15 @@ pub fn wait_for<T>(
     }
 }
 
-/// Reports a test as skipped: on standard error, past the capture of the test runner, and in the file that `ODRADEK_SKIPS`
-/// names, where `tests/run` counts.
-pub fn skip(reason: &str) {
-    let line = format!("SKIPPED: {reason}\n");
-    let _ = std::io::stderr().write_all(line.as_bytes());
-    append_line("ODRADEK_SKIPS", &line);
-}
-
-/// Appends a line to the file that a variable of the environment names, if it does.
-fn append_line(variable: &str, line: &str) {
-    if let Some(path) = std::env::var_os(variable)
-        && let Ok(mut file) = std::fs::OpenOptions::new().append(true).create(true).open(path)
-    {
-        let _ = file.write_all(line.as_bytes());
-    }
-}
-
 /// A duration from the environment, in seconds, for tests that may run for any time.
 pub fn seconds_from_env(name: &str, default: u64) -> Duration {
     Duration::from_secs(std::env::var(name).ok().and_then(|text| text.parse().ok()).unwrap_or(default))
 }
 
-/// Whether this is a long run (`tests/run --long`), in which random searches search further.
+/// Whether this is a long run (`tests/run --long`), in which random searches search further. It only scales sizes, seeds and
+/// durations: a test that only such a run includes is ignored, with a reason that begins with `long:`.
 pub fn is_long() -> bool {
     std::env::var_os("ODRADEK_LONG").is_some()
-}
-
-/// Whether this is a long run; another one reports what it leaves out, past the capture of the test runner.
-pub fn is_long_or_say(what: &str) -> bool {
-    if !is_long() {
-        let _ = std::io::stderr().write_all(format!("only with tests/run --long: {what}\n").as_bytes());
-    }
-    is_long()
 }
 
 #[test]

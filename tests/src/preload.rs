@@ -2,23 +2,24 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
+use crate::process::run_ok;
 use crate::skip;
 
-/// Compiles `source` to `dir/NAME.so`. `None`, with a report of the reason, where that is not possible.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Compiles `source` to `dir/NAME.so`. `None`, reported as skipped, on another kind of machine.
 pub fn compile(dir: &Path, name: &str, source: &str) -> anyhow::Result<Option<PathBuf>> {
     let file = dir.join(format!("{name}.c"));
     let library = dir.join(format!("{name}.so"));
-    let problem = if cfg!(all(target_os = "linux", target_arch = "x86_64")) {
-        std::fs::write(&file, source)?;
-        match Command::new("cc").args(["-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&file).output() {
-            Ok(output) if output.status.success() => return Ok(Some(library)),
-            Ok(output) => format!("cc failed: {}", String::from_utf8_lossy(&output.stderr).trim()),
-            Err(_) => "there is no C compiler (cc)".to_owned(),
-        }
-    } else {
-        "the library is written for Linux on x86-64".to_owned()
-    };
-    skip(&format!("{name}.c: {problem}"));
-    Ok(None)
+    if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+        skip("the preloaded libraries are written for Linux on x86-64");
+        return Ok(None);
+    }
+    std::fs::write(&file, source)?;
+    let mut command = Command::new("cc");
+    command.args(["-O1", "-shared", "-fPIC", "-o"]).arg(&library).arg(&file);
+    run_ok(command, COMPILE_TIMEOUT)?;
+    Ok(Some(library))
 }

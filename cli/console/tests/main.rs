@@ -1,5 +1,8 @@
 //! The program itself, as a shell runs it. Starts no cluster.
 
+#[path = "../../../tests/src/environment.rs"]
+mod environment;
+
 use std::process::{Command, Output};
 
 fn console(arguments: &[&str]) -> Output {

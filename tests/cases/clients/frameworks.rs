@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::process::Process;
-use odradek_tests::{Spec, is_long_or_say, java, wait_for};
+use odradek_tests::{Spec, java, wait_for};
 
 use crate::clients::java::obey;
 
@@ -59,25 +59,21 @@ fn orders(said: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_spring_boot_application_outlives_a_broker() {
-    if !is_long_or_say("Spring Boot outlives a broker") {
-        return;
-    }
     check("spring", "4");
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_flume_agent_outlives_a_broker() {
-    if is_long_or_say("Flume outlives a broker") {
-        check("flume", "4");
-    }
+    check("flume", "4");
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_flink_job_outlives_a_broker() {
-    if is_long_or_say("Flink outlives a broker") {
-        check("flink", "30");
-    }
+    check("flink", "30");
 }
 
 /// As `interop/flink/java.args` has them.
@@ -85,10 +81,8 @@ pub const OPENED_TO_FLINK: &str = "--add-opens=java.base/java.lang=ALL-UNNAMED -
                                --add-opens=java.base/java.util.concurrent=ALL-UNNAMED";
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_flink_job_that_fails_writes_exactly_once() {
-    if !is_long_or_say("Flink writes exactly once") {
-        return;
-    }
     let Some(class_path) = java::class_path("flink") else { return };
     Spec::new(1, 3).set("transaction.state.log.num.partitions", 3).run(|cluster| {
         let mut job = java::java(&class_path, "interop.ExactlyOnce", &[cluster.bootstrap()]);
@@ -98,8 +92,7 @@ fn a_flink_job_that_fails_writes_exactly_once() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn spark_queries_outlive_a_broker() {
-    if is_long_or_say("Spark outlives a broker") {
-        check("spark", "60");
-    }
+    check("spark", "60");
 }

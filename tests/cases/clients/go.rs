@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::go::program;
 use odradek_tests::history::compare_replicas;
 use odradek_tests::process::{Process, run_ok};
-use odradek_tests::{Cluster, Spec, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, wait_for};
 
 use crate::clients::java::obey;
 
@@ -97,10 +97,8 @@ fn franz_go_does_everything_and_survives_a_kill() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn sarama_does_everything_and_survives_a_kill() {
-    if !is_long_or_say("Sarama") {
-        return;
-    }
     everything("sarama", Some("sarama-2.1"));
 }
 

@@ -10,7 +10,7 @@ use odradek_tests::cluster::repository;
 use odradek_tests::history::compare_replicas;
 use odradek_tests::java::{class_path, java};
 use odradek_tests::process::{Process, run_ok};
-use odradek_tests::{Cluster, Spec, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, wait_for};
 
 const RUN_LIMIT: Duration = Duration::from_secs(120);
 
@@ -123,10 +123,8 @@ fn transactions_hold_while_their_coordinator_is_killed() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn copies_are_made_once_by_every_assignor_while_coordinators_are_killed() {
-    if !is_long_or_say("exactly-once copies by each of Java's assignors") {
-        return;
-    }
     let Some(class_path) = class_path("java") else { return };
     of_three_with_consumer_groups()
         .set("transaction.state.log.num.partitions", 5)
@@ -151,20 +149,16 @@ fn with_streams_groups(spec: Spec) -> Spec {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_streams_group_counts_exactly_once_while_its_coordinator_and_a_worker_are_killed() {
-    if !is_long_or_say("a streams group while a broker and a worker are killed") {
-        return;
-    }
     let Some(class_path) = class_path("streams") else { return };
     with_streams_groups(of_three().set("transaction.state.log.num.partitions", 3))
         .run(|cluster| obey(cluster, program(&class_path, &["count", cluster.bootstrap(), "streams"])));
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn an_application_changes_to_a_streams_group_answers_queries_and_changes_back() {
-    if !is_long_or_say("Kafka Streams changes its protocol") {
-        return;
-    }
     let Some(class_path) = class_path("streams") else { return };
     let spec = Spec::new(1, 1).small_internal_topics().set("group.initial.rebalance.delay.ms", 0);
     with_streams_groups(spec).run(|cluster| {
@@ -175,10 +169,8 @@ fn an_application_changes_to_a_streams_group_answers_queries_and_changes_back() 
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn transactions_of_spring_are_whole_while_a_coordinator_is_killed() {
-    if !is_long_or_say("Spring's transactions") {
-        return;
-    }
     let Some(class_path) = class_path("spring") else { return };
     of_three()
         .set("transaction.state.log.num.partitions", 3)
@@ -239,10 +231,8 @@ fn clients_of_all_lines() -> Option<Vec<(String, String)>> {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn every_codec_round_trips_with_a_client_of_each_line() {
-    if !is_long_or_say("every codec with each line of Java's client") {
-        return;
-    }
     let Some(clients) = clients_of_all_lines() else { return };
     assert!(clients.len() > 4, "{clients:?}");
     Spec::new(1, 1).run(|cluster| {

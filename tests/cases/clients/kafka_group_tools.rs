@@ -7,7 +7,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::java::example;
 use odradek_tests::kafka::KafkaTools;
 use odradek_tests::process::Process;
-use odradek_tests::{Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Spec, ensure_eq, wait_for};
 use rustix::process::Signal;
 
 use super::kafka_tool_set::{CONFIGS, CONSOLE_CONSUMER, GROUPS, TOPICS, ToolSession};
@@ -74,11 +74,9 @@ fn a_share_group_is_read_described_reset_and_deleted() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn the_verifiable_and_the_measuring_share_consumer_read_all_records() {
     const RECORDS: usize = 1_000;
-    if !is_long_or_say("Kafka's verifiable share consumer") {
-        return;
-    }
     let Some(tools) = KafkaTools::new() else { return };
     Spec::new(1, 1).small_internal_topics().run(|cluster| {
         let session = ToolSession::start(&tools, cluster)?;
@@ -110,10 +108,8 @@ fn the_verifiable_and_the_measuring_share_consumer_read_all_records() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn a_streams_group_is_described_reset_and_deleted() {
-    if !is_long_or_say("kafka-streams-groups") {
-        return;
-    }
     let Some((tools, mut application)) = KafkaTools::new().zip(example("streams")) else { return };
     Spec::new(1, 1).small_internal_topics().run(|cluster| {
         let session = ToolSession::start(&tools, cluster)?;

@@ -22,7 +22,7 @@ use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::real::block_on;
 use odradek_tests::tool_shell::ToolShell;
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::add_raft_voter_request::Listener;
 use odradek_wire::describe_quorum_request::TopicData;
 use odradek_wire::{
@@ -285,7 +285,7 @@ fn fixed_quorum(mut quorum: TestedQuorum<'_>) -> anyhow::Result<()> {
 
 #[test]
 fn the_quorum_of_the_first_release_does_not_change() {
-    let Some(released) = first_release_bin_dir("the refusals at kraft.version 0") else { return };
+    let Some(released) = first_release_bin_dir() else { return };
     let prepare = |cluster: &Cluster| {
         cluster.nodes().iter().try_for_each(|node| {
             node.set_bin(&released);
@@ -309,9 +309,9 @@ fn requests_change_the_quorum_and_mistakes_get_kafkas_errors() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn apache_kafka_gives_the_expected_answers() -> anyhow::Result<()> {
-    let is_wanted = is_long_or_say("the changes of the quorum are compared with Apache Kafka's");
-    let Some(tools) = is_wanted.then(KafkaTools::new).flatten() else { return Ok(()) };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let _permit = Permit::take();
     let node = KafkaNode::start_standalone(&tools)?;
     changes_and_mistakes(TestedQuorum::of_kafka(&tools, &node)?)?;

@@ -91,10 +91,8 @@ fn topics_are_managed_and_records_go_through_the_console() {
 
 /// A start of Java takes seconds, so each one covers as much as possible.
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn consumer_groups_are_read_by_and_managed() {
-    if !odradek_tests::is_long_or_say("Kafka's tools for consumer groups") {
-        return;
-    }
     let Some(tools) = KafkaTools::new() else { return };
     let spec = Spec::new(1, 1).set("offsets.topic.num.partitions", 3).set("offsets.topic.replication.factor", 1);
     spec.set("group.initial.rebalance.delay.ms", 0).run(|cluster| {

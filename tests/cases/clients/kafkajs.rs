@@ -2,7 +2,6 @@
 
 use std::process::Command;
 
-use odradek_tests::is_long_or_say;
 use odradek_tests::scripts::{node, serves, survives};
 
 fn kafkajs(arguments: &[&str]) -> Option<Command> {
@@ -15,9 +14,7 @@ fn kafkajs_is_served() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn kafkajs_survives_the_kill_of_its_coordinator() {
-    if !is_long_or_say("KafkaJS survives the kill of its coordinator") {
-        return;
-    }
     survives(kafkajs, &["kafkajs-once", "kafkajs-least"]);
 }

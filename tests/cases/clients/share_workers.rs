@@ -13,7 +13,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::java::{class_path, java};
 use odradek_tests::process::Process;
 use odradek_tests::share::configure_group;
-use odradek_tests::{Client, Cluster, Spec, ensure_eq, go, is_long_or_say, scripts, wait_for};
+use odradek_tests::{Client, Cluster, Spec, ensure_eq, go, scripts, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(90);
 const PARTITIONS: i32 = 3;
@@ -35,17 +35,15 @@ fn librdkafka_finishes_every_job() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn java_finishes_every_job() {
-    if is_long_or_say("Java's share consumer while brokers are killed") {
-        check(class_path("java").map(|path| java(&path, "interop.ShareWorker", &[])));
-    }
+    check(class_path("java").map(|path| java(&path, "interop.ShareWorker", &[])));
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn spring_finishes_every_job() {
-    if is_long_or_say("Spring's share listener") {
-        check(class_path("spring").map(|path| java(&path, "jobs.ShareWorker", &[])));
-    }
+    check(class_path("spring").map(|path| java(&path, "jobs.ShareWorker", &[])));
 }
 
 fn check(worker: Option<Command>) {

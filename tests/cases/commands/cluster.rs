@@ -11,7 +11,7 @@ use anyhow::Context;
 use odradek_tests::cluster::Permit;
 use odradek_tests::faults::LinkEnd;
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
-use odradek_tests::{Spec, is_long_or_say, wait_for};
+use odradek_tests::{Spec, wait_for};
 
 use crate::commands::records::operator::{LIMIT, Operator};
 
@@ -70,10 +70,8 @@ fn the_address_of_a_broker_is_enough_behind_a_firewall() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn the_address_of_a_broker_is_enough_on_apache_kafka() -> anyhow::Result<()> {
-    if !is_long_or_say("the commands for clusters on Apache Kafka") {
-        return Ok(());
-    }
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let _permit = Permit::take();
     // Both brokers must agree on this number, and the second one has the default.

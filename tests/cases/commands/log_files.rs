@@ -50,7 +50,18 @@ fn fill(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
-fn what_a_broker_leaves_is_sound_and_is_told_as_kafka_tells_it() {
+fn what_a_broker_leaves_is_sound() {
+    check_files(None);
+}
+
+#[test]
+fn what_a_broker_leaves_is_told_as_kafka_tells_it() {
+    if let Some(tools) = KafkaTools::new() {
+        check_files(Some(tools));
+    }
+}
+
+fn check_files(tools: Option<KafkaTools>) {
     let spec = Spec::new(1, 1).set("offsets.topic.num.partitions", 1).set("offsets.topic.replication.factor", 1);
     spec.run(|cluster| {
         fill(cluster)?;
@@ -103,7 +114,7 @@ fn what_a_broker_leaves_is_sound_and_is_told_as_kafka_tells_it() {
             "{text}"
         );
         damage_is_told(&filed)?;
-        if let Some(tools) = KafkaTools::new() {
+        if let Some(tools) = tools {
             as_kafka_tells_it(&tools, &filed, &data)?;
         }
         broker.start()

@@ -14,12 +14,11 @@ mod rates;
 use anyhow::Context;
 use odradek_tests::Spec;
 use odradek_tests::cluster::Permit;
-use odradek_tests::is_long_or_say;
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 
 use self::operator::Operator;
 
-fn on_odradek(story: fn(&Operator) -> anyhow::Result<()>) {
+fn on_odradek(story: impl FnOnce(&Operator) -> anyhow::Result<()>) {
     let spec = Spec::new(1, 3).set("group.initial.rebalance.delay.ms", 0);
     spec.run(|cluster| story(&Operator::new(cluster.bootstrap())?));
 }
@@ -34,8 +33,8 @@ macro_rules! stories {
         )*
 
         #[test]
+        #[ignore = "long: Apache Kafka"]
         fn the_same_on_apache_kafka() -> anyhow::Result<()> {
-if !is_long_or_say("the commands for records on Apache Kafka") { return Ok(()); }
             let Some(tools) = KafkaTools::new() else { return Ok(()) };
             let _permit = Permit::take();
             let properties = [("transaction.state.log.num.partitions", "1"), ("log.retention.ms", "-1")];

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use odradek_tests::client::{Connection, NewTopic};
-use odradek_tests::cluster::repository;
+use odradek_tests::cluster::{Permit, repository};
 use odradek_tests::console::{Console, url};
-use odradek_tests::install::install;
+use odradek_tests::install::{has, install};
 use odradek_tests::process::{on_path, run_ok};
 use odradek_tests::real::GroupMember;
 use odradek_tests::secure::Security;
 use odradek_tests::wire::{Batch, Reader, error, now_ms};
-use odradek_tests::{Cli, Cluster, Spec, real, skip, wait_for};
+use odradek_tests::{Cli, Cluster, Spec, real, wait_for};
 use rdkafka::consumer::BaseConsumer;
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::json;
@@ -30,9 +30,9 @@ const BATCH: usize = 500;
 
 #[test]
 fn every_page_works_in_a_browser() {
-    let Some(chromium) = on_path("chromium") else {
-        return skip("chromium is not installed: the console's pages were not opened in a browser");
-    };
+    let Some(chromium) = has("chromium").then(|| on_path("chromium")).flatten() else { return };
+    // The browser uses all processors, and would disturb the timing of other clusters.
+    Permit::count_as_all();
     let Some(project) = install("browser") else { return };
     let default = if odradek_tests::is_long() { 10_000 } else { 1_000 };
     let topics = std::env::var("ODRADEK_BROWSER_TOPICS").map_or(default, |count| count.parse().expect("a number"));

@@ -210,8 +210,10 @@ fn list(console: &Console) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn groups_of_apache_kafka_are_reset_without_journal_and_undo() -> anyhow::Result<()> {
-    let Some(tools) = odradek_tests::is_long().then(KafkaTools::new).flatten() else { return Ok(()) };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+    let _permit = odradek_tests::cluster::Permit::take();
     let kafka = KafkaNode::start(&tools, &[])?;
     let console = Console::start_at(&kafka.bootstrap, &FLAGS)?;
     fill(&kafka.bootstrap, NewTopic::new("orders", 2, 1))?;

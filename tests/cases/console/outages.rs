@@ -13,7 +13,7 @@ use odradek_tests::secure::Security;
 use odradek_tests::verdicts::DataVerdict::{self, *};
 use odradek_tests::verdicts::{self, RECOVERY_MAX};
 use odradek_tests::wire::{Batch, now_ms};
-use odradek_tests::{Cli, Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cli, Cluster, Spec, ensure_eq, wait_for};
 
 use self::Fault::*;
 
@@ -78,10 +78,9 @@ fn all_verdicts_follow_the_truth() {
 }
 
 #[test]
+#[ignore = "long: waits for timeouts"]
 fn all_verdicts_follow_silent_failures() {
-    if is_long_or_say("the verdicts about frozen brokers, and those that are cut off") {
-        play(&SLOW_OUTAGES, Spec::new(3, 3).proxied());
-    }
+    play(&SLOW_OUTAGES, Spec::new(3, 3).proxied());
 }
 
 fn play(outages: &[(&str, &[OutageStep])], spec: Spec) {
@@ -231,16 +230,18 @@ fn data_is_not_safe_while_the_controller_has_fenced_every_broker() {
 /// The records have old timestamps, as those of a backfill do, so only the sizes reveal the pace.
 #[test]
 fn a_disk_that_fills_within_minutes_is_not_full_on_a_later_day() {
-    let disk = std::sync::OnceLock::new();
+    if !SmallDisk::is_available() {
+        return;
+    }
+    let disk = std::cell::Cell::new(None);
     let prepare = |cluster: &Cluster| {
         fs::create_dir_all(cluster.broker(1).data())?;
-        let mounted = SmallDisk::mount(cluster.broker(1).data(), 512)?;
-        disk.get_or_init(|| parking_lot::Mutex::new(mounted));
+        disk.set(Some(SmallDisk::mount(cluster.broker(1).data(), 512)?));
         cluster.format()
     };
     Spec::new(1, 1).run_prepared(prepare, |cluster| {
         // Unmounted before its directory is removed.
-        let Some(_disk) = disk.get().and_then(|disk| disk.lock().take()) else { return Ok(()) };
+        let _disk = disk.take();
         let mut client = cluster.client();
         client.create_topic(&NewTopic::new("clicks", 1, 1))?;
         let console = Console::start(cluster, &FAST)?;

@@ -9,7 +9,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::console::{Console, WebPage};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::wire::now_ms;
-use odradek_tests::{Client, Cluster, Spec, is_long_or_say, wait_for};
+use odradek_tests::{Client, Cluster, Spec, wait_for};
 
 const LIMIT: Duration = Duration::from_secs(60);
 const FAST: [&str; 2] = ["--interval", "200ms"];
@@ -126,10 +126,8 @@ fn groups_are_late_by_their_own_offsets(cluster: &Cluster, console: &Console) ->
 }
 
 #[test]
+#[ignore = "long: waits for timeouts"]
 fn the_overview_leaves_a_broker_that_is_cut_off_or_frozen() {
-    if !is_long_or_say("the console with a broker that is cut off or frozen") {
-        return;
-    }
     Spec::new(1, 3).proxied().run(|cluster| {
         cluster.client().create_topic(&NewTopic::new("orders", 3, 3))?;
         let console = Console::start_at(&cluster.broker(1).address, &FAST)?;

@@ -7,7 +7,7 @@ use odradek_tests::client::{Client, NewTopic};
 use odradek_tests::console::{Console, WebPage, url};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::wire::{Batch, now_ms};
-use odradek_tests::{Spec, ensure_eq, is_long_or_say, real, wait_for};
+use odradek_tests::{Spec, ensure_eq, real, wait_for};
 use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
@@ -29,10 +29,10 @@ fn topics_are_created_changed_emptied_and_deleted() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn topics_and_brokers_of_apache_kafka_are_managed_too() -> Result<()> {
-    let Some(tools) = is_long_or_say("the console's actions on Apache Kafka").then(KafkaTools::new).flatten() else {
-        return Ok(());
-    };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+    let _permit = odradek_tests::cluster::Permit::take();
     let kafka = KafkaNode::start(&tools, &[("auto.leader.rebalance.enable", "false")])?;
     let console = Console::start_at(&kafka.bootstrap, &["--interval", "500ms"])?;
     manages_topics(&console, &kafka.bootstrap)?;

@@ -38,10 +38,8 @@ fn open_and_hanging_transactions_are_aborted() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn transactions_of_apache_kafka_are_aborted() -> Result<()> {
-    if !odradek_tests::is_long_or_say("the console's transactions on Apache Kafka") {
-        return Ok(());
-    }
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     check(&KafkaNode::start(&tools, &SETTINGS)?.bootstrap)
 }

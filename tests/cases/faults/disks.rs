@@ -127,10 +127,13 @@ fn a_failed_directory_costs_its_partitions_and_the_broker_serves_on() {
 
 #[test]
 fn a_full_disk_refuses_records_until_there_is_room() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     let spec = Spec::new(1, 2).set("replica.lag.time.max.ms", 2000).set("replica.fetch.wait.max.ms", 100);
     let spec = spec.set("log.retention.check.interval.ms", 500).set("odradek.disk.free.soft.percent", 10);
     spec.run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("disk")?, 48)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("disk")?, 48)?;
         let data = disk.path().join("data");
         fs::create_dir_all(&data)?;
         let first = cluster.broker(1).data();

@@ -261,8 +261,11 @@ fn a_log_that_nobody_reads_makes_nobody_wait() {
 
 #[test]
 fn leadership_leaves_a_disk_without_room_and_producers_go_on() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     Spec::new(1, 3).set("odradek.disk.free.soft.percent", 10).run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("disk")?, 48)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("disk")?, 48)?;
         let data = disk.path().join("data");
         std::fs::create_dir_all(&data)?;
         // The new directory is formatted by a broker that has another one.

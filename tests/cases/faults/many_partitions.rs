@@ -47,10 +47,8 @@ fn check_descriptors(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn many_partitions_are_served_with_few_descriptors_through_stops_and_crashes() {
-    if !odradek_tests::is_long_or_say("many partitions with few descriptors") {
-        return;
-    }
     Spec::new(1, 1).set("odradek.log.open.files.max", OPEN_FILES_MAX).run(|cluster| {
         let mut client = cluster.client();
         client.create_topic(&NewTopic::new("many", PARTITIONS, 1))?;

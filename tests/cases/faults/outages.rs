@@ -188,8 +188,11 @@ fn a_lost_majority() {
 
 #[test]
 fn a_full_disk() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     Spec::new(1, 1).run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("disk")?, 48)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("disk")?, 48)?;
         let broker = cluster.broker(1);
         let data = disk.path().join("data");
         // A broker formats a new directory only beside one that it has.

@@ -133,7 +133,7 @@ fn directories_of_a_crash_on_segments_open_whole() -> anyhow::Result<()> {
 /// `tests/compat/record` keeps the files of this case, by `ODRADEK_COMPAT_OUT`.
 #[test]
 fn fresh_directories_of_the_release_open_and_return_to_it() -> anyhow::Result<()> {
-    let Some(released) = released_bin_dir("the return of directories to the release") else { return Ok(()) };
+    let Some(released) = released_bin_dir() else { return Ok(()) };
     let scratch = tempfile::tempdir()?;
     let out = std::env::var_os("ODRADEK_COMPAT_OUT").map_or_else(|| scratch.path().to_owned(), PathBuf::from);
     fs::create_dir_all(&out)?;

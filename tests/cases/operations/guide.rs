@@ -5,6 +5,7 @@
 //!   `sh` has commands alone. The first command that fails, fails the test. Other blocks are not run.
 //! - In shown output, `…` or `...` stands for any text, and on a line of its own for any number of lines. The number of blanks
 //!   does not matter.
+//! - The lines of progress of `odradek perf` are not compared: only a slow machine prints them.
 //! - A command with the comment `# until` is repeated until it prints what is shown.
 //! - The page speaks of a cluster in `/home/you/odradek` with brokers at 9092, 9093, ... and controllers at 9192, 9193, ...;
 //!   the paths and ports of the test are translated into these. Commands may name ports of 127.0.0.1 from 9092 on, also as
@@ -22,7 +23,7 @@ use std::process::Command;
 
 use anyhow::{Context, bail, ensure};
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, program, repository};
-use odradek_tests::install::{install, tool};
+use odradek_tests::install::{has, install, tool};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{run, run_ok};
 
@@ -174,6 +175,9 @@ pub fn follow_with(
     ensure!(shows, "{} shows nothing", page.name);
     let needs_grpc = page.commands().any(|command| command.starts_with("grpcurl"));
     if needs_grpc && install("grpc").is_none() {
+        return Ok(());
+    }
+    if page.commands().any(|command| command.contains("curl -s")) && !has("curl") {
         return Ok(());
     }
     let needs_kcat = page.commands().any(|command| command.starts_with("kcat"));

@@ -290,8 +290,11 @@ fn a_call_that_times_out_names_its_last_real_failure() {
 
 #[test]
 fn a_controller_names_the_directory_that_is_full() {
+    if !SmallDisk::is_available() {
+        return;
+    }
     Spec::new(1, 1).run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("disk")?, 48)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("disk")?, 48)?;
         let controller = cluster.node("controller-1");
         let data = disk.path().join("data").display().to_string();
         controller.stop()?;

@@ -11,9 +11,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
-use odradek_tests::Spec;
 use odradek_tests::client::NewTopic;
+use odradek_tests::install::tool;
 use odradek_tests::wire::now_ms;
+use odradek_tests::{Cluster, Spec};
 
 pub(crate) use self::reference::check_secured;
 use self::scrape::{Scrape, wait_values};
@@ -26,6 +27,25 @@ const STEP_MS: i64 = 2_000;
 
 #[test]
 fn known_work_leaves_known_values_in_documented_metrics() {
+    after_known_work(|cluster| {
+        let brokers = [Scrape::of(cluster.broker(1))?, Scrape::of(cluster.broker(2))?];
+        let controller = Scrape::of(cluster.active_controller()?)?;
+        reference::check(&brokers, std::slice::from_ref(&controller))?;
+        monitoring::check(&[&brokers[0], &brokers[1], &controller])
+    });
+}
+
+#[test]
+fn prometheus_reads_the_metrics_and_fills_the_dashboards() {
+    let Some((prometheus, promtool)) = tool("prometheus").zip(tool("promtool")) else { return };
+    after_known_work(|cluster| {
+        dashboards::check(&prometheus, cluster).context("dashboards")?;
+        let scrapes = cluster.nodes().iter().map(Scrape::of).collect::<anyhow::Result<Vec<_>>>()?;
+        monitoring::check_syntax(&promtool, &scrapes, &cluster.scratch("promtool")?)
+    });
+}
+
+fn after_known_work(check: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
     let spec = Spec::new(1, 2)
         .set("odradek.metrics.listener", "127.0.0.1:0")
         .set("odradek.group.lag.interval.ms", 100)
@@ -42,11 +62,7 @@ fn known_work_leaves_known_values_in_documented_metrics() {
         values::transactions(cluster).context("transactions")?;
         values::reassignment(cluster).context("reassignment")?;
         values::share_groups(cluster).context("share groups")?;
-        dashboards::check(cluster).context("dashboards")?;
-        let brokers = [Scrape::of(cluster.broker(1))?, Scrape::of(cluster.broker(2))?];
-        let controller = Scrape::of(cluster.active_controller()?)?;
-        reference::check(&brokers, std::slice::from_ref(&controller))?;
-        monitoring::check(&[&brokers[0], &brokers[1], &controller], &cluster.scratch("promtool")?)
+        check(cluster)
     });
 }
 

@@ -257,8 +257,11 @@ fn a_replica_whose_files_are_gone_never_leads_as_if_it_had_them() {
 #[test]
 fn the_oldest_deleted_topic_gives_way_before_a_producer_is_refused() {
     const MIB: usize = 1 << 20;
+    if !SmallDisk::is_available() {
+        return;
+    }
     Spec::new(1, 1).set("odradek.disk.free.soft.percent", 10).run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("small")?, 40)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("small")?, 40)?;
         cluster.broker(1).stop()?;
         fs::copy(cluster.broker(1).data().join("meta.properties"), disk.path().join("meta.properties"))?;
         cluster.broker(1).start()?;
@@ -297,8 +300,11 @@ fn the_oldest_deleted_topic_gives_way_before_a_producer_is_refused() {
 #[test]
 fn a_deleted_topic_shows_its_size_and_gives_way_before_the_disk_alarms() {
     const MIB: u64 = 1 << 20;
+    if !SmallDisk::is_available() {
+        return;
+    }
     Spec::new(1, 1).run(|cluster| {
-        let Some(disk) = SmallDisk::mount(cluster.scratch("small")?, 40)? else { return Ok(()) };
+        let disk = SmallDisk::mount(cluster.scratch("small")?, 40)?;
         fs::copy(cluster.broker(1).data().join("meta.properties"), disk.path().join("meta.properties"))?;
         restart_on(cluster, 1, &[disk.path()])?;
         let mut client = cluster.client();

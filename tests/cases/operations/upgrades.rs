@@ -53,7 +53,7 @@ fn run_released(released: &Path, body: impl FnOnce(&Cluster) -> anyhow::Result<(
 
 #[test]
 fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
-    let Some(released) = released_bin_dir("the rolling upgrade and downgrade") else { return };
+    let Some(released) = released_bin_dir() else { return };
     run_released(&released, |cluster| {
         let directories = crate::operations::compat::later::directories(cluster)?;
         UpgradeLoad::during(cluster, |load| {
@@ -78,7 +78,7 @@ fn a_cluster_of_the_last_release_goes_up_and_back_and_up_under_load() {
 
 #[test]
 fn a_cluster_of_the_first_release_goes_up_and_back_and_up_for_good() {
-    let Some(released) = first_release_bin_dir("the rolling upgrade of features") else { return };
+    let Some(released) = first_release_bin_dir() else { return };
     run_released(&released, |cluster| {
         UpgradeLoad::during(cluster, |load| {
             let present = bin_dir();
@@ -136,7 +136,7 @@ fn a_cluster_of_the_first_release_goes_up_and_back_and_up_for_good() {
 
 #[test]
 fn a_new_quorum_with_a_controller_of_the_first_release_stays_at_its_levels() {
-    let Some(released) = first_release_bin_dir("a new quorum of two versions") else { return };
+    let Some(released) = first_release_bin_dir() else { return };
     let prepare = |cluster: &Cluster| {
         cluster.node("controller-3").set_bin(&released);
         cluster.broker(1).set_bin(&released);
@@ -148,10 +148,18 @@ fn a_new_quorum_with_a_controller_of_the_first_release_stays_at_its_levels() {
     Spec::new(3, 1).run_prepared(prepare, |cluster| cluster.cli().says("quorum features upgrade", 1, "is too old"));
 }
 
-/// Without the released programs, the present ones start on the directories that the release wrote for `compat`.
 #[test]
 fn the_guide_runs_as_printed() -> anyhow::Result<()> {
-    let released = first_release_bin_dir("the old nodes in upgrading.md");
+    follow_guide(None)
+}
+
+#[test]
+fn the_guide_runs_as_printed_from_the_first_release() -> anyhow::Result<()> {
+    first_release_bin_dir().map_or(Ok(()), |released| follow_guide(Some(&released)))
+}
+
+/// Without the released programs, the present ones start on the directories that the release wrote for `compat`.
+fn follow_guide(released: Option<&std::path::Path>) -> anyhow::Result<()> {
     let mut is_prepared = false;
     follow_with("upgrading.md", |place, command| {
         if released.is_none() && command.starts_with("restart=") {
@@ -161,7 +169,7 @@ fn the_guide_runs_as_printed() -> anyhow::Result<()> {
         if std::mem::replace(&mut is_prepared, true) {
             return Ok(());
         }
-        symlink(fs::canonicalize(released.clone().unwrap_or_else(bin_dir))?, place.dir.path().join("old"))?;
+        symlink(fs::canonicalize(released.unwrap_or(&bin_dir()))?, place.dir.path().join("old"))?;
         symlink(fs::canonicalize(bin_dir())?, place.dir.path().join("new"))?;
         if released.is_some() { Ok(()) } else { unpack_cluster(place) }
     })

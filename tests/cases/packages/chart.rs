@@ -11,9 +11,8 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::{Permit, bin_dir, repository};
-use odradek_tests::install::tool;
+use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::process::{run, run_ok};
-use odradek_tests::{is_long_or_say, skip};
 use tempfile::TempDir;
 
 use super::archives::package;
@@ -47,8 +46,7 @@ impl HelmHome {
         let home = Self::with(&[&["ip"], tools].concat())?;
         let bridge =
             home.command(&[&NAMESPACES[..], &["ip", "link", "add", "name", "pods", "type", "bridge"]].concat());
-        let granted = run_ok(bridge, LIMIT);
-        granted.map(|_| home).map_err(|error| skip(&format!("the chart's pods need namespaces: {error:#}"))).ok()
+        (has("python3") && is_permitted(|| run_ok(bridge, LIMIT).map(drop))).then_some(home)
     }
 
     fn confine(&self, mut command: Command) -> Command {
@@ -206,10 +204,8 @@ fn pods_form_a_secure_cluster_with_a_console() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: servers of other projects"]
 fn the_oldest_kubernetes_pauses_between_pods_in_drains_and_updates() -> anyhow::Result<()> {
-    if !is_long_or_say("the chart against the oldest kube-apiserver") {
-        return Ok(());
-    }
     let tools = ["etcd", "kube-apiserver@oldest", "kube-controller-manager@oldest", "kubectl"];
     let Some(home) = HelmHome::for_pods(&tools) else { return Ok(()) };
     let _permit = Permit::take();
@@ -220,10 +216,8 @@ fn the_oldest_kubernetes_pauses_between_pods_in_drains_and_updates() -> anyhow::
 }
 
 #[test]
+#[ignore = "long: servers of other projects"]
 fn the_guide_runs_against_a_real_control_plane() -> anyhow::Result<()> {
-    if !is_long_or_say("the chart against kube-apiserver") {
-        return Ok(());
-    }
     let tools = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl"];
     let Some(home) = HelmHome::for_pods(&tools) else { return Ok(()) };
     let _permit = Permit::take();

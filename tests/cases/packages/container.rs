@@ -8,8 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_tests::cli::CliOutput;
 use odradek_tests::cluster::{Permit, bin_dir, free_port};
+use odradek_tests::install::is_permitted;
 use odradek_tests::process::{Process, run_ok};
-use odradek_tests::{Cli, ensure_eq, skip, wait_for};
+use odradek_tests::{Cli, ensure_eq, wait_for};
 use rustix::fs::{CWD, Mode, OFlags, mkfifoat};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
@@ -146,8 +147,7 @@ fn commands_read_pipes(service: &Service) -> anyhow::Result<()> {
 fn the_first_process_keeps_a_signal_that_precedes_its_handlers() -> anyhow::Result<()> {
     let service = Service::new()?;
     let unshare = "unshare -Urpf --kill-child --mount-proc";
-    if let Err(error) = run_ok(service.bash(&format!("{unshare} true"))?, LIMIT) {
-        skip(&format!("a first process needs namespaces: {error:#}"));
+    if !is_permitted(|| run_ok(service.bash(&format!("{unshare} true"))?, LIMIT).map(drop)) {
         return Ok(());
     }
     let _permit = Permit::take();

@@ -12,7 +12,6 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::{bin_dir, repository};
 use odradek_tests::install::tool;
-use odradek_tests::is_long_or_say;
 use odradek_tests::process::run_ok;
 
 use self::machine::PrivateMachine;
@@ -55,10 +54,8 @@ fn the_package_is_installed_run_upgraded_and_purged_under_systemd() -> anyhow::R
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_portable_package_passes_lintian_and_runs() -> anyhow::Result<()> {
-    if !is_long_or_say("lintian and the portable Debian package") {
-        return Ok(());
-    }
     let dir = tempfile::tempdir()?;
     let path = portable_package("deb", dir.path());
     if let Some(lintian) = tool("lintian") {

@@ -6,9 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use odradek_tests::cluster::{Permit, bin_dir, repository};
-use odradek_tests::install::tool;
-use odradek_tests::process::{run, run_ok};
-use odradek_tests::{is_long, skip};
+use odradek_tests::install::{has, is_permitted, tool};
+use odradek_tests::is_long;
+use odradek_tests::process::run_ok;
 
 use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
 
@@ -17,20 +17,6 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 fn helper(name: &str) -> PathBuf {
     repository().join("tests/cases/packages/hosts").join(name)
-}
-
-fn succeeds(program: &str, arguments: &[&str]) -> bool {
-    let mut command = Command::new(program);
-    command.args(arguments);
-    run(command, LIMIT).is_ok_and(|ended| ended.status.success())
-}
-
-fn has_python() -> bool {
-    let has_python = succeeds("python3", &["--version"]);
-    if !has_python {
-        skip("python3 is not installed: deploy/hosts is not tested");
-    }
-    has_python
 }
 
 /// The operator's shell among five machines.
@@ -44,13 +30,14 @@ struct Lab {
 impl Lab {
     /// `None` has logged the skip.
     fn enter(further_tools: &[&str]) -> anyhow::Result<Option<Self>> {
-        if !succeeds("unshare", &["--mount", "--net", "--pid", "--fork", "--mount-proc", "true"]) {
-            skip("no privilege to create namespaces (it takes root): deploy/hosts is not tested on machines");
+        let mut probe = Command::new("unshare");
+        probe.args(["--mount", "--net", "--pid", "--fork", "--mount-proc", "true"]);
+        if !is_permitted(|| run_ok(probe, LIMIT).map(drop)) {
             return Ok(None);
         }
         let names = ["sshd", "ssh", "ssh-keygen", "ip"].iter().chain(further_tools);
         let tools: Option<Vec<PathBuf>> = names.copied().map(tool).collect();
-        let Some(tools) = tools.filter(|_| has_python()) else { return Ok(None) };
+        let Some(tools) = tools.filter(|_| has("python3")) else { return Ok(None) };
         let mut path: Vec<PathBuf> = env::split_paths(&env::var_os("PATH").unwrap_or_default()).collect();
         path.extend(tools.iter().filter_map(|tool| tool.parent()).map(Path::to_owned));
         let permit = Permit::take();
@@ -74,7 +61,7 @@ impl Drop for Lab {
 
 #[test]
 fn inventories_are_read_and_nodes_are_placed() -> anyhow::Result<()> {
-    if has_python() {
+    if has("python3") {
         let mut command = Command::new("python3");
         command.arg("-B").arg(helper("hosts_decisions.py"));
         run_ok(command, LIMIT)?;
@@ -112,11 +99,9 @@ fn one_machine_fails_one_joins_and_one_retires_as_the_page_shows() -> anyhow::Re
     Ok(())
 }
 
-/// Runs one test of `hosts/hosts_troubles.py`, in long runs only.
+/// Runs one test of `hosts/hosts_troubles.py`.
 fn trouble(name: &str, further_tools: &[&str]) -> anyhow::Result<()> {
-    if is_long()
-        && let Some(mut lab) = Lab::enter(further_tools)?
-    {
+    if let Some(mut lab) = Lab::enter(further_tools)? {
         let script = "\"$REPOSITORY/tests/cases/packages/hosts/hosts_troubles.py\"";
         lab.shell.run(&format!("python3 -B {script} TroubleTest.test_{name}"))?;
     }
@@ -124,41 +109,49 @@ fn trouble(name: &str, further_tools: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn mistakes_and_a_second_operator_create_no_second_cluster() -> anyhow::Result<()> {
     trouble("first_start", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn lost_disks_are_formatted_only_on_request() -> anyhow::Result<()> {
     trouble("lost_disks", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn a_dead_machine_retires_and_its_id_stays_unused() -> anyhow::Result<()> {
     trouble("retirements", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn the_controllers_of_a_secure_cluster_follow_the_inventory() -> anyhow::Result<()> {
     trouble("controllers", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn a_roll_refuses_stops_and_resumes() -> anyhow::Result<()> {
     trouble("rolls", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn a_secure_cluster_runs_with_odd_names() -> anyhow::Result<()> {
     trouble("secure_cluster_with_odd_names", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn the_authority_is_replaced_on_all_machines() -> anyhow::Result<()> {
     trouble("authority", &[])
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn nodes_become_units_where_systemd_runs() -> anyhow::Result<()> {
     trouble("systemd_units", &["systemd-analyze"])
 }

@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::cluster::{Permit, program};
 use odradek_tests::install::tool;
 use odradek_tests::process::run_ok;
-use odradek_tests::{is_long_or_say, skip, wait_for};
+use odradek_tests::{skip, wait_for};
 use serde_json::Value;
 
 use self::engine::{Container, ContainerSpec, Engine, EngineTools, LIMIT};
@@ -35,8 +35,9 @@ fn the_image_runs_one_node_and_the_guides_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_portable_image_is_small_reproducible_and_secure() -> anyhow::Result<()> {
-    if !is_long_or_say("the image of the portable build") || !has_base() {
+    if !has_base() {
         return Ok(());
     }
     let out = tempfile::tempdir()?;
@@ -49,8 +50,9 @@ fn the_portable_image_is_small_reproducible_and_secure() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_image_is_valid_and_runs_secured_nodes() -> anyhow::Result<()> {
-    if !is_long_or_say("the image with skopeo and secured nodes") || !has_base() {
+    if !has_base() {
         return Ok(());
     }
     let out = tempfile::tempdir()?;

@@ -260,6 +260,17 @@ fn a_prepared_transaction_is_ended_by_the_producer_that_follows() {
 
 #[test]
 fn operators_list_describe_find_and_abort_transactions() {
+    operate(None);
+}
+
+#[test]
+fn kafkas_tool_lists_describes_finds_and_aborts_transactions() {
+    if let Some(tools) = KafkaTools::new() {
+        operate(Some(tools));
+    }
+}
+
+fn operate(tools: Option<KafkaTools>) {
     let spec =
         of_one().set("transaction.partition.verification.enable", false).set("odradek.metrics.listener", "127.0.0.1:0");
     spec.run(|cluster| {
@@ -297,7 +308,7 @@ fn operators_list_describe_find_and_abort_transactions() {
         ensure!(read(cluster, "watched", 0, "read_committed")?.is_empty(), "what hangs holds nothing back");
         let found = cluster.broker_cli().json("txn find-hanging --longer-than 15m")?;
         ensure!(found["hanging"][0]["producer_id"] == 777 && found["hanging"][0]["start_offset"] == 0, "{found}");
-        if let Some(tools) = KafkaTools::new() {
+        if let Some(tools) = tools {
             let server = ["--bootstrap-server", cluster.bootstrap()];
             let run =
                 |line: &str| tools.ok(TRANSACTIONS, &server.into_iter().chain(line.split(' ')).collect::<Vec<_>>());

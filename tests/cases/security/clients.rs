@@ -170,6 +170,9 @@ fn every_client_logs_in_with_each_of_its_mechanisms() {
     ];
     let class_path = java::class_path("java");
     let tools = KafkaTools::new();
+    if class_path.is_none() && clients.iter().all(|(_, command, _)| command.is_none()) {
+        return;
+    }
     closed_cluster().run(|cluster| {
         let topic = CreatableTopic {
             name: TOPIC.into(),

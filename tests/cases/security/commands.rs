@@ -6,13 +6,15 @@ mod everyday;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_common::config::SecurityProtocol;
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, repository};
-use odradek_tests::is_long_or_say;
+use odradek_tests::install::has;
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::secure::{Login, Security};
+use odradek_tests::wait_for;
 
 use crate::commands::records::operator::Operator;
 
@@ -88,13 +90,6 @@ fn one_command_starts_a_secure_cluster_for_all_commands() -> anyhow::Result<()> 
     administration::all(operator).context("administration")?;
     administration::prompt(operator).context("prompt")?;
     certificates::renewal(&cluster).context("renewal")?;
-    if let Some(tools) = KafkaTools::new() {
-        let broker = format!("127.0.0.1:{port}");
-        let file = operator.home().join(".odradek/client.properties");
-        let flags = ["--bootstrap-server", &broker, "--command-config", &file.to_string_lossy(), "--list"];
-        let listed = tools.ok("org.apache.kafka.tools.TopicCommand", &flags)?;
-        ensure!(listed.contains("orders"), "kafka-topics prints {listed}");
-    }
     certificates::rotation_with_copied_files(&cluster).context("rotation")?;
     cluster.run("down --wipe")?;
     ensure!(!operator.home().join(".odradek").exists(), "keys or passwords outlive the cluster");
@@ -134,16 +129,26 @@ fn secrets_stay_private(cluster: &DeployedCluster, printed: &str) -> anyhow::Res
         let mode = fs::metadata(cluster.operator.home().join(".odradek").join(file))?.permissions().mode();
         ensure!(mode & 0o777 == 0o600, "{file} has the mode {mode:o}");
     }
-    if cluster.operator.has("curl") {
-        let url = format!("https://127.0.0.1:{}/metrics", cluster.port + 200);
-        cluster.operator.mentions(
-            &format!("curl -fsS -K .odradek/metrics.curlrc {url}"),
-            0,
-            "odradek_tls_certificate",
-        )?;
-        cluster.operator.mentions(&format!("curl -fsS --cacert .odradek/certs/ca.pem {url}"), 22, "401")?;
-    }
     Ok(())
+}
+
+#[test]
+fn kafkas_tools_and_curl_use_the_files_of_a_secure_cluster() -> anyhow::Result<()> {
+    let Some(tools) = KafkaTools::new().filter(|_| has("curl")) else { return Ok(()) };
+    let _permit = Permit::take();
+    let cluster = DeployedCluster::new()?;
+    let operator = &cluster.operator;
+    cluster.run(&format!("up --secure --controllers 1 --brokers 1 --no-console --port {}", cluster.port))?;
+    let url = format!("https://127.0.0.1:{}/metrics", cluster.port + 200);
+    operator.mentions(&format!("curl -fsS -K .odradek/metrics.curlrc {url}"), 0, "odradek_tls_certificate")?;
+    operator.mentions(&format!("curl -fsS --cacert .odradek/certs/ca.pem {url}"), 22, "401")?;
+
+    operator.ok("odradek topic create orders")?;
+    let broker = format!("127.0.0.1:{}", cluster.port);
+    let file = operator.home().join(".odradek/client.properties");
+    let flags = ["--bootstrap-server", &broker, "--command-config", &file.to_string_lossy(), "--list"];
+    let lists = || Ok(tools.ok("org.apache.kafka.tools.TopicCommand", &flags)?.contains("orders").then_some(()));
+    wait_for("kafka-topics lists the topic", Duration::from_secs(60), lists)
 }
 
 #[test]
@@ -165,8 +170,9 @@ fn an_open_cluster_stays_open() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn users_acls_quotas_and_tokens_are_managed_on_apache_kafka() -> anyhow::Result<()> {
-    let Some(tools) = KafkaTools::new().filter(|_| is_long_or_say("the commands of security on Apache Kafka")) else {
+    let Some(tools) = KafkaTools::new() else {
         return Ok(());
     };
     let _permit = Permit::take();

@@ -9,12 +9,13 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use odradek_common::ErrorCode;
 use odradek_common::config::SaslMechanism;
 use odradek_tests::cluster::{free_port, program};
 use odradek_tests::process::{ProcessOutput, run, run_ok};
 use odradek_tests::secure::{Login, Security, TOKEN_KEY, password};
-use odradek_tests::{Cluster, Spec, wait_for};
+use odradek_tests::{Cluster, Spec, http, wait_for};
 use odradek_wire::DescribeClusterRequest;
 use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use odradek_wire::incremental_alter_configs_request::{
@@ -195,12 +196,13 @@ fn all_outputs(cluster: &Cluster, metrics_port: u16) -> anyhow::Result<String> {
         outputs += &printed;
     }
     let mut tar = Command::new("tar");
-    let mut curl = Command::new("curl");
     tar.arg("xzOf").arg(report);
-    curl.args(["-sf", "--noproxy", "*", "-u", &format!("metrics:{MARK}-metrics")]);
-    curl.arg(format!("http://127.0.0.1:{metrics_port}/metrics"));
-    for (command, expected) in [(tar, "odradek.metrics.password=[hidden]"), (curl, "authentication")] {
-        let printed = run_ok(command, LIMIT)?;
+    let login = format!("Basic {}", BASE64_STANDARD.encode(format!("metrics:{MARK}-metrics")));
+    let metrics = http::get(&format!("127.0.0.1:{metrics_port}"), "/metrics", &[("authorization", &login)])?;
+    ensure!(metrics.status == 200, "the metrics have the status {}", metrics.status);
+    for (printed, expected) in
+        [(run_ok(tar, LIMIT)?, "odradek.metrics.password=[hidden]"), (metrics.text()?, "authentication")]
+    {
         ensure!(printed.contains(expected), "an output lacks `{expected}`");
         outputs += &printed;
     }

@@ -10,6 +10,7 @@ use anyhow::{Result, ensure};
 use odradek_tests::Cli;
 use odradek_tests::cluster::{free_port, program};
 use odradek_tests::console::{Console, WebPage};
+use odradek_tests::install::has;
 use odradek_tests::process::{Process, run};
 use odradek_tests::secure::{Login, Secured, Security, password};
 use odradek_tests::{Spec, ensure_eq, wait_for};
@@ -100,8 +101,6 @@ fn readers_log_in_and_have_the_rights_of_their_users() {
         let log = console.log_text();
         ensure!(log.contains("console.login_failed") && !log.contains("-secret") && !log.contains("guess"), "{log}");
 
-        serves_https(secured, &settings)?;
-
         // Settings that would expose passwords, or give the console's rights to everybody, are refused.
         let certificate = secured.client_properties(&Login::certificate("admin"))?.display().to_string();
         for (settings, listen, remedy) in
@@ -126,6 +125,17 @@ fn readers_see_and_change_only_what_their_users_may() {
         let console = Console::start_at(cluster.bootstrap(), &["--command-config", &settings, "--interval", "300ms"])?;
         history::has_no_hidden_topic(&cli, &console)?;
         access::all(&cli, &console, &settings)
+    });
+}
+
+#[test]
+fn the_console_serves_https() {
+    if !has("curl") {
+        return;
+    }
+    Spec::new(1, 1).secured(Security::closed()).run(|cluster| {
+        let settings = cluster.secured().client_properties(&Login::scram("admin"))?;
+        serves_https(cluster.secured(), &settings.to_string_lossy())
     });
 }
 

@@ -436,10 +436,13 @@ fn a_lost_disk_costs_no_committed_entry() {
 #[test]
 fn changes_of_the_voters_leave_one_majority() {
     holds("changes", CHANGES);
-    if is_long() {
-        holds("changes of four controllers", QuorumScope { controllers: 4, ..CHANGES });
-        holds("a change and a lost disk", QuorumScope { requests: 1, heals: false, ..NEW_DISK });
-    }
+}
+
+#[test]
+#[ignore = "long: takes minutes"]
+fn changes_of_four_voters_or_with_a_lost_disk_leave_one_majority() {
+    holds("changes of four controllers", QuorumScope { controllers: 4, ..CHANGES });
+    holds("a change and a lost disk", QuorumScope { requests: 1, heals: false, ..NEW_DISK });
 }
 
 #[test]

@@ -44,10 +44,9 @@ fn create_container(port: u16) -> std::io::Result<String> {
 }
 
 #[tokio::test]
+#[ignore = "long: servers of other projects"]
 async fn the_emulator_keeps_the_contract_and_its_refusals_are_named() {
-    let Some(repository) = std::env::var_os("ODRADEK_LONG").and_then(|_| install("azurite", "Azure's emulator")) else {
-        return;
-    };
+    let Some(repository) = install("azurite") else { return };
     let dir = tempfile::tempdir().unwrap();
     let port = crate::ports::free_port();
     let server = Command::new(repository.join("target/interop/azurite/node_modules/.bin/azurite-blob"))

@@ -12,8 +12,9 @@ mod requests;
 mod s3;
 #[path = "../../../../tests/src/seaweed.rs"]
 mod seaweed;
+#[path = "../../../../tests/src/skips.rs"]
+mod skips;
 
-use std::io::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,16 +25,14 @@ use odradek_common::remote::{RemoteStore, StoreCredentials, StoreError, StoreLoc
 use odradek_stores::{StoreSurroundings, open_in};
 
 /// Returns the repository. `None`, reported as skipped, on a machine that cannot install the server.
-fn install(project: &str, server: &str) -> Option<PathBuf> {
+fn install(project: &str) -> Option<PathBuf> {
+    if !skips::may_use("further programs") {
+        return None;
+    }
     let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let installed = Command::new(repository.join("tests/interop/install")).arg(project).output().unwrap();
     if installed.status.code() == Some(3) {
-        let reason = String::from_utf8_lossy(&installed.stdout);
-        let line = format!("SKIPPED: no store is tested against {server}: {}\n", reason.trim());
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
-        if let Some(path) = std::env::var_os("ODRADEK_SKIPS") {
-            std::fs::File::options().append(true).create(true).open(path).unwrap().write_all(line.as_bytes()).unwrap();
-        }
+        skips::skip(String::from_utf8_lossy(&installed.stdout).lines().last().unwrap_or_default());
         return None;
     }
     assert!(installed.status.success(), "{installed:?}");

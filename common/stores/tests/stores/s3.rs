@@ -10,7 +10,7 @@ use crate::{contract, install, keys, list, open, read, s3_at, settings};
 /// One test, because the start of the server takes seconds.
 #[tokio::test]
 async fn a_real_server_keeps_the_contract_and_its_refusals_are_named() {
-    let Some(repository) = install("seaweedfs", "an S3 server") else { return };
+    let Some(repository) = install("seaweedfs") else { return };
     let server = SeaweedServer::start(&repository).unwrap();
     let store = |bucket, prefix, key| open(&settings(s3_at(bucket, prefix), Some(&server.endpoint), Some(keys(key))));
     let whole = store(BUCKET, "", WRITER);

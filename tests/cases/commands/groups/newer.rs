@@ -36,8 +36,10 @@ fn share_groups_and_streams_groups_are_shown_judged_changed_and_restored() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn those_of_apache_kafka_are_shown_and_changed() -> Result<()> {
-    let Some(tools) = odradek_tests::is_long().then(KafkaTools::new).flatten() else { return Ok(()) };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+    let _permit = odradek_tests::cluster::Permit::take();
     let configs = [&LASTING[..], &[("share.coordinator.state.topic.num.partitions", "1")]].concat();
     let kafka = KafkaNode::start(&tools, &configs)?;
     let cli = Cli::bootstrap(&kafka.bootstrap).flag("--timeout", "60");

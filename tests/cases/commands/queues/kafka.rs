@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
-use odradek_tests::{Cli, Spec, ensure_eq, is_long_or_say};
+use odradek_tests::{Cli, Spec, ensure_eq};
 use serde_json::{Value, json};
 
 use super::{ACCEPTS_LETTERS, COPIES, awkward_records, configure, contents, letters, produce};
@@ -17,10 +17,8 @@ const PROPERTIES: [(&str, &str); 6] = [
 ];
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn dead_letters_are_kafkas_with_further_headers() {
-    if !is_long_or_say("dead letters beside Apache Kafka") {
-        return;
-    }
     let Some(tools) = KafkaTools::new() else { return };
     let spec =
         PROPERTIES.iter().fold(Spec::new(1, 1).small_internal_topics(), |spec, (name, value)| spec.set(name, value));

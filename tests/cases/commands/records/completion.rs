@@ -4,6 +4,7 @@ use std::net::TcpListener;
 
 use anyhow::ensure;
 use odradek_tests::cluster::free_port;
+use odradek_tests::install::has;
 use odradek_tests::wait_for;
 
 use super::operator::{LIMIT, Operator, RunningCommand};
@@ -50,7 +51,25 @@ pub fn names_come_from_the_cluster(operator: &Operator) -> anyhow::Result<()> {
 }
 
 #[test]
-fn tab_completes_in_bash_zsh_and_fish() {
+fn tab_completes_in_bash() {
+    tab_completes("bash");
+}
+
+#[test]
+fn tab_completes_in_zsh() {
+    if has("zsh") {
+        tab_completes("zsh");
+    }
+}
+
+#[test]
+fn tab_completes_in_fish() {
+    if has("fish") {
+        tab_completes("fish");
+    }
+}
+
+fn tab_completes(name: &str) {
     super::on_odradek(|operator| {
         prepare(operator)?;
         // Without the second directory, fish starts to parse all manual pages.
@@ -60,7 +79,7 @@ fn tab_completes_in_bash_zsh_and_fish() {
             echo 'PS1=ready:; bindkey -e; fpath+=~/.zfunc; autoload compinit; compinit -u' >.zshrc
             odradek completions fish >.config/fish/completions/odradek.fish
             echo 'function fish_prompt; echo -n ready:; end' >.config/fish/config.fish")?;
-        for name in ["bash", "zsh", "fish"].into_iter().filter(|name| operator.has("script") && operator.has(name)) {
+        if operator.has("script") {
             let mut shell = operator.start_at_terminal(200, &format!("env TERM=dumb {name} -i"))?;
             shell.shows("ready:")?;
             for (keys, expected) in [

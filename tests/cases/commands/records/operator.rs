@@ -74,7 +74,7 @@ impl Operator {
 
     /// Reports the test as skipped if a program is missing.
     pub fn has(&self, program: &str) -> bool {
-        self.ok(&format!("command -v {program}")).inspect_err(|_| skip(&format!("{program} is not installed"))).is_ok()
+        self.ok(&format!("command -v {program}")).inspect_err(|_| skip(&format!("`{program}` is missing"))).is_ok()
     }
 
     fn shell(&self, line: &str) -> anyhow::Result<Command> {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context, Result, ensure};
+use odradek_tests::install::has;
 use odradek_tests::process::run_ok;
 use odradek_tests::wait_for;
 use parking_lot::Mutex;
@@ -199,8 +200,7 @@ fn serve_mail(stream: impl Read + Write, greeting: &str, extension: &str, state:
 
 /// Makes a certificate for 127.0.0.1 and 127.0.0.2 as `cert.pem` in the directory. `None`, reported as skipped, without `openssl`.
 pub fn certified(directory: &Path) -> Result<Option<Arc<ServerConfig>>> {
-    if Command::new("openssl").arg("version").output().is_err() {
-        odradek_tests::skip("mail over TLS: openssl is not installed");
+    if !has("openssl") {
         return Ok(None);
     }
     let arguments = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -keyout key.pem -out cert.pem \

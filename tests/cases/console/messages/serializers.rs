@@ -10,7 +10,7 @@ use odradek_tests::console::{Console, url};
 use odradek_tests::install::install;
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::scripts::python;
-use odradek_tests::{Cluster, Spec, ensure_eq, http, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, http, wait_for};
 use serde_json::{Map, Value};
 
 use super::registry::MockRegistry;
@@ -51,8 +51,9 @@ fn records_of_confluents_serializers_are_decoded_and_encoded() {
 }
 
 #[test]
+#[ignore = "long: servers of other projects"]
 fn apicurio_serves_the_schemas() -> Result<()> {
-    if !is_long_or_say("Apicurio Registry") || python("with_schemas.py", &[]).is_none() {
+    if python("with_schemas.py", &[]).is_none() {
         return Ok(());
     }
     let Some(project) = install("apicurio") else { return Ok(()) };

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use odradek_tests::cluster::format_storage;
-use odradek_tests::{Cluster, Spec, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, wait_for};
 
 use super::requests::LIMIT;
 use super::{OPENED_AT_MS, RECORDED_AT_MS, ShiftedClock, end, pack, releases, top, unpack, with_clock};
@@ -22,10 +22,8 @@ fn a_bucket_opens_with_its_nodes_and_without_them() -> anyhow::Result<()> {
 
 /// `tests/compat/record` keeps the files of this case, by `ODRADEK_COMPAT_OUT`.
 #[test]
+#[ignore = "long: takes minutes"]
 fn a_fresh_bucket_opens() -> anyhow::Result<()> {
-    if !is_long_or_say("the recording of a bucket") {
-        return Ok(());
-    }
     let scratch = tempfile::tempdir()?;
     let out = std::env::var_os("ODRADEK_COMPAT_OUT").map_or_else(|| scratch.path().to_owned(), PathBuf::from);
     with_clock(|clock| record(&out, clock).and_then(|()| open(&out, clock)).expect("the bucket is packed and unpacked"))

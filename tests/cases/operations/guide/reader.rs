@@ -23,16 +23,11 @@ const END_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Follows the output of each command, before its status.
 const END_MARK: &str = "end-of-the-guide's-command:";
 
-/// The command for [`GuideReader::start`]: bash behind `wrapper`, without the developer's cluster and time zone.
+/// The command for [`GuideReader::start`]: bash behind `wrapper`.
 pub fn reader_bash(wrapper: &[&str]) -> Command {
     let words = [wrapper, &["bash", "--norc", "--noprofile"]].concat();
     let mut command = Command::new(words[0]);
-    command.args(&words[1..]).env("TZ", "UTC0");
-    for name in
-        ["ADMIN", "BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_BOOTSTRAP", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"]
-    {
-        command.env_remove(name);
-    }
+    command.args(&words[1..]);
     command
 }
 
@@ -116,7 +111,10 @@ impl GuideReader {
         let deadline = Instant::now() + UNTIL_LIMIT;
         loop {
             let (printed, is_well) = self.execute(&replaced(&step.command, &self.in_commands), step.is_repeated())?;
-            let printed = replaced(&printed, &self.in_output);
+            let mut printed = replaced(&printed, &self.in_output);
+            if step.command.contains("odradek perf ") {
+                printed = printed.split_inclusive('\n').filter(|line| !is_progress(line)).collect();
+            }
             let is_as_shown = step.shown.as_ref().is_none_or(|shown| is_as_shown(shown, &printed));
             if is_well && is_as_shown {
                 return Ok(());
@@ -164,6 +162,11 @@ impl Drop for GuideReader {
     }
 }
 
+/// Whether this is a line that `odradek perf` prints at intervals, before its result.
+fn is_progress(line: &str) -> bool {
+    is_as_shown(&["… records, … records/s, … MB/s…".to_owned()], line)
+}
+
 fn replaced(text: &str, replacements: &[(String, String)]) -> String {
     replacements.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to))
 }
@@ -180,4 +183,12 @@ fn a_reader_keeps_its_shell_and_reports_differences() -> anyhow::Result<()> {
     let failure = reader.run("echo the cause; false | true").expect_err("a failed command");
     assert!(failure.to_string().ends_with("printed:\nthe cause\n"), "{failure}");
     Ok(())
+}
+
+#[test]
+fn progress_is_told_from_results() {
+    assert!(is_progress("4100 records, 820.0 records/s, 0.08 MB/s, latency in ms: avg 1.00, max 2.00\n"));
+    assert!(is_progress("0 records, 0.0 records/s, 0.00 MB/s\n"));
+    assert!(!is_progress("5000 records in 6.10 s: 820.0 records/s, 0.08 MB/s; the first after 3 ms\n"));
+    assert!(!is_progress("500 records, produced and consumed; latency in ms: avg 1.00\n"));
 }

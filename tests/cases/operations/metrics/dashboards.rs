@@ -1,12 +1,13 @@
 //! A real Prometheus scrapes the nodes with `strimzi.yml` and `confluent.yml`, and has the series that those families' panels select.
 
 use std::fs;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::{free_port, repository};
 use odradek_tests::process::Process;
-use odradek_tests::{Cluster, http, install, wait_for};
+use odradek_tests::{Cluster, http, wait_for};
 use serde_json::Value;
 
 use super::LIMIT;
@@ -76,8 +77,7 @@ fn config(cluster: &Cluster) -> anyhow::Result<String> {
     Ok(config)
 }
 
-pub(super) fn check(cluster: &Cluster) -> anyhow::Result<()> {
-    let Some(tool) = install::tool("prometheus") else { return Ok(()) };
+pub(super) fn check(tool: &Path, cluster: &Cluster) -> anyhow::Result<()> {
     let dir = cluster.scratch("prometheus")?;
     fs::write(dir.join("prometheus.yml"), config(cluster)?)?;
     let address = format!("127.0.0.1:{}", free_port());

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -20,9 +19,6 @@ const LIMIT: Duration = Duration::from_secs(300);
 const LINT_ONLY: i32 = 3;
 /// The labels that Prometheus adds, with `prometheus.yml`.
 const TARGET_LABELS: [&str; 3] = ["job", "instance", "role"];
-
-/// `None`, reported as skipped, on a machine that cannot install it.
-static PROMTOOL: LazyLock<Option<PathBuf>> = LazyLock::new(|| install::tool("promtool"));
 
 fn folder() -> PathBuf {
     repository().join("deploy/monitoring")
@@ -80,7 +76,7 @@ fn selectors(expression: &str) -> Vec<(String, Vec<String>)> {
     found
 }
 
-pub(super) fn check(scrapes: &[&Scrape], scratch: &Path) -> anyhow::Result<()> {
+pub(super) fn check(scrapes: &[&Scrape]) -> anyhow::Result<()> {
     let mut exposed = BTreeMap::<_, BTreeSet<_>>::new();
     for (name, labels) in scrapes.iter().flat_map(|scrape| scrape.label_names()) {
         exposed.entry(name).or_default().extend(labels.into_iter().chain(TARGET_LABELS));
@@ -92,7 +88,10 @@ pub(super) fn check(scrapes: &[&Scrape], scratch: &Path) -> anyhow::Result<()> {
             ensure!(labels.iter().all(|label| known.contains(label.as_str())), "{name} has {known:?}: {expression}");
         }
     }
-    let Some(tool) = PROMTOOL.as_deref() else { return Ok(()) };
+    Ok(())
+}
+
+pub(super) fn check_syntax(tool: &Path, scrapes: &[Scrape], scratch: &Path) -> anyhow::Result<()> {
     for scrape in scrapes {
         let path = scratch.join("scrape");
         fs::write(&path, &scrape.text)?;
@@ -104,7 +103,7 @@ pub(super) fn check(scrapes: &[&Scrape], scratch: &Path) -> anyhow::Result<()> {
 }
 
 #[test]
-fn each_alert_has_a_remedy_and_fires_only_when_it_should() -> anyhow::Result<()> {
+fn each_alert_has_a_remedy_and_a_test() -> anyhow::Result<()> {
     let tests = fs::read_to_string(folder().join("alerts_test.yml"))?;
     for alert in alerts()? {
         let name = alert.lines().next().unwrap_or_default();
@@ -114,20 +113,25 @@ fn each_alert_has_a_remedy_and_fires_only_when_it_should() -> anyhow::Result<()>
         let parts = [&format!("alertname=\"{name}\""), "job=\"odradek-sick\"", "job=\"odradek-well\""];
         ensure!(parts.iter().all(|part| test.contains(part)), "the test of {name} lacks one of {parts:?}");
     }
-    let Some(tool) = PROMTOOL.as_deref() else { return Ok(()) };
-    promtool(tool, &["test", "rules", "alerts_test.yml"])?;
-    promtool(tool, &["check", "config", "prometheus.yml"])
+    Ok(())
+}
+
+#[test]
+fn each_alert_fires_only_when_it_should() -> anyhow::Result<()> {
+    let Some(tool) = install::tool("promtool") else { return Ok(()) };
+    promtool(&tool, &["test", "rules", "alerts_test.yml"])?;
+    promtool(&tool, &["check", "config", "prometheus.yml"])
 }
 
 #[test]
 fn every_expression_parses() -> anyhow::Result<()> {
     let found = selectors(r#"sum by (le) (label_replace(a_b{c="d_e}", f!~"g"}[5m])) / h_i"#);
     ensure_eq!(found, [("a_b".to_owned(), vec!["c".to_owned(), "f".to_owned()]), ("h_i".to_owned(), Vec::new())]);
-    let Some(tool) = PROMTOOL.as_deref() else { return Ok(()) };
+    let Some(tool) = install::tool("promtool") else { return Ok(()) };
     // JSON is YAML, and promtool parses the expressions of recording rules.
     let rules = expressions()?.into_iter().enumerate();
     let rules: Vec<_> = rules.map(|(index, expr)| json!({ "record": format!("rule{index}"), "expr": expr })).collect();
     let file = tempfile::NamedTempFile::new()?;
     fs::write(&file, json!({ "groups": [{ "name": "all", "rules": rules }] }).to_string())?;
-    promtool(tool, &["check", "rules", &file.path().to_string_lossy()])
+    promtool(&tool, &["check", "rules", &file.path().to_string_lossy()])
 }

@@ -9,7 +9,7 @@ use odradek_tests::java::{class_path, java};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::real::{GroupMember, config};
-use odradek_tests::{Client, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Client, ensure_eq, wait_for};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::KafkaError;
 use rdkafka::message::OwnedMessage;
@@ -148,10 +148,8 @@ fn await_counts(
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn a_flink_job_resumes_from_a_checkpoint_that_it_took_on_kafka() -> anyhow::Result<()> {
-    if !is_long_or_say("Flink moves by a mirror") {
-        return Ok(());
-    }
     let Some(class_path) = class_path("flink") else { return Ok(()) };
     let checkpoints = tempfile::tempdir()?;
     check_move(["numbers", "tallies"], |bootstrap, round| {
@@ -171,10 +169,8 @@ fn a_flink_job_resumes_from_a_checkpoint_that_it_took_on_kafka() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn kafka_streams_restores_its_state_from_the_mirrored_changelog() {
-    if !is_long_or_say("Kafka Streams moves by a mirror") {
-        return;
-    }
     let Some(class_path) = class_path("streams") else { return };
     for protocol in ["group.protocol=classic", "group.protocol=streams"] {
         check_move(["lines", "counts"], |bootstrap, round| {

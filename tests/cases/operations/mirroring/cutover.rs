@@ -8,7 +8,7 @@ use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::NewTopic;
 use odradek_tests::wire::now_ms;
-use odradek_tests::{Cluster, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, ensure_eq, wait_for};
 use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::{OffsetCommitRequest, OffsetFetchRequest};
 use rdkafka::producer::Producer;
@@ -248,10 +248,8 @@ fn verify_tells_compaction_from_a_missed_deletion() {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn a_thousand_partitions_and_a_hundred_groups_are_verified_and_promoted() {
-    if !is_long_or_say("the promotion of 1,000 partitions") {
-        return;
-    }
     with_clusters(small(1), small(1), |source, target| {
         let mut client = source.client();
         client.create_topic(&NewTopic::new(TOPIC, 1_000, 1))?;

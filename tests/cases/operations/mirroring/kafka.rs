@@ -12,7 +12,7 @@ use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::real::{block_on, config};
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::batches;
-use odradek_tests::{Cli, Client, Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cli, Client, Cluster, Spec, ensure_eq, wait_for};
 use rdkafka::admin::{AdminClient, AdminOptions};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
@@ -111,10 +111,8 @@ fn leave(mut kafka: KafkaNode, target: &Cluster, protocols: &[&str]) -> anyhow::
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn batches_settings_and_clients_move_from_a_secured_kafka() {
-    if !is_long_or_say("a mirror of a secured Kafka") {
-        return;
-    }
     let Some(tools) = KafkaTools::new() else { return };
     small(1).secured(Security::beside_plaintext()).run(|target| {
         let properties = [SMALL_KAFKA, &[("connections.max.reauth.ms", "5000")]].concat();
@@ -136,10 +134,8 @@ fn batches_settings_and_clients_move_from_a_secured_kafka() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn batches_stay_equal_through_kills_and_elections_on_both_sides() {
-    if !is_long_or_say("a mirror of Kafka outlives nodes of both sides") {
-        return;
-    }
     let Some(tools) = KafkaTools::new() else { return };
     let spec = Spec::new(3, 3).small_internal_topics().set("default.replication.factor", 3);
     spec.set("group.initial.rebalance.delay.ms", 0).run(|target| {
@@ -239,9 +235,6 @@ fn await_replicas(address: &str, topic: &str) -> anyhow::Result<()> {
 }
 
 fn check_release(release: &str, more: impl FnOnce(&str, &Cluster) -> anyhow::Result<()>) {
-    if !is_long_or_say(&format!("a mirror of Kafka {release}")) {
-        return;
-    }
     let Some(tools) = KafkaTools::of_release(release) else { return };
     small(1).run(|target| {
         let mut kafka = KafkaNode::start_with_zookeeper(&tools, SMALL_KAFKA)?;
@@ -308,11 +301,13 @@ fn remake_topic(source: &str, target: &Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn batches_and_clients_move_from_kafka_3_9() {
     check_release("3.9", |_, _| Ok(()));
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn batches_and_clients_move_from_kafka_2_4_and_an_older_format_is_named() {
     check_release("2.4", |source, target| {
         let mut client = Client::new(source);

@@ -5,7 +5,7 @@ use odradek_tests::cli::Cli;
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{format_storage, random_uuid};
 use odradek_tests::secure::{Login, Security};
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::FetchRequest;
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use serde_json::json;
@@ -167,10 +167,8 @@ fn acls_and_quotas_follow_and_a_lost_permission_deletes_none() {
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn acls_and_quotas_govern_the_tiered_records_of_a_source() -> Result<()> {
-    if !is_long_or_say("a mirror of a tiered topic under a quota") {
-        return Ok(());
-    }
     let store = tempfile::tempdir()?;
     let tiered = small(1)
         .secured(Security::beside_plaintext())

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 
 use super::{LIMIT, files, tiered};
 
@@ -79,10 +79,8 @@ fn undelete_and_recover(cluster: &Cluster, source: &Cluster) -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "long: takes minutes"]
 fn tiered_and_mirrored_queues_survive_an_undeletion_a_recovery_and_both_restores() -> anyhow::Result<()> {
-    if !is_long_or_say("disasters with tiered and mirrored queues") {
-        return Ok(());
-    }
     let dir = tempfile::tempdir()?;
     let store = &dir.path().join("store");
     let file = dir.path().join("backup").display().to_string();

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::ensure;
 use odradek_tests::cluster::repository;
 use odradek_tests::process::run_ok;
-use odradek_tests::{is_long_or_say, skip};
+use odradek_tests::skip;
 
 use super::page::{UserShell, quoted};
 use super::{BUILD_LIMIT, COMMAND_LIMIT};
@@ -14,12 +14,10 @@ use super::{BUILD_LIMIT, COMMAND_LIMIT};
 const CRATES: [&str; 3] = ["odradek-cli", "odradek-controller", "odradek-broker"];
 
 #[test]
+#[ignore = "long: builds packages"]
 fn programs_from_a_git_url_serve_records() -> anyhow::Result<()> {
-    if !is_long_or_say("cargo install --git") {
-        return Ok(());
-    }
     if !repository().join(".git").exists() {
-        skip("cargo install --git: the source tree is not a git repository");
+        skip("the source tree is not a git repository");
         return Ok(());
     }
     let shell = UserShell::start()?;
@@ -32,10 +30,8 @@ fn programs_from_a_git_url_serve_records() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn programs_from_a_path_serve_records() -> anyhow::Result<()> {
-    if !is_long_or_say("cargo install --path") {
-        return Ok(());
-    }
     let shell = UserShell::start()?;
     for path in ["cli", "controller", "broker"] {
         let mut install = cargo("install", shell.dir())?;

@@ -5,12 +5,16 @@ use std::process::Command;
 
 use anyhow::ensure;
 use odradek_tests::cluster::repository;
+use odradek_tests::install::has;
 use odradek_tests::process::{run, run_ok};
 
 use super::{COMMAND_LIMIT, package_command};
 
 #[test]
 fn archives_tags_and_versions_are_right() -> anyhow::Result<()> {
+    if !has("python3") {
+        return Ok(());
+    }
     let mut python = Command::new("python3");
     python.arg("-B").arg(repository().join("tests/cases/packages/archives/test_packaging.py"));
     python.env("PYTHONPATH", repository().join("deploy"));
@@ -19,6 +23,9 @@ fn archives_tags_and_versions_are_right() -> anyhow::Result<()> {
 
 #[test]
 fn wrong_input_is_named_and_leaves_no_file() -> anyhow::Result<()> {
+    if !has("python3") {
+        return Ok(());
+    }
     let dir = tempfile::tempdir()?;
     let programs = dir.path().join("my programs");
     let out = dir.path().join("out");

@@ -6,8 +6,9 @@ use std::process::Command;
 
 use anyhow::ensure;
 use odradek_tests::cluster::repository;
+use odradek_tests::install::has;
 use odradek_tests::process::{on_path, run_ok};
-use odradek_tests::{is_long_or_say, skip};
+use odradek_tests::skip;
 
 use super::page::{UserShell, quoted};
 use super::{COMMAND_LIMIT, package, package_command, portable_package, printed_path};
@@ -16,6 +17,9 @@ const PROGRAMS: [&str; 4] = ["odradek", "odradek-broker", "odradek-controller", 
 
 #[test]
 fn the_archive_serves_records_outside_the_repository() -> anyhow::Result<()> {
+    if !has("python3") {
+        return Ok(());
+    }
     let mut shell = UserShell::start()?;
     package("tar", shell.dir());
     shell.follow("Tar archive")?;
@@ -24,10 +28,8 @@ fn the_archive_serves_records_outside_the_repository() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_portable_build_runs_on_glibc_2_28() -> anyhow::Result<()> {
-    if !is_long_or_say("the portable build") {
-        return Ok(());
-    }
     let mut shell = UserShell::start()?;
     let archive = portable_package("tar", shell.dir());
     ensure!(archive.to_string_lossy().ends_with("-linux-x86_64.tar.gz"), "{}", archive.display());
@@ -55,15 +57,13 @@ fn the_portable_build_runs_on_glibc_2_28() -> anyhow::Result<()> {
 
 /// ODRADEK_ARM64_DIR names programs that are built already.
 #[test]
+#[ignore = "long: builds packages"]
 fn the_archive_for_arm64_serves_records_in_an_emulator() -> anyhow::Result<()> {
-    if !is_long_or_say("the archive for arm64") {
-        return Ok(());
-    }
     let mut shell = UserShell::start()?;
     let built = std::env::var_os("ODRADEK_ARM64_DIR");
     let library = "test -d \"$(rustc --print=target-libdir --target=aarch64-unknown-linux-gnu)\"";
     if on_path("qemu-aarch64").is_none() || (built.is_none() && shell.run(library).is_err()) {
-        skip("the archive for arm64: its tools are not installed (docs/guide/installing.md#arm64)");
+        skip("the tools for arm64 are missing (docs/guide/installing.md#arm64)");
         return Ok(());
     }
     let mut command = package_command("tar", shell.dir());
@@ -121,7 +121,8 @@ fn old_glibc() -> anyhow::Result<Option<PathBuf>> {
     if !libraries.join("libc-2.28.so").exists()
         && let Err(error) = install_sysroot(&top)
     {
-        skip(&format!("the portable build was not run on glibc 2.28: {}", format!("{error:#}").replace('\n', " ")));
+        eprintln!("{error:#}");
+        skip("glibc 2.28 cannot be installed");
         return Ok(None);
     }
     Ok(Some(libraries))

@@ -5,25 +5,20 @@ use std::path::{Path, PathBuf};
 use anyhow::ensure;
 use odradek_tests::cluster::repository;
 use odradek_tests::install::install;
-use odradek_tests::is_long_or_say;
 
 use super::page::{UserShell, quoted};
 use super::{package, portable_package};
 use crate::operations::guide::GuidePage;
 
 #[test]
+#[ignore = "long: builds packages"]
 fn a_python_project_tests_itself_with_the_wheel() -> anyhow::Result<()> {
-    if !is_long_or_say("a Python project with the wheel") {
-        return Ok(());
-    }
     check_wheel(|out| package("wheel", out))
 }
 
 #[test]
+#[ignore = "long: builds packages"]
 fn the_portable_wheel_is_manylinux_2_28() -> anyhow::Result<()> {
-    if !is_long_or_say("the portable wheel") {
-        return Ok(());
-    }
     check_wheel(|out| {
         let [wheel, again] = [out, &out.join("again")].map(|out| portable_package("wheel", out));
         assert!(wheel.to_string_lossy().ends_with("-py3-none-manylinux_2_28_x86_64.whl"), "{}", wheel.display());

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use odradek_tests::cluster::repository;
-use odradek_tests::install::tool;
+use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::process::{Process, run, run_ok};
-use odradek_tests::{skip, wait_for};
+use odradek_tests::wait_for;
 use tempfile::TempDir;
 
 use crate::operations::guide::{GuideReader, reader_bash};
@@ -31,13 +31,13 @@ impl PrivateMachine {
     /// Shows `shared` as /mnt. `None`: this machine cannot boot one, and the skip is logged.
     pub fn boot(shared: &Path) -> anyhow::Result<Option<Self>> {
         let dir = tempfile::tempdir()?;
-        let cgroup = match check_host(dir.path()).and_then(|()| OwnCgroup::create(dir.path())) {
-            Ok(cgroup) => cgroup,
-            Err(error) => {
-                skip(&format!("the Debian package under systemd needs root on Debian, with namespaces: {error:#}"));
-                return Ok(None);
-            }
-        };
+        let mut cgroup = None;
+        let is_possible = is_permitted(|| {
+            check_host(dir.path())?;
+            cgroup = Some(OwnCgroup::create(dir.path())?);
+            Ok(())
+        });
+        let Some(cgroup) = cgroup.filter(|_| is_possible && has("python3")) else { return Ok(None) };
         let Some(analyze) = tool("systemd-analyze") else { return Ok(None) };
         let top = dir.path().join("top");
         let log = dir.path().join("log");

@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::cli::odradek;
 use odradek_tests::cluster::{free_port, program};
 use odradek_tests::process::{Process, run, run_ok};
-use odradek_tests::{is_long_or_say, wait_for};
+use odradek_tests::wait_for;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -103,10 +103,8 @@ fn a_quick_stop_waits_for_its_notification() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: waits for timeouts"]
 fn a_broker_is_started_without_controllers() -> anyhow::Result<()> {
-    if !is_long_or_say("a broker's wait of 15 s for its controllers") {
-        return Ok(());
-    }
     let status = "STATUS=not serving: this broker waits for its registration at the active controller";
     starts_alone_and_stops("broker", status)
 }

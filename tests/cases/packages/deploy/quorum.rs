@@ -94,7 +94,7 @@ fn a_running_cluster_grows_and_outlives_its_first_controller() -> anyhow::Result
 
 #[test]
 fn a_cluster_of_the_first_release_grows_after_the_upgrade_of_its_features() -> anyhow::Result<()> {
-    let Some(released) = first_release_bin_dir("the growth of a released cluster") else { return Ok(()) };
+    let Some(released) = first_release_bin_dir() else { return Ok(()) };
     let _permit = Permit::take();
     let dir = tempfile::tempdir()?;
     let cluster = Deployment { dir: dir.path().to_owned(), port: free_port_range(3) };

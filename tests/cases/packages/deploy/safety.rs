@@ -10,8 +10,9 @@ use anyhow::{Context, ensure};
 use odradek_tests::Cli;
 use odradek_tests::client::{Client, Connection, NewTopic};
 use odradek_tests::cluster::{Permit, free_port, free_port_range, program, repository};
+use odradek_tests::install::is_permitted;
 use odradek_tests::process::{Process, run, run_ok};
-use odradek_tests::{skip, wait_for};
+use odradek_tests::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{ClusterGuard, LIMIT, is_alive, pids, script};
@@ -116,8 +117,8 @@ fn a_node_that_was_started_by_hand_is_known_by_its_lock() -> anyhow::Result<()> 
 #[test]
 fn another_user_sees_the_nodes_and_changes_nothing() -> anyhow::Result<()> {
     const NOBODY: u32 = 65_534;
-    if !rustix::process::geteuid().is_root() {
-        skip("only root can run deploy/cluster as another user");
+    if !is_permitted(|| rustix::process::geteuid().is_root().then_some(()).context("only root can become another user"))
+    {
         return Ok(());
     }
     Deployment::run(SMALL, |cluster| {

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odradek_tests::cluster::{Permit, bin_dir, repository};
-use odradek_tests::install::{install, tool};
+use odradek_tests::install::{install, is_permitted, tool};
 use odradek_tests::process::run_ok;
-use odradek_tests::{is_long_or_say, skip};
 
 use super::{LIMIT, dev};
 use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
@@ -38,8 +37,7 @@ const TWO_CLUSTERS: &str = r#"
 fn the_commands_run_as_printed() -> anyhow::Result<()> {
     let mut probe = Command::new(NAMESPACES[0]);
     probe.args(&NAMESPACES[1..]).arg("true");
-    if run_ok(probe, LIMIT).is_err() {
-        skip("testing.md: this machine allows no namespaces");
+    if !is_permitted(|| run_ok(probe, LIMIT).map(drop)) {
         return Ok(());
     }
     let Some(ip) = tool("ip") else { return Ok(()) };
@@ -83,10 +81,8 @@ fn the_example_in_python_passes() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn the_examples_in_node_go_and_java_pass() -> anyhow::Result<()> {
-    if !is_long_or_say("the examples of testing.md in Node.js, Go and Java") {
-        return Ok(());
-    }
     let target = repository().join("target");
     if install("node").is_some() {
         let output = run_example(("js", "orders.test.js"), "-- node --test", |_, command| {

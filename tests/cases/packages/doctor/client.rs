@@ -10,7 +10,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{Node, free_port};
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::secure::{Login, Secured, Security};
-use odradek_tests::{Client, Cluster, Spec, is_long_or_say, wait_for};
+use odradek_tests::{Client, Cluster, Spec, wait_for};
 
 use super::{LIMIT, Verdict};
 
@@ -116,10 +116,8 @@ fn protocols_certificates_logins_and_permissions_are_named() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn apache_kafka_gets_the_same_findings() -> anyhow::Result<()> {
-    if !is_long_or_say("odradek doctor client against Apache Kafka") {
-        return Ok(());
-    }
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let kafka = KafkaNode::start_secured(&tools, Security::beside_plaintext(), &[])?;
     check_security(kafka.secured(), &kafka.bootstrap)

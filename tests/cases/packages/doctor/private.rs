@@ -6,9 +6,8 @@ use std::process::Command;
 
 use anyhow::Context;
 use odradek_tests::cluster::{Permit, bin_dir, repository};
-use odradek_tests::install::tool;
+use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::process::run_ok;
-use odradek_tests::skip;
 
 use super::{LIMIT, Verdict};
 use crate::operations::guide::{GuidePage, GuideReader, reader_bash};
@@ -48,8 +47,7 @@ impl PrivateMachine {
         let wrapper = [&UNSHARE[..], &["--kill-child"]].concat();
         let mut probe = Command::new(wrapper[0]);
         probe.args(&wrapper[1..]).args(["unshare", "--map-user=1000"]).arg("true");
-        if let Err(error) = run_ok(probe, LIMIT) {
-            skip(&format!("odradek doctor on a private machine: {error:#}"));
+        if !is_permitted(|| run_ok(probe, LIMIT).map(drop)) || !has("python3") {
             return Ok(None);
         }
         let permit = Permit::take();

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cluster::repository;
-use odradek_tests::install::tool;
+use odradek_tests::install::{has, is_permitted, tool};
 use odradek_tests::process::{Process, ProcessOutput, run, run_ok};
-use odradek_tests::{skip, wait_for};
+use odradek_tests::wait_for;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -33,8 +33,7 @@ impl EngineTools {
     pub fn find() -> Option<Self> {
         let mut unshare = Command::new("unshare");
         unshare.args(["--net", "--mount", "--pid", "--uts", "--fork", "--mount-proc", "true"]);
-        if run_ok(unshare, LIMIT).is_err() {
-            skip("running the image needs root and namespaces");
+        if !is_permitted(|| run_ok(unshare, LIMIT).map(drop)) || !has("python3") {
             return None;
         }
         // The interpreter itself starts faster than a version manager's wrapper.

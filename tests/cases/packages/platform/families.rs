@@ -32,7 +32,7 @@ fn described_member(address: &str, group: &str) -> anyhow::Result<String> {
 #[test]
 fn wildcards_serve_both_families_and_nodes_reach_each_other_by_ipv6() {
     if TcpListener::bind("[::1]:0").is_err() {
-        return skip("IPv6: the loopback interface has no such address");
+        return skip("the loopback interface has no IPv6 address");
     }
     let metrics = free_port();
     with_groups().run_prepared(

@@ -10,9 +10,9 @@ use anyhow::ensure;
 use odradek_common::fs::{Advice, File, Fs, OpenMode, RealFs};
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{Node, free_port};
-use odradek_tests::install::tool;
+use odradek_tests::install::{is_permitted, tool};
 use odradek_tests::process::{Process, run, run_ok};
-use odradek_tests::{Spec, skip, wait_for};
+use odradek_tests::{Spec, wait_for};
 use rustix::fs::{FlockOperation, fcntl_lock};
 
 use super::mock_host::MockHost;
@@ -80,14 +80,15 @@ impl PrivateMount {
         let mut command = Command::new("unshare");
         command.args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"));
         command.args(["--mount", "sh", "-c", &format!("{script} && : >ready && exec sleep 600")]).current_dir(&dir);
-        let mut holder = Process::start(command, &dir.path().join("log"))?;
-        let is_ready = || dir.path().join("ready").exists();
-        wait_for("the mount", LIMIT, || Ok((is_ready() || holder.exited().is_some()).then_some(())))?;
-        if !is_ready() {
-            skip(&format!("`{script}` failed: {}", fs::read_to_string(holder.log())?.replace('\n', " ")));
-            return Ok(None);
-        }
-        Ok(Some(Self { holder, dir }))
+        let mut holder = None;
+        let is_mounted = is_permitted(|| {
+            let holder = holder.insert(Process::start(command, &dir.path().join("log"))?);
+            let is_ready = || dir.path().join("ready").exists();
+            wait_for("the mount", LIMIT, || Ok((is_ready() || holder.exited().is_some()).then_some(())))?;
+            ensure!(is_ready(), "`{script}` failed: {}", fs::read_to_string(holder.log())?);
+            Ok(())
+        });
+        Ok(holder.filter(|_| is_mounted).map(|holder| Self { holder, dir }))
     }
 
     /// The mount point, as seen from outside the namespace.
@@ -128,6 +129,8 @@ fn data_on_overlayfs_is_cached_until_it_is_evicted() -> anyhow::Result<()> {
         ensure!(kind == Err(ErrorKind::WouldBlock), "{kind:?}");
         file.read_exact_at(&mut vec![0; FILE_BYTES], 0)?;
         ensure!(is_warm(&*file));
+    } else {
+        odradek_tests::skip("the temporary directory is in memory");
     }
     Ok(())
 }

@@ -30,8 +30,9 @@ const EARLIEST_LOCAL: i64 = -4;
 const LIMIT: Duration = Duration::from_secs(90);
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn tiered_topics_are_kafkas() -> anyhow::Result<()> {
-    let Some(tools) = odradek_tests::is_long().then(KafkaTools::new).flatten() else { return Ok(()) };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let stores = [tempfile::tempdir()?, tempfile::tempdir()?];
     let both = [
         ("remote.log.storage.system.enable", "true"),

@@ -12,7 +12,7 @@ use odradek_common::security::Operation::{Create, Delete, Read, Write};
 use odradek_common::security::ResourceKind::{Group, Topic, TransactionalId};
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::secure::Login;
-use odradek_tests::{Cluster, is_long_or_say, java, wait_for};
+use odradek_tests::{Cluster, java, wait_for};
 
 use super::{Grant, LIMIT, closed_cluster, grant};
 
@@ -79,7 +79,10 @@ fn check(framework: &str, grants: &[Grant]) {
         ensure!(denials(cluster).is_empty(), "{:#?}", denials(cluster));
         Ok(())
     });
-    if !is_long_or_say(&format!("each ACL of {framework} is necessary")) {
+}
+
+fn check_that_each_is_necessary(framework: &str, grants: &[Grant]) {
+    if java::class_path(framework).is_none() {
         return;
     }
     for missing in grants {
@@ -100,11 +103,10 @@ fn check(framework: &str, grants: &[Grant]) {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
 fn spring_needs_only_its_topics_and_groups() {
-    if !is_long_or_say("the permissions of Spring") {
-        return;
-    }
     check("spring", SPRING);
+    check_that_each_is_necessary("spring", SPRING);
 }
 
 #[test]
@@ -113,8 +115,14 @@ fn kafka_streams_needs_only_its_topics_and_the_prefix_of_its_id() {
 }
 
 #[test]
+#[ignore = "long: further clients and frameworks"]
+fn kafka_streams_needs_each_of_its_acls() {
+    check_that_each_is_necessary("streams", STREAMS);
+}
+
+#[test]
+#[ignore = "long: further clients and frameworks"]
 fn flink_needs_only_its_topics_and_groups() {
-    if is_long_or_say("Flink with the smallest set of ACLs") {
-        check("flink", FLINK);
-    }
+    check("flink", FLINK);
+    check_that_each_is_necessary("flink", FLINK);
 }

@@ -8,10 +8,11 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use odradek_common::config::SecurityProtocol;
 use odradek_tests::cluster::Role;
+use odradek_tests::install::has;
 use odradek_tests::kafka::KafkaTools;
 use odradek_tests::process::{Process, run_ok};
 use odradek_tests::secure::{Login, Security, password};
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::create_topics_request::{CreatableTopic, CreateTopicsRequest};
 
 use super::{LIMIT, MARK};
@@ -74,8 +75,13 @@ fn serves(cluster: &Cluster) -> anyhow::Result<()> {
 
 #[test]
 fn nodes_start_from_the_files_of_a_secured_kafka() {
+    start_from_files(|_, _| Ok(()));
+}
+
+/// `then` gets Kafka's tools with the `KAFKA_OPTS` of the files.
+fn start_from_files(then: impl FnOnce(&Cluster, KafkaTools) -> anyhow::Result<()>) {
     // `keytool` comes with the Java of these tools.
-    let Some(tools) = KafkaTools::new() else { return };
+    let Some(tools) = KafkaTools::new().filter(|_| has("openssl")) else { return };
     let options = std::cell::OnceCell::new();
     let prepare = |cluster: &Cluster| {
         let written = write_files(cluster)?;
@@ -89,11 +95,15 @@ fn nodes_start_from_the_files_of_a_secured_kafka() {
         let listed = cluster.secured().cli(&Login::scram("admin"))?.run("topic list")?.text();
         ensure!(listed.contains("by-scram") && listed.contains("by-certificate"), "{listed}");
         ensure!(cluster.nodes().iter().all(|node| !node.log_text().contains(MARK)), "a log has a password");
-        if !is_long_or_say("Apache Kafka starts from the same secured files") {
-            return Ok(());
-        }
+        then(cluster, tools.with_option(options.get().context("the files")?))
+    });
+}
+
+#[test]
+#[ignore = "long: Apache Kafka"]
+fn apache_kafka_starts_from_the_same_files() {
+    start_from_files(|cluster, tools| {
         cluster.kill_all()?;
-        let tools = tools.with_option(options.get().context("the files")?);
         let user = format!("SCRAM-SHA-512=[name=admin,password={}]", password("admin"));
         let mut processes = Vec::new();
         for node in cluster.nodes() {

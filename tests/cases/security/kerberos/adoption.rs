@@ -4,16 +4,14 @@ use anyhow::ensure;
 use odradek_tests::cli::{CliOutput, odradek};
 use odradek_tests::kafka::KafkaTools;
 use odradek_tests::process::Process;
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use rustix::process::Signal;
 
 use super::{LIMIT, Site};
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn a_kafka_with_kerberos_is_adopted_and_its_clients_go_on() -> anyhow::Result<()> {
-    if !is_long_or_say("the adoption of an Apache Kafka with Kerberos") {
-        return Ok(());
-    }
     let Some(tools) = KafkaTools::new() else { return Ok(()) };
     let Some(site) = Site::new(&["alice", "etl/batch", "http/localhost"])? else { return Ok(()) };
     let tools = tools.with_option(&site.options());

@@ -5,7 +5,7 @@ use std::fs;
 use anyhow::ensure;
 use odradek_tests::cli::{CliOutput, odradek};
 use odradek_tests::process::run;
-use odradek_tests::{Cli, Cluster, Spec, is_long_or_say, preload, wait_for};
+use odradek_tests::{Cli, Cluster, Spec, preload, wait_for};
 
 use super::{LIMIT, NODE, Site, logs};
 
@@ -61,13 +61,24 @@ fn tickets_are_renewed_and_outlast_the_kdc() -> anyhow::Result<()> {
         })?;
         site.kdc.restart()?;
         logs(broker, &["sasl.kerberos_no_ticket", "a new ticket is obtained"])?;
+        Ok(())
+    });
+    Ok(())
+}
 
-        if is_long_or_say("a KDC that accepts connections and is silent") {
-            site.kdc.pause()?;
-            site.odradek(&site.by_keytab("admin")?, "topic list")?.expect(1, "no ticket has arrived")?;
-            site.odradek(&site.by_cache()?, "topic create undelayed")?.expect(0, "is created")?;
-            ensure!(broker.stop()?.success(), "the broker has not stopped cleanly");
-        }
+#[test]
+#[ignore = "long: waits for timeouts"]
+fn a_silent_kdc_delays_neither_a_client_with_a_ticket_nor_a_stop() -> anyhow::Result<()> {
+    let Some(site) = Site::new(&[])? else { return Ok(()) };
+    // The nodes keep asking the KDC, and only the client's ticket outlasts the test.
+    site.kdc.kinit("admin", &["-S", NODE])?;
+    site.kdc.admin(&["modprinc", "-maxlife", "4 seconds", NODE])?;
+    site.run(Spec::new(1, 1), |cluster| {
+        let broker = cluster.broker(1);
+        site.kdc.pause()?;
+        site.odradek(&site.by_keytab("admin")?, "topic list")?.expect(1, "no ticket has arrived")?;
+        site.odradek(&site.by_cache()?, "topic create undelayed")?.expect(0, "is created")?;
+        ensure!(broker.stop()?.success(), "the broker has not stopped cleanly");
         Ok(())
     });
     Ok(())

@@ -16,7 +16,7 @@ use odradek_sasl::scram::ScramLogin;
 use odradek_tests::cluster::repository;
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::secure::{Secured, Security, password};
-use odradek_tests::{Spec, is_long_or_say, wait_for};
+use odradek_tests::{Spec, wait_for};
 use odradek_wire::frame::encode_request;
 use odradek_wire::{
     ApiVersionsRequest, MessagePart, MetadataRequest, Request, SaslAuthenticateRequest, SaslHandshakeRequest,
@@ -270,9 +270,10 @@ fn logins_end_as_in_kafka_and_failures_are_logged() {
 }
 
 #[test]
+#[ignore = "long: Apache Kafka"]
 fn the_expected_logins_are_those_of_kafka() -> anyhow::Result<()> {
-    let tools = is_long_or_say("the dialogues of SASL with Apache Kafka").then(KafkaTools::new).flatten();
-    let Some(tools) = tools else { return Ok(()) };
+    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+    let _permit = odradek_tests::cluster::Permit::take();
     let kafka = KafkaNode::start_secured(&tools, Security::beside_plaintext(), &SETTINGS)?;
     let transcript = transcript(kafka.secured())?;
     if std::env::var_os("UPDATE_EXPECT").is_some() {

@@ -11,7 +11,7 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::real::block_on;
 use odradek_tests::secure::Security;
 use odradek_tests::wire::{Batch, Writer};
-use odradek_tests::{Cluster, Spec, ensure_eq, is_long_or_say};
+use odradek_tests::{Cluster, Spec, ensure_eq, is_long};
 use odradek_tls::{Authority, Holder, Issued, KeyKind, Validity, self_signed};
 use odradek_wire::{FetchRequest, ProduceRequest, Records, fetch_request, produce_request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -29,7 +29,7 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
     let hard = getrlimit(Resource::Nofile).maximum;
     // The broker inherits the limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: hard, maximum: hard });
-    let wanted = if is_long_or_say("10,000 half-open TLS handshakes instead of 2,000") { 10_000 } else { 2_000 };
+    let wanted = if is_long() { 10_000 } else { 2_000 };
     let count = hard.map_or(wanted, |hard| (hard as usize / 2).min(wanted));
     // The broker's certificate does not name localhost.
     let prepare = |cluster: &Cluster| {

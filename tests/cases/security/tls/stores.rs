@@ -8,9 +8,10 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, ensure};
 use odradek_common::config::{STANDARD_AUTHORIZER, TlsSettings, TlsVersion};
 use odradek_tests::cluster::{free_port, repository};
+use odradek_tests::install::has;
 use odradek_tests::kafka::KafkaTools;
 use odradek_tests::wire::Writer;
-use odradek_tests::{Cluster, Spec, skip, wait_for};
+use odradek_tests::{Cluster, Spec, wait_for};
 
 use super::{LIMIT, client, outcome};
 
@@ -71,17 +72,20 @@ fn add_listeners(cluster: &Cluster, ports: [u16; 4]) -> anyhow::Result<()> {
     cluster.format()
 }
 
+fn with_super_users() -> Spec {
+    let super_users = r"User:ANONYMOUS;User:ED25519;User:CN=localhost,OU=Platform,O=Example\\, Inc.,C=US";
+    Spec::new(1, 1).set("authorizer.class.name", STANDARD_AUTHORIZER).set("super.users", super_users)
+}
+
 #[test]
 fn each_listener_has_its_own_stores_rules_versions_and_suites() {
     let ports = [(); 4].map(|()| free_port());
     let [jks, pkcs12, pem, inline] = ports.map(|port| format!("localhost:{port}"));
-    let super_users = r"User:ANONYMOUS;User:ED25519;User:CN=localhost,OU=Platform,O=Example\\, Inc.,C=US";
-    let spec = Spec::new(1, 1).set("authorizer.class.name", STANDARD_AUTHORIZER).set("super.users", super_users);
     let with = |key_store: &str| client(&fixture("ca.pem"), Some(fixture(key_store)));
     let without = client(&fixture("ca.pem"), None);
     let only = |version| TlsSettings { versions: vec![version], ..without.clone() };
     let other_suite = vec!["TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384".to_owned()];
-    spec.run_prepared(
+    with_super_users().run_prepared(
         |cluster| add_listeners(cluster, ports),
         |cluster| {
             // The certificate is only requested by `pkcs12`, and not even that by `pem`.
@@ -108,8 +112,22 @@ fn each_listener_has_its_own_stores_rules_versions_and_suites() {
             }
             ensure!(!outcome(&pkcs12, &with("v1.pem")).ends_with("user"), "a subject without a rule is refused");
             super::wait_logged(cluster.broker(1), &[" tls.handshake_failed: ", "PKCS12", "CN=localhost"])?;
+            ensure!(!cluster.broker(1).log_text().contains("-secret"), "a password is in the log");
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn openssl_and_java_use_the_listeners() {
+    let Some(tools) = KafkaTools::new().filter(|_| has("openssl")) else { return };
+    let ports = [(); 4].map(|()| free_port());
+    let [jks, _, _, inline] = ports.map(|port| format!("localhost:{port}"));
+    with_super_users().run_prepared(
+        |cluster| add_listeners(cluster, ports),
+        |cluster| {
             openssl_updates_its_keys(cluster, &inline)?;
-            java_uses_the_classic_stores(cluster, &jks)?;
+            java_uses_the_classic_stores(&tools, cluster, &jks)?;
             ensure!(!cluster.broker(1).log_text().contains("-secret"), "a password is in the log");
             Ok(())
         },
@@ -122,10 +140,7 @@ fn openssl_updates_its_keys(cluster: &Cluster, address: &str) -> anyhow::Result<
     let file = fs::File::create(&output)?;
     let mut command = Command::new("openssl");
     command.args(["s_client", "-brief", "-connect", address, "-CAfile"]).arg(fixture("ca.pem"));
-    let Ok(mut child) = command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file).spawn() else {
-        skip("openssl is not installed: key updates by another implementation were not tested");
-        return Ok(());
-    };
+    let mut child = command.stdin(Stdio::piped()).stdout(file.try_clone()?).stderr(file).spawn()?;
     let mut input = child.stdin.take().context("a pipe")?;
     let mut send_until = |sent: &[u8], expected: &str| {
         input.write_all(sent)?;
@@ -147,8 +162,7 @@ fn openssl_updates_its_keys(cluster: &Cluster, address: &str) -> anyhow::Result<
 }
 
 /// Only a super user may describe the quorum, so the tool succeeds only if the broker prints the subject as Java does.
-fn java_uses_the_classic_stores(cluster: &Cluster, address: &str) -> anyhow::Result<()> {
-    let Some(tools) = KafkaTools::new() else { return Ok(()) };
+fn java_uses_the_classic_stores(tools: &KafkaTools, cluster: &Cluster, address: &str) -> anyhow::Result<()> {
     let file = cluster.scratch("java")?.join("client.properties");
     let stores = LISTENERS[0].1.replace("@/", &fixture("").to_string_lossy());
     fs::write(&file, format!("security.protocol=SSL\n{stores}\n"))?;
