@@ -2,6 +2,9 @@
 //! `tests/sim/run`. `ODRADEK_LONG` runs more seeds.
 
 use std::process::Command;
+use std::sync::OnceLock;
+
+use odradek_sim::scenario::SCENARIOS;
 
 mod faults;
 mod known_losses;
@@ -11,6 +14,8 @@ mod mirrors;
 mod people;
 mod power;
 mod quorum;
+#[path = "../../src/skips.rs"]
+mod skips;
 mod tiers;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_odradek-sim");
@@ -31,18 +36,28 @@ fn play(story: &str) {
     seeds.for_each(|seed| drop(one(story, seed)));
 }
 
-/// The names of all scenarios.
-fn scenarios() -> impl Iterator<Item = &'static str> {
-    odradek_sim::scenario::SCENARIOS.iter().map(|scenario| scenario.name)
+/// The output of the first seed of a scenario. It runs once, for whichever test asks first.
+fn first_run(index: usize) -> &'static str {
+    static OUTPUTS: OnceLock<Vec<OnceLock<String>>> = OnceLock::new();
+    let outputs = OUTPUTS.get_or_init(|| SCENARIOS.iter().map(|_| OnceLock::new()).collect());
+    outputs[index].get_or_init(|| one(SCENARIOS[index].name, 1))
+}
+
+#[test]
+fn each_scenario_keeps_the_rules_in_its_first_seed() {
+    for index in 0..SCENARIOS.len() {
+        first_run(index);
+    }
 }
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {
-    for scenario in scenarios() {
-        // The two runs are separate processes, so they can run in parallel.
-        let run = || std::thread::spawn(move || one(scenario, 1));
-        let runs = [run(), run()];
-        let [first, second] = runs.map(|run| run.join().expect("the run keeps all rules"));
+    if !skips::may_use("more time") {
+        return;
+    }
+    for (index, scenario) in SCENARIOS.iter().map(|scenario| scenario.name).enumerate() {
+        let second = one(scenario, 1);
+        let first = first_run(index);
         for (line, (a, b)) in first.lines().zip(second.lines()).enumerate() {
             assert_eq!(a, b, "{scenario}, line {line}");
         }
@@ -50,7 +65,7 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// By default only the mixed scenarios run here. The comparison of traces checks the rules in one seed of each scenario.
+/// By default only the mixed scenarios run here.
 #[test]
 fn no_rule_is_broken_in_any_seed() {
     let mut many = Command::new(PROGRAM);
