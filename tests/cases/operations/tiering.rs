@@ -196,8 +196,9 @@ impl TieredTopic<'_> {
         let leader = self.cluster.broker(self.leader()?);
         let mut client = self.cluster.client();
         let connection = client.connection(&leader.address)?;
+        // The broker keeps a failure for 500 ms. A fetch that waits as long may end during the next download, without an error.
         wait_for("the alarm", LIMIT, || {
-            let fetched = connection.fetch(TOPIC, 0, 0, FetchOptions::default())?;
+            let fetched = connection.fetch(TOPIC, 0, 0, FetchOptions { wait_ms: 100, ..FetchOptions::default() })?;
             ensure_eq!(fetched.error, KAFKA_STORAGE_ERROR);
             Ok(leader.log_text().contains("remote.object_lost").then_some(()))
         })?;
