@@ -19,6 +19,9 @@ fn preload_clock(place: &GuideDirectory, library: &std::path::Path) -> anyhow::R
 
 #[test]
 fn the_page_runs_as_printed() -> anyhow::Result<()> {
+    if !odradek_tests::may_use("more time") {
+        return Ok(());
+    }
     let dir = tempfile::tempdir()?;
     let Some(library) = preload::compile(dir.path(), "wrong_clock", include_str!("../../src/wrong_clock.c"))? else {
         return Ok(());

@@ -51,6 +51,10 @@ fn kill_at_random(cluster: &Cluster, seed: u64, until: Instant) -> anyhow::Resul
 
 #[test]
 fn nothing_acknowledged_is_lost_while_nodes_are_killed() {
+    if !odradek_tests::may_use("more time") {
+        return;
+    }
+    odradek_tests::cluster::Permit::count_as_heavy();
     let seed = std::env::var("ODRADEK_LOSS_SEED").ok().and_then(|text| text.parse().ok());
     let seed = seed.unwrap_or_else(|| odradek_tests::wire::now_ms() as u64);
     let during = seconds_from_env("ODRADEK_LOSS_SECONDS", if is_long() { 600 } else { 30 });

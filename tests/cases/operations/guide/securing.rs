@@ -107,6 +107,10 @@ fn authority() -> anyhow::Result<()> {
 
 #[test]
 fn securing() -> anyhow::Result<()> {
+    if !odradek_tests::may_use("more time") {
+        return Ok(());
+    }
+    odradek_tests::cluster::Permit::count_as_heavy();
     let mut plain = None;
     let mut secured = None;
     let mut written = Vec::new();
