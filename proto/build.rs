@@ -1,6 +1,7 @@
 //! Compiles the contracts with protox, so that no `protoc` has to be installed, keeps the descriptors for gRPC
 //! reflection, and implements `AdminCall` for each request of the admin API.
 
+use std::collections::BTreeSet;
 use std::error::Error;
 use std::fmt::Write;
 
@@ -93,34 +94,54 @@ fn visits(message: &MessageDescriptor, names: &[&str], depth: usize) -> String {
     code
 }
 
+/// A method of a change that visits fields, unless the message has none of them.
+fn visitor(head: &str, value: &str, body: &str) -> String {
+    if body.is_empty() {
+        return String::new();
+    }
+    format!(
+        "#[allow(clippy::all)]\nfn {head}, found: &mut dyn FnMut(&'static str, &dyn Display)) {{\nlet it = {value};\n{body}}}"
+    )
+}
+
 fn calls(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let service = pool.get_service_by_name("odradek.admin.v2.AdminService").ok_or("the admin service is missing")?;
     let mut code = String::new();
+    let mut messages = BTreeSet::new();
     for method in service.methods() {
         let request = method.input();
         let response = method.output();
+        messages.extend([request.name().to_owned(), response.name().to_owned()]);
         let former = pool.get_message_by_name(&format!("odradek.admin.v1.{}", request.name()));
-        writeln!(code, "impl AdminCall for crate::admin::{} {{", request.name())?;
-        writeln!(code, "type Response = crate::admin::{};", response.name())?;
-        writeln!(code, "const METHOD: &str = {:?};", method.name())?;
-        writeln!(code, "const IS_IN_V1: bool = {};", former.is_some())?;
+        let is_change = request.get_field_by_name("request_id").is_some();
+
+        writeln!(code, "impl AdminRequest for crate::admin::{} {{", request.name())?;
+        writeln!(code, "fn method(&self) -> &'static str {{ Self::METHOD }}")?;
+        writeln!(code, "fn is_in_v1(&self) -> bool {{ {} }}", former.is_some())?;
         let has_dry_run = former.is_some_and(|former| former.get_field_by_name("validate_only").is_some());
-        writeln!(code, "const HAS_DRY_RUN_IN_V1: bool = {has_dry_run};")?;
-        writeln!(code, "fn offset_mut(response: &mut Self::Response) -> &mut i64 {{ &mut response.metadata_offset }}")?;
+        writeln!(code, "fn has_dry_run_in_v1(&self) -> bool {{ {has_dry_run} }}")?;
         for (_, accessor) in ACCESSORS.iter().filter(|(field, _)| request.get_field_by_name(field).is_some()) {
             writeln!(code, "{accessor}")?;
         }
-        for (head, value, body) in [
-            ("visit_subjects(&self", "self", visits(&request, &SUBJECTS, 0)),
-            ("visit_errors(response: &Self::Response", "response", visits(&response, &["error"], 0)),
-        ] {
-            if request.get_field_by_name("request_id").is_some() && !body.is_empty() {
-                writeln!(code, "#[allow(clippy::all)]")?;
-                writeln!(code, "fn {head}, found: &mut dyn FnMut(&'static str, &dyn Display)) {{")?;
-                writeln!(code, "let it = {value};\n{body}}}")?;
-            }
+        if is_change {
+            code += &visitor("visit_subjects(&self", "self", &visits(&request, &SUBJECTS, 0));
         }
         writeln!(code, "}}")?;
+
+        writeln!(code, "impl AdminCall for crate::admin::{} {{", request.name())?;
+        writeln!(code, "type Response = crate::admin::{};", response.name())?;
+        writeln!(code, "const METHOD: &str = {:?};", method.name())?;
+        writeln!(code, "fn offset_mut(response: &mut Self::Response) -> &mut i64 {{ &mut response.metadata_offset }}")?;
+        if is_change {
+            code += &visitor("visit_errors(response: &Self::Response", "response", &visits(&response, &["error"], 0));
+        }
+        writeln!(code, "}}")?;
+    }
+    for message in messages {
+        writeln!(code, "impl AdminMessage for crate::admin::{message} {{")?;
+        writeln!(code, "fn encoded(&self) -> Vec<u8> {{ prost::Message::encode_to_vec(self) }}")?;
+        writeln!(code, "fn decoded(bytes: &[u8]) -> Result<Self, Status> {{")?;
+        writeln!(code, "prost::Message::decode(bytes).map_err(undecodable)\n}}\n}}")?;
     }
     Ok(code)
 }

@@ -2,11 +2,10 @@
 
 use std::fmt::Display;
 
-use tonic::client::Grpc;
-use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status};
-use tonic_prost::ProstCodec;
+use tonic::{Request, Status};
+
+use crate::encoded;
 
 /// Names the active controller in the trailers of a refusal: `ID@HOST:PORT`.
 pub const LEADER_TRAILER: &str = "odradek-leader";
@@ -22,9 +21,6 @@ pub const ERROR_TRAILER: &str = "kafka-error";
 pub const CLIENT_ID_HEADER: &str = "odradek-client-id";
 /// Names the only cluster that may serve the call.
 pub const CLUSTER_ID_HEADER: &str = "odradek-cluster-id";
-
-/// Some responses have no pages, such as a plan for every partition.
-const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
 /// A version of the admin API. Both share their encoding.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -43,23 +39,28 @@ impl AdminVersion {
     }
 }
 
-/// The request of one call. The build script implements this trait from `admin.proto`.
-pub trait AdminCall: prost::Message + Default + Clone + 'static {
-    /// The response, or one message of the response's stream.
-    type Response: prost::Message + Default + Clone + 'static;
-    const METHOD: &str;
-    const IS_IN_V1: bool;
-    /// False: a controller that knows only version 1 ignores `validate_only`, and makes the change.
-    const HAS_DRY_RUN_IN_V1: bool;
+/// A request or a response. The build script implements this trait and the next two from `admin.proto`.
+///
+/// Prost's own methods are generic, and each crate that calls them compiles them again. These are compiled here.
+pub trait AdminMessage: Send + Sync + 'static {
+    fn encoded(&self) -> Vec<u8>;
 
-    /// The response's `metadata_offset`.
-    fn offset_mut(response: &mut Self::Response) -> &mut i64;
+    fn decoded(bytes: &[u8]) -> Result<Self, Status>
+    where
+        Self: Sized;
+}
+
+/// The part of a request that needs no knowledge of its type. Code that takes a `dyn AdminRequest` exists once for all calls.
+pub trait AdminRequest: AdminMessage {
+    fn method(&self) -> &'static str;
+
+    fn is_in_v1(&self) -> bool;
+
+    /// False: a controller that knows only version 1 ignores `validate_only`, and makes the change.
+    fn has_dry_run_in_v1(&self) -> bool;
 
     /// Calls `found` with the name and the value of each field that names a subject of the call, such as a topic. None is a secret.
     fn visit_subjects(&self, _found: &mut dyn FnMut(&'static str, &dyn Display)) {}
-
-    /// The same for the field `error` of each item of a response. It is empty for an item that succeeded.
-    fn visit_errors(_response: &Self::Response, _found: &mut dyn FnMut(&'static str, &dyn Display)) {}
 
     fn is_dry_run(&self) -> bool {
         false
@@ -76,7 +77,24 @@ pub trait AdminCall: prost::Message + Default + Clone + 'static {
     }
 }
 
+/// The request of one call, with the type of its response.
+pub trait AdminCall: AdminRequest + prost::Message + Default + Clone {
+    /// The response, or one message of the response's stream.
+    type Response: AdminMessage + prost::Message + Default + Clone;
+    const METHOD: &str;
+
+    /// The response's `metadata_offset`.
+    fn offset_mut(response: &mut Self::Response) -> &mut i64;
+
+    /// Calls `found` with the field `error` of each item of a response. It is empty for an item that succeeded.
+    fn visit_errors(_response: &Self::Response, _found: &mut dyn FnMut(&'static str, &dyn Display)) {}
+}
+
 include!(concat!(env!("OUT_DIR"), "/calls.rs"));
+
+fn undecodable(error: prost::DecodeError) -> Status {
+    Status::internal(error.to_string())
+}
 
 /// Makes one attempt of a call with a single response.
 pub async fn send<R: AdminCall>(
@@ -84,9 +102,6 @@ pub async fn send<R: AdminCall>(
     version: AdminVersion,
     request: Request<R>,
 ) -> Result<R::Response, Status> {
-    let path = PathAndQuery::try_from(format!("/{}/{}", version.service(), R::METHOD));
-    let path = path.map_err(|error| Status::internal(error.to_string()))?;
-    let mut client = Grpc::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX);
-    client.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    client.unary(request, path, ProstCodec::default()).await.map(Response::into_inner)
+    let request = request.map(|message| message.encoded());
+    R::Response::decoded(&encoded::call(channel, version, R::METHOD, request).await?)
 }

@@ -1,8 +1,9 @@
 //! The gRPC contracts of the project, generated from `proto/odradek/*.proto`: what controllers say to each other
 //! (`raft`), what brokers ask of them (`broker`), what operators ask (`admin`), and the records of the metadata log
-//! (`metadata`). [`call`] describes the admin calls as types.
+//! (`metadata`). [`call`] describes the admin calls as types, and [`encoded`] sends them as bytes.
 
 pub mod call;
+pub mod encoded;
 
 /// The tree of protobuf packages, as the generated code refers to itself.
 #[allow(clippy::all)]

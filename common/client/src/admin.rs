@@ -5,21 +5,24 @@
 //! active controller, the call is repeated until `--timeout` has passed. All attempts of a change carry the same request id.
 
 use std::collections::HashMap;
+use std::marker::PhantomData;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
 use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, Voter};
 use odradek_node::{World, grpc};
-use odradek_proto::admin::admin_service_client::AdminServiceClient;
-use odradek_proto::admin::{
-    ExportMetadataRequest, ExportMetadataResponse, QuorumStatusRequest, ResetOffsetsRequest, VerifyMirrorRequest,
-};
+use odradek_proto::admin::{ExportMetadataRequest, ExportMetadataResponse, QuorumStatusRequest, ResetOffsetsRequest};
 use odradek_proto::call::{
-    self, AdminCall, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER, LEADER_TRAILER,
+    AdminCall, AdminMessage, AdminRequest, AdminVersion, CLIENT_ID_HEADER, CLUSTER_ID_HEADER, ERROR_TRAILER,
+    LEADER_TRAILER,
 };
+use odradek_proto::encoded;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::{Code, Request, Status};
 use tonic_types::StatusExt;
 
 use crate::error::{ClientError, Denial, ErrorKind};
@@ -75,7 +78,7 @@ enum CallFailure {
 }
 
 /// One attempt of a call. A closure would keep the console's futures from being `Send`.
-trait CallExchange<R> {
+trait CallExchange {
     type Output;
     /// Whether the metadata of any controller will do while none is active.
     const ACCEPTS_STALE: bool;
@@ -86,54 +89,37 @@ trait CallExchange<R> {
         &self,
         admin: &Admin,
         channel: Channel,
-        request: &R,
+        request: &dyn AdminRequest,
         limit: Duration,
     ) -> Result<Self::Output, Status>;
 }
 
 struct SingleResponse;
 
-impl<R: AdminCall> CallExchange<R> for SingleResponse {
-    type Output = R::Response;
+impl CallExchange for SingleResponse {
+    type Output = Bytes;
     const ACCEPTS_STALE: bool = true;
 
     async fn attempt(
         &self,
         admin: &Admin,
         channel: Channel,
-        request: &R,
+        request: &dyn AdminRequest,
         limit: Duration,
-    ) -> Result<R::Response, Status> {
-        admin.attempt(channel, request, limit).await
+    ) -> Result<Bytes, Status> {
+        admin.attempt_encoded(channel, request, limit).await
     }
 }
 
-/// A call whose response is a stream with an end.
-pub(crate) trait StreamedCall: AdminCall {
-    async fn open(client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self>;
-}
-
-type OpenedStream<R> = Result<Response<Streaming<<R as AdminCall>::Response>>, Status>;
-
-impl StreamedCall for ExportMetadataRequest {
-    async fn open(mut client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self> {
-        client.export_metadata(request).await
-    }
-}
-
-impl StreamedCall for VerifyMirrorRequest {
-    async fn open(mut client: AdminServiceClient<Channel>, request: Request<Self>) -> OpenedStream<Self> {
-        client.verify_mirror(request).await
-    }
-}
-
-struct WholeStream<P> {
+/// Reads a stream of `M` to its end.
+struct WholeStream<M, P> {
     part_timeout: Duration,
     progress: P,
+    part: PhantomData<M>,
 }
 
-impl<R: StreamedCall, P: Fn(&[R::Response])> CallExchange<R> for WholeStream<P> {
-    type Output = Vec<R::Response>;
+impl<M: AdminMessage, P: Fn(&[M])> CallExchange for WholeStream<M, P> {
+    type Output = Vec<M>;
     const ACCEPTS_STALE: bool = false;
     const IS_STREAM: bool = true;
 
@@ -141,20 +127,18 @@ impl<R: StreamedCall, P: Fn(&[R::Response])> CallExchange<R> for WholeStream<P> 
         &self,
         admin: &Admin,
         channel: Channel,
-        request: &R,
+        request: &dyn AdminRequest,
         limit: Duration,
     ) -> Result<Self::Output, Status> {
-        let client = AdminServiceClient::new(channel).max_decoding_message_size(usize::MAX);
         let silent = |_| Status::deadline_exceeded("the controller sends nothing");
         // The request has no deadline, at which the controller would end the stream.
-        let opened = admin.world.timeout(limit, R::open(client, admin.request(request))).await.map_err(silent)?;
+        let opening = encoded::open(channel, request.method(), admin.request(request));
+        let opened = admin.world.timeout(limit, opening).await.map_err(silent)?;
         let mut stream =
             opened.map_err(|status| if status.code() == Code::Unimplemented { too_old() } else { status })?;
         let mut parts = Vec::new();
-        while let Some(part) =
-            admin.world.timeout(self.part_timeout, stream.get_mut().message()).await.map_err(silent)??
-        {
-            parts.push(part);
+        while let Some(part) = admin.world.timeout(self.part_timeout, stream.try_next()).await.map_err(silent)?? {
+            parts.push(M::decoded(&part)?);
             (self.progress)(&parts);
         }
         Ok(parts)
@@ -180,19 +164,29 @@ impl Admin {
     }
 
     /// Repeats a call until a controller responds.
-    pub async fn call<R: AdminCall>(&mut self, subject: &str, request: R) -> Result<R::Response, ClientError> {
-        self.repeat(subject, request, ATTEMPT_MAX, Duration::ZERO, &SingleResponse).await
+    pub async fn call<R: AdminCall>(&mut self, subject: &str, mut request: R) -> Result<R::Response, ClientError> {
+        decode(subject, &self.call_encoded(subject, &mut request, Duration::ZERO).await?)
     }
 
     /// As [`Self::call`], for a call on which the active controller may spend the time `work` beyond the timeout.
     pub async fn call_slow<R: AdminCall>(
         &mut self,
         subject: &str,
-        request: R,
+        mut request: R,
         work: Duration,
     ) -> Result<R::Response, ClientError> {
         self.prepare(work).await?;
-        self.repeat(subject, request, ATTEMPT_MAX, work, &SingleResponse).await
+        decode(subject, &self.call_encoded(subject, &mut request, work).await?)
+    }
+
+    /// The future is boxed, so that its code and its state are not part of each caller's.
+    fn call_encoded<'a>(
+        &'a mut self,
+        subject: &'a str,
+        request: &'a mut dyn AdminRequest,
+        work: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, ClientError>> {
+        Box::pin(self.repeat(subject, request, ATTEMPT_MAX, work, &SingleResponse))
     }
 
     /// Reads the whole stream of an export, however long it flows. The timeout limits the wait for each of its parts.
@@ -203,16 +197,16 @@ impl Admin {
     }
 
     /// As [`Self::export`], for a stream whose parts may each take the time `work`. `progress` receives the parts so far.
-    pub(crate) async fn read_stream<R: StreamedCall>(
+    pub(crate) async fn read_stream<R: AdminCall>(
         &mut self,
         subject: &str,
-        request: R,
+        mut request: R,
         work: Duration,
         progress: impl Fn(&[R::Response]),
     ) -> Result<Vec<R::Response>, ClientError> {
         self.prepare(work).await?;
-        let stream = WholeStream { part_timeout: self.timeout + work, progress };
-        self.repeat(subject, request, self.timeout, work, &stream).await
+        let stream = WholeStream { part_timeout: self.timeout + work, progress, part: PhantomData };
+        self.repeat(subject, &mut request, self.timeout, work, &stream).await
     }
 
     /// Starts the timeout again. Before long `work`, finds a controller that responds: one that hangs would use up all that time.
@@ -224,10 +218,10 @@ impl Admin {
         Ok(())
     }
 
-    async fn repeat<R: AdminCall, E: CallExchange<R>>(
+    async fn repeat<E: CallExchange>(
         &mut self,
         subject: &str,
-        mut request: R,
+        request: &mut dyn AdminRequest,
         attempt_max: Duration,
         work: Duration,
         exchange: &E,
@@ -235,7 +229,7 @@ impl Admin {
         if let Some(id) = request.request_id_mut() {
             *id = self.world.random_uuid().to_string();
         }
-        let is_reset = R::METHOD == ResetOffsetsRequest::METHOD && !request.is_dry_run();
+        let is_reset = request.method() == ResetOffsetsRequest::METHOD && !request.is_dry_run();
         let wait = if is_reset { RESET_TIMEOUT } else { ELECTION_TIMEOUT };
         let stale_from = self.world.instant() + wait.min(self.timeout / 2);
         self.in_doubt = false;
@@ -269,7 +263,7 @@ impl Admin {
             }
             let channel = self.channel(&target);
             let limit = left.min(attempt_max) + work;
-            let attempt = exchange.attempt(self, channel, &request, limit);
+            let attempt = exchange.attempt(self, channel, request, limit);
             let attempted = if E::IS_STREAM { Ok(attempt.await) } else { self.world.timeout(limit, attempt).await };
             let outcome = match attempted {
                 Ok(Ok(response)) => {
@@ -337,23 +331,32 @@ impl Admin {
         message: &R,
         limit: Duration,
     ) -> Result<R::Response, Status> {
-        let request = || {
+        R::Response::decoded(&self.attempt_encoded(channel, message, limit).await?)
+    }
+
+    async fn attempt_encoded(
+        &self,
+        channel: Channel,
+        message: &dyn AdminRequest,
+        limit: Duration,
+    ) -> Result<Bytes, Status> {
+        let send = |version| {
             let mut request = self.request(message);
             request.set_timeout(limit);
-            request
+            encoded::call(channel.clone(), version, message.method(), request)
         };
-        match call::send(channel.clone(), AdminVersion::V2, request()).await {
+        match send(AdminVersion::V2).await {
             Err(status) if status.code() == Code::Unimplemented => {}
             result => return result,
         }
-        if !R::IS_IN_V1 || message.is_dry_run() && !R::HAS_DRY_RUN_IN_V1 {
+        if !message.is_in_v1() || message.is_dry_run() && !message.has_dry_run_in_v1() {
             return Err(too_old());
         }
-        call::send(channel, AdminVersion::V1, request()).await
+        send(AdminVersion::V1).await
     }
 
-    fn request<R: Clone>(&self, message: &R) -> Request<R> {
-        let mut request = Request::new(message.clone());
+    fn request(&self, message: &dyn AdminRequest) -> Request<Vec<u8>> {
+        let mut request = Request::new(message.encoded());
         let client_id = std::env::var("USER").map_or(tool().to_owned(), |user| format!("{}-{user}", tool()));
         let agent = format!("{}/{}", tool(), env!("CARGO_PKG_VERSION"));
         for (name, value) in [
@@ -377,6 +380,11 @@ impl Admin {
             self.timeout.as_secs_f64()
         ))
     }
+}
+
+fn decode<M: AdminMessage>(subject: &str, response: &[u8]) -> Result<M, ClientError> {
+    M::decoded(response)
+        .map_err(|status| ClientError::failed(format!("{subject}: the response is damaged: {}", status.message())))
 }
 
 /// The command's error for a refusal.
@@ -450,6 +458,7 @@ pub(crate) mod tests {
     use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
     use odradek_proto::admin::*;
     use tokio_stream::wrappers::TcpListenerStream;
+    use tonic::Response;
 
     use super::*;
 

@@ -1,5 +1,6 @@
 //! How the rest of the controller reaches the decider.
 
+use std::any::Any;
 use std::fmt;
 use std::time::Duration;
 
@@ -108,6 +109,9 @@ impl PendingDecision {
 
 pub(super) type DecideFn = Box<dyn FnOnce(&mut Decider, &mut Context<'_>) -> PendingDecision + Send>;
 
+type AnyResponse = Box<dyn Any + Send>;
+type AnyDecideFn = Box<dyn FnOnce(&mut Decider, &mut Context<'_>) -> (Decision<AnyResponse>, BatchNotes) + Send>;
+
 pub(super) struct DecisionRequest {
     pub decide: DecideFn,
     /// Used when this controller does not lead.
@@ -176,6 +180,16 @@ impl DeciderHandle {
         &self,
         decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> (Decision<R>, BatchNotes) + Send + 'static,
     ) -> Result<(R, i64), NotActive> {
+        let deciding = self.decide_any(Box::new(|decider, context| {
+            let (decision, notes) = decide(decider, context);
+            (decision.map(|response| Box::new(response) as AnyResponse), notes)
+        }));
+        let (response, offset) = deciding.await?;
+        Ok((*response.downcast().expect("the response is that of this decision"), offset))
+    }
+
+    /// Knows no type of a response, so that it is compiled once for all decisions.
+    async fn decide_any(&self, decide: AnyDecideFn) -> Result<(AnyResponse, i64), NotActive> {
         let (sender, response) = oneshot::channel();
         let (refuse, refusal) = oneshot::channel();
         let decide: DecideFn = Box::new(move |decider, context| {

@@ -9,7 +9,7 @@ use odradek_client::relay::status::status_with;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_controller_core::ApiError;
-use odradek_proto::call::{AdminCall, AdminVersion};
+use odradek_proto::call::{AdminRequest, AdminVersion};
 use tonic::{Code, Status};
 use tonic_types::FieldViolation;
 
@@ -26,9 +26,13 @@ pub trait CheckedFields {
     fn check(&self, fields: &mut FieldChecker);
 }
 
+pub trait CheckedRequest: AdminRequest + CheckedFields {}
+
+impl<R: AdminRequest + CheckedFields> CheckedRequest for R {}
+
 /// # Errors
 /// INVALID_ARGUMENT with `google.rpc.BadRequest`.
-pub fn check<R: AdminCall + CheckedFields>(request: &mut R, version: AdminVersion) -> Result<(), Status> {
+pub fn check(request: &mut dyn CheckedRequest, version: AdminVersion) -> Result<(), Status> {
     let mut fields = FieldChecker { version, path: String::new(), violations: Vec::new() };
     if request.request_id_mut().is_some_and(|id| id.len() > REQUEST_ID_BYTES_MAX) {
         fields.refuse("request_id", "is longer than 128 bytes");

@@ -1,5 +1,6 @@
 //! The gRPC service for operators and tools. The table at the end maps each call to a function of the module for its subject.
 //!
+//! - `routing`: from a gRPC request to its row of the table
 //! - `call`: the steps that all calls share: deadline, cluster id, the checks in `fields`, and the wait for a metadata offset
 //! - `once`: dry runs and request ids of changes
 //! - `lists`: pages and streams
@@ -27,6 +28,7 @@ mod quorum_changes;
 mod quorum_status;
 mod quotas;
 mod relayed;
+mod routing;
 mod topics;
 mod users;
 mod v1;
@@ -37,12 +39,9 @@ use std::time::Duration;
 
 use odradek_node::World;
 use odradek_proto::admin as proto;
-use odradek_proto::admin::admin_service_server::{AdminService, AdminServiceServer};
 use odradek_proto::call::{AdminCall, AdminVersion};
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::codegen::BoxStream;
 use tonic::service::Routes;
-use tonic::{Request, Response, Status};
 use tonic_health::ServingStatus;
 use tonic_health::pb::health_server::HealthServer;
 use tonic_health::server::{HealthReporter, HealthService};
@@ -50,13 +49,12 @@ use tonic_health::server::{HealthReporter, HealthService};
 use self::call::Call;
 use self::once::RunningRequests;
 use self::peers::PeerControllers;
+use self::routing::{AdminRouter, MethodHandler};
 use crate::decider::DeciderHandle;
 use crate::membership::QuorumSteward;
 use crate::mirrors::MirrorSteward;
 use crate::raft::{RaftNode, RaftOptions};
 
-/// A request may name very many partitions. The limit holds after decompression, too.
-const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A health check needs no identity, so it must not make Raft's thread decompress much.
 const HEALTH_BYTES_MAX: usize = 1024;
 /// A name for health checks that only the active controller serves.
@@ -111,12 +109,11 @@ impl AdminApi {
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
                 .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
         };
-        let admin =
-            AdminServiceServer::new(self.clone()).accept_compressed(Gzip).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        let admin = |compresses_responses| AdminRouter { api: self.clone(), compresses_responses };
         // The health checks of gRPC's C core (Python, C++) offer gzip, and cannot read a compressed response.
         let health = HealthServer::new(HealthService::from_health_reporter(self.health.clone()));
-        Ok(Routes::new(admin.clone().send_compressed(Gzip))
-            .add_service(v1::FirstVersion(admin))
+        Ok(Routes::new(admin(true))
+            .add_service(v1::FirstVersion(admin(false)))
             .add_service(health.accept_compressed(Gzip).max_decoding_message_size(HEALTH_BYTES_MAX))
             .add_service(reflection().build_v1()?.accept_compressed(Gzip))
             .add_service(reflection().build_v1alpha()?.accept_compressed(Gzip)))
@@ -152,107 +149,97 @@ impl AdminApi {
     }
 }
 
-macro_rules! calls {
+macro_rules! methods {
     (
-        single { $($method:ident($request:ident) => $handler:path;)* }
-        streams { $($streaming:ident($stream_request:ident) => $stream_handler:path;)* }
+        single { $($request:ident => $handler:path;)* }
+        streams { $($stream_request:ident => $stream_handler:path;)* }
     ) => {
-        #[tonic::async_trait]
-        impl AdminService for AdminApi {
-            $(async fn $method(
-                &self,
-                request: Request<proto::$request>,
-            ) -> Result<Response<<proto::$request as AdminCall>::Response>, Status> {
-                self.serve(request, $handler).await
-            })*
-
-            $(async fn $streaming(
-                &self,
-                request: Request<proto::$stream_request>,
-            ) -> Result<Response<BoxStream<<proto::$stream_request as AdminCall>::Response>>, Status> {
-                self.serve_stream(request, $stream_handler).await
-            })*
-        }
+        &[
+            $((proto::$request::METHOD, |api, request| api.serve::<proto::$request, _>(request, $handler)),)*
+            $((proto::$stream_request::METHOD, |api, request| {
+                api.serve_stream::<proto::$stream_request, _>(request, $stream_handler)
+            }),)*
+        ]
     };
 }
 
-calls! {
+const METHODS: &[(&str, MethodHandler)] = methods! {
     single {
-        create_topic(CreateTopicRequest) => topics::create;
-        batch_create_topics(BatchCreateTopicsRequest) => topics::create_all;
-        list_topics(ListTopicsRequest) => topics::list;
-        describe_topic(DescribeTopicRequest) => topics::describe;
-        delete_topic(DeleteTopicRequest) => topics::delete;
-        batch_delete_topics(BatchDeleteTopicsRequest) => topics::delete_all;
-        list_deleted_topics(ListDeletedTopicsRequest) => deleted_topics::list;
-        undelete_topic(UndeleteTopicRequest) => deleted_topics::undelete;
-        create_partitions(CreatePartitionsRequest) => topics::create_partitions;
-        batch_create_partitions(BatchCreatePartitionsRequest) => topics::create_partitions_of_all;
-        list_offsets(ListOffsetsRequest) => relayed::list_offsets;
-        delete_records(DeleteRecordsRequest) => Call::relay_change;
-        list_brokers(ListBrokersRequest) => brokers::list;
-        fence_broker(FenceBrokerRequest) => brokers::fence;
-        unfence_broker(UnfenceBrokerRequest) => brokers::unfence;
-        unregister_broker(UnregisterBrokerRequest) => brokers::unregister;
-        decommission_broker(DecommissionBrokerRequest) => brokers::decommission;
-        recommission_broker(RecommissionBrokerRequest) => brokers::recommission;
-        describe_decommission(DescribeDecommissionRequest) => brokers::describe_decommission;
-        alter_replica_log_dirs(AlterReplicaLogDirsRequest) => Call::relay_change;
-        elect_leaders(ElectLeadersRequest) => partitions::elect_leaders;
-        plan_reassignment(PlanReassignmentRequest) => partitions::plan_reassignment;
-        alter_reassignments(AlterReassignmentsRequest) => partitions::alter_reassignments;
-        list_reassignments(ListReassignmentsRequest) => partitions::list_reassignments;
-        list_configs(ListConfigsRequest) => configs::list;
-        alter_configs(AlterConfigsRequest) => configs::alter;
-        batch_alter_configs(BatchAlterConfigsRequest) => configs::alter_all;
-        set_log_levels(SetLogLevelsRequest) => Call::relay_change;
-        quorum_status(QuorumStatusRequest) => quorum_status::describe;
-        add_controller(AddControllerRequest) => quorum_changes::add;
-        remove_controller(RemoveControllerRequest) => quorum_changes::remove;
-        move_controller(MoveControllerRequest) => quorum_changes::relocate;
-        describe_features(DescribeFeaturesRequest) => features::describe;
-        update_feature(UpdateFeatureRequest) => features::update;
-        list_groups(ListGroupsRequest) => relayed::list_groups;
-        describe_group(DescribeGroupRequest) => relayed::describe_group;
-        delete_groups(DeleteGroupsRequest) => Call::relay_change;
-        remove_group_members(RemoveGroupMembersRequest) => Call::relay_change;
-        reset_offsets(ResetOffsetsRequest) => changes::reset_offsets;
-        delete_offsets(DeleteOffsetsRequest) => Call::relay_change;
-        describe_producers(DescribeProducersRequest) => relayed::describe_producers;
-        describe_transactions(DescribeTransactionsRequest) => relayed::describe_transactions;
-        fence_producers(FenceProducersRequest) => Call::relay_change;
-        abort_transaction(AbortTransactionRequest) => Call::relay_change;
-        list_users(ListUsersRequest) => users::list;
-        set_user_password(SetUserPasswordRequest) => users::set_password;
-        delete_user(DeleteUserRequest) => users::delete;
-        list_acls(ListAclsRequest) => acls::list;
-        alter_acls(AlterAclsRequest) => acls::alter;
-        describe_access(DescribeAccessRequest) => acls::describe_access;
-        list_quotas(ListQuotasRequest) => quotas::list;
-        alter_quotas(AlterQuotasRequest) => quotas::alter;
-        list_changes(ListChangesRequest) => changes::list;
-        list_reversible_changes(ListReversibleChangesRequest) => changes::list_reversible;
-        restore_topics(RestoreTopicsRequest) => backups::restore_topics;
-        restore_credentials(RestoreCredentialsRequest) => backups::restore_credentials;
-        create_mirror(CreateMirrorRequest) => mirrors::create;
-        list_mirrors(ListMirrorsRequest) => mirrors::list;
-        describe_mirror(DescribeMirrorRequest) => mirrors::describe;
-        alter_mirror(AlterMirrorRequest) => mirrors::alter;
-        delete_mirror(DeleteMirrorRequest) => mirrors::delete;
-        promote_mirror(PromoteMirrorRequest) => cutover::promote;
-        reverse_mirror(ReverseMirrorRequest) => cutover::reverse;
-        truncate_mirror(TruncateMirrorRequest) => cutover::truncate;
+        CreateTopicRequest => topics::create;
+        BatchCreateTopicsRequest => topics::create_all;
+        ListTopicsRequest => topics::list;
+        DescribeTopicRequest => topics::describe;
+        DeleteTopicRequest => topics::delete;
+        BatchDeleteTopicsRequest => topics::delete_all;
+        ListDeletedTopicsRequest => deleted_topics::list;
+        UndeleteTopicRequest => deleted_topics::undelete;
+        CreatePartitionsRequest => topics::create_partitions;
+        BatchCreatePartitionsRequest => topics::create_partitions_of_all;
+        ListOffsetsRequest => relayed::list_offsets;
+        DeleteRecordsRequest => Call::relay_change;
+        ListBrokersRequest => brokers::list;
+        FenceBrokerRequest => brokers::fence;
+        UnfenceBrokerRequest => brokers::unfence;
+        UnregisterBrokerRequest => brokers::unregister;
+        DecommissionBrokerRequest => brokers::decommission;
+        RecommissionBrokerRequest => brokers::recommission;
+        DescribeDecommissionRequest => brokers::describe_decommission;
+        AlterReplicaLogDirsRequest => Call::relay_change;
+        ElectLeadersRequest => partitions::elect_leaders;
+        PlanReassignmentRequest => partitions::plan_reassignment;
+        AlterReassignmentsRequest => partitions::alter_reassignments;
+        ListReassignmentsRequest => partitions::list_reassignments;
+        ListConfigsRequest => configs::list;
+        AlterConfigsRequest => configs::alter;
+        BatchAlterConfigsRequest => configs::alter_all;
+        SetLogLevelsRequest => Call::relay_change;
+        QuorumStatusRequest => quorum_status::describe;
+        AddControllerRequest => quorum_changes::add;
+        RemoveControllerRequest => quorum_changes::remove;
+        MoveControllerRequest => quorum_changes::relocate;
+        DescribeFeaturesRequest => features::describe;
+        UpdateFeatureRequest => features::update;
+        ListGroupsRequest => relayed::list_groups;
+        DescribeGroupRequest => relayed::describe_group;
+        DeleteGroupsRequest => Call::relay_change;
+        RemoveGroupMembersRequest => Call::relay_change;
+        ResetOffsetsRequest => changes::reset_offsets;
+        DeleteOffsetsRequest => Call::relay_change;
+        DescribeProducersRequest => relayed::describe_producers;
+        DescribeTransactionsRequest => relayed::describe_transactions;
+        FenceProducersRequest => Call::relay_change;
+        AbortTransactionRequest => Call::relay_change;
+        ListUsersRequest => users::list;
+        SetUserPasswordRequest => users::set_password;
+        DeleteUserRequest => users::delete;
+        ListAclsRequest => acls::list;
+        AlterAclsRequest => acls::alter;
+        DescribeAccessRequest => acls::describe_access;
+        ListQuotasRequest => quotas::list;
+        AlterQuotasRequest => quotas::alter;
+        ListChangesRequest => changes::list;
+        ListReversibleChangesRequest => changes::list_reversible;
+        RestoreTopicsRequest => backups::restore_topics;
+        RestoreCredentialsRequest => backups::restore_credentials;
+        CreateMirrorRequest => mirrors::create;
+        ListMirrorsRequest => mirrors::list;
+        DescribeMirrorRequest => mirrors::describe;
+        AlterMirrorRequest => mirrors::alter;
+        DeleteMirrorRequest => mirrors::delete;
+        PromoteMirrorRequest => cutover::promote;
+        ReverseMirrorRequest => cutover::reverse;
+        TruncateMirrorRequest => cutover::truncate;
     }
     streams {
-        describe_topics(DescribeTopicsRequest) => topics::describe_all;
-        watch_decommission(WatchDecommissionRequest) => brokers::watch_decommission;
-        describe_log_dirs(DescribeLogDirsRequest) => relayed::describe_log_dirs;
-        watch_reassignments(WatchReassignmentsRequest) => partitions::watch_reassignments;
-        describe_configs(DescribeConfigsRequest) => relayed::describe_configs;
-        describe_groups(DescribeGroupsRequest) => relayed::describe_groups;
-        list_transactions(ListTransactionsRequest) => relayed::list_transactions;
-        watch(WatchRequest) => changes::watch;
-        export_metadata(ExportMetadataRequest) => backups::export;
-        verify_mirror(VerifyMirrorRequest) => cutover::verify;
+        DescribeTopicsRequest => topics::describe_all;
+        WatchDecommissionRequest => brokers::watch_decommission;
+        DescribeLogDirsRequest => relayed::describe_log_dirs;
+        WatchReassignmentsRequest => partitions::watch_reassignments;
+        DescribeConfigsRequest => relayed::describe_configs;
+        DescribeGroupsRequest => relayed::describe_groups;
+        ListTransactionsRequest => relayed::list_transactions;
+        WatchRequest => changes::watch;
+        ExportMetadataRequest => backups::export;
+        VerifyMirrorRequest => cutover::verify;
     }
-}
+};

@@ -17,7 +17,7 @@ use odradek_common::security::ANONYMOUS;
 use odradek_controller_core::{ApiError, Context, Decider, Decision};
 use odradek_metadata::proto::CallOutcome;
 use odradek_metadata::proto::call_outcome::Result as LoggedResult;
-use odradek_proto::call::{AdminCall, ERROR_TRAILER};
+use odradek_proto::call::{AdminCall, AdminMessage, AdminRequest, ERROR_TRAILER};
 use prost::Message;
 use siphasher::sip::SipHasher13;
 use tokio::sync::watch;
@@ -60,18 +60,17 @@ enum RequestStage<T> {
 
 impl RequestTicket {
     /// The stage of an earlier attempt.
-    fn recall<T: Message + Default>(&self) -> Option<RequestStage<T>> {
+    fn recall<T: AdminMessage>(&self) -> Option<RequestStage<T>> {
         let earlier = self.view.call_outcome(&self.id)?;
-        let decode = |bytes: &[u8]| T::decode(bytes).map_err(|error| Status::internal(error.to_string()));
         Some(RequestStage::Done(match &earlier.result {
             _ if earlier.fingerprint != self.fingerprint => {
                 Err(wrong_id("was used for another request; give each request its own id"))
             }
-            Some(LoggedResult::Plan(plan)) => match decode(plan) {
+            Some(LoggedResult::Plan(plan)) => match T::decoded(plan) {
                 Ok(plan) => return Some(RequestStage::Planned(plan)),
                 failure => failure,
             },
-            Some(LoggedResult::Response(response)) => decode(response),
+            Some(LoggedResult::Response(response)) => T::decoded(response),
             Some(LoggedResult::Refusal(refusal)) => Err(restored(refusal)),
             None => Err(Status::already_exists(
                 "this request was carried out, and its response was too long to keep; read the state",
@@ -80,11 +79,11 @@ impl RequestTicket {
     }
 
     /// The stage as the log stores it. `None` for a failure that a repetition may overcome.
-    fn logged<T: Message>(&self, stage: &RequestStage<T>) -> Option<CallOutcome> {
+    fn logged<T: AdminMessage + Message>(&self, stage: &RequestStage<T>) -> Option<CallOutcome> {
         let result = match stage {
-            RequestStage::Planned(plan) => Some(LoggedResult::Plan(plan.encode_to_vec())),
+            RequestStage::Planned(plan) => Some(LoggedResult::Plan(plan.encoded())),
             RequestStage::Done(Ok(response)) => {
-                (response.encoded_len() <= LOGGED_BYTES_MAX).then(|| LoggedResult::Response(response.encode_to_vec()))
+                (response.encoded_len() <= LOGGED_BYTES_MAX).then(|| LoggedResult::Response(response.encoded()))
             }
             RequestStage::Done(Err(status)) => match status.code() {
                 Code::InvalidArgument | Code::FailedPrecondition | Code::NotFound | Code::AlreadyExists => {
@@ -138,7 +137,7 @@ fn restored(details: &[u8]) -> Status {
 
 impl Call {
     /// Waits for the end of other attempts with the request's id. `None` without an id, and for a dry run.
-    async fn ticket<R: AdminCall>(&self, request: &mut R) -> Option<Arc<RequestTicket>> {
+    async fn ticket(&self, request: &mut dyn AdminRequest) -> Option<Arc<RequestTicket>> {
         let id = std::mem::take(request.request_id_mut()?);
         if id.is_empty() || request.is_dry_run() {
             return None;
@@ -146,7 +145,7 @@ impl Call {
         let id = outcome_key(&self.grant.rights.identity.principal, id);
         // The offset may differ between attempts.
         request.min_offset_mut().map(Option::take);
-        let fingerprint = SipHasher13::new().hash(&[R::METHOD.as_bytes(), &request.encode_to_vec()].concat());
+        let fingerprint = SipHasher13::new().hash(&[request.method().as_bytes(), &request.encoded()].concat());
         let running = self.api.running.clone();
         while !running.0.send_if_modified(|ids| ids.insert(id.clone())) {
             drop(running.0.subscribe().wait_for(|ids| !ids.contains(&id)).await);
@@ -271,7 +270,7 @@ impl Call {
     }
 
     /// Decides and logs the next stage of a request, unless an earlier attempt has done so.
-    async fn advance<T: Message + Default + 'static>(
+    async fn advance<T: AdminMessage + Message>(
         &self,
         ticket: Option<Arc<RequestTicket>>,
         ends_plan: bool,

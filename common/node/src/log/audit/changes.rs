@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use odradek_common::ErrorCode;
 use odradek_common::security::Identity;
 use odradek_proto::admin::Change;
-use odradek_proto::call::AdminCall;
+use odradek_proto::call::AdminRequest;
 
 use super::{AuditLine, TRAIL, bounded, write};
 
@@ -49,9 +49,9 @@ impl AuditedChange {
     }
 
     /// `None` without a trail, for a read, and for a dry run.
-    pub fn of_call<R: AdminCall>(request: &mut R, caller: (&Identity, IpAddr), client_id: &str) -> Option<Self> {
+    pub fn of_call(request: &mut dyn AdminRequest, caller: (&Identity, IpAddr), client_id: &str) -> Option<Self> {
         TRAIL.get().filter(|_| request.request_id_mut().is_some() && !request.is_dry_run())?;
-        let mut change = Self::begin(caller, client_id, "grpc", R::METHOD);
+        let mut change = Self::begin(caller, client_id, "grpc", request.method());
         request.visit_subjects(&mut |name, value| change.add_subject(name, value));
         Some(change)
     }
