@@ -28,6 +28,7 @@ use super::dispatch::ClientRequest;
 use super::response::{Envelope, encode, encode_around};
 use super::table::{Permission, served_api};
 use super::{Api, HandlerOutcome, Operation, Part, RequestContext, RequestOutcome, Resource};
+use crate::memory::MemoryPermit;
 use crate::metadata::ControllerError;
 
 /// The longest time for a forwarded request, whatever its client allows.
@@ -52,6 +53,35 @@ pub(super) trait Forwarded: Request + Send + Sync + 'static {
     fn fit_failure(_response: &mut Self::Response, _version: i16) {}
 }
 
+/// A [`Forwarded`] request of any type, so that the forwarding is compiled once.
+trait AnyForwarded: Send + Sync {
+    fn timeout(&self) -> Duration;
+    fn topics_to_authorize(&self) -> Option<(Operation, Vec<&str>)>;
+    fn respond_with_failure(&self, envelope: Envelope, error: ErrorCode, message: &str) -> RequestOutcome;
+    fn errors_in(&self, response: Bytes, version: i16) -> ErrorTally;
+}
+
+impl<R: Forwarded> AnyForwarded for R {
+    fn timeout(&self) -> Duration {
+        Duration::from_millis(u64::try_from(self.timeout_ms()).unwrap_or(0))
+    }
+
+    fn topics_to_authorize(&self) -> Option<(Operation, Vec<&str>)> {
+        self.topic_operation()
+    }
+
+    fn respond_with_failure(&self, envelope: Envelope, error: ErrorCode, message: &str) -> RequestOutcome {
+        let mut response = self.failed(error.code(), Str::from(message));
+        R::fit_failure(&mut response, envelope.version);
+        encode(envelope, &response.into())
+    }
+
+    fn errors_in(&self, response: Bytes, version: i16) -> ErrorTally {
+        let response = R::Response::decode(&mut Decoder::new(response), version);
+        response.map(|response| ErrorTally::of(&response, version)).unwrap_or_default()
+    }
+}
+
 impl Api {
     pub(super) fn forward<R: Forwarded>(
         self: &Arc<Self>,
@@ -60,54 +90,56 @@ impl Api {
         envelope: Envelope,
     ) -> HandlerOutcome<RequestOutcome> {
         let ClientRequest { context, body: request, permit, .. } = client_request;
-        let timeout_ms = request.timeout_ms();
-        let refusal = self.refusal_to_forward(&context, &request);
-        let failed = move |error: ErrorCode, message: &str| {
-            let mut response = request.failed(error.code(), Str::from(message));
-            R::fit_failure(&mut response, envelope.version);
-            encode(envelope, &response.into())
-        };
-        if let Some((error, message)) = refusal {
-            return HandlerOutcome::Done(failed(error, message));
+        self.forward_any(context, Box::new(request), permit, body, envelope)
+    }
+
+    fn forward_any(
+        self: &Arc<Self>,
+        context: Arc<RequestContext>,
+        request: Box<dyn AnyForwarded>,
+        permit: MemoryPermit,
+        body: Bytes,
+        envelope: Envelope,
+    ) -> HandlerOutcome<RequestOutcome> {
+        if let Some((error, message)) = self.refusal_to_forward(&context, envelope.api_key, &*request) {
+            return HandlerOutcome::Done(request.respond_with_failure(envelope, error, message));
         }
         let api = self.clone();
-        let wanted = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
-        let timeout = api.config.network.request_timeout.max(wanted).min(TIMEOUT_MAX);
+        let timeout = api.config.network.request_timeout.max(request.timeout()).min(TIMEOUT_MAX);
         HandlerOutcome::waiting(async move {
             let _permit = permit;
             match api.ask_controller(&context, envelope.api_key, envelope.version, body, timeout).await {
                 Ok(answer) => {
-                    let response = R::Response::decode(&mut Decoder::new(answer.body.clone()), envelope.version);
-                    let errors =
-                        response.map(|response| ErrorTally::of(&response, envelope.version)).unwrap_or_default();
+                    let errors = request.errors_in(answer.body.clone(), envelope.version);
                     encode_around(envelope, [Part::Bytes(answer.body)], errors).unwrap_or(RequestOutcome::Close)
                 }
                 Err(error) => {
                     tracing::warn!(event = "request.not_forwarded", recurring = "", api = %envelope.api_key, %error, "a request could not be forwarded");
-                    failed(error.code(), &error.to_string())
+                    request.respond_with_failure(envelope, error.code(), &error.to_string())
                 }
             }
         })
     }
 
-    fn refusal_to_forward<R: Forwarded>(
+    fn refusal_to_forward(
         &self,
         context: &RequestContext,
-        request: &R,
+        key: ApiKey,
+        request: &dyn AnyForwarded,
     ) -> Option<(ErrorCode, &'static str)> {
-        if let Some(Permission::OnCluster(operation)) = served_api(R::API_KEY).map(|api| api.permission) {
-            let is_allowed = self.authorize(context, R::API_KEY, operation, Resource::Cluster);
+        if let Some(Permission::OnCluster(operation)) = served_api(key).map(|api| api.permission) {
+            let is_allowed = self.authorize(context, key, operation, Resource::Cluster);
             return (!is_allowed).then_some((ErrorCode::ClusterAuthorizationFailed, "Cluster authorization failed."));
         }
         // Controllers of a version without ACLs authorise nothing. They can only be active while no ACL exists, and then the
         // decision is the same for every resource.
-        let (operation, topics) = request.topic_operation().filter(|_| self.cache.image().acl_count() == 0)?;
+        let (operation, topics) = request.topics_to_authorize().filter(|_| self.cache.image().acl_count() == 0)?;
         if self.allows(context, operation, Resource::Cluster) {
             return None;
         }
         // These calls write the audit log.
         for topic in topics {
-            self.authorize(context, R::API_KEY, operation, Resource::Topic(topic));
+            self.authorize(context, key, operation, Resource::Topic(topic));
         }
         Some((ErrorCode::TopicAuthorizationFailed, "Topic authorization failed."))
     }

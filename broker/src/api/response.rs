@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use odradek_common::fs::File;
 use odradek_wire::frame::{LENGTH_BYTES, encode_response, encode_response_with_errors};
-use odradek_wire::{ApiKey, Encoder, Message, MessagePart, ResponseHeader};
+use odradek_wire::{ApiKey, EncodeError, Encoder, Message, MessagePart, ResponseHeader};
 
 use super::counters::ErrorTally;
 use crate::replica::ColdStream;
@@ -109,12 +109,27 @@ pub struct Envelope {
 pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> RequestOutcome {
     let Envelope { api_key, version, correlation_id } = envelope;
     let encoded = encode_response(api_key, version, correlation_id, &body.message).or_else(|error| {
-        tracing::error!(
-            event = "response.not_encoded", api = %api_key, %error,
-            "a part of a response cannot be encoded, and is sent as an error"
-        );
+        log_replaced_part(api_key, &error);
         encode_response_with_errors(api_key, version, correlation_id, &body.message)
     });
+    assemble(api_key, encoded, &body.files, ErrorTally::of(&body.message, version), body.is_for_follower)
+}
+
+fn log_replaced_part(api_key: ApiKey, error: &EncodeError) {
+    tracing::error!(
+        event = "response.not_encoded", api = %api_key, %error,
+        "a part of a response cannot be encoded, and is sent as an error"
+    );
+}
+
+/// Fills the holes of an encoded frame with the file ranges. It is not generic, so that all APIs share its code.
+fn assemble(
+    api_key: ApiKey,
+    encoded: Result<Vec<MessagePart>, EncodeError>,
+    files: &[FilePart],
+    errors: ErrorTally,
+    is_for_follower: bool,
+) -> RequestOutcome {
     let parts = match encoded {
         Ok(parts) => parts,
         Err(error) => {
@@ -125,7 +140,7 @@ pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> Request
             return RequestOutcome::Close;
         }
     };
-    let mut files = body.files.iter();
+    let mut files = files.iter();
     let parts: Option<Vec<Part>> = parts
         .into_iter()
         .map(|part| match part {
@@ -134,11 +149,7 @@ pub fn encode<M: Message>(envelope: Envelope, body: &ResponseBody<M>) -> Request
         })
         .collect();
     match parts {
-        Some(parts) => {
-            let errors = ErrorTally::of(&body.message, version);
-            let is_for_follower = body.is_for_follower;
-            RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower })
-        }
+        Some(parts) => RequestOutcome::Send(Response { parts, throttle: Duration::ZERO, errors, is_for_follower }),
         None => {
             tracing::error!(
                 event = "response.not_encoded", api = %api_key,
