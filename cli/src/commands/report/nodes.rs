@@ -115,10 +115,12 @@ fn named_nodes(
         Some(NodeAddress { role: asked.role, id: Some(node.broker_id), address })
     });
     let peers = identity.map_or(&[][..], |identity| &identity.peers);
-    let is_chosen = |peer: &&NodePeer| {
-        let listeners = peers.iter().filter(|other| other.node_id == peer.node_id);
-        is_dialed(dialed, peer.protocol.as_deref(), listeners.filter_map(|other| other.protocol.as_deref()))
-    };
+    let mut protocols: BTreeMap<Option<i32>, BTreeSet<&str>> = BTreeMap::new();
+    for peer in peers {
+        protocols.entry(peer.node_id).or_default().extend(peer.protocol.as_deref());
+    }
+    let is_chosen =
+        |peer: &&NodePeer| is_dialed(dialed, peer.protocol.as_deref(), protocols[&peer.node_id].iter().copied());
     let peers = peers.iter().filter(is_chosen).filter_map(|peer| {
         Some(NodeAddress { role: peer.role, id: peer.node_id, address: peer.address.parse().ok()? })
     });
