@@ -18,8 +18,7 @@ use odradek_client::error::{ClientError, ErrorKind};
 use odradek_terminal::output;
 
 /// Runs one command line and returns the process's exit code.
-pub fn run(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let line: Vec<OsString> = args.into_iter().collect();
+pub fn run(line: Vec<OsString>) -> ExitCode {
     if let Some(arguments) = habits::console_arguments(&line) {
         let error = commands::console::exec(arguments);
         output::note(&error.message);

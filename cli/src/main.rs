@@ -7,5 +7,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> std::process::ExitCode {
     odradek_node::version::set_commit(odradek_commit::commit!());
     odradek_node::security::sasl::kerberos::apply_java_options();
-    odradek_cli::run(std::env::args_os())
+    odradek_cli::run(std::env::args_os().collect())
 }
