@@ -20,6 +20,16 @@ from .tools import PackageError, note, run
 GLIBC = (2, 28)
 # The crates of the programs whose stacks `odradek report` samples.
 SAMPLED_CRATES = ("odradek-cli", "odradek-controller", "odradek-broker")
+# The release profile optimises these less: the coordinators, the metadata, and searches in records.
+OPTIMISED_CRATES = (
+    "odradek-broker-core",
+    "odradek-metadata",
+    "odradek-filter",
+    "odradek-schemas",
+    "odradek-search",
+    "regex-automata",
+    "aho-corasick",
+)
 TOOLS = ("cargo-zigbuild==0.24.1", "ziglang==0.15.2")
 
 
@@ -44,6 +54,7 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
         target = "--target={}.{}.{}".format(arch.target, *GLIBC)
         packages = [f"--package={crate}" for crate in crates.values()]
         command = [str(tools / "bin/cargo-zigbuild"), "zigbuild", f"--profile={profile}", "--locked", target, *packages]
+        command += ["--config=profile.release.opt-level='s'"]
         command += [f"--config=profile.release.package.{setting}" for setting in crate_settings(root)]
         variables = environment(root, directory, tools, sysroot)
         if merger:
@@ -57,12 +68,13 @@ def build(root: Path, directory: Path, crates: Mapping[str, str], is_trained: bo
 
 
 def crate_settings(root: Path) -> list[str]:
-    """Overrides the release profile, which accepts larger programs for a short first build."""
+    """Overrides the release profile, which accepts larger and slower programs for a short first build."""
     manifest = (root / "Cargo.toml").read_text(encoding="utf-8")
     overrides = manifest.partition("[profile.release.package]")[2].partition("\n[")[0]
     unoptimised = re.findall(r"^([\w-]+)\.opt-level = 0$", overrides, re.MULTILINE)
     return [
-        *(f"{crate}.opt-level='z'" for crate in [*unoptimised, "odradek-console"]),
+        *(f"{crate}.opt-level='z'" for crate in [*unoptimised, "odradek-console", "odradek-doctor"]),
+        *(f"{crate}.opt-level=3" for crate in OPTIMISED_CRATES),
         # Each further unit has its own copies of generic functions.
         *(f"{crate}.codegen-units=1" for crate in ("odradek-cli", "odradek-console")),
         # Zig would remove the symbol table together with the debug sections. A package with a profile of its own
