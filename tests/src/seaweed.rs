@@ -16,7 +16,8 @@ pub const WRITER: (&str, &str) = ("writer", "writer-secret");
 /// A key that may read and list.
 pub const READER: (&str, &str) = ("reader", "reader-secret");
 
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// A master may take a minute to make the first volumes.
+const START_TIMEOUT: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Ends the server when standard input closes, which also happens if the test is killed.
 const GUARD: &str = r#""$@" </dev/null & echo $! >pid; read -r _; kill -9 $!; wait"#;
@@ -74,8 +75,11 @@ impl SeaweedServer {
     fn wait_until_writable(&self) -> io::Result<()> {
         let s3 = self.ports[0];
         let filer = self.ports[2];
+        let volumes = self.ports[6];
         let began = Instant::now();
         for (port, request, body, expected) in [
+            // Until the volume server runs, the master has no place for a write.
+            (volumes, "GET /status".to_owned(), String::new(), "200"),
             (filer, format!("PUT /buckets/{BUCKET}/first"), "x".repeat(4096), "201"),
             (filer, format!("DELETE /buckets/{BUCKET}/first"), String::new(), "204"),
             (s3, format!("GET /{BUCKET}"), String::new(), "403"),

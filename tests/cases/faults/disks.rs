@@ -212,7 +212,8 @@ fn replicas_move_between_directories_by_kafkas_tool() {
         let mut client = cluster.client();
         client.create_topic(&NewTopic::assigned("moved", &[&[1, 2]]))?;
         client.create_topic(&NewTopic::assigned("new", &[&[2]]))?;
-        for _ in 0..4 {
+        // The throttle stretches the copy to a minute, which outlasts two starts of Kafka's tool on a busy machine.
+        for _ in 0..24 {
             client.produce("moved", 0, &values("before", 100, 5000))?;
         }
         client.produce("new", 0, &values("before", 10, 100))?;
@@ -252,7 +253,7 @@ fn replicas_move_between_directories_by_kafkas_tool() {
         })?;
         let said = with(&["--verify"])?;
         ensure!(said.contains("Reassignment of replica moved-0-1 completed successfully"), "{said}");
-        let mut expected: Vec<_> = (0..4).flat_map(|_| values("before", 100, 5000)).collect();
+        let mut expected: Vec<_> = (0..24).flat_map(|_| values("before", 100, 5000)).collect();
         expected.extend(values("during", 10, 100));
         ensure_eq!(values_of(&client.read_all("moved", 0, 0)?), expected, "all of it is there");
         client.wait_isr("moved", 0, &[1, 2])?;
