@@ -110,6 +110,7 @@ fn spec() -> Spec {
 }
 
 #[test]
+#[ignore = "long: minutes of random faults"]
 fn promises_are_kept_whatever_happens_to_the_nodes() {
     let seed = std::env::var("ODRADEK_CHAOS_SEED").ok().and_then(|text| text.parse().ok());
     let seed = seed.unwrap_or_else(|| odradek_tests::wire::now_ms() as u64);

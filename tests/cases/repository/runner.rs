@@ -27,15 +27,16 @@ test*--no-run*) ;;
 test*)
     echo 'running 1 test'
     [[ -z $HANG ]] || exec sleep 600
-    until grep -q -e --no-run calls; do sleep 0.1; done
-    echo 'test result: ok. 1 passed; 0 failed' ;;
+    until grep -q -e '--no-run --lib' calls; do sleep 0.1; done
+    [[ -z $ODRADEK_BASIC ]] || printf 'test %s ... ignored, %s\n' a 'needs Java' b 'needs Java' c 'long: many seeds'
+    echo "test result: ok. 1 passed; 0 failed; $((ODRADEK_BASIC * 3)) ignored" ;;
 esac
 "#;
 
 fn tree() -> Tree {
-    let tree = Tree::with_scripts(&["tests/run", "tests/changed"]);
+    let tree = Tree::with_scripts(&["tests/run", "tests/cargo", "tests/changed"]);
     tree.program("bin/cargo", CARGO);
-    tree.program("tests/interop/install", "#!/bin/sh\n");
+    tree.program("tests/interop/install", "#!/bin/sh\necho install >>calls\n");
     tree.file(".gitignore", "calls\ntarget\n");
     ok(&tree, "git init -q && git add . && git commit -qm first");
     tree
@@ -65,6 +66,27 @@ fn a_change_of_a_core_selects_its_users_the_simulation_and_cases_of_its_area() {
     assert!(is_called(" test [] ", cases), "{calls}");
     assert!(is_called(&format!(" test [{packages}] "), "gives_the_same_trace"), "{calls}");
     assert!(is_called("19 test [] ", "--no-run --lib --bins --test=sim"), "{calls}");
+}
+
+#[test]
+fn the_basic_tier_installs_and_lints_nothing_and_counts_what_it_skips() {
+    let tree = tree();
+    let output = ok(&tree, "bash tests/run");
+    let end = "SKIPPED: 4, needs Java\nSKIPPED: 2, tests/run --long\n2 passed, 0 failed, 6 skipped\n";
+    assert!(output.ends_with(end), "{output}");
+    let calls = tree.read("calls");
+    assert!(!["install", "clippy", "fmt"].iter().any(|word| calls.contains(word)), "{calls}");
+}
+
+#[test]
+fn clusters_run_the_programs_that_deploy_cluster_builds() {
+    let tree = tree();
+    ok(&tree, "bash tests/run build");
+    let packages = "--package=odradek-{controller,broker,cli,console}";
+    let build = ok(&tree, &format!("echo build --release {packages}"));
+    assert!(tree.read("calls").contains(&build), "{}", tree.read("calls"));
+    let script = fs::read_to_string(repository().join("deploy/cluster")).expect("the script");
+    assert!(script.contains(&format!("cargo build --release $quiet {packages} ")), "it selects other packages");
 }
 
 #[test]
