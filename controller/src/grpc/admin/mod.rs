@@ -29,6 +29,7 @@ mod quorum_status;
 mod quotas;
 mod relayed;
 mod routing;
+mod serving;
 mod topics;
 mod users;
 mod v1;
