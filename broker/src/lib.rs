@@ -2,21 +2,14 @@
 //! replicates them by follower fetch.
 //!
 //! This crate is a shell: it has the sockets, tasks and timers. Decisions are in `odradek-broker-core`, files in
-//! `odradek-broker-storage`. Calls go one way: `network` -> `api` -> `share` -> `dead_letters` -> `coordinators` ->
-//! {`replica`, `metadata`} -> core, storage. Changes travel back through watch channels and futures, never as a call upwards.
+//! `odradek-broker-storage`. Calls go one way: `network` -> `api` -> `odradek-broker-services` ->
+//! `odradek-broker-replica` -> core, storage. Changes travel back through watch channels and futures, never as a call upwards.
 //! `server` builds all parts, connects them and stops them.
 
 mod api;
-mod coordinators;
-mod dead_letters;
-mod life;
 mod memory;
-mod metadata;
 mod network;
-pub mod replica;
 mod server;
-pub mod share;
-mod thread_copies;
 
 use odradek_common::config::BrokerConfig;
 use odradek_node::log;

@@ -34,19 +34,19 @@ pub use self::readiness::ServingBroker;
 use self::running::RunningBroker;
 use self::security::BrokerSecurity;
 use crate::api::{Api, ApiParts};
-use crate::coordinators::{
+use crate::network::BoundListener;
+use odradek_broker_replica::ReplicaManager;
+use odradek_broker_services::coordinators::{
     GroupCoordinators, LagBoard, LagWatch, MarkerSender, MarkerWriter, Peers, ProducerIds, ShareStates,
     TransactionCoordinators,
 };
-use crate::dead_letters::{DeadLetterParts, DeadLetters};
-use crate::life::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
-use crate::metadata::{
+use odradek_broker_services::dead_letters::{DeadLetterParts, DeadLetters};
+use odradek_broker_services::life::{self, CurrentBrokerEpoch, HeartbeatPace, Incarnation, LastStop, Liveness};
+use odradek_broker_services::metadata::{
     ActiveController, ActiveControllerState, ControllerClient, Follower, ImageFiles, LiveConfig, MetadataCache,
     TopicCreator, stored_position,
 };
-use crate::network::BoundListener;
-use crate::replica::ReplicaManager;
-use crate::share::{ShareManager, ShareParts};
+use odradek_broker_services::share::{ShareManager, ShareParts};
 
 /// Aborted tasks release the log directories a little later: how long `run` waits for that, and how often it checks.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);

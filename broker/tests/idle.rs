@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicIsize, Ordering};
 use std::time::Duration;
 
-use odradek_broker::replica::{
+use odradek_broker_replica::{
     AppendEntry, ControllerChannel, IsrChange, IsrChangeResult, LogReport, RemoteCommit, ReplicaManager,
 };
 use odradek_broker_storage::{LogDirs, LogDirsConfig};

@@ -23,6 +23,7 @@ SAMPLED_CRATES = ("odradek-cli", "odradek-controller", "odradek-broker")
 # The release profile optimises these less: the coordinators, the metadata, and searches in records.
 OPTIMISED_CRATES = (
     "odradek-broker-core",
+    "odradek-broker-services",
     "odradek-metadata",
     "odradek-filter",
     "odradek-schemas",

@@ -1,6 +1,6 @@
 //! Tests that cannot run, or not as a whole. Rust's test runner counts them as passed; `tests/watch` corrects that.
 //!
-//! The tests of `common/stores` and of the simulation include this file too, so it uses only the standard library.
+//! The tests of `common/node`, `common/stores` and the simulation include this file too, so it uses only the standard library.
 
 use std::io::Write;
 

@@ -67,5 +67,5 @@ pub use types::{
     FileRange, ListedOffset, Outcome, PartitionError, ReplicaDescription, timestamp,
 };
 
-#[cfg(test)]
-pub(crate) mod tests;
+#[cfg(any(test, feature = "test-cluster"))]
+pub mod tests;

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use super::partition::{Partition, PartitionContext};
 use super::traffic::{ReplicaCounters, TrafficLedger};
 use super::types::{CurrentLeader, FetchResult, PartitionError};
-use crate::thread_copies::ThreadCopies;
+use odradek_node::thread_copies::ThreadCopies;
 
 /// Partitions that a task visits without a break: some tens of microseconds.
 const VISITED_AT_ONCE: usize = 256;

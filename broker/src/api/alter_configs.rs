@@ -25,7 +25,7 @@ use odradek_wire::{ApiKey, Decoder, Encoder, Message, Request, Str};
 use super::config_resource::{BROKER, BROKER_LOGGER, CLIENT_METRICS, ConfigRefusal, GROUP, TOPIC};
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext};
-use crate::metadata::overrides;
+use odradek_broker_services::metadata::overrides;
 
 /// Kafka's `AlterConfigOp.OpType`.
 const SET: i8 = 0;

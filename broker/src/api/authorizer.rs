@@ -17,7 +17,7 @@ use odradek_wire::ApiKey;
 use parking_lot::Mutex;
 
 use super::{Api, RequestContext};
-use crate::metadata::MetadataCache;
+use odradek_broker_services::metadata::MetadataCache;
 
 /// The audience of the clients that may do everything.
 const UNRESTRICTED: u64 = 0;

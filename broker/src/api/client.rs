@@ -21,7 +21,7 @@ use self::permitted_topics::PermittedTopics;
 pub(super) use self::refused_batches::{RefusedBatches, RequestedPartition};
 use super::quotas::{BusyTime, ClientLimits, ConnectionQuotas};
 use super::{Api, RequestOutcome};
-use crate::replica::{HeldSession, PeerContact};
+use odradek_broker_replica::{HeldSession, PeerContact};
 
 /// The client of a request. Forwarded requests carry it along. Requests clone its names, so no other connection shares them.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -16,7 +16,7 @@ use odradek_wire::{ApiKey, RawTaggedField, Str, own};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
-use crate::replica::{LogDirDescription, absolute};
+use odradek_broker_replica::{LogDirDescription, absolute};
 
 impl Api {
     pub(super) fn describe_log_dirs(

@@ -14,7 +14,7 @@ use odradek_wire::{ApiKey, Str};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource, topic_name};
-use crate::replica::ActiveProducer;
+use odradek_broker_replica::ActiveProducer;
 
 /// A partition's error with its message.
 type ProducersRefusal = (ErrorCode, Option<Str>);

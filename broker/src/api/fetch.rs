@@ -35,7 +35,7 @@ use super::quotas::ClientLimits;
 use super::response::{self, Envelope, ResponseBody};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
-use crate::replica::{ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession};
+use odradek_broker_replica::{ClientRack, FetchEntry, FetchParams, FetchResult, SessionResult, SharedSession};
 
 /// The first version that names topics by id.
 const TOPIC_IDS: i16 = 13;

@@ -29,7 +29,7 @@ use super::response::{Envelope, encode, encode_around};
 use super::table::{Permission, served_api};
 use super::{Api, HandlerOutcome, Operation, Part, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
-use crate::metadata::ControllerError;
+use odradek_broker_services::metadata::ControllerError;
 
 /// The longest time for a forwarded request, whatever its client allows.
 const TIMEOUT_MAX: Duration = Duration::from_secs(30);

@@ -15,7 +15,7 @@ use odradek_wire::init_producer_id_response::InitProducerIdResponse;
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
-use crate::replica::VERIFICATION_LASTS;
+use odradek_broker_replica::VERIFICATION_LASTS;
 
 const NO_PRODUCER_ID: i64 = -1;
 const NO_PRODUCER_EPOCH: i16 = -1;

@@ -6,7 +6,7 @@ use odradek_common::{BrokerId, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_wire::Str;
 
-use crate::replica::CurrentLeader;
+use odradek_broker_replica::CurrentLeader;
 
 /// The leaders that one response names, each with its address once.
 pub struct Leaders<'a> {

@@ -20,7 +20,7 @@ use odradek_wire::{ApiKey, RawTaggedField, own};
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
-use crate::replica::{ListedOffset, timestamp};
+use odradek_broker_replica::{ListedOffset, timestamp};
 
 /// Special timestamps with the version that introduced each.
 const NEWER_TIMESTAMPS: &[(i64, i16)] = &[(-3, 7), (-4, 8), (-5, 9), (-6, 11)];

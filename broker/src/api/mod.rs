@@ -88,10 +88,12 @@ use self::quotas::ClientQuotas;
 pub use self::response::{FilePart, Part, RequestOutcome, Response};
 use self::shared_responses::SharedResponses;
 use self::telemetry::ClientTelemetry;
-use crate::coordinators::{GroupCoordinators, MarkerWriter, Peers, ProducerIds, ShareStates, TransactionCoordinators};
-use crate::metadata::{ControllerClient, LiveConfig, MetadataCache, TopicCreator};
-use crate::replica::{FetchSessions, ReplicaManager};
-use crate::share::ShareManager;
+use odradek_broker_replica::{FetchSessions, ReplicaManager};
+use odradek_broker_services::coordinators::{
+    GroupCoordinators, MarkerWriter, Peers, ProducerIds, ShareStates, TransactionCoordinators,
+};
+use odradek_broker_services::metadata::{ControllerClient, LiveConfig, MetadataCache, TopicCreator};
+use odradek_broker_services::share::ShareManager;
 
 /// The parts of the broker that handlers use, with their own state.
 pub struct Api {

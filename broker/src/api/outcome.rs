@@ -34,11 +34,11 @@ impl<T: Send + 'static> HandlerOutcome<T> {
     }
 }
 
-impl<T> From<crate::replica::Outcome<T>> for HandlerOutcome<T> {
-    fn from(outcome: crate::replica::Outcome<T>) -> Self {
+impl<T> From<odradek_broker_replica::Outcome<T>> for HandlerOutcome<T> {
+    fn from(outcome: odradek_broker_replica::Outcome<T>) -> Self {
         match outcome {
-            crate::replica::Outcome::Done(value) => Self::Done(value),
-            crate::replica::Outcome::Waiting(future) => Self::Waiting(future),
+            odradek_broker_replica::Outcome::Done(value) => Self::Done(value),
+            odradek_broker_replica::Outcome::Waiting(future) => Self::Waiting(future),
         }
     }
 }

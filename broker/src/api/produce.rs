@@ -32,7 +32,7 @@ use super::response::{self, Envelope};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
 use crate::memory::MemoryPermit;
-use crate::replica::{AppendEntry, AppendResult, Outcome, UnverifiedBatch};
+use odradek_broker_replica::{AppendEntry, AppendResult, Outcome, UnverifiedBatch};
 
 /// The client id of Kafka's own admin tools, which alone may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";

@@ -11,7 +11,7 @@ use odradek_wire::frame::{LENGTH_BYTES, encode_response, encode_response_with_er
 use odradek_wire::{ApiKey, EncodeError, Encoder, Message, MessagePart, ResponseHeader};
 
 use super::counters::ErrorTally;
-use crate::replica::ColdStream;
+use odradek_broker_replica::ColdStream;
 
 /// What a connection does when a request is finished.
 pub enum RequestOutcome {

@@ -23,7 +23,7 @@ use super::leaders::Leaders;
 use super::response::{self, Envelope};
 use super::share_group_heartbeat::is_share_member_id;
 use super::{Api, Client, HandlerOutcome, Operation, RequestContext, RequestOutcome, Resource};
-use crate::share::PendingCommit;
+use odradek_broker_services::share::PendingCommit;
 
 /// The acknowledgements of a request. As in Kafka, the last entry of a repeated partition counts.
 pub(super) type RequestedAcknowledgements = BTreeMap<TopicIdPartition, Result<Vec<Acknowledgement>, AcknowledgeError>>;

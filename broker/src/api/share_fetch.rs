@@ -26,7 +26,9 @@ use super::response::{self, Envelope, ResponseBody};
 use super::share_acknowledge::{AppliedAcknowledgements, RequestedAcknowledgements, leader_hint, share_refusal};
 use super::traffic::{FlowDirection, TopicVolume};
 use super::{Api, Client, FilePart, HandlerOutcome, RequestContext, RequestOutcome};
-use crate::share::{FetchedShare, SessionChange, SessionRequest, ShareFetch, ShareFetchParams, ShareRecords};
+use odradek_broker_services::share::{
+    FetchedShare, SessionChange, SessionRequest, ShareFetch, ShareFetchParams, ShareRecords,
+};
 
 /// `share.acquire.mode` of a consumer.
 const RECORD_LIMIT_MODE: i8 = 1;

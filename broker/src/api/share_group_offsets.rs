@@ -30,7 +30,7 @@ use odradek_wire::{
 use super::dispatch::ClientRequest;
 use super::offset_commit::committing_mirror;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
-use crate::coordinators::LeaderOffsets;
+use odradek_broker_services::coordinators::LeaderOffsets;
 
 /// The wait of a description for share coordinators, and then for leaders. Operators need a response while some are down.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,8 +11,8 @@ use odradek_wire::ApiKey;
 
 use super::dispatch::ClientRequest;
 use super::{Api, HandlerOutcome, Operation, Resource};
-use crate::coordinators::ShareStateApi;
-use crate::replica::Outcome;
+use odradek_broker_replica::Outcome;
+use odradek_broker_services::coordinators::ShareStateApi;
 
 impl Api {
     pub(super) fn share_group_state<R: ShareStateApi>(

@@ -18,7 +18,7 @@ use super::dispatch::ClientRequest;
 use super::enlist::{Enlisting, VERIFICATIONS_MAX};
 use super::offset_commit::{committed, refused};
 use super::{Api, HandlerOutcome, Operation, Resource};
-use crate::replica::UnverifiedBatch;
+use odradek_broker_replica::UnverifiedBatch;
 
 /// The first version whose clients understand COORDINATOR_LOAD_IN_PROGRESS.
 const LOAD_IN_PROGRESS: i16 = 2;

@@ -17,7 +17,7 @@ use odradek_node::world::Socket;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::metadata::MetadataCache;
+use odradek_broker_services::metadata::MetadataCache;
 
 /// Further connections above their quota are closed at once: they count against no other limit.
 const HELD_MAX: usize = 256;

@@ -23,7 +23,7 @@ use odradek_node::world::{ServingThreadCount, TaskHandle};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::metadata::LiveConfig;
+use odradek_broker_services::metadata::LiveConfig;
 
 /// A rate is an average over this time, as in Kafka (`quota.window.num` minus the current window, of a second each): after a
 /// pause the connections of that many seconds may arrive at once.

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::api::{BusyTime, FilePart, Part};
 use crate::memory::ResponseMemory;
-use crate::replica::ColdStream;
+use odradek_broker_replica::ColdStream;
 
 /// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
 /// waits for a disk, and other tasks of the thread run between two pieces.

@@ -8,10 +8,10 @@ use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, Partition
 use odradek_node::world::BoxFuture;
 use odradek_proto::broker as proto;
 
-use crate::coordinators::{AllocationError, ProducerIdBlocks};
-use crate::life::CurrentBrokerEpoch;
-use crate::metadata::{ControllerClient, ControllerError};
-use crate::replica::{self, IsrChange, IsrChangeResult, LogReport, RemoteCommit};
+use odradek_broker_replica::{ControllerChannel, HeadChange, IsrChange, IsrChangeResult, LogReport, RemoteCommit};
+use odradek_broker_services::coordinators::{AllocationError, ProducerIdBlocks};
+use odradek_broker_services::life::CurrentBrokerEpoch;
+use odradek_broker_services::metadata::{ControllerClient, ControllerError};
 
 /// Time for one request. After a failure the replicas send their current state in a new one.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ impl ControllerRequests {
     }
 }
 
-impl replica::ControllerChannel for ControllerRequests {
+impl ControllerChannel for ControllerRequests {
     fn alter_partition(&self, changes: Vec<IsrChange>) -> BoxFuture<Result<Vec<IsrChangeResult>, ErrorCode>> {
         let request = proto::AlterPartitionRequest {
             broker_id: self.broker_id.0,
@@ -156,7 +156,7 @@ fn error_code(code: i32) -> ErrorCode {
     i16::try_from(code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code)
 }
 
-fn head_change(change: &replica::HeadChange) -> proto::RemoteHeadChange {
+fn head_change(change: &HeadChange) -> proto::RemoteHeadChange {
     proto::RemoteHeadChange {
         topic_id: change.partition.topic_id.0.to_vec(),
         partition: change.partition.partition.0,

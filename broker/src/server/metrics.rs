@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use super::running::RunningBroker;
 use super::security::BrokerSecurity;
 use crate::api::Api;
-use crate::coordinators::LagBoard;
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
+use odradek_broker_services::coordinators::LagBoard;
 
 /// The idle share of the threads covers one to two such periods.
 const IDLE_WINDOW: Duration = Duration::from_secs(30);

@@ -9,9 +9,9 @@ use odradek_metadata::Delta;
 use odradek_node::World;
 use odradek_node::world::BoxFuture;
 
-use crate::coordinators::{GroupCoordinators, ShareStates, TransactionCoordinators};
-use crate::metadata::{LiveConfig, MetadataCache, Publish};
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
+use odradek_broker_services::coordinators::{GroupCoordinators, ShareStates, TransactionCoordinators};
+use odradek_broker_services::metadata::{LiveConfig, MetadataCache, Publish};
 
 pub struct Publisher {
     pub cache: MetadataCache,

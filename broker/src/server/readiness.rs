@@ -12,8 +12,8 @@ use odradek_node::{Shutdown, program};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use crate::life::LifeStatus;
-use crate::metadata::MetadataCache;
+use odradek_broker_services::life::LifeStatus;
+use odradek_broker_services::metadata::MetadataCache;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BrokerPhase {

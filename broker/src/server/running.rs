@@ -11,11 +11,11 @@ use odradek_node::{Shutdown, World, program};
 use super::readiness::BrokerProgress;
 use super::security::{BrokerSecurity, SecurityFollower};
 use crate::api::Api;
-use crate::coordinators::{GroupCoordinators, TransactionCoordinators};
-use crate::life::Liveness;
-use crate::metadata::{ImageWriters, MetadataCache};
 use crate::network::{BoundListener, Network};
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
+use odradek_broker_services::coordinators::{GroupCoordinators, TransactionCoordinators};
+use odradek_broker_services::life::Liveness;
+use odradek_broker_services::metadata::{ImageWriters, MetadataCache};
 
 /// A registered broker with all its parts.
 pub struct RunningBroker {

@@ -18,8 +18,8 @@ use odradek_node::security::tls::{TlsAcceptor, expiry_metric};
 use tokio::sync::watch;
 
 pub use self::follower::SecurityFollower;
-use crate::metadata::{LiveConfig, MetadataCache, UnusableTls};
 use crate::network::ListenerGate;
+use odradek_broker_services::metadata::{LiveConfig, MetadataCache, UnusableTls};
 
 pub struct BrokerSecurity {
     /// Dials with this broker's credentials.

@@ -23,6 +23,11 @@ pub mod program;
 pub mod runtime;
 pub mod security;
 pub mod shutdown;
+#[cfg(test)]
+#[allow(dead_code)]
+#[path = "../../../tests/src/skips.rs"]
+mod skips;
+pub mod thread_copies;
 pub mod traffic;
 pub mod unserved;
 pub mod version;

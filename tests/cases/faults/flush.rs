@@ -1,6 +1,6 @@
 //! Durable topics (`flush.messages=1`) on real disks: the policy is set and taken away while librdkafka produces, by config of
 //! the topic and of the brokers, and brokers are killed meanwhile. (What a power cut leaves is shown where disks can be
-//! simulated: `tests/sim`, `broker/src/replica/tests/flushes`.)
+//! simulated: `tests/sim`, `broker/replica/src/tests/flushes`.)
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

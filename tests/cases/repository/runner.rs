@@ -85,8 +85,10 @@ fn clusters_run_the_programs_that_deploy_cluster_builds() {
     let packages = "--package=odradek-{controller,broker,cli,console}";
     let build = ok(&tree, &format!("echo build --release {packages}"));
     assert!(tree.read("calls").contains(&build), "{}", tree.read("calls"));
-    let script = fs::read_to_string(repository().join("deploy/cluster")).expect("the script");
-    assert!(script.contains(&format!("cargo build --release $quiet {packages} ")), "it selects other packages");
+    for path in ["deploy/cluster", "tests/chaos/run"] {
+        let script = fs::read_to_string(repository().join(path)).expect("the script");
+        assert!(script.contains(&format!(" {packages} ")), "{path} selects other packages");
+    }
 }
 
 #[test]
@@ -124,5 +126,17 @@ fn the_filters_of_the_areas_name_modules_that_exist() {
     assert!(!modules.is_empty());
     for module in modules {
         assert!(repository().join(format!("tests/cases/{}.rs", module.replace("::", "/"))).exists(), "{module}");
+    }
+}
+
+#[test]
+fn the_filters_of_the_checked_cases_name_modules_that_exist() {
+    let tree = tree();
+    let script = fs::read_to_string(repository().join("tests/run")).expect("the script");
+    let (_, rest) = script.split_once("run_checked() {\n    local filters=(").expect("the step");
+    let (filters, _) = rest.split_once(')').expect("the end of the list");
+    for module in ok(&tree, &format!("echo {}", filters.replace('\n', " "))).split_whitespace() {
+        let path = module.trim_end_matches("::").replace("::", "/");
+        assert!(repository().join(format!("tests/cases/{path}.rs")).exists(), "{module}");
     }
 }

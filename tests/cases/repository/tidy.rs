@@ -123,10 +123,43 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-commit",
                 "odradek-broker-core",
                 "odradek-broker-storage",
+                "odradek-broker-replica",
+                "odradek-broker-services",
+                "odradek-stores",
+            ],
+        ),
+        (
+            "odradek-broker-services",
+            &[
+                "odradek-tls",
+                "odradek-proto",
+                "odradek-common",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-client",
+                "odradek-broker-core",
+                "odradek-broker-storage",
+                "odradek-broker-replica",
+            ],
+        ),
+        (
+            "odradek-broker-replica",
+            &[
+                "odradek-proto",
+                "odradek-common",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-metadata",
+                "odradek-node",
+                "odradek-broker-core",
+                "odradek-broker-storage",
                 // For the backups of the cluster in the object store.
                 "odradek-client",
                 "odradek-remote",
-                "odradek-stores",
+                // Only with the feature `test-cluster`.
+                "odradek-test-disks",
             ],
         ),
         (
@@ -223,7 +256,7 @@ fn outer_libraries_stay_in_their_rooms() {
     let runtimes: &[&str] = &["tokio", "tokio-stream", "tonic", "hyper-util", "tower", "futures", "axum", "mio"];
     let disks: &[&str] = &["sled", "openraft"];
     // (crate, what it must not use)
-    let rules: [(&str, Vec<&str>); 12] = [
+    let rules: [(&str, Vec<&str>); 14] = [
         ("odradek-common", [runtimes, disks, &["rand"]].concat()),
         ("odradek-records", [runtimes, disks, &["rand"]].concat()),
         ("odradek-wire", [runtimes, disks, &["rand"]].concat()),
@@ -234,6 +267,8 @@ fn outer_libraries_stay_in_their_rooms() {
         ("odradek-proto", disks.to_vec()),
         ("odradek-node", disks.to_vec()),
         ("odradek-broker", disks.to_vec()),
+        ("odradek-broker-replica", disks.to_vec()),
+        ("odradek-broker-services", disks.to_vec()),
         ("odradek-client", disks.to_vec()),
         ("odradek-cli", disks.to_vec()),
     ];
@@ -316,6 +351,8 @@ fn shells_reach_the_world_only_through_its_seam() {
     for (under, exempt) in [
         ("controller/src", &[][..]),
         ("broker/src", &[]),
+        ("broker/replica/src", &[]),
+        ("broker/services/src", &[]),
         ("common/client/src/relay", &[]),
         (
             "common/node/src",
@@ -372,18 +409,16 @@ type Arrows = &'static [(&'static str, &'static [&'static str])];
 const ARROWS: &[(&str, Arrows)] = &[
     (
         "broker/src",
+        &[("memory", &[]), ("api", &["memory"]), ("network", &["api", "memory"]), ("server", &["api", "network"])],
+    ),
+    (
+        "broker/services/src",
         &[
-            ("memory", &[]),
-            ("thread_copies", &[]),
-            ("replica", &["thread_copies"]),
-            ("metadata", &["thread_copies"]),
-            ("life", &["metadata", "replica"]),
-            ("coordinators", &["metadata", "replica"]),
-            ("dead_letters", &["coordinators", "metadata", "replica"]),
-            ("share", &["coordinators", "dead_letters", "metadata", "replica"]),
-            ("api", &["coordinators", "memory", "metadata", "replica", "share"]),
-            ("network", &["api", "memory", "metadata", "replica"]),
-            ("server", &["api", "coordinators", "dead_letters", "life", "metadata", "network", "replica", "share"]),
+            ("metadata", &[]),
+            ("life", &["metadata"]),
+            ("coordinators", &["metadata"]),
+            ("dead_letters", &["coordinators", "metadata"]),
+            ("share", &["coordinators", "dead_letters", "metadata"]),
         ],
     ),
     (
@@ -702,7 +737,7 @@ fn every_module_says_what_it_is() {
 /// the same twice.
 #[test]
 fn what_is_simulated_selects_in_order() {
-    let simulated = ["broker/src", "controller/src", "tests/sim/src"];
+    let simulated = ["broker/src", "broker/replica/src", "broker/services/src", "controller/src", "tests/sim/src"];
     let mut problems = Vec::new();
     for (path, text) in simulated.iter().flat_map(|top| rust_sources(top)) {
         for branches in text.split("select! {").skip(1) {

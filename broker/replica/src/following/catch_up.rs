@@ -10,7 +10,7 @@ use std::time::Duration;
 use odradek_common::Offset;
 use odradek_common::time::Instant;
 
-use crate::replica::serving::RecentAppends;
+use crate::serving::RecentAppends;
 
 /// The size of a response while the broker is busy. Its transfer takes some milliseconds.
 pub const PIECE_BYTES: u32 = 1 << 20;

@@ -46,13 +46,13 @@ use super::followed::{FetchTarget, FollowedPartitions};
 use super::lost_leaders::LostLeaders;
 use super::restart_requests::RestartRequests;
 use super::source::{MirrorSource, SOURCE_BACKOFF};
-use crate::replica::background::BackgroundTasks;
-use crate::replica::contacts::PeerContacts;
-use crate::replica::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
-use crate::replica::partition::{Partition, PartitionEffects};
-use crate::replica::registry::PartitionRegistry;
-use crate::replica::serving::{LargeAppends, RecentAppends};
-use crate::replica::throttle::{Quotas, ReplicationSide};
+use crate::background::BackgroundTasks;
+use crate::contacts::PeerContacts;
+use crate::logs::{DirectoryCheckpoints, LogFlusher, ReplicaDirectories};
+use crate::partition::{Partition, PartitionEffects};
+use crate::registry::PartitionRegistry;
+use crate::serving::{LargeAppends, RecentAppends};
+use crate::throttle::{Quotas, ReplicationSide};
 
 /// Identifies a fetcher.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -13,7 +13,7 @@ use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::Backoff;
 
-use crate::replica::partition::{FetchPosition, FetchedFrom, Following, Partition};
+use crate::partition::{FetchPosition, FetchedFrom, Following, Partition};
 
 /// From whom and from where a partition is fetched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,7 +6,7 @@ use odradek_common::TopicIdPartition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::replica::partition::FetchedFrom;
+use crate::partition::FetchedFrom;
 
 /// Each partition is listed once, with the fetch that its leader has refused, if there is one.
 #[derive(Debug, Default)]

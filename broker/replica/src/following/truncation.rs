@@ -6,8 +6,8 @@ use odradek_broker_storage::LogDir;
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 
-use crate::replica::logs::DirectoryCheckpoints;
-use crate::replica::partition::{Cut, FetchPosition, FollowError, Following, MovedBack, Partition};
+use crate::logs::DirectoryCheckpoints;
+use crate::partition::{Cut, FetchPosition, FollowError, Following, MovedBack, Partition};
 
 /// Logs that one fetcher cuts at a time.
 const AT_ONCE: usize = 8;

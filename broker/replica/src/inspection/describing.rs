@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use odradek_common::TopicIdPartition;
 use odradek_common::fs::DiskSpace;
 
-use crate::replica::ReplicaManager;
-use crate::replica::types::ReplicaDescription;
+use crate::ReplicaManager;
+use crate::types::ReplicaDescription;
 
 /// One of `log.dirs`, with the replicas in it.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -11,9 +11,9 @@ use odradek_common::time::Instant;
 use odradek_common::{BrokerId, Uuid};
 use odradek_node::log::{self, LogWatch};
 
-use crate::replica::ReplicaManager;
-use crate::replica::partition::Partition;
-use crate::replica::types::ReplicaProblem;
+use crate::ReplicaManager;
+use crate::partition::Partition;
+use crate::types::ReplicaProblem;
 
 /// A follower is logged after this time, long before the default of `replica.lag.time.max.ms` removes it from the ISR.
 const LAG_LOGGED: Duration = Duration::from_secs(4);

@@ -14,8 +14,8 @@ use odradek_broker_storage::{LogDir, Room};
 use odradek_common::Uuid;
 use odradek_node::metrics::{Counter, Distribution, Metric};
 
-use crate::replica::ReplicaManager;
-use crate::replica::partition::{LeaderSample, Partition, ReplicaSample};
+use crate::ReplicaManager;
+use crate::partition::{LeaderSample, Partition, ReplicaSample};
 
 /// The topic label of the sum of the topics or replicas without series of their own. No topic can have this name.
 const OTHER: &str = "(other)";

@@ -12,9 +12,9 @@ use odradek_metadata::mirrors::MirrorId;
 use odradek_node::metrics::Metric;
 use odradek_proto::broker::{MirrorPartitionReport, MirrorReports, MirrorTrouble, MirroredProducer, SourceBounds};
 
-use crate::replica::ReplicaManager;
-use crate::replica::following::CopiedPartition;
-use crate::replica::partition::MirrorSample;
+use crate::ReplicaManager;
+use crate::following::CopiedPartition;
+use crate::partition::MirrorSample;
 
 impl ReplicaManager {
     /// Of the mirrors and the topic names that the two functions select.

@@ -8,7 +8,7 @@ use odradek_broker_storage::StrayLog;
 use odradek_metadata::Image;
 use odradek_node::unserved::{StrayDescription, StrayStanding, UnservedLogs};
 
-use crate::replica::ReplicaManager;
+use crate::ReplicaManager;
 
 /// The longest wait for logs that are being renamed. One that cannot be renamed is tried again for ever.
 const DEPARTURES_TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 
 use super::directories::ReplicaDirectories;
 use super::found_logs::FoundLogs;
-use crate::replica::partition::MovedBack;
-use crate::replica::registry::PartitionRegistry;
+use crate::partition::MovedBack;
+use crate::registry::PartitionRegistry;
 
 /// Upkeep begins so long after the start, however long its interval is (Kafka's `log.initial.task.delay.ms`): a broker that is
 /// restarted often would never get to it.

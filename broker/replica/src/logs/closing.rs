@@ -13,8 +13,8 @@ use odradek_node::world::DiskWork;
 
 use super::checkpoints::DirectoryCheckpoints;
 use super::found_logs::FoundLogs;
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// Jobs into which the closing of all logs is split.
 const CLOSING_JOBS: usize = 4;

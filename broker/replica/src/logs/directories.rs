@@ -16,9 +16,9 @@ use odradek_node::{Backoff, World};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::replica::controller::ControllerChannel;
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::controller::ControllerChannel;
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// Replicas in one request: a decision of the controller stays small.
 const REPLICAS_MAX: usize = 2_000;

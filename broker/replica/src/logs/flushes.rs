@@ -23,10 +23,10 @@ use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::replica::controller::IsrQueue;
-use crate::replica::partition::flush_state::FlushWaiter;
-use crate::replica::partition::{Partition, PartitionEffects};
-use crate::replica::registry::PartitionRegistry;
+use crate::controller::IsrQueue;
+use crate::partition::flush_state::FlushWaiter;
+use crate::partition::{Partition, PartitionEffects};
+use crate::registry::PartitionRegistry;
 
 /// Threads on which one round syncs. A disk gains little by more: a journal commits for all who wait for it at once.
 const LANES: usize = 8;

@@ -11,7 +11,7 @@ use odradek_broker_storage::{LoadRequest, Log, LogDir, LogLocation, PartitionChe
 use odradek_common::{LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition, Uuid};
 use parking_lot::Mutex;
 
-use crate::replica::partition::{Partition, reach};
+use crate::partition::{Partition, reach};
 
 #[derive(Default)]
 pub struct FoundLogs {

@@ -13,9 +13,9 @@ use super::checkpoints::DirectoryCheckpoints;
 use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
 use super::removal::LogDeletion;
-use crate::replica::config::ReplicaConfigs;
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::config::ReplicaConfigs;
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {

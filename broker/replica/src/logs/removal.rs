@@ -20,8 +20,8 @@ use tokio::sync::mpsc;
 
 use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// Partitions whose names have become free.
 pub type FreedPartitions = mpsc::UnboundedReceiver<Vec<Arc<Partition>>>;

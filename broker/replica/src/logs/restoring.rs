@@ -12,7 +12,7 @@ use odradek_broker_storage::{KeptLog, LoadRequest, LogDir, LogDirs, StorageError
 use odradek_common::{Offset, Uuid};
 
 use super::log_store::LogStore;
-use crate::replica::partition::Partition;
+use crate::partition::Partition;
 
 /// A log on its way back.
 struct ReturningLog {

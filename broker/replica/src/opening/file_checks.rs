@@ -12,8 +12,8 @@ use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 
 use super::LogOpener;
-use crate::replica::partition::Partition;
-use crate::replica::types::AppendEntry;
+use crate::partition::Partition;
+use crate::types::AppendEntry;
 
 /// Before each pass. The first leaves the disk to replicas that catch up.
 const PASS_INTERVAL: Duration = Duration::from_secs(10);

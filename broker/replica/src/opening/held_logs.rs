@@ -7,8 +7,8 @@ use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::replica::controller::LogReport;
-use crate::replica::partition::Partition;
+use crate::controller::LogReport;
+use crate::partition::Partition;
 
 /// Logs in one report: a decision of the controller stays small.
 pub const REPORTS_MAX: usize = 2_000;

@@ -17,9 +17,9 @@ use odradek_node::{Backoff, World};
 
 use super::LogOpener;
 use super::held_logs::{LostLog, REPORTS_MAX};
-use crate::replica::controller::{ControllerChannel, LogReport};
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::controller::{ControllerChannel, LogReport};
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// Between two looks at partitions without a leader.
 const INTERVAL: Duration = Duration::from_millis(500);

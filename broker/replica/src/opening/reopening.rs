@@ -16,7 +16,7 @@ use odradek_common::seeded_bugs::{Bug, active};
 use odradek_node::world::{DiskWork, Lane};
 
 use super::LogOpener;
-use crate::replica::partition::Partition;
+use crate::partition::Partition;
 
 /// Between two comparisons, unless the broker has very many partitions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

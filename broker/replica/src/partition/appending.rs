@@ -10,13 +10,13 @@ use super::*;
 
 /// A larger batch is written without the partition's lock, whatever the disk does. Writing so many bytes takes about a
 /// millisecond.
-pub(in crate::replica) const LARGE_BYTES: usize = 1 << 20;
+pub(crate) const LARGE_BYTES: usize = 1 << 20;
 
 /// `acks=all`.
 const ALL: i16 = -1;
 
 /// One batch for the leader.
-pub(in crate::replica) struct Append<'a> {
+pub(crate) struct Append<'a> {
     pub records: &'a [u8],
     pub origin: AppendOrigin,
     /// Of the leadership that the batch is meant for; `NONE`: any.
@@ -25,14 +25,14 @@ pub(in crate::replica) struct Append<'a> {
 }
 
 /// The part of a produce request that an append belongs to.
-pub(in crate::replica) struct ProducePart<'a> {
+pub(crate) struct ProducePart<'a> {
     pub part: usize,
     pub join: &'a mut LazyJoin,
 }
 
 /// What became of an append.
 #[derive(Debug)]
-pub(in crate::replica) enum AppendOutcome {
+pub(crate) enum AppendOutcome {
     /// It is acknowledged, or refused.
     Done(AppendResult),
     /// It waits for its acknowledgement, which the request's join receives.
@@ -298,7 +298,7 @@ impl PartitionState {
     "the log directory {} has too little room; records are taken again when there is more (odradek.disk.free.*)",
     dir.display()
 )]
-pub(in crate::replica) struct NoRoom {
+pub(crate) struct NoRoom {
     dir: std::path::PathBuf,
 }
 

@@ -8,7 +8,7 @@ use super::*;
 
 /// The state of a compacted log, as the cleaner has found it.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
-pub(in crate::replica) struct Dirtiness {
+pub(crate) struct Dirtiness {
     /// `None`: nothing can be cleaned.
     pub dirt: Option<Dirt>,
     /// The checkpoint was not within the log: it is to be written anew.
@@ -17,7 +17,7 @@ pub(in crate::replica) struct Dirtiness {
     pub needs_flush: bool,
 }
 
-pub(in crate::replica) struct CleaningHold<'a>(&'a Partition);
+pub(crate) struct CleaningHold<'a>(&'a Partition);
 
 impl Drop for CleaningHold<'_> {
     fn drop(&mut self) {

@@ -4,7 +4,7 @@ use super::*;
 
 /// The configs of a topic that its partitions need. They share one.
 #[derive(Debug)]
-pub(in crate::replica) struct PartitionConfig {
+pub(crate) struct PartitionConfig {
     pub log: Arc<LogConfig>,
     pub min_insync_replicas: usize,
     pub leader_throttled: Throttled,
@@ -34,7 +34,7 @@ impl PartitionConfig {
 
 /// A follower's fetch counts for the leader's quota.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::replica) struct LeaderThrottle {
+pub(crate) struct LeaderThrottle {
     /// Such a follower is never held back.
     pub is_in_sync: bool,
 }

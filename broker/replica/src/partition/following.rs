@@ -6,14 +6,14 @@ use super::*;
 
 /// The leader that a partition follows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::replica) struct Following {
+pub(crate) struct Following {
     pub leader: BrokerId,
     pub epoch: LeaderEpoch,
 }
 
 /// The position that a fetcher sends to the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::replica) struct FetchPosition {
+pub(crate) struct FetchPosition {
     pub log_start: Offset,
     pub log_end: Offset,
     /// The epoch of the last record; -1 in an empty log.
@@ -25,7 +25,7 @@ pub(in crate::replica) struct FetchPosition {
 /// The end of a follower's log when it sent a fetch. The response is used only while the log still ends there. The
 /// offset alone is not enough: after a truncation the log may have reached it again with other records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::replica) struct FetchedFrom {
+pub(crate) struct FetchedFrom {
     pub fetch_offset: Offset,
     pub last_epoch: LeaderEpoch,
 }
@@ -41,14 +41,14 @@ impl FetchedFrom {
 
 /// The checkpoints that a truncation has moved back. They must be on disk before the next append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(in crate::replica) struct MovedBack {
+pub(crate) struct MovedBack {
     pub recovery_point: bool,
     pub cleaned_to: bool,
 }
 
 /// Why fetched records were not appended.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::replica) enum FollowError {
+pub(crate) enum FollowError {
     /// The partition leads, follows another leader epoch, or was deleted: the response is out of date.
     #[error("the partition does not follow this leader epoch any more")]
     Superseded,
@@ -78,7 +78,7 @@ impl FollowError {
 
 /// How a follower's log is to be cut.
 #[derive(Clone, Debug)]
-pub(in crate::replica) enum Cut {
+pub(crate) enum Cut {
     /// At the end of the common history; `leader` is the diverging epoch in the response to a fetch from
     /// `fetched_from`.
     Diverging { fetched_from: FetchedFrom, leader: EpochEnd },
@@ -289,7 +289,7 @@ impl Partition {
 
 /// The leader's offsets that come with its records.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct LeaderBounds {
+pub(crate) struct LeaderBounds {
     pub high_watermark: Offset,
     pub log_start: Offset,
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 
 use super::*;
-use crate::replica::types::ReplicaProblem;
+use crate::types::ReplicaProblem;
 
 impl Partition {
     /// Metadata has changed the partition.
@@ -54,12 +54,7 @@ impl Partition {
     }
 
     /// Passes each problem of this replica to `found`. Returns `false` without waiting if the partition's lock is taken.
-    pub(in crate::replica) fn try_problems(
-        &self,
-        now: Instant,
-        lag: Duration,
-        mut found: impl FnMut(ReplicaProblem<'_>),
-    ) -> bool {
+    pub(crate) fn try_problems(&self, now: Instant, lag: Duration, mut found: impl FnMut(ReplicaProblem<'_>)) -> bool {
         let Some(inner) = self.inner.try_lock() else { return false };
         match &inner.role {
             Role::Offline(cause) => found(ReplicaProblem::Offline { cause }),

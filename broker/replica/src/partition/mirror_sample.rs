@@ -9,7 +9,7 @@ use super::*;
 /// A report names at most this many open transactions.
 const TRANSACTIONS_MAX: usize = 16;
 
-pub(in crate::replica) struct MirrorSample {
+pub(crate) struct MirrorSample {
     pub leader_epoch: LeaderEpoch,
     pub log_start: Offset,
     pub high_watermark: Offset,

@@ -24,7 +24,7 @@ const LAST_PIECES_MAX: usize = 2;
 const WARMED_MAX: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
-pub(in crate::replica) enum CopyError {
+pub(crate) enum CopyError {
     /// There is no copy any more, or another one.
     #[error("the move was given up")]
     Superseded,
@@ -55,7 +55,7 @@ impl From<StorageError> for CopyError {
 }
 
 /// The outcome of an attempt to put the copy in the log's place.
-pub(in crate::replica) enum SwapOutcome {
+pub(crate) enum SwapOutcome {
     /// The log has moved on.
     NotYet,
     /// The partition is in `to`. The log that was in `from` is out of sight, or stays there with the error in `deleted`.

@@ -15,7 +15,7 @@ impl Partition {
 }
 
 /// The leader epoch of the last record, and the log's end.
-pub(in crate::replica) fn reach(log: &Log) -> (LeaderEpoch, Offset) {
+pub(crate) fn reach(log: &Log) -> (LeaderEpoch, Offset) {
     let FetchPosition { last_epoch, log_end, .. } = position(log, false);
     (last_epoch, log_end)
 }

@@ -4,10 +4,10 @@ use odradek_broker_core::fetch_session::HIGH_WATERMARK_UNWANTED;
 
 use super::subscribers::ReaderInterest;
 use super::*;
-use crate::replica::traffic::Recipient;
+use crate::traffic::Recipient;
 
 /// A read of one partition for a fetch.
-pub(in crate::replica) struct PartitionRead<'a> {
+pub(crate) struct PartitionRead<'a> {
     pub entry: &'a FetchEntry,
     pub params: &'a FetchParams,
     pub room: AnswerRoom,

@@ -6,7 +6,7 @@ use super::*;
 
 /// One replica at one moment. Sizes and offsets are 0 while its log is not open.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct ReplicaSample {
+pub(crate) struct ReplicaSample {
     pub is_offline: bool,
     /// The id of its log directory; `None` while the log is not open.
     pub dir: Option<Uuid>,
@@ -27,7 +27,7 @@ pub(in crate::replica) struct ReplicaSample {
 }
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct LeaderSample {
+pub(crate) struct LeaderSample {
     pub in_sync: usize,
     pub is_under_replicated: bool,
     pub is_under_min_isr: bool,

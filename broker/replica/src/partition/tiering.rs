@@ -8,11 +8,11 @@ use odradek_broker_storage::{ClosedSegments, LogView, RetentionLimits};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 
 use super::*;
-use crate::replica::types::RemoteRead;
+use crate::types::RemoteRead;
 
 /// The configs of a topic with `remote.storage.enable`. `-1`: no limit.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct TieringConfig {
+pub(crate) struct TieringConfig {
     /// `remote.log.copy.disable` is not set.
     pub copies: bool,
     pub local_retention_ms: i64,
@@ -29,7 +29,7 @@ impl TieringConfig {
 
 /// The state of a partition that this broker leads, and that is tiered or backed up, or has been.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct LedTiers {
+pub(crate) struct LedTiers {
     pub epoch: LeaderEpoch,
     pub head: Option<RemoteHead>,
     pub config: Option<TieringConfig>,
@@ -84,14 +84,14 @@ impl LedTiers {
 
 /// A replica that has to give up its log and start at the end of the head, or to copy a restored backup.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct RemoteRestart {
+pub(crate) struct RemoteRestart {
     pub following: Following,
     pub head: RemoteHead,
 }
 
 /// Replaces a log by an empty one at the end of a head.
 #[derive(Clone, Debug)]
-pub(in crate::replica) struct HeadCut {
+pub(crate) struct HeadCut {
     pub head: RemoteHead,
     /// The producer snapshot of that offset.
     pub producers: Bytes,

@@ -21,7 +21,7 @@ use odradek_remote::{BackupKey, backups_prefix};
 
 use super::RemoteTier;
 use super::bucket::StoreAccess;
-use crate::replica::controller::{ControllerChannel, RemoteCommit};
+use crate::controller::{ControllerChannel, RemoteCommit};
 
 /// The longest time until a broker notices that the backups are its task.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);

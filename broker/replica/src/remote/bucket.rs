@@ -16,7 +16,7 @@ use odradek_node::{World, log};
 use odradek_remote::{FormatError, ObjectKey};
 use parking_lot::Mutex;
 
-use crate::replica::config::ReplicaConfigs;
+use crate::config::ReplicaConfigs;
 
 /// The most keys in one request, as S3 limits them.
 const DELETED_AT_ONCE: usize = 1_000;
@@ -28,7 +28,7 @@ pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// Why remote work has failed. It is repeated later.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(in crate::replica) enum RemoteError {
+pub(crate) enum RemoteError {
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("the object {key} is missing or damaged: {reason}")]
@@ -53,7 +53,7 @@ impl RemoteError {
 
 /// Requests, failures and bytes of one kind of work.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct WorkCounters {
+pub(crate) struct WorkCounters {
     pub requests: Counter,
     pub errors: Counter,
     pub bytes: Counter,
@@ -69,7 +69,7 @@ impl WorkCounters {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::replica) struct RemoteCounters {
+pub(crate) struct RemoteCounters {
     pub copies: WorkCounters,
     pub fetches: WorkCounters,
     pub deletions: WorkCounters,
@@ -80,7 +80,7 @@ pub(in crate::replica) struct RemoteCounters {
 
 /// Segments that have expired and are still in the store.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct DeletionLag {
+pub(crate) struct DeletionLag {
     pub segments: u64,
     pub bytes: u64,
 }

@@ -18,7 +18,7 @@ use tokio::sync::{Notify, watch};
 
 use super::RemoteTier;
 use super::bucket::StoreAccess;
-use crate::replica::controller::{ControllerChannel, RemoteCommit};
+use crate::controller::{ControllerChannel, RemoteCommit};
 
 #[derive(Debug, Default)]
 pub(super) struct StoreClaim {

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::{RemoteError, RemoteTier};
-use crate::replica::controller::{ControllerChannel, HeadChange, RemoteCommit};
-use crate::replica::partition::Partition;
+use crate::controller::{ControllerChannel, HeadChange, RemoteCommit};
+use crate::partition::Partition;
 
 /// Heads in one request: a decision of the controller stays small.
 const HEADS_MAX: usize = 2_000;

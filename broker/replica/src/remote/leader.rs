@@ -18,7 +18,7 @@ use odradek_remote::{Manifest, ObjectKey, ObjectKind, SegmentEntry};
 use super::bucket::DeletionLag;
 use super::garbage::{GarbageLot, PartitionGarbage};
 use super::{RemoteError, RemoteTier};
-use crate::replica::partition::{LedTiers, Partition};
+use crate::partition::{LedTiers, Partition};
 
 /// Segments that expire in one commit.
 const EXPIRED_AT_ONCE: usize = 1_000;

@@ -20,7 +20,7 @@ use self::download::ChunkDownloads;
 use super::RemoteError;
 use super::bucket::Bucket;
 use super::cache::{CacheLimits, CacheUse, DownloadCache, Downloads};
-use crate::replica::types::{AnswerRoom, FileRange};
+use crate::types::{AnswerRoom, FileRange};
 
 /// For manifests, for pages and for footers, each.
 const INDEX_LIMITS: CacheLimits = CacheLimits { bytes: 4 << 20, entries: 2_048, downloads: 32 };
@@ -45,14 +45,14 @@ pub(super) struct CachedChunk {
 }
 
 /// The chunk that has a reader's next records.
-pub(in crate::replica) struct RemotePlace {
+pub(crate) struct RemotePlace {
     cached: Arc<CachedChunk>,
     footer: Arc<SegmentFooter>,
     entry: ChunkEntry,
     key: ObjectKey,
 }
 
-pub(in crate::replica) struct RemoteReader {
+pub(crate) struct RemoteReader {
     bucket: Arc<Bucket>,
     downloads: Downloads,
     chunk_downloads: Arc<ChunkDownloads>,

@@ -21,9 +21,7 @@ use odradek_records::header::{BatchHeader, HEADER_BYTES};
 use odradek_remote::ObjectKind;
 
 use super::{RemoteContext, RemoteError, RemoteTier};
-use crate::replica::partition::{
-    Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RemoteRestart,
-};
+use crate::partition::{Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RemoteRestart};
 
 /// Replicas that restart at once.
 const AT_ONCE: usize = 32;
@@ -31,7 +29,7 @@ const AT_ONCE: usize = 32;
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
 
 /// A broker without a store has one too, for the partitions that were tiered once: their heads still say where they start.
-pub(in crate::replica) struct RemoteRestarts {
+pub(crate) struct RemoteRestarts {
     pub context: RemoteContext,
     pub tier: Option<Arc<RemoteTier>>,
 }

@@ -22,7 +22,7 @@ use super::bucket::{DeletionLag, RETRY_PAUSE_MAX, report};
 use super::garbage::PartitionGarbage;
 use super::leader::{LeaderMemory, LeaderTurn, ScanFacts};
 use super::{RemoteError, RemoteTier};
-use crate::replica::partition::Partition;
+use crate::partition::Partition;
 
 /// New leaders sweep at this distance from each other on average, so that a start or a failover does not list the whole store.
 const SWEEP_DISTANCE: Duration = Duration::from_millis(100);

@@ -18,7 +18,7 @@ use odradek_remote::{ObjectKey, ObjectKind, partition_prefix, topic_prefix};
 use super::bucket::StoreAccess;
 use super::leader::LeaderTurn;
 use super::{RemoteError, RemoteTier};
-use crate::replica::controller::{ControllerChannel, RemoteCommit};
+use crate::controller::{ControllerChannel, RemoteCommit};
 
 /// The time between two sweeps of a partition in which nothing has failed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);

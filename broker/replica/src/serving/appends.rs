@@ -14,12 +14,12 @@ use smallvec::SmallVec;
 use super::deleted_names::DeletedNames;
 use super::large_appends::{LargeAppends, largest_bytes};
 use super::last_moment::LastMoment;
-use crate::replica::logs::LogFlusher;
-use crate::replica::partition::waiting::{LazyJoin, ProduceWaiterId};
-use crate::replica::partition::{Append, AppendOutcome, Partition, ProducePart};
-use crate::replica::registry::{PartitionRegistry, absent};
-use crate::replica::types::{AppendEntry, AppendResult, Outcome};
-use crate::thread_copies::ThreadCopies;
+use crate::logs::LogFlusher;
+use crate::partition::waiting::{LazyJoin, ProduceWaiterId};
+use crate::partition::{Append, AppendOutcome, Partition, ProducePart};
+use crate::registry::{PartitionRegistry, absent};
+use crate::types::{AppendEntry, AppendResult, Outcome};
+use odradek_node::thread_copies::ThreadCopies;
 
 /// The broker counts as busy for this long after the last append that a client or an acknowledgement waits for.
 const BUSY_FOR: Duration = Duration::from_millis(100);

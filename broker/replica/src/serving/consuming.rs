@@ -3,10 +3,10 @@
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 
-use crate::replica::ReplicaManager;
-use crate::replica::partition::ReadableOffsets;
-use crate::replica::traffic::Recipient;
-use crate::replica::types::{FetchEntry, FetchParams, FetchResult, PartitionError};
+use crate::ReplicaManager;
+use crate::partition::ReadableOffsets;
+use crate::traffic::Recipient;
+use crate::types::{FetchEntry, FetchParams, FetchResult, PartitionError};
 
 impl ReplicaManager {
     pub fn leader_bounds(&self, id: TopicIdPartition, isolation: Isolation) -> Result<ReadableOffsets, PartitionError> {

@@ -9,8 +9,8 @@ use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition, Verificat
 use tokio::sync::watch;
 
 use super::reads::COLD_ROUNDS_MAX;
-use crate::replica::ReplicaManager;
-use crate::replica::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, PartitionError};
+use crate::ReplicaManager;
+use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, PartitionError};
 
 impl ReplicaManager {
     /// Appends one batch as the leader of `epoch` and answers its first offset. With an error nothing was appended.

@@ -9,10 +9,10 @@ use std::time::Duration;
 use odradek_broker_core::purgatory::WaiterId;
 use odradek_common::{ErrorCode, Offset, TopicIdPartition};
 
-use crate::replica::ReplicaManager;
-use crate::replica::partition::Partition;
-use crate::replica::partition::waiting::{DeleteWaiter, Join};
-use crate::replica::types::{DeletedRecords, Outcome};
+use crate::ReplicaManager;
+use crate::partition::Partition;
+use crate::partition::waiting::{DeleteWaiter, Join};
+use crate::types::{DeletedRecords, Outcome};
 
 /// Takes the waiters of a deletion back when it is dropped.
 #[derive(Debug, Default)]

@@ -26,11 +26,11 @@ use std::sync::Arc;
 use odradek_broker_core::fetch_session::{ReadQueue, SessionSlot};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::replica::partition::Partition;
-use crate::replica::partition::subscribers::Notifications;
-use crate::replica::registry::PartitionRegistry;
-use crate::replica::standing_timer::StandingTimer;
-use crate::replica::types::FetchEntry;
+use crate::partition::Partition;
+use crate::partition::subscribers::Notifications;
+use crate::registry::PartitionRegistry;
+use crate::standing_timer::StandingTimer;
+use crate::types::FetchEntry;
 
 /// A shared handle of the set that this module describes.
 #[derive(Clone, Debug, Default)]

@@ -8,9 +8,9 @@ use odradek_broker_core::partition::IsrCommitted;
 use odradek_common::ErrorCode;
 use odradek_node::{Backoff, World};
 
-use crate::replica::controller::{ControllerChannel, IsrChange, IsrChangeResult};
-use crate::replica::logs::LogFlusher;
-use crate::replica::registry::PartitionRegistry;
+use crate::controller::{ControllerChannel, IsrChange, IsrChangeResult};
+use crate::logs::LogFlusher;
+use crate::registry::PartitionRegistry;
 
 /// Sends the proposals that changes of partitions have left with the [`LogFlusher`].
 pub struct IsrSender {

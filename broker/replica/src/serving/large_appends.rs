@@ -13,8 +13,8 @@ use std::time::Duration;
 use odradek_common::time::Instant;
 
 use super::last_moment::LastMoment;
-use crate::replica::partition::LARGE_BYTES;
-use crate::replica::types::AppendEntry;
+use crate::partition::LARGE_BYTES;
+use crate::types::AppendEntry;
 
 /// A batch of more bytes is large while the disk blocks writers.
 const LARGE_BYTES_ON_SLOW_DISK: usize = 16 * 1024;

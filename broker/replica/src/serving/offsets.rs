@@ -10,10 +10,10 @@ use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_node::world::DiskWork;
 
-use crate::replica::ReplicaManager;
-use crate::replica::partition::{OldestUnread, Partition};
-use crate::replica::remote::{RemoteError, RemoteReader};
-use crate::replica::types::{ListedOffset, PartitionError, timestamp};
+use crate::ReplicaManager;
+use crate::partition::{OldestUnread, Partition};
+use crate::remote::{RemoteError, RemoteReader};
+use crate::types::{ListedOffset, PartitionError, timestamp};
 
 /// One ListOffsets of one partition.
 struct OffsetLookup {

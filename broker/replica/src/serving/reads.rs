@@ -15,15 +15,15 @@ use odradek_node::world::{DiskWork, Lane};
 use thread_local::ThreadLocal;
 
 use super::fetch_set::{FetchSet, FetchedPartition};
-use crate::replica::following::Fetchers;
-use crate::replica::logs::LogFlusher;
-use crate::replica::partition::subscribers::Subscription;
-use crate::replica::partition::{Partition, PartitionContext, PartitionRead};
-use crate::replica::registry::{PartitionRegistry, absent_result};
-use crate::replica::remote::RemoteReader;
-use crate::replica::standing_timer::StandingTimer;
-use crate::replica::throttle::{Quotas, ReplicationSide};
-use crate::replica::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
+use crate::following::Fetchers;
+use crate::logs::LogFlusher;
+use crate::partition::subscribers::Subscription;
+use crate::partition::{Partition, PartitionContext, PartitionRead};
+use crate::registry::{PartitionRegistry, absent_result};
+use crate::remote::RemoteReader;
+use crate::standing_timer::StandingTimer;
+use crate::throttle::{Quotas, ReplicationSide};
+use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
 
 /// How often a look-up is repeated after missing pages were loaded: an index, the batches that it points to, and the
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it

@@ -192,7 +192,7 @@ impl ControllerChannel for BrokerClient {
     }
 
     /// These brokers have no store. The simulation tests tiered storage.
-    fn commit_remote(&self, _: crate::replica::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
+    fn commit_remote(&self, _: crate::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
         Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
     }
 }

@@ -35,7 +35,7 @@ enum FollowerRequest {
 pub struct FollowerServer {
     pub world: World,
     pub manager: Arc<ReplicaManager>,
-    pub sessions: Mutex<FetchSessionCache<crate::replica::SharedSession>>,
+    pub sessions: Mutex<FetchSessionCache<crate::SharedSession>>,
     /// How many fetches have opened a session, or tried to.
     pub sessions_opened: Arc<AtomicUsize>,
 }

@@ -9,8 +9,8 @@ use odradek_test_disks::MemFs;
 use parking_lot::Mutex;
 
 use super::cluster::{Cluster, batch, entry, read, tp};
-use crate::replica::AppendEntry;
-use crate::replica::logs::SUMMARIZED_LOGS_MIN;
+use crate::AppendEntry;
+use crate::logs::SUMMARIZED_LOGS_MIN;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_opens_no_idle_log_and_a_short_one_is_reported_when_it_is_checked() {

@@ -24,11 +24,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::retention::Retention;
-use crate::replica::background::BackgroundTasks;
-use crate::replica::config::ReplicaConfigs;
-use crate::replica::logs::{DirectoryCheckpoints, LogFlusher};
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::background::BackgroundTasks;
+use crate::config::ReplicaConfigs;
+use crate::logs::{DirectoryCheckpoints, LogFlusher};
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// A worker that has nothing to do pauses at least so long, whatever `log.cleaner.backoff.ms` says.
 const INTERVAL_MIN: Duration = Duration::from_millis(10);

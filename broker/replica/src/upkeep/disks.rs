@@ -21,9 +21,9 @@ use odradek_node::{World, log};
 use tokio::sync::watch;
 
 use super::moves::LogMoves;
-use crate::replica::logs::DirectoryCheckpoints;
-use crate::replica::opening::LogOpener;
-use crate::replica::registry::PartitionRegistry;
+use crate::logs::DirectoryCheckpoints;
+use crate::opening::LogOpener;
+use crate::registry::PartitionRegistry;
 
 /// How often each directory is looked at; and when one of them may soon be full.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);

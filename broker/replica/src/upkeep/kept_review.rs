@@ -16,10 +16,10 @@ use odradek_metadata::Image;
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 
-use crate::replica::controller::{ControllerChannel, LogReport};
-use crate::replica::logs::{KeptLogs, LogDeletion};
-use crate::replica::opening::held_logs::REPORTS_MAX;
-use crate::replica::registry::PartitionRegistry;
+use crate::controller::{ControllerChannel, LogReport};
+use crate::logs::{KeptLogs, LogDeletion};
+use crate::opening::held_logs::REPORTS_MAX;
+use crate::registry::PartitionRegistry;
 
 /// After a comparison, so that many changes share the next one.
 const INTERVAL_MIN: Duration = Duration::from_millis(200);

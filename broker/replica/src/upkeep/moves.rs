@@ -21,12 +21,12 @@ use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::replica::config::ReplicaConfigs;
-use crate::replica::logs::{DirectoryCheckpoints, ReplicaDirectories, remove_later};
-use crate::replica::partition::{CopyError, Partition, SwapOutcome};
-use crate::replica::registry::PartitionRegistry;
-use crate::replica::throttle::Quotas;
-use crate::replica::types::PartitionError;
+use crate::config::ReplicaConfigs;
+use crate::logs::{DirectoryCheckpoints, ReplicaDirectories, remove_later};
+use crate::partition::{CopyError, Partition, SwapOutcome};
+use crate::registry::PartitionRegistry;
+use crate::throttle::Quotas;
+use crate::types::PartitionError;
 
 /// Between two looks at moves of which none can go on.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);

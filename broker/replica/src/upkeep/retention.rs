@@ -10,9 +10,9 @@ use odradek_common::time::Timestamp;
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 
-use crate::replica::logs::{FIRST_ROUND_AFTER, LogFlusher, remove_later};
-use crate::replica::partition::Partition;
-use crate::replica::registry::PartitionRegistry;
+use crate::logs::{FIRST_ROUND_AFTER, LogFlusher, remove_later};
+use crate::partition::Partition;
+use crate::registry::PartitionRegistry;
 
 /// Other work of the directory has its turn after this.
 const PIECE: Duration = Duration::from_millis(500);

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 const PIECES_AT_ONCE: usize = 8;
 
 /// Runs until the broker stops or the directory fails.
-pub(in crate::replica) async fn run(world: World, dir: Arc<LogDir>) {
+pub(crate) async fn run(world: World, dir: Arc<LogDir>) {
     let due = Arc::new(Notify::new());
     let notify = due.clone();
     dir.write_backs.on_due(move || notify.notify_one());

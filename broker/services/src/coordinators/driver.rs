@@ -18,7 +18,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::counters::{CoordinatorCounters, CoordinatorPhase};
 use super::loader;
-use crate::replica::{Outcome, ReplicaManager};
+use odradek_broker_replica::{Outcome, ReplicaManager};
 
 /// Between two attempts to load a coordinator. The first ones delay a failover, and each may read the whole log.
 const LOAD_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(5));

@@ -24,7 +24,7 @@ use self::shares::ShareStateKeeper;
 use super::driver::{CoordinatorReply, EffectSink, ShardMaker};
 use super::led::{Leaderships, TopicSettings};
 use super::{BATCH_BYTES_MAX, ShareStates};
-use crate::replica::{Outcome, ReplicaManager};
+use odradek_broker_replica::{Outcome, ReplicaManager};
 
 /// Finds the coordinator of a group. All methods may be called from any task.
 pub struct GroupCoordinators {

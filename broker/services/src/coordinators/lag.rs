@@ -27,7 +27,7 @@ pub use self::leaders::LeaderOffsets;
 use self::leaders::{EARLIEST, LATEST, LagQuery, LaggingPartition, UnreadQuery};
 use super::{GroupCoordinators, Peers, ShareStates};
 use crate::metadata::MetadataCache;
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
 
 /// The longest wait for one response. Partitions without a response count as unknown until the next round.
 const TIMEOUT: Duration = Duration::from_secs(5);

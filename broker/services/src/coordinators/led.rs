@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 
 use super::counters::CoordinatorCounters;
 use super::driver::{CoordinatedPartition, CoordinatorReply, DrivenShard, Driver, EffectSink, ShardMaker};
-use crate::replica::{Outcome, ReplicaManager};
+use odradek_broker_replica::{Outcome, ReplicaManager};
 
 /// The settings of all coordinators of a topic.
 pub(super) struct TopicSettings {

@@ -11,7 +11,7 @@ use odradek_records::{BatchError, DECOMPRESSED_BYTES_MAX, slices};
 use tokio::sync::watch;
 
 use super::driver::{DrivenShard, Driver};
-use crate::replica::{FileRange, PartitionError};
+use odradek_broker_replica::{FileRange, PartitionError};
 
 /// Between two checks whether the replica leads yet: the metadata may be ahead of it. A failover waits for this.
 const LEADERSHIP_INTERVAL: Duration = Duration::from_millis(10);

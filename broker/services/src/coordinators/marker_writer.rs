@@ -21,7 +21,7 @@ use odradek_wire::write_txn_markers_response::{
 
 use super::GroupCoordinators;
 use crate::metadata::MetadataCache;
-use crate::replica::{AppendEntry, AppendOrigin, Outcome, ReplicaManager};
+use odradek_broker_replica::{AppendEntry, AppendOrigin, Outcome, ReplicaManager};
 
 /// The first `transaction.version` whose markers have a later epoch than their transactions (KIP-890, KIP-1228).
 const BUMPED_EPOCH: i8 = 2;

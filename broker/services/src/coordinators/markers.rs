@@ -24,7 +24,7 @@ use super::driver::Driver;
 use super::marker_writer::MarkerWriter;
 use super::peers::Peers;
 use crate::metadata::MetadataCache;
-use crate::replica::Outcome;
+use odradek_broker_replica::Outcome;
 
 const VERSION: i16 = 2;
 

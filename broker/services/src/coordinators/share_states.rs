@@ -27,7 +27,7 @@ use self::local::ShareCoordinators;
 use self::outbox::ShareStateOutbox;
 pub use self::wire::ShareStateApi;
 use crate::metadata::{MetadataCache, TopicCreator};
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
 
 /// A new group's first record waits for the first attempts, while the topic's logs are opened.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(50));

@@ -21,7 +21,7 @@ use super::driver::{CoordinatorReply, Driver, EffectSink, ShardMaker};
 use super::led::{Leaderships, TopicSettings};
 use super::markers::MarkerSender;
 use super::producer_ids::ProducerIds;
-use crate::replica::{Outcome, ReplicaManager};
+use odradek_broker_replica::{Outcome, ReplicaManager};
 
 /// The feature whose level selects the transaction protocol.
 const TRANSACTION_VERSION: &str = "transaction.version";

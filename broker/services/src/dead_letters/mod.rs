@@ -32,7 +32,7 @@ pub use self::pending::DeadLetterRange;
 use self::pending::{LetterFormat, OriginalRecords, PendingLetters};
 use crate::coordinators::Peers;
 use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, topic_config};
-use crate::replica::{AppendEntry, Isolation, ReplicaManager};
+use odradek_broker_replica::{AppendEntry, Isolation, ReplicaManager};
 
 /// The level of `share.version` with dead letters.
 const FEATURE_LEVEL: i16 = 2;

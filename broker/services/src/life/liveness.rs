@@ -32,7 +32,7 @@ use crate::metadata::{
     ActiveController, ActiveControllerState, BrokerHistory, ControllerClient, ELECTION_BACKOFF, MetadataCache,
     jittered, log_if_other_history, log_if_refused, log_reached, log_same_history, log_unreachable,
 };
-use crate::replica::PeerContacts;
+use odradek_broker_replica::PeerContacts;
 
 /// While a peer is silent, a controller that is silent for this time may have a successor.
 const SEARCH_AFTER: Duration = Duration::from_millis(500);

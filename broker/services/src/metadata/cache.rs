@@ -8,7 +8,7 @@ use odradek_metadata::Image;
 use odradek_node::World;
 use tokio::sync::watch;
 
-use crate::thread_copies::ThreadCopies;
+use odradek_node::thread_copies::ThreadCopies;
 
 /// The current image. Cheap to clone. A reader may keep its image for any time: a newer one replaces it in the cache without
 /// waiting for readers.
@@ -83,7 +83,7 @@ impl MetadataCache {
     }
 
     /// Only the publisher calls this, and tests.
-    pub(crate) fn set_image(&self, image: Arc<Image>) {
+    pub fn set_image(&self, image: Arc<Image>) {
         let acls = image.acls_version();
         let quotas = image.quotas_version();
         // Copies first: a subscriber that is notified may read one.
@@ -95,7 +95,7 @@ impl MetadataCache {
     }
 
     /// Only the publisher calls this.
-    pub(crate) fn set_published(&self, offset: i64) {
+    pub fn set_published(&self, offset: i64) {
         self.published.send_replace(offset);
     }
 }

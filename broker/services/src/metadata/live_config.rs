@@ -109,7 +109,7 @@ impl LiveConfig {
     }
 
     /// Whether a delta may change this broker's configs.
-    pub(crate) fn is_touched(&self, delta: &Delta) -> bool {
+    pub fn is_touched(&self, delta: &Delta) -> bool {
         let own = ConfigResource::broker(self.broker_id());
         delta.configs.iter().any(|resource| *resource == own || *resource == ConfigResource::cluster())
     }
@@ -186,7 +186,7 @@ impl LiveConfig {
     ///
     /// # Errors
     /// Of the configs or of their stores. Its text is the message for INVALID_REQUEST.
-    pub(crate) async fn check_change(
+    pub async fn check_change(
         &self,
         world: &World,
         proposed: &Overrides,
@@ -206,7 +206,7 @@ impl LiveConfig {
     }
 
     /// Applies the configs of an image, and logs those that do not fit and are left out.
-    pub(crate) fn publish(&self, image: &Image) -> Arc<BrokerConfig> {
+    pub fn publish(&self, image: &Image) -> Arc<BrokerConfig> {
         let cluster = overrides(image, &ConfigResource::cluster());
         let own = overrides(image, &ConfigResource::broker(self.broker_id()));
         let mut published = self.published.lock();

@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use super::partition::{FetchPlan, LedSharePartition, isolation};
 use super::reading::{LogStretch, PlacedBatch, ShareRecords, copy_acquired, has_acquired};
 use super::{SessionRequest, ShareManager, ShareParts};
-use crate::replica::FileRange;
+use odradek_broker_replica::FileRange;
 
 /// Bounds the records of one partition in a response, and the search for their aborted transactions.
 const PARTITION_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -38,7 +38,7 @@ pub use self::reading::ShareRecords;
 use crate::coordinators::ShareStates;
 use crate::dead_letters::DeadLetters;
 use crate::metadata::MetadataCache;
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
 
 /// Arguments of [`ShareManager::new`].
 pub struct ShareParts {

@@ -13,7 +13,7 @@ use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use odradek_records::{BatchHeader, BatchSlice, Batches, Compression, HEADER_BYTES, raw_records, rewrite, slices};
 
-use crate::replica::{FetchResult, FileRange};
+use odradek_broker_replica::{FetchResult, FileRange};
 
 /// Behind a batch of at most this size, the headers of several are read at once.
 const SMALL_BATCH_BYTES: usize = 2 * 1024;

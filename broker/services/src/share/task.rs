@@ -20,7 +20,7 @@ use super::partition::LedSharePartition;
 use super::reading::LogStretch;
 use super::{ShareManager, ShareParts};
 use crate::dead_letters::{DeadLetterCause, DeadLetterRange};
-use crate::replica::timestamp;
+use odradek_broker_replica::timestamp;
 
 /// How often a share partition without other events looks at its log's start, its configs and its sessions.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);

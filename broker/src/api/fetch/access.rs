@@ -13,7 +13,7 @@ use odradek_wire::fetch_response::{FetchResponse, FetchableTopicResponse};
 use super::{ReadPartition, failed_as_a_whole, partition_data};
 use crate::api::leaders::Leaders;
 use crate::api::{Api, Client, Operation, RequestContext, Resource};
-use crate::replica::FetchResult;
+use odradek_broker_replica::FetchResult;
 
 impl Api {
     /// Whether the client may fetch as this replica. Its fetches move the high watermark, so with node certificates even a super

@@ -12,7 +12,7 @@ use odradek_wire::list_offsets_request::ListOffsetsPartition;
 use odradek_wire::{RawTaggedField, own};
 
 use crate::api::{Api, Operation, RequestContext, Resource};
-use crate::replica::FileRange;
+use odradek_broker_replica::FileRange;
 
 const WITHOUT_DELAYS: [i64; 2] = [-1, own::NOT_KNOWN];
 /// Enough for some transaction markers. A larger first batch is read whole.

@@ -17,8 +17,8 @@ use odradek_node::security::sasl::Dialer;
 use odradek_node::{Backoff, World, log};
 
 use super::BrokerSecurity;
-use crate::metadata::LiveConfig;
 use crate::network::ListenerGate;
+use odradek_broker_services::metadata::LiveConfig;
 
 /// Clients wait for the next attempt.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));

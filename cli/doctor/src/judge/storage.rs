@@ -249,7 +249,7 @@ fn judge_mount(path: &Path, Mount { kind, options, .. }: &Mount, out: &mut Diagn
     }
 }
 
-/// A broker's marks are those of `broker/src/replica/upkeep/disks.rs`.
+/// A broker's marks are those of `broker/replica/src/upkeep/disks.rs`.
 fn judge_room(node: &Node, path: &Path, room: DiskRoom, new_partitions: u64, out: &mut Diagnosis) {
     let mark = |bytes: u64, percent: u32| bytes.min((room.total_bytes / 100).saturating_mul(percent.into()));
     let ((full, low), effect, remedy) = match &node.config {

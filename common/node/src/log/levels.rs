@@ -44,6 +44,17 @@ const MOVED: [(&str, &str); 11] = [
     ("odradek_node::world::task_table", "odradek_node::diagnostics::task_table"),
 ];
 
+/// The loggers whose modules have become crates, or have moved into one, with their present paths. These loggers keep their names,
+/// because `kafka-configs` sets only listed ones.
+const SPLIT_OFF: [(&str, &str); 6] = [
+    ("odradek_broker::coordinators", "odradek_broker_services::coordinators"),
+    ("odradek_broker::dead_letters", "odradek_broker_services::dead_letters"),
+    ("odradek_broker::life", "odradek_broker_services::life"),
+    ("odradek_broker::metadata", "odradek_broker_services::metadata"),
+    ("odradek_broker::replica", "odradek_broker_replica"),
+    ("odradek_broker::share", "odradek_broker_services::share"),
+];
+
 static LEVELS: OnceLock<LogLevels> = OnceLock::new();
 
 /// The modules of each role of this process, one on each line.
@@ -110,6 +121,19 @@ pub(super) fn path(logger: &str) -> String {
     let path = logger.replace('.', "::");
     let moved = MOVED.iter().find_map(|(former, present)| Some([*present, path.strip_prefix(former)?].concat()));
     moved.unwrap_or(path)
+}
+
+/// The logger of the module with this path.
+pub(super) fn logger_of(module: &'static str) -> &'static str {
+    let split_off = SPLIT_OFF.iter().find_map(|(logger, path)| Some((*logger, module.strip_prefix(path)?)));
+    let Some((logger, rest)) = split_off else { return module };
+    modules().find(|listed| listed.strip_prefix(logger) == Some(rest)).unwrap_or(module)
+}
+
+/// The path that the filter sees for a logger.
+fn module_of(logger: &str) -> String {
+    let split_off = SPLIT_OFF.iter().find_map(|(name, path)| Some([*path, logger.strip_prefix(name)?].concat()));
+    split_off.unwrap_or_else(|| logger.to_owned())
 }
 
 /// Whether this is the name of a logger whose level can be set.
@@ -226,7 +250,7 @@ impl Directives {
     fn text(&self) -> String {
         let level = |(logger, level): (&String, &LevelFilter)| match logger.as_str() {
             ROOT => level.to_string(),
-            logger => format!("{logger}={level}"),
+            logger => format!("{}={level}", module_of(logger)),
         };
         self.levels.iter().map(level).chain(self.spans.iter().cloned()).collect::<Vec<_>>().join(",")
     }
@@ -253,6 +277,12 @@ mod tests {
     fn the_former_name_of_a_logger_sets_its_level() {
         let directives = Directives::parse("odradek_node.telemetry.levels=debug", LevelFilter::INFO);
         assert_eq!(directives.effective("odradek_node::log::levels"), LevelFilter::DEBUG);
+    }
+
+    #[test]
+    fn a_logger_keeps_its_name_in_a_crate_of_its_own() {
+        let text = Directives::parse("odradek_broker.replica.upkeep=debug", LevelFilter::INFO).text();
+        assert!(text.contains(",odradek_broker_replica::upkeep=debug,"), "{text}");
     }
 
     #[test]

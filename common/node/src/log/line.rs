@@ -94,8 +94,11 @@ impl LogLine {
 
     pub fn of(event: &Event<'_>) -> Self {
         let metadata = event.metadata();
-        let mut line =
-            Self { logger: metadata.target(), site: metadata.name(), ..Self::new(*metadata.level(), "", "") };
+        let mut line = Self {
+            logger: super::levels::logger_of(metadata.target()),
+            site: metadata.name(),
+            ..Self::new(*metadata.level(), "", "")
+        };
         event.record(&mut line);
         line.message = line.take("message").unwrap_or_default();
         if line.logger.starts_with("odradek") {

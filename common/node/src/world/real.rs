@@ -259,6 +259,9 @@ mod tests {
     async fn a_listener_without_a_host_accepts_both_families_and_reports_each_as_it_is() {
         let world = World::real();
         let has_ipv6 = std::net::TcpListener::bind("[::1]:0").is_ok();
+        if !has_ipv6 {
+            crate::skips::skip("one step needs IPv6");
+        }
         let listener = world.net.bind("", 0).await.expect("bound");
         let port = listener.local_addr().expect("bound").port();
         for host in ["127.0.0.1"].into_iter().chain(has_ipv6.then_some("::1")) {

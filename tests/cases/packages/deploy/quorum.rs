@@ -166,6 +166,8 @@ fn a_recovery_takes_no_secured_node_for_a_stopped_one() -> anyhow::Result<()> {
         if fs::metadata(&meta)?.uid() == 0 && chown(&meta, Some(65_534), None).is_ok() {
             recover(Some(&login), false, "sudo -u '#65534'")?;
             chown(&meta, Some(0), None)?;
+        } else {
+            odradek_tests::skip("one step needs root");
         }
         recover(Some(&login), true, "running: 1;")?;
         cluster.ok("up --no-console")?;

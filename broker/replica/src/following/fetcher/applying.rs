@@ -13,12 +13,12 @@ use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 use super::FetcherContext;
 use super::requests::list_offset;
 use super::task::{FetcherTask, log_refusal};
-use crate::replica::following::truncation::cut_logs;
-use crate::replica::partition::{
+use crate::following::truncation::cut_logs;
+use crate::partition::{
     Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects,
 };
-use crate::replica::throttle::ReplicationSide;
-use crate::replica::types::timestamp;
+use crate::throttle::ReplicationSide;
+use crate::types::timestamp;
 
 /// The work left for a partition after its part of a response.
 enum FollowUp {

@@ -26,11 +26,11 @@ use odradek_wire::fetch_response::PartitionData;
 pub(super) use self::link::SourceLink;
 use super::requests::PollError;
 use super::task::FetcherTask;
-use crate::replica::following::followed::FetchTarget;
-use crate::replica::following::source::trouble::SourceTrouble;
-use crate::replica::following::source::{MirrorSource, SourceOffsets};
-use crate::replica::following::truncation::cut_logs;
-use crate::replica::partition::{Cut, FetchPosition, FollowError, LeaderBounds, MirrorHold, Partition};
+use crate::following::followed::FetchTarget;
+use crate::following::source::trouble::SourceTrouble;
+use crate::following::source::{MirrorSource, SourceOffsets};
+use crate::following::truncation::cut_logs;
+use crate::partition::{Cut, FetchPosition, FollowError, LeaderBounds, MirrorHold, Partition};
 
 /// A leader that is this far ahead of its followers pauses for as long. A fast source would otherwise push them out of the ISR.
 const FOLLOWERS_LAG_MAX: Duration = Duration::from_secs(1);

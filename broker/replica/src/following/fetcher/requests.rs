@@ -12,8 +12,8 @@ use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, Forg
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
 use super::{FetcherContext, FetcherId};
-use crate::replica::following::source::trouble::SourceTrouble;
-use crate::replica::partition::Partition;
+use crate::following::source::trouble::SourceTrouble;
+use crate::partition::Partition;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
 /// ignore the high watermark.

@@ -9,10 +9,10 @@ use odradek_metadata::mirrors::{Mirror, MirrorId};
 use odradek_metadata::{Delta, Image};
 
 use super::{FetcherId, FetcherMap, Fetchers};
-use crate::replica::following::followed::FetchTarget;
-use crate::replica::following::source::MirrorSource;
-use crate::replica::following::source::routing::SourceRouter;
-use crate::replica::partition::Partition;
+use crate::following::followed::FetchTarget;
+use crate::following::source::MirrorSource;
+use crate::following::source::routing::SourceRouter;
+use crate::partition::Partition;
 
 /// The part of a [`FetcherId`] that only a fetcher at a source has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -15,10 +15,10 @@ use odradek_wire::fetch_response::FetchResponse;
 use super::mirroring::SourceLink;
 use super::requests::{FETCH_VERSION, PollError, connect, fetch_request};
 use super::{Fetcher, FetcherContext, Fetchers};
-use crate::replica::contacts::PeerContact;
-use crate::replica::following::catch_up;
-use crate::replica::following::catch_up::CatchUpPause;
-use crate::replica::standing_timer::StandingTimer;
+use crate::contacts::PeerContact;
+use crate::following::catch_up;
+use crate::following::catch_up::CatchUpPause;
+use crate::standing_timer::StandingTimer;
 
 /// An open poll may end by itself for this long, before a request ends it. Partitions that come together are then added
 /// together.

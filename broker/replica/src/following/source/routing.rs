@@ -20,7 +20,7 @@ use odradek_wire::metadata_response::MetadataResponseTopic;
 
 use super::trouble::SourceTrouble;
 use super::{CopiedPartition, MirrorSource, SOURCE_BACKOFF, SOURCE_TIMEOUT, SourceRoute};
-use crate::replica::registry::PartitionRegistry;
+use crate::registry::PartitionRegistry;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The next broker is asked after this time. Each turn costs the source a handshake and a login.
@@ -38,7 +38,7 @@ pub struct SourceRouter {
 }
 
 impl SourceRouter {
-    pub(in crate::replica) fn new(world: World, registry: Arc<PartitionRegistry>, source: Arc<MirrorSource>) -> Self {
+    pub(crate) fn new(world: World, registry: Arc<PartitionRegistry>, source: Arc<MirrorSource>) -> Self {
         Self { world, registry, source, client: None, turns: 0 }
     }
 

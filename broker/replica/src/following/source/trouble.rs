@@ -16,7 +16,7 @@ use odradek_node::security::sasl::DialRefusal;
 use odradek_proto::broker::MirrorTroubleKind as Kind;
 use odradek_records::BatchHeader;
 
-use crate::replica::partition::{FollowError, MirrorHold};
+use crate::partition::{FollowError, MirrorHold};
 
 /// A message may quote the source, and is repeated in the report of each partition.
 const MESSAGE_CHARS_MAX: usize = 400;
@@ -62,7 +62,7 @@ impl SourceTrouble {
     }
 
     /// Of a failed append or cut of a log that ends at `log_end`.
-    pub(in crate::replica) fn of_log(error: &FollowError, log_end: Offset) -> Self {
+    pub(crate) fn of_log(error: &FollowError, log_end: Offset) -> Self {
         match error {
             FollowError::Held(hold) => match *hold {
                 MirrorHold::Diverged { from, .. } | MirrorHold::Uploaded { from, .. } => {

@@ -8,8 +8,8 @@ use std::cmp::Reverse;
 use odradek_node::metrics::{Labels, Metric};
 
 use super::{OTHER, SampledReplica};
-use crate::replica::ReplicaManager;
-use crate::replica::partition::{Partition, ReplicaSample};
+use crate::ReplicaManager;
+use crate::partition::{Partition, ReplicaSample};
 
 /// A gauge with a series for each listed replica.
 struct ReplicaGauge {

@@ -4,7 +4,7 @@
 use odradek_node::metrics::Metric;
 
 use super::counter;
-use crate::replica::ReplicaManager;
+use crate::ReplicaManager;
 
 impl ReplicaManager {
     pub(super) fn remote_metrics(&self) -> Vec<Metric> {

@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use odradek_node::metrics::Metric;
 
 use super::{OTHER, SampledReplica, counter};
-use crate::replica::ReplicaManager;
-use crate::replica::traffic::{ShardedCounter, TopicCount};
+use crate::ReplicaManager;
+use crate::traffic::{ShardedCounter, TopicCount};
 
 const BY_TOPIC: [(TopicCount, &str, &str); 8] = [
     (TopicCount::BytesIn, "bytesin", "Bytes that leaders here have appended, as stored."),

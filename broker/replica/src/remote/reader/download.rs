@@ -13,9 +13,9 @@ use odradek_node::world::{DiskWork, Lane};
 use odradek_remote::ObjectKey;
 
 use super::CachedChunk;
-use crate::replica::remote::RemoteError;
-use crate::replica::remote::bucket::Bucket;
-use crate::replica::remote::upload::RemoteQuota;
+use crate::remote::RemoteError;
+use crate::remote::bucket::Bucket;
+use crate::remote::upload::RemoteQuota;
 
 /// A chunk that a reader waits for is requested in ranges of at least this size, side by side, because one connection to a store is
 /// slow.

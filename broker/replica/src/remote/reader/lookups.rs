@@ -6,7 +6,7 @@ use odradek_common::remote::RemoteHead;
 use odradek_common::{Offset, TopicIdPartition, time::Timestamp};
 
 use super::RemoteReader;
-use crate::replica::remote::RemoteError;
+use crate::remote::RemoteError;
 
 impl RemoteReader {
     /// The first remote record with at least this timestamp.

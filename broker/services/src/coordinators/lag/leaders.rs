@@ -16,7 +16,7 @@ use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic}
 use odradek_wire::{ListOffsetsRequest, RawTaggedField, Str, own};
 
 use crate::coordinators::Peers;
-use crate::replica::ReplicaManager;
+use odradek_broker_replica::ReplicaManager;
 
 const LIST_OFFSETS: i16 = 7;
 /// The timestamp that stands for the log end in ListOffsets.

@@ -22,7 +22,7 @@ use crate::coordinators::groups::compression;
 use crate::coordinators::led::{Leaderships, TopicSettings};
 use crate::coordinators::{BATCH_BYTES_MAX, counters};
 use crate::metadata::MetadataCache;
-use crate::replica::{Outcome, ReplicaManager};
+use odradek_broker_replica::{Outcome, ReplicaManager};
 
 const METRICS: &str = "kafka_server_share_coordinator_metrics";
 

@@ -19,9 +19,9 @@ use odradek_wire::fetch_request::{FetchRequest, ReplicaState};
 use odradek_wire::fetch_response::FetchResponse;
 use odradek_wire::{ApiKey, Str};
 
-use crate::replica::following::fetcher::requests::{PollError, fetch_request};
-use crate::replica::following::fetcher::{FetcherContext, FetcherId, Fetchers};
-use crate::replica::following::source::{LastResponse, MirrorSource, SOURCE_TIMEOUT, SessionPulse};
+use crate::following::fetcher::requests::{PollError, fetch_request};
+use crate::following::fetcher::{FetcherContext, FetcherId, Fetchers};
+use crate::following::source::{LastResponse, MirrorSource, SOURCE_TIMEOUT, SessionPulse};
 
 /// The first versions of Fetch with the epoch of the last record, and with topic ids.
 const FETCH_WITH_LAST_EPOCH: i16 = 12;
@@ -99,7 +99,7 @@ impl SourceLink {
         has_replaced
     }
 
-    pub(in crate::replica::following) fn fetch_request(
+    pub(in crate::following) fn fetch_request(
         &self,
         context: &FetcherContext,
         mut session: ClientRequest,
@@ -132,10 +132,7 @@ impl SourceLink {
     }
 
     /// Gives the topics their local ids. Fails for an error of the whole request that a new session does not cure.
-    pub(in crate::replica::following::fetcher) fn receive(
-        &mut self,
-        response: &mut FetchResponse,
-    ) -> Result<(), PollError> {
+    pub(in crate::following::fetcher) fn receive(&mut self, response: &mut FetchResponse) -> Result<(), PollError> {
         let muted = Duration::from_millis(u64::try_from(response.throttle_time_ms).unwrap_or(0));
         self.muted_until = self.world.instant() + muted.min(MUTED_MAX);
         for topic in &mut response.responses {

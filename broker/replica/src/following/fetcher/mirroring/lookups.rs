@@ -27,13 +27,13 @@ use odradek_wire::offset_for_leader_epoch_request::{
 use odradek_wire::{MetadataRequest, Request, Str};
 
 use super::link::{FETCH_WITH_IDS, SourceLink};
-use crate::replica::following::fetcher::requests::PollError;
-use crate::replica::following::followed::FetchTarget;
-use crate::replica::following::source::SOURCE_TIMEOUT;
-use crate::replica::following::source::routing::SourceMetadata;
-use crate::replica::following::source::trouble::SourceTrouble;
-use crate::replica::partition::Partition;
-use crate::replica::types::timestamp;
+use crate::following::fetcher::requests::PollError;
+use crate::following::followed::FetchTarget;
+use crate::following::source::SOURCE_TIMEOUT;
+use crate::following::source::routing::SourceMetadata;
+use crate::following::source::trouble::SourceTrouble;
+use crate::partition::Partition;
+use crate::types::timestamp;
 
 const CONSUMER_REPLICA_ID: i32 = -1;
 /// The limits of a response with batches to compare.

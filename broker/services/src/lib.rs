@@ -1,0 +1,11 @@
+//! The broker's services beside its replicas: the metadata that it follows, its life in the cluster, the coordinators and the
+//! deliveries of share groups.
+//!
+//! They work for each request or change, but not for each record, so this crate needs no full optimisation. Calls go one way:
+//! `share` -> `dead_letters` -> `coordinators` -> `metadata` and `odradek-broker-replica`.
+
+pub mod coordinators;
+pub mod dead_letters;
+pub mod life;
+pub mod metadata;
+pub mod share;
