@@ -13,7 +13,7 @@ use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
 use odradek_wire::OffsetFetchRequest;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
-use rdkafka::{Offset, TopicPartitionList};
+use rdkafka::{Message, Offset, TopicPartitionList};
 use serde_json::{Value, json};
 
 use crate::faults::disks::restart_on;
@@ -384,6 +384,33 @@ fn a_transaction_that_the_deletion_interrupted_neither_hangs_nor_shows() {
         successor.commit_transaction(LIMIT)?;
         wait_for("the last commit is readable", LIMIT, || {
             Ok((read(cluster, "t", 0, "read_committed")? == ["committed", "plain", "later"]).then_some(()))
+        })
+    });
+}
+
+#[test]
+fn a_deletion_leaves_no_offset_under_the_topics_name_in_the_log() {
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new("orders", 1, 1))?;
+        let reader: BaseConsumer = real::config(cluster.bootstrap()).set("group.id", "readers").create()?;
+        let mut position = TopicPartitionList::new();
+        position.add_partition_offset("orders", 0, Offset::Offset(25))?;
+        wait_for("the commit", LIMIT, || Ok(Some(reader.commit(&position, rdkafka::consumer::CommitMode::Sync)?)))?;
+        real::delete_topic(cluster.bootstrap(), "orders")?;
+        let monitor: BaseConsumer = real::config(cluster.bootstrap()).set("group.id", "monitor").create()?;
+        let mut log = TopicPartitionList::new();
+        log.add_partition_offset("__consumer_offsets", 0, Offset::Beginning)?;
+        monitor.assign(&log)?;
+        wait_for("the tombstone", LIMIT, || {
+            let Some(record) = monitor.poll(Duration::from_millis(100)).transpose()? else { return Ok(None) };
+            let is_of_topic = record.key().is_some_and(|key| key.windows(6).any(|part| part == b"orders"));
+            Ok((is_of_topic && record.payload().is_none()).then_some(()))
+        })?;
+        ok(cluster, "topic undelete orders")?;
+        wait_for("the restored offset", LIMIT, || {
+            let committed = reader.committed_offsets(position.clone(), LIMIT)?;
+            ensure_eq!(committed.elements()[0].offset(), Offset::Offset(25));
+            Ok(Some(()))
         })
     });
 }

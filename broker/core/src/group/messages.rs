@@ -130,6 +130,8 @@ pub enum GroupRequest {
     Delete(Vec<Str>),
     /// These topics were deleted. New topics may have their names already.
     TopicsDeleted(Arc<[(TopicId, Arc<str>)]>),
+    /// This image has deleted topics that can be restored.
+    TopicsKept(Arc<Image>),
     ConsumerHeartbeat(GroupClient, Arc<Image>, ConsumerGroupHeartbeatRequest),
     /// Answered when the described state is committed.
     ConsumerDescribe(Vec<Str>),

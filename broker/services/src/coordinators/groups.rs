@@ -154,6 +154,7 @@ impl GroupCoordinators {
         self.led.publish(delta, &self.make, &self.sink);
         self.notify_of_topics(delta, &image);
         self.remove_offsets_of_deleted(delta);
+        self.hide_offsets_of_kept(delta, &image);
     }
 
     /// Notifies consumer groups of changed topics. Groups that are being loaded check all topics anyway.
@@ -173,7 +174,7 @@ impl GroupCoordinators {
     }
 
     /// Only a deletion that the metadata records removes offsets: a topic that it merely lacks may be adopted again. The
-    /// offsets of a topic that can be restored stay, and OffsetFetch hides them. Offsets without a topic id go by the name,
+    /// offsets of a topic that can be restored stay under its id. Offsets without a topic id go by the name,
     /// which another topic may take, so these are removed with the deletion.
     fn remove_offsets_of_deleted(&self, delta: &Delta) {
         let is_gone = |id: &TopicId| delta.after.is_removed_topic(*id);
@@ -188,6 +189,16 @@ impl GroupCoordinators {
         for driver in self.led.drivers() {
             let deleted = deleted.clone();
             driver.insist("offsets of deleted topics", move || GroupRequest::TopicsDeleted(deleted.clone()));
+        }
+    }
+
+    /// The periodic expiry catches up on deletions that no coordinator saw.
+    fn hide_offsets_of_kept(&self, delta: &Delta, image: &Arc<Image>) {
+        if delta.kept_topics.iter().any(|id| image.kept_topic(*id).is_some()) {
+            for driver in self.led.drivers() {
+                let image = image.clone();
+                driver.insist("offsets of kept topics", move || GroupRequest::TopicsKept(image.clone()));
+            }
         }
     }
 

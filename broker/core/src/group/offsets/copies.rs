@@ -1,8 +1,9 @@
 //! Offsets whose key has another name than their topic: it was deleted and its name is in use again, or it was restored under a
 //! new name (`docs/decisions/0026`).
 //!
-//! Compaction keeps one record for each key. Before a record of another topic takes a key, the offset there is *parked*: copied to
-//! a key that stands for its topic's id. An offset of an open transaction is copied within that transaction. Nothing is moved back.
+//! Compaction keeps one record for each key. Before a tombstone or a record of another topic takes a key, the offset there is
+//! *parked*: copied to a key that stands for its topic's id. An offset of an open transaction is copied within that transaction.
+//! Nothing is moved back.
 //! Readers look under every name that the id has had, and the latest commit counts. The expiry removes older copies.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,9 +112,10 @@ impl Offsets {
     }
 
     /// The records that must precede a record of `topic_id` under this key, so that the offsets of other topics stay.
-    pub fn to_park(&self, key: &OffsetKey, topic_id: TopicId) -> Vec<ParkedOffset> {
+    /// `None` stands for a tombstone that is to remove no topic's offsets.
+    pub fn to_park(&self, key: &OffsetKey, topic_id: Option<TopicId>) -> Vec<ParkedOffset> {
         let ids = self.names.by_name.get(&key.topic).into_iter().flatten().copied();
-        let others = ids.filter(|id| *id != topic_id && !topic_id.is_zero());
+        let others = ids.filter(|id| topic_id.is_none_or(|own| *id != own && !own.is_zero()));
         let displaced = others.filter(|id| self.holds(key, |offset| offset.topic_id == *id));
         displaced.flat_map(|id| self.missing_copies(&key.parked(id), id)).collect()
     }

@@ -266,6 +266,11 @@ impl Shard for GroupShard {
             GroupRequest::DeleteOffsets(image, request) => self.delete_offsets(ticket, &image, &request, turn),
             GroupRequest::Delete(groups) => self.delete_groups(ticket, groups, turn),
             GroupRequest::TopicsDeleted(topics) => self.topics_deleted(ticket, &topics, turn),
+            GroupRequest::TopicsKept(image) => {
+                self.topics.see(image);
+                self.hide_offsets_of_kept_topics(turn);
+                turn.reply(ticket, GroupResponse::Done);
+            }
             GroupRequest::ConsumerHeartbeat(client, image, request) => {
                 self.topics.see(image);
                 self.consumer_heartbeat(ticket, &client, &request, turn);

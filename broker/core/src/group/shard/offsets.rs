@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odradek_common::{ErrorCode, TopicId};
 use odradek_metadata::Image;
+use odradek_metadata::features::UNDELETE_RECORD_LEVEL;
 use odradek_metadata::mirrors::MirrorId;
 use odradek_wire::offset_commit_request::OffsetCommitRequestPartition;
 use odradek_wire::offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic};
@@ -157,7 +158,10 @@ impl GroupShard {
 
     /// Saves the offsets that other topics have under these keys. Must precede all other records of the turn.
     fn park_offsets<'a>(&self, keys: impl Iterator<Item = (&'a OffsetKey, TopicId)>, turn: &mut GroupTurn<'_>) {
-        let mut parked: Vec<ParkedOffset> = keys.flat_map(|(key, id)| self.offsets.to_park(key, id)).collect();
+        Self::write_parked(keys.flat_map(|(key, id)| self.offsets.to_park(key, Some(id))).collect(), turn);
+    }
+
+    fn write_parked(mut parked: Vec<ParkedOffset>, turn: &mut GroupTurn<'_>) {
         // Under each key, the later commit has to be the later record.
         parked.sort_by_key(|parked| (parked.transaction.is_some(), parked.offset.copied_from));
         for section in parked.chunk_by(|one, next| one.transaction == next.transaction) {
@@ -282,6 +286,21 @@ impl GroupShard {
         turn.reply(ticket, GroupResponse::Done);
     }
 
+    /// Writes tombstones for the offsets in deleted topics that can be restored, after it has parked them. Monitors that read the
+    /// log would take them for offsets in the next topic of that name. Returns whether there were any.
+    pub(super) fn hide_offsets_of_kept_topics(&mut self, turn: &mut GroupTurn<'_>) -> bool {
+        let image = self.topics.image();
+        // Release 0.2.0 would not find the copies after a restoration.
+        if image.record_level() <= UNDELETE_RECORD_LEVEL || image.kept_topics().next().is_none() {
+            return false;
+        }
+        let keys = self.offsets.all_gone(|key, offset| !key.is_parked() && image.kept_topic(offset.topic_id).is_some());
+        Self::write_parked(keys.iter().flat_map(|key| self.offsets.to_park(key, None)).collect(), turn);
+        turn.divisible();
+        keys.iter().for_each(|key| delete_offset((*key).clone(), turn));
+        !keys.is_empty()
+    }
+
     /// Writes tombstones for offsets that a deletion has missed, because no coordinator was loaded or a transaction was open. Two
     /// images in succession must have the deletion: a topic may return with its id, and a commit may be ahead of the image here.
     ///
@@ -321,6 +340,10 @@ impl GroupShard {
 
     /// Writes tombstones for offsets whose retention has passed, and for groups that are left without members and offsets.
     pub(super) fn expire(&mut self, turn: &mut GroupTurn<'_>) {
+        // The state does not show the parked offsets yet, so their groups could seem empty.
+        if self.hide_offsets_of_kept_topics(turn) {
+            return;
+        }
         turn.divisible();
         self.remove_offsets_of_removed_topics(turn);
         self.offsets.forget_unused_names();

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use odradek_metadata::features::{RECORD_LEVEL, RECORDS};
 use odradek_records::Batches;
 
 use super::*;
@@ -18,6 +19,16 @@ fn image_of(name: &str, topic_id: TopicId) -> Arc<Image> {
 }
 
 impl Bench {
+    /// Tells the coordinator that the topic was deleted, and can be restored.
+    fn keep_topic(&mut self, topic_id: TopicId) {
+        let mut image = Image::clone(&image_of("t", topic_id));
+        let level = proto::FeatureLevelRecord { name: RECORDS.to_owned(), level: RECORD_LEVEL.into() };
+        let keep = proto::KeepTopicRecord { topic_id: topic_id.0.to_vec(), ..Default::default() };
+        let records = [Kind::FeatureLevel(level), Kind::KeepTopic(keep)].map(|kind| proto::Record { kind: Some(kind) });
+        image.apply_records(&records, 2).expect("good records");
+        self.ask(GroupRequest::TopicsKept(Arc::new(image))).expect("written");
+    }
+
     fn commit_under(&mut self, name: &str, topic_id: TopicId, offset: i64, producer: Option<ProducerId>) -> Answer {
         let mut request = commit_in(topic_id, offset);
         request.topics[0].name = Str::from(name);
@@ -119,6 +130,19 @@ fn an_offset_outlives_the_commits_in_the_next_topic_of_the_name() {
 }
 
 #[test]
+fn a_deletion_moves_the_offsets_away_from_the_name() {
+    let mut bench = Bench::new(config());
+    bench.commit_to(FORMER, 500);
+    bench.commit_in_transaction_to(FORMER, 600);
+    bench.keep_topic(FORMER);
+    assert_eq!(bench.committed_in(FORMER), 500);
+    bench.end_transaction(PRODUCER, true);
+    let bench = bench.compacted();
+    assert!(bench.runtime.shard().committed_offset("g", "t", 0).is_none());
+    assert_eq!(bench.committed_in(FORMER), 600);
+}
+
+#[test]
 fn a_parked_offset_ends_with_its_topic_its_group_or_its_retention() {
     let ends: [fn(&mut Bench); 3] = [
         |bench| [FORMER, PRESENT].into_iter().for_each(|id| bench.delete_topic(id)),
@@ -162,7 +186,7 @@ fn offsets_follow_their_topics_through_any_history() {
             let name = NAMES[rng.below(2) as usize];
             let topic = TOPICS[rng.below(3) as usize];
             let producer = ProducerId(rng.below(2) as i64);
-            let action = rng.below(11);
+            let action = rng.below(13);
             story.push((action, name, topic.0[0], producer.0));
             match action {
                 0..3 => {
@@ -188,6 +212,7 @@ fn offsets_follow_their_topics_through_any_history() {
                     pending.retain(|(_, of), _| *of != topic);
                 }
                 9 => bench = bench.compacted(),
+                10 | 11 => bench.keep_topic(topic),
                 _ => bench.pass(600_000),
             }
             assert_eq!(bench.listed(), Vec::from_iter(committed.clone()), "seed {seed}: {story:?}");
