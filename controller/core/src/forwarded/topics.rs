@@ -201,7 +201,7 @@ fn effective_configs(
         .iter()
         .filter(|definition| is_shown(definition.name, definition.default))
         .map(|definition| {
-            let own = topic.configs.iter().find(|(name, _)| name == definition.name);
+            let own = topic.configs.iter().rfind(|(name, _)| name == definition.name);
             let dynamic = || {
                 let mut synonyms = broker_synonym(definition.name);
                 synonyms.find_map(|synonym| image.config(&cluster, synonym))
