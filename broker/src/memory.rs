@@ -1,9 +1,9 @@
-//! The memory that requests of all connections may hold. A request takes its memory before the body of its frame is read, and
-//! returns it when its handler no longer needs it.
+//! The memory that requests of all connections may hold. A request has its memory before its bytes are read, and returns it when its
+//! handler no longer needs it.
 //!
-//! Two budgets exist. Produce requests and unusually large ones share the configured budget. All others (a follower's Fetch,
-//! Metadata, admin) have a small one of their own, so that a flood of records delays neither replication nor the requests
-//! that end the flood. Liveness and metadata use other connections.
+//! The configured budget has three parts, so that slow clients delay neither fast ones nor each other (`network::frame_body`). Small
+//! requests without records (a follower's Fetch, Metadata, admin) have a further budget, so that a flood of records delays neither
+//! replication nor the requests that end the flood. Liveness and metadata use other connections.
 //!
 //! Returned memory is *parked* with the thread that took it, for that thread's next frames. A frame that finds too little in the
 //! budget collects all parked memory, and nothing is parked while it waits. So the limit is exact, and the order of waiting holds.
@@ -33,25 +33,29 @@ const UNIT_BYTES: usize = 64;
 /// A thread that has parked more than this returns it all.
 const PARKED_UNITS_MAX: usize = 4 * 1024 * 1024 / UNIT_BYTES;
 
-/// Which budget a frame belongs to.
+/// A budget.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MemoryClass {
-    Records,
+    /// Whole frames of records, for the moment in which a fast client sends them. A quarter of the configured budget.
+    Prompt,
+    /// The bytes of slower frames, as they arrive. A half.
+    Growing,
+    /// Whole frames that could not grow. Only here do frames of records wait, and none of its holders does. A quarter.
+    Reserved,
+    /// Whole frames without records, in the place of `Prompt` and of `Reserved`.
     Control,
 }
 
 impl MemoryClass {
+    /// The budget that a frame tries first.
     pub fn of(carries_records: bool, frame_bytes: usize) -> Self {
-        if carries_records || frame_bytes > CONTROL_FRAME_BYTES_MAX { Self::Records } else { Self::Control }
+        if carries_records || frame_bytes > CONTROL_FRAME_BYTES_MAX { Self::Prompt } else { Self::Control }
     }
 }
 
-/// Both budgets. Cheap to clone.
+/// All budgets, in the order of `MemoryClass`. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RequestMemory {
-    records: Arc<MemoryBudget>,
-    control: Arc<MemoryBudget>,
-}
+pub struct RequestMemory(Arc<[Arc<MemoryBudget>; 4]>);
 
 #[derive(Debug)]
 struct MemoryBudget {
@@ -91,6 +95,15 @@ pub struct MemoryPermit {
     units: usize,
 }
 
+impl MemoryPermit {
+    /// Returns all but `bytes`.
+    pub fn shrink(&mut self, bytes: usize) {
+        let units = self.units.saturating_sub(bytes.div_ceil(UNIT_BYTES));
+        self.units -= units;
+        drop(Self { shard: self.shard.clone(), units });
+    }
+}
+
 impl Drop for MemoryPermit {
     fn drop(&mut self) {
         let Some(shard) = &self.shard else { return };
@@ -109,22 +122,25 @@ impl MemoryShard {
 }
 
 impl RequestMemory {
-    /// `records_bytes`: `odradek.memory.request.bytes`, or `queued.max.request.bytes` when it is set.
-    pub fn new(records_bytes: u64) -> Self {
-        Self {
-            records: MemoryBudget::new(usize::try_from(records_bytes).unwrap_or(usize::MAX)),
-            control: MemoryBudget::new(CONTROL_BYTES),
-        }
+    /// `bytes`: `odradek.memory.request.bytes`, or `queued.max.request.bytes` when it is set.
+    pub fn new(bytes: u64) -> Self {
+        let quarter = usize::try_from(bytes / 4).unwrap_or(usize::MAX / 2);
+        Self(Arc::new([quarter, 2 * quarter, quarter, CONTROL_BYTES].map(MemoryBudget::new)))
     }
 
-    /// Takes the memory for a frame if it is free, and not parked with other threads.
+    /// Takes memory if it is free.
     pub fn try_take(&self, class: MemoryClass, bytes: usize) -> Option<MemoryPermit> {
         let budget = self.budget(class);
-        let units = budget.units_of(bytes);
+        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).ok()?;
         let shard = budget.shard();
         let unparked = |parked: usize| parked.checked_sub(units as usize);
         if shard.parked_units.fetch_update(Ordering::SeqCst, Ordering::SeqCst, unparked).is_err() {
-            budget.pool.permits.try_acquire_many(units).ok()?.forget();
+            let permits = &budget.pool.permits;
+            let taken = permits.try_acquire_many(units).or_else(|_| {
+                budget.shards.iter().for_each(|shard| shard.unpark());
+                permits.try_acquire_many(units)
+            });
+            taken.ok()?.forget();
         }
         Some(MemoryPermit { shard: Some(shard.clone()), units: units as usize })
     }
@@ -146,20 +162,18 @@ impl RequestMemory {
         })
     }
 
-    /// Whether a frame waits for memory that others hold.
-    pub fn is_waited_for(&self, class: MemoryClass) -> bool {
-        self.budget(class).pool.waiting.load(Ordering::Relaxed) > 0
-    }
-
     /// The number of frames that wait for memory.
     pub fn waiting_frames(&self) -> u64 {
-        self.records.pool.waiting.load(Ordering::Relaxed) + self.control.pool.waiting.load(Ordering::Relaxed)
+        self.0.iter().map(|budget| budget.pool.waiting.load(Ordering::Relaxed)).sum()
     }
 
     fn budget(&self, class: MemoryClass) -> &Arc<MemoryBudget> {
+        let [prompt, growing, reserved, control] = &*self.0;
         match class {
-            MemoryClass::Records => &self.records,
-            MemoryClass::Control => &self.control,
+            MemoryClass::Prompt => prompt,
+            MemoryClass::Growing => growing,
+            MemoryClass::Reserved => reserved,
+            MemoryClass::Control => control,
         }
     }
 }
@@ -187,7 +201,7 @@ const RESPONSE_BYTES_MIN: usize = 2 * 1024;
 /// The responses that wait for their readers, on all connections.
 ///
 /// They are under pressure while they hold more than the budget. Then no request starts that may have a large response, and
-/// the timeout of readers that take nothing is shorter. Responses that are being built at that moment can exceed the budget.
+/// readers that take nothing are disconnected. Responses that are being built at that moment can exceed the budget.
 #[derive(Clone, Debug)]
 pub struct ResponseMemory {
     shared: Arc<HeldBytes>,
@@ -270,13 +284,13 @@ mod tests {
     #[test]
     fn threads_keep_to_the_budget_and_none_waits_for_parked_memory() {
         const BUDGET: usize = 64 * 1024;
-        let memory = RequestMemory::new(BUDGET as u64);
+        let memory = RequestMemory::new(4 * BUDGET as u64);
         let held = AtomicUsize::new(0);
         let work = async || {
             for bytes in [1024, BUDGET / 2, 4096, BUDGET].into_iter().cycle().take(2_000) {
-                let permit = match memory.try_take(MemoryClass::Records, bytes) {
+                let permit = match memory.try_take(MemoryClass::Reserved, bytes) {
                     Some(permit) => permit,
-                    None => memory.take(MemoryClass::Records, bytes).await,
+                    None => memory.take(MemoryClass::Reserved, bytes).await,
                 };
                 assert!(held.fetch_add(bytes, Ordering::SeqCst) + bytes <= BUDGET);
                 held.fetch_sub(bytes, Ordering::SeqCst);
@@ -284,28 +298,28 @@ mod tests {
             }
         };
         // This thread stays idle with the whole budget parked.
-        drop(memory.try_take(MemoryClass::Records, BUDGET).expect("free"));
-        assert_eq!(memory.records.pool.permits.available_permits(), 0);
+        drop(memory.try_take(MemoryClass::Reserved, BUDGET).expect("free"));
+        assert_eq!(memory.budget(MemoryClass::Reserved).pool.permits.available_permits(), 0);
         std::thread::scope(|scope| {
             for _ in 0..4 {
                 scope.spawn(|| tokio::runtime::Builder::new_current_thread().build().expect("built").block_on(work()));
             }
         });
-        memory.records.shards.iter().for_each(|shard| shard.unpark());
-        assert_eq!(memory.records.pool.permits.available_permits(), BUDGET / UNIT_BYTES);
+        memory.budget(MemoryClass::Reserved).shards.iter().for_each(|shard| shard.unpark());
+        assert_eq!(memory.budget(MemoryClass::Reserved).pool.permits.available_permits(), BUDGET / UNIT_BYTES);
     }
 
     #[tokio::test]
     async fn a_full_budget_makes_the_next_frame_wait_and_others_pass() {
-        let memory = RequestMemory::new(1024);
-        let first = memory.try_take(MemoryClass::Records, 1000).expect("free");
-        assert!(memory.try_take(MemoryClass::Records, 100).is_none());
+        let memory = RequestMemory::new(4 * 1024);
+        let first = memory.try_take(MemoryClass::Reserved, 1000).expect("free");
+        assert!(memory.try_take(MemoryClass::Reserved, 100).is_none());
         assert!(memory.try_take(MemoryClass::Control, 100_000).is_some());
-        let mut waiting = memory.take(MemoryClass::Records, 1 << 30);
+        let mut waiting = memory.take(MemoryClass::Reserved, 1 << 30);
         assert!(futures::poll!(&mut waiting).is_pending());
-        assert!(memory.is_waited_for(MemoryClass::Records) && !memory.is_waited_for(MemoryClass::Control));
+        assert_eq!(memory.waiting_frames(), 1);
         drop(first);
         assert!(futures::poll!(&mut waiting).is_ready());
-        assert!(!memory.is_waited_for(MemoryClass::Records));
+        assert_eq!(memory.waiting_frames(), 0);
     }
 }

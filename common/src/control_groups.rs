@@ -39,6 +39,13 @@ impl CacheRoom {
     }
 }
 
+/// The memory of this machine, or the limit of this process if that is less.
+pub fn memory_of_process() -> u64 {
+    let info = rustix::system::sysinfo();
+    let machine = info.totalram.saturating_mul(info.mem_unit.into());
+    machine.min(ControlGroups::of_process("self").memory_bytes().unwrap_or(u64::MAX))
+}
+
 #[derive(Default)]
 pub struct ControlGroups {
     /// The text of `/proc/PID/cgroup`.

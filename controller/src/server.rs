@@ -200,7 +200,7 @@ impl Front {
             settings: Settings::from(&self.config),
             cluster_id: self.options.cluster_id.clone(),
             bootstrap: self.bootstrap.clone(),
-            quorum_silence_max: self.config.quorum.election_timeout * 2,
+            quorum_silence_max: node.silence_max,
         };
         decider(self.world.clone(), node.clone(), options)
     }

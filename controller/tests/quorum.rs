@@ -98,6 +98,7 @@ impl Quorum {
         let options = RaftOptions {
             address: self.voters[&id].clone(),
             listener: self.voters[&id].clone(),
+            stated_address: None,
             bootstrap_servers: Vec::new(),
             node_id: id,
             cluster_id: "test-cluster".into(),
@@ -109,6 +110,8 @@ impl Quorum {
             cache_bytes: 1 << 20,
             heartbeat_interval_ms: 100,
             election_timeout_ms: 1000,
+            leader_timeout_ms: 1000,
+            request_timeout_ms: 2000,
             snapshot_interval_entries: self.snapshot_interval,
         };
         let hangs = self.hangs.entry(id).or_default().clone();

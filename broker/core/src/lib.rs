@@ -28,6 +28,7 @@ pub mod cold_reader;
 pub mod coordinator;
 pub mod deletion_clock;
 pub mod fetch_session;
+pub mod fetch_window;
 pub mod fetcher_load;
 pub mod group;
 pub mod lag;

@@ -14,7 +14,7 @@ pub use self::batches::{BatchFault, BatchLimits, UsableBatches, is_same_history,
 pub use self::lag::CopyLag;
 use crate::partition::EpochEnd;
 
-/// For the responses of all sources to one broker. A buffer grows by doubling, so they take up to twice as much memory.
+/// For the responses of all near sources to one broker.
 const RESPONSES_BYTES: u64 = 8 << 20;
 /// Leaves room for the partitions' headers in a buffer of 4 MiB.
 const RESPONSE_BYTES_MAX: u64 = 4_000_000;

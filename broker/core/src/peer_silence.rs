@@ -12,6 +12,8 @@ use odradek_common::{BrokerEpoch, BrokerId};
 
 /// The time for the network and for the peer's work, beyond the wait of a fetch.
 const MARGIN: Duration = Duration::from_millis(100);
+/// A far peer is late for every fetch that waits in full. The margin grows by that delay, up to this time.
+const USUAL_DELAY_MAX: Duration = Duration::from_secs(1);
 /// A peer is reported for at most this long. The controller's own limits have passed by then, or it hears the peer.
 const REPORTED_MAX: Duration = Duration::from_secs(5);
 /// A fetch that ends earlier than its wait by this much was ended by records, not by an inexact timer.
@@ -30,6 +32,8 @@ pub struct FetchRhythm {
     /// False while the next step is this broker's own.
     is_awaited: bool,
     busy_until: Instant,
+    /// By how much the last two fetches that came after `due` were late. One alone may have been a pause.
+    delays: [Duration; 2],
 }
 
 impl FetchRhythm {
@@ -38,6 +42,9 @@ impl FetchRhythm {
         if now + EARLY_MIN < self.due {
             self.busy_until = now + BUSY_FOR;
         }
+        if now > self.due && self.due != Instant::default() {
+            self.delays = [self.delays[1], now.saturating_since(self.due).min(USUAL_DELAY_MAX)];
+        }
         self.due = now + wait_max;
         self.is_awaited = true;
     }
@@ -45,6 +52,10 @@ impl FetchRhythm {
     /// This broker's fetch has ended. The time in which it applies the response is no silence of the leader.
     pub fn on_response(&mut self) {
         self.is_awaited = false;
+    }
+
+    fn overdue_at(&self) -> Instant {
+        self.due + self.delays[0].min(self.delays[1]) + MARGIN
     }
 }
 
@@ -66,7 +77,7 @@ impl PeerSilence {
             found.is_busy |= now < rhythm.busy_until;
             if rhythm.is_awaited {
                 let latest: &mut Instant = overdue_at.entry(peer).or_default();
-                *latest = (rhythm.due + MARGIN).max(*latest);
+                *latest = rhythm.overdue_at().max(*latest);
             }
         }
         found.next_overdue = overdue_at.values().copied().filter(|at| now < *at).min();
@@ -102,6 +113,14 @@ mod tests {
         assert_eq!(look(&quiet, 1_100), PeerSilence { next_overdue: Some(at(1_101)), ..PeerSilence::default() });
         assert_eq!(look(&quiet, 1_101), PeerSilence { silent: vec![PEER], ..PeerSilence::default() });
         assert_eq!(look(&quiet, 6_101), PeerSilence::default());
+    }
+
+    #[test]
+    fn a_far_peer_is_silent_only_beyond_its_usual_delay() {
+        let far = [fetched(&[0, 800, 1_600, 1_900])];
+        assert_eq!(look(&far, 2_700).next_overdue, Some(at(2_800)));
+        let paused_once = [fetched(&[0, 500, 3_000])];
+        assert_eq!(look(&paused_once, 3_600).silent, [PEER]);
     }
 
     #[test]

@@ -21,6 +21,10 @@ pub struct ReplicationQuota {
 }
 
 impl ReplicationQuota {
+    pub fn rate(&self) -> Option<u64> {
+        self.rate
+    }
+
     /// Sets another rate, and forgets a debt under the old one.
     pub fn set_rate(&mut self, rate: Option<u64>, now: Instant) {
         if self.rate != rate {

@@ -81,10 +81,9 @@ impl Api {
         let node = (NodeKind::Broker, self.broker_id.0);
         let answered = diagnostics::respond(self.world.clone(), node, query, self.controllers(), response);
         if is_long {
-            // The connection keeps reading, so the sampling ends when the client leaves.
+            // The sampling ends when the client leaves (`order`).
             return HandlerOutcome::waiting(answered);
         }
-        // One answer at a time bounds the memory of a connection.
         HandlerOutcome::Ordered(Box::pin(async move { HandlerOutcome::Done(answered.await) }))
     }
 

@@ -5,8 +5,9 @@ use odradek_node::world::BoxFuture;
 /// The result of a handler, now or later.
 pub enum HandlerOutcome<T> {
     Done(T),
+    /// The requests that `order` names may start meanwhile.
     Waiting(BoxFuture<T>),
-    /// As `Waiting`, and no later request of the connection starts before it completes.
+    /// No later request starts before it completes, and it is never given up.
     Ordered(BoxFuture<HandlerOutcome<T>>),
 }
 

@@ -14,6 +14,7 @@ use odradek_wire::{
 };
 
 use super::dispatch::Call;
+use super::order::{BEHIND_COMMITS, BEHIND_PRODUCES, BEHIND_SHARE_POLL, FOLLOWER_ENDS_POLL, FOR_MANY_CLIENTS, Overlap};
 use super::{Api, Client, HandlerOutcome, Operation, RequestOutcome, fetch, produce, share_acknowledge, share_fetch};
 
 /// One API.
@@ -22,6 +23,7 @@ pub struct ServedApi {
     pub versions: RangeInclusive<i16>,
     pub permission: Permission,
     pub handler: fn(Call<'_>, &mut Client) -> HandlerOutcome<RequestOutcome>,
+    pub overlap: Overlap,
 }
 
 /// Where the authorizer decides on a request.
@@ -38,25 +40,28 @@ pub enum Permission {
 }
 
 macro_rules! apis {
-    ($($key:ident $versions:expr, $permission:expr, $run:ident($($argument:expr),*);)*) => {
+    (@overlap) => { Overlap::Never };
+    (@overlap $overlap:expr) => { $overlap };
+    ($($key:ident $versions:expr, $permission:expr, $run:ident($($argument:expr),*) $(, $overlap:expr)?;)*) => {
         &[$(ServedApi {
             key: ApiKey::$key,
             versions: $versions,
             permission: $permission,
             handler: |call, client| call.$run(client, $($argument),*),
+            overlap: apis!(@overlap $($overlap)?),
         }),*]
     };
 }
 
 use Permission::{Anyone, AtController, InHandler, OnCluster};
 
-/// By key. Names of a row's last column are methods of [`Call`].
+/// By key. A row has the versions, the permission, a method of [`Call`], and rarely an exception from the order of requests.
 pub const APIS: &[ServedApi] = apis! {
-    Produce 3..=13, InHandler, run_with(Api::produce, produce::encode);
-    Fetch 4..=18, InHandler, run_with(Api::fetch, fetch::encode);
-    ListOffsets 1..=11, InHandler, run(Api::list_offsets);
+    Produce 3..=13, InHandler, run_with(Api::produce, produce::encode), BEHIND_PRODUCES;
+    Fetch 4..=18, InHandler, run_with(Api::fetch, fetch::encode), FOLLOWER_ENDS_POLL;
+    ListOffsets 1..=11, InHandler, run(Api::list_offsets), FOR_MANY_CLIENTS;
     Metadata 0..=13, InHandler, run_with_body(Api::metadata);
-    OffsetCommit 2..=10, InHandler, run(Api::offset_commit);
+    OffsetCommit 2..=10, InHandler, run(Api::offset_commit), BEHIND_COMMITS;
     OffsetFetch 1..=10, InHandler, run(Api::offset_fetch);
     FindCoordinator 0..=6, InHandler, run(Api::find_coordinator);
     JoinGroup 0..=9, InHandler, run(Api::join_group);
@@ -72,10 +77,10 @@ pub const APIS: &[ServedApi] = apis! {
     DeleteRecords 0..=2, InHandler, run(Api::delete_records);
     InitProducerId 0..=5, InHandler, run(Api::init_producer_id);
     OffsetForLeaderEpoch 2..=4, InHandler, run(Api::offset_for_leader_epoch);
-    AddPartitionsToTxn 0..=5, InHandler, run(Api::add_partitions_to_txn);
+    AddPartitionsToTxn 0..=5, InHandler, run(Api::add_partitions_to_txn), FOR_MANY_CLIENTS;
     AddOffsetsToTxn 0..=4, InHandler, run(Api::add_offsets_to_txn);
     EndTxn 0..=5, InHandler, run(Api::end_txn);
-    WriteTxnMarkers 1..=2, InHandler, run(Api::write_txn_markers);
+    WriteTxnMarkers 1..=2, InHandler, run(Api::write_txn_markers), FOR_MANY_CLIENTS;
     TxnOffsetCommit 0..=6, InHandler, run(Api::txn_offset_commit);
     DescribeAcls 1..=3, InHandler, run(Api::describe_acls);
     CreateAcls 1..=3, OnCluster(Operation::Alter), run_with_body(Api::forward::<CreateAclsRequest>);
@@ -120,14 +125,19 @@ pub const APIS: &[ServedApi] = apis! {
     ShareGroupHeartbeat 1..=1, InHandler, run(Api::share_group_heartbeat);
     ShareGroupDescribe 1..=1, InHandler, run(Api::share_group_describe);
     ShareFetch 1..=2, InHandler, run_with(Api::share_fetch, share_fetch::encode);
-    ShareAcknowledge 1..=2, InHandler, run_with(Api::share_acknowledge, share_acknowledge::encode);
+    ShareAcknowledge 1..=2, InHandler, run_with(Api::share_acknowledge, share_acknowledge::encode), BEHIND_SHARE_POLL;
     AddRaftVoter 0..=1, OnCluster(Operation::Alter), run_with_body(Api::forward::<AddRaftVoterRequest>);
     RemoveRaftVoter 0..=0, OnCluster(Operation::Alter), run_with_body(Api::forward::<RemoveRaftVoterRequest>);
-    InitializeShareGroupState 0..=0, InHandler, run(Api::share_group_state::<InitializeShareGroupStateRequest>);
-    ReadShareGroupState 0..=0, InHandler, run(Api::share_group_state::<ReadShareGroupStateRequest>);
-    WriteShareGroupState 0..=1, InHandler, run(Api::share_group_state::<WriteShareGroupStateRequest>);
-    DeleteShareGroupState 0..=0, InHandler, run(Api::share_group_state::<DeleteShareGroupStateRequest>);
-    ReadShareGroupStateSummary 0..=1, InHandler, run(Api::share_group_state::<ReadShareGroupStateSummaryRequest>);
+    InitializeShareGroupState 0..=0, InHandler,
+        run(Api::share_group_state::<InitializeShareGroupStateRequest>), FOR_MANY_CLIENTS;
+    ReadShareGroupState 0..=0, InHandler,
+        run(Api::share_group_state::<ReadShareGroupStateRequest>), FOR_MANY_CLIENTS;
+    WriteShareGroupState 0..=1, InHandler,
+        run(Api::share_group_state::<WriteShareGroupStateRequest>), FOR_MANY_CLIENTS;
+    DeleteShareGroupState 0..=0, InHandler,
+        run(Api::share_group_state::<DeleteShareGroupStateRequest>), FOR_MANY_CLIENTS;
+    ReadShareGroupStateSummary 0..=1, InHandler,
+        run(Api::share_group_state::<ReadShareGroupStateSummaryRequest>), FOR_MANY_CLIENTS;
     StreamsGroupHeartbeat 0..=1, InHandler, run(Api::streams_group_heartbeat);
     StreamsGroupDescribe 0..=1, InHandler, run(Api::streams_group_describe);
     DescribeShareGroupOffsets 0..=1, InHandler, run(Api::describe_share_group_offsets);

@@ -1,15 +1,20 @@
 //! One client connection, served by one task.
 //!
 //! The task runs a request's handler until the handler has to wait (a Produce until its records are appended). The rest of the
-//! request waits in `queue`, in the order of the requests, while the next one starts. Responses are sent from the front of the
-//! queue as they complete, several in one write.
+//! request waits in `queue`. The next request stays unread meanwhile, unless `api::order` lets it overlap. Responses are sent from
+//! the front of the queue as they complete, several in one write.
+//!
+//! Every request that has arrived whole takes effect, also if its client has closed the connection.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
 use std::collections::VecDeque;
 use std::io;
+use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::sync::atomic::AtomicBool;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
@@ -21,15 +26,19 @@ use super::gate::AdmittedClient;
 use super::limits::LastActivity;
 use super::meter::{RequestMeter, TimedRequest};
 use super::reauthentication::Reauthentication;
-use super::sending::{WriteTimeout, send_parts};
+use super::sending::send_parts;
+use super::write_timeout::WriteTimeout;
 use crate::api::{Api, Client, HandlerOutcome, Part, RequestOutcome, Response};
 use crate::memory::{RequestMemory, ResponseMemory};
 
 /// Requests of one connection that may be in progress. Further ones wait; librdkafka and the Java client send five by default.
 const IN_FLIGHT_MAX: usize = 32;
 
-/// Time for a peer to receive a response if `connections.max.idle.ms` sets none.
+/// The time for which a peer may take no bytes of a response, if `connections.max.idle.ms` sets none.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// A fetch waits at most this long if its client sends no more. Nearly all such clients have left, and a poll may ask for days.
+const CLOSED_POLL_MAX: Duration = Duration::from_secs(5);
 
 /// After a large request, further ones that have arrived completely are handled before its response is sent, up to this many
 /// bytes of requests: responses sent together cost one call and wake their client once. Small requests are received together
@@ -51,8 +60,7 @@ pub(super) struct Connection {
     frames: FrameReader,
     memory: RequestMemory,
     response_memory: ResponseMemory,
-    /// A request that waits until responses hold less memory.
-    held_back: Option<Frame>,
+    /// Completes when responses hold less memory.
     relief: Option<BoxFuture<()>>,
     queue: VecDeque<QueueEntry>,
     meter: RequestMeter,
@@ -60,10 +68,14 @@ pub(super) struct Connection {
     ready_bytes: usize,
     /// Size of the requests that were started since the last write.
     together_bytes: usize,
-    /// Why no more requests arrive, while responses remain to be sent.
+    /// Why no more requests arrive, while some remain in the queue.
     ended: Option<ReadError>,
+    /// False once a response could not be sent or was given up. Later ones would be out of sequence, and are dropped.
+    is_answering: bool,
     idle_max: Option<Duration>,
     idle_timer: Option<BoxFuture<()>>,
+    /// Ends a poll after the client's last byte.
+    closed_timer: Option<BoxFuture<()>>,
     last_request: Instant,
     /// When the first request since the task's last yield started.
     slice_began: Option<Instant>,
@@ -82,6 +94,8 @@ struct QueueEntry {
 
 enum RequestState {
     Ready(RequestOutcome),
+    /// It has completed during a write.
+    Unmetered(RequestOutcome),
     Waiting(BoxFuture<RequestOutcome>),
     /// No later request starts before this one completes.
     Ordered(BoxFuture<HandlerOutcome<RequestOutcome>>),
@@ -131,10 +145,11 @@ impl Connection {
             ready_bytes: 0,
             together_bytes: 0,
             ended: None,
-            held_back: None,
+            is_answering: true,
             relief: None,
             response_memory,
             idle_timer: None,
+            closed_timer: None,
             reauthentication: session.map(Reauthentication::new),
             activity,
             api,
@@ -166,12 +181,12 @@ impl Connection {
             ConnectionEvent::ResponseReady => return self.send_responses().await,
             // Boxed, because the task of every connection would otherwise have room for it.
             ConnectionEvent::SessionFrame => return Box::pin(self.reauthenticate()).await,
-            ConnectionEvent::Request(frame) => self.start_or_hold_back(frame),
+            ConnectionEvent::Request(frame) => self.on_frame(frame),
         }
         // Requests that were received together are handled together, so that their responses are sent together.
-        while self.is_open_for_requests() {
+        while self.is_open_for_requests() && self.frames.next_api().is_some_and(|next| self.may_start(next)) {
             match self.frames.next_received() {
-                Ok(Some(frame)) => self.start_or_hold_back(frame),
+                Ok(Some(frame)) => self.on_frame(frame),
                 Ok(None) => break,
                 Err(ended) => self.ended = Some(ended),
             }
@@ -179,23 +194,22 @@ impl Connection {
         Ok(())
     }
 
-    fn start_or_hold_back(&mut self, frame: Frame) {
+    fn on_frame(&mut self, frame: Frame) {
         self.meter.on_frame(self.frames.take_has_received());
         let frame = match &mut self.reauthentication {
             Some(session) => session.intercept(frame),
             None => Some(frame),
         };
         let Some(frame) = frame else { return };
-        if is_fetch(&frame.bytes) && self.writer.is_closed_by_peer() {
-            // A client that gave up this fetch repeats it on another connection, which work for this one would only delay.
-            // Other requests are answered, because their client may have closed only its sending half.
-            self.queue.push_back(QueueEntry { state: RequestState::Ready(RequestOutcome::Nothing), timed: None });
-        } else if may_have_large_response(&frame.bytes) && self.response_memory.is_pressed() {
-            self.held_back = Some(frame);
-            self.meter.on_held_back();
+        if is_fetch(&frame.bytes) && self.is_fetch_in_vain() {
+            self.is_answering = false;
         } else {
             self.start(frame);
         }
+    }
+
+    fn is_fetch_in_vain(&self) -> bool {
+        !self.is_answering || (self.writer.is_closed_by_peer() && self.client.gives_up_at_close(ApiKey::Fetch))
     }
 
     async fn reauthenticate(&mut self) -> Result<(), ConnectionEnd> {
@@ -211,16 +225,30 @@ impl Connection {
     }
 
     fn is_open_for_requests(&self) -> bool {
-        let is_ordered = self.queue.back().is_some_and(|entry| matches!(entry.state, RequestState::Ordered(_)));
+        let last = self.queue.back().map(|entry| &entry.state);
+        let is_blocked = matches!(last, Some(RequestState::Ordered(_) | RequestState::Ready(RequestOutcome::Close)));
         // A frame that has begun is completed, because others would wait for its memory until the pause ends.
         let is_muted = self.client.is_muted() && !self.frames.is_within_frame();
         self.queue.len() < IN_FLIGHT_MAX
             && self.ready_bytes < READY_BYTES_MAX
             && !is_muted
-            && self.held_back.is_none()
             && self.ended.is_none()
-            && !is_ordered
+            && !is_blocked
             && !self.has_session_frame()
+    }
+
+    fn may_start(&self, next: ApiKey) -> bool {
+        self.is_in_turn(Some(next)) && !self.lacks_response_memory(Some(next))
+    }
+
+    /// `None`: the next request names no API.
+    fn is_in_turn(&self, next: Option<ApiKey>) -> bool {
+        let mut waiting = self.queue.iter().filter(|entry| !entry.state.is_ready());
+        waiting.all(|entry| next.zip(entry.api()).is_some_and(|(next, waiting)| self.client.may_overlap(next, waiting)))
+    }
+
+    fn lacks_response_memory(&self, next: Option<ApiKey>) -> bool {
+        may_have_large_response(next) && self.response_memory.is_pressed()
     }
 
     /// Continues the requests that wait, and applies the quotas to those that complete.
@@ -247,38 +275,84 @@ impl Connection {
             let next = self.next_received(cx);
             return Poll::Ready(Ok(next.map_or(ConnectionEvent::ResponseReady, ConnectionEvent::Request)));
         }
-        if let Some(ended) = self.ended.take() {
-            return Poll::Ready(Err(ended.into()));
-        }
         if self.queue.is_empty() && self.has_session_frame() {
             return Poll::Ready(Ok(ConnectionEvent::SessionFrame));
         }
-        let is_unmuted = self.client.poll_unmuted(cx, &self.api).is_ready();
-        if is_unmuted && self.held_back.is_some() && self.poll_relief(cx).is_ready() {
-            return Poll::Ready(self.held_back.take().map(ConnectionEvent::Request).ok_or(ConnectionEnd::Refused));
+        // The end of a pause is polled first, because it opens the connection.
+        let _ = self.client.poll_unmuted(cx, &self.api);
+        if let Poll::Ready(frame) = self.poll_frame(cx) {
+            return Poll::Ready(Ok(ConnectionEvent::Request(frame)));
         }
-        if self.is_open_for_requests()
-            && let Poll::Ready(frame) = self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.api.world)
-        {
-            return Poll::Ready(Ok(ConnectionEvent::Request(frame?)));
+        if let Some(ended) = self.ended.take_if(|_| self.queue.is_empty()) {
+            return Poll::Ready(Err(ended.into()));
+        }
+        if self.ended.is_some() && self.give_up_first(cx) {
+            return Poll::Ready(Ok(ConnectionEvent::ResponseReady));
         }
         // The task waits now, unless the connection ends, so others run.
         self.slice_began = None;
         self.poll_idle(cx)
     }
 
+    /// Ends the wait of the first request, if it is one that nobody needs after the client's last byte.
+    fn give_up_first(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(first) = self.queue.front_mut() else { return false };
+        let (RequestState::Waiting(_), Some(api)) = (&first.state, first.api()) else { return false };
+        if !self.client.gives_up_at_close(api) {
+            if api != ApiKey::Fetch {
+                return false;
+            }
+            let is_reset = matches!(self.ended, Some(ReadError::Io(_)));
+            let end = self.last_request + CLOSED_POLL_MAX;
+            let timer = self.closed_timer.get_or_insert_with(|| self.api.world.clock.sleep_until(end));
+            if !is_reset && timer.as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            self.closed_timer = None;
+        }
+        first.timed.take().inspect(|timed| timed.change_gauge(&self.api, -1));
+        first.state = RequestState::Ready(RequestOutcome::Nothing);
+        self.is_answering = false;
+        true
+    }
+
+    /// Reads the next request, once it may start. Until then it takes no memory of the budget. Sets `ended` at the end of the stream.
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Frame> {
+        if !self.is_open_for_requests() {
+            return Poll::Pending;
+        }
+        match ready!(self.poll_read(cx)) {
+            Ok(frame) => Poll::Ready(frame),
+            Err(ended) => {
+                self.ended = Some(ended);
+                Poll::Pending
+            }
+        }
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, ReadError>> {
+        if !self.frames.is_within_frame() {
+            let next = ready!(self.frames.poll_api(cx, &mut *self.reader))?;
+            if !self.is_in_turn(next) {
+                // The end of an earlier request wakes this task.
+                return Poll::Pending;
+            }
+            while self.lacks_response_memory(next) {
+                self.meter.on_held_back();
+                ready!(self.poll_relief(cx));
+            }
+        }
+        self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.api.world)
+    }
+
     /// The next request, if it has arrived completely and its response can be sent together with the finished ones.
     fn next_received(&mut self, cx: &mut Context<'_>) -> Option<Frame> {
         let is_wanted = self.frames.last_was_large() && self.together_bytes < TOGETHER_BYTES_MAX;
-        if !is_wanted || !self.is_open_for_requests() {
+        if !is_wanted {
             return None;
         }
-        match self.frames.poll_next(cx, &mut *self.reader, &self.memory, &self.api.world) {
-            Poll::Ready(Ok(frame)) => Some(frame),
-            Poll::Ready(Err(ended)) => {
-                self.ended = Some(ended);
-                None
-            }
+        match self.poll_frame(cx) {
+            Poll::Ready(frame) => Some(frame),
             Poll::Pending => None,
         }
     }
@@ -288,7 +362,7 @@ impl Connection {
             let mut pressure = self.response_memory.pressure();
             Box::pin(async move { _ = pressure.wait_for(|pressed| !pressed).await })
         });
-        std::task::ready!(relief.as_mut().poll(cx));
+        ready!(relief.as_mut().poll(cx));
         self.relief = None;
         Poll::Ready(())
     }
@@ -299,13 +373,15 @@ impl Connection {
             // One timer serves many requests: when it fires, it is set again according to the last of them.
             let timer =
                 self.idle_timer.get_or_insert_with(|| self.api.world.clock.sleep_until(self.last_request + idle_max));
-            std::task::ready!(timer.as_mut().poll(cx));
+            ready!(timer.as_mut().poll(cx));
             let now = self.api.world.instant();
             let active_at = self.frames.received_at().map_or(self.last_request, |at| at.max(self.last_request));
-            if self.queue.is_empty() && now >= active_at + idle_max {
+            // A request may wait for any time, but not for a client that has left.
+            let may_end = self.queue.is_empty() || self.ended.is_some() || self.writer.is_closed_by_peer();
+            if may_end && now >= active_at + idle_max {
                 return Poll::Ready(Err(ConnectionEnd::Idle));
             }
-            let from = if self.queue.is_empty() { active_at } else { now };
+            let from = if may_end { active_at } else { now };
             self.idle_timer = Some(self.api.world.clock.sleep_until(from + idle_max));
         }
     }
@@ -362,14 +438,21 @@ impl Connection {
             }
         }
         self.client.busy_time().inspect(|busy| busy.start(self.meter.last_reading()));
-        self.send(&parts).await?;
+        if self.is_answering {
+            match self.send(&parts).await {
+                // The requests that the client sent before it left can still be read.
+                Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => self.is_answering = false,
+                sent => sent?,
+            }
+        }
         self.meter.on_sent();
         self.client.busy_time().inspect(|busy| busy.stop(self.meter.last_reading()));
         if refused { Err(ConnectionEnd::Refused) } else { Ok(()) }
     }
 
-    async fn send(&mut self, parts: &[Part]) -> Result<(), ConnectionEnd> {
-        let Self { api, writer, response_memory, idle_max, client, .. } = self;
+    /// Later requests go on while the write waits. They may hold memory of the budget, which a slow reader must not keep.
+    async fn send(&mut self, parts: &[Part]) -> io::Result<()> {
+        let Self { api, writer, response_memory, idle_max, client, queue, .. } = self;
         let held = parts.iter().map(Part::own_bytes).sum();
         let timeout = WriteTimeout {
             world: &api.world,
@@ -377,8 +460,17 @@ impl Connection {
             response_memory,
             held,
             busy: client.busy_time(),
+            has_progress: AtomicBool::new(false),
         };
-        Ok(send_parts(&mut **writer, parts, &timeout).await?)
+        let mut sending = pin!(send_parts(&mut **writer, parts, &timeout));
+        std::future::poll_fn(|cx| {
+            let sent = sending.as_mut().poll(cx);
+            if sent.is_pending() {
+                queue.iter_mut().for_each(|entry| entry.state.poll_unmetered(cx));
+            }
+            sent
+        })
+        .await
     }
 }
 
@@ -387,7 +479,7 @@ fn is_fetch(request: &[u8]) -> bool {
 }
 
 /// Excludes requests whose response is always small or holds no memory. Replication and producers depend on them.
-fn may_have_large_response(request: &[u8]) -> bool {
+fn may_have_large_response(api: Option<ApiKey>) -> bool {
     const SMALL: [ApiKey; 8] = [
         ApiKey::Produce,
         ApiKey::Fetch,
@@ -398,8 +490,7 @@ fn may_have_large_response(request: &[u8]) -> bool {
         ApiKey::ShareAcknowledge,
         ApiKey::WriteShareGroupState,
     ];
-    let key = request.first_chunk().map(|key| i16::from_be_bytes(*key));
-    !SMALL.iter().any(|small| Some(small.code()) == key)
+    api.is_none_or(|api| !SMALL.contains(&api))
 }
 
 impl Drop for Connection {
@@ -409,12 +500,32 @@ impl Drop for Connection {
     }
 }
 
+impl QueueEntry {
+    fn api(&self) -> Option<ApiKey> {
+        self.timed.as_ref().map(|timed| timed.api().0)
+    }
+}
+
 impl RequestState {
     fn is_ready(&self) -> bool {
         matches!(self, Self::Ready(_))
     }
 
+    /// As `poll`, but leaves the last step to `Connection::poll_queue`, which applies the quotas.
+    fn poll_unmetered(&mut self, cx: &mut Context<'_>) {
+        if matches!(self, Self::Ready(_) | Self::Unmetered(_)) {
+            return;
+        }
+        self.poll(cx);
+        if let Self::Ready(reply) = self {
+            *self = Self::Unmetered(std::mem::replace(reply, RequestOutcome::Nothing));
+        }
+    }
+
     fn poll(&mut self, cx: &mut Context<'_>) {
+        if let Self::Unmetered(reply) = self {
+            *self = Self::Ready(std::mem::replace(reply, RequestOutcome::Nothing));
+        }
         while let Self::Ordered(future) = self
             && let Poll::Ready(outcome) = future.as_mut().poll(cx)
         {

@@ -7,7 +7,7 @@ use odradek_node::log::{self, LogWatch};
 use odradek_wire::frame::FrameError;
 
 use super::limits::Connections;
-use crate::memory::{MemoryClass, RequestMemory, ResponseMemory};
+use crate::memory::{RequestMemory, ResponseMemory};
 
 /// Logs a connection that was closed because of the first bytes of a frame.
 pub(super) fn log_bad_frame(listener: &str, peer: SocketAddr, error: &FrameError) {
@@ -54,8 +54,7 @@ pub(super) fn watch(
 ) -> LogWatch {
     log::watch(move || {
         listeners.iter().for_each(|listener| check_listener(&connections, listener));
-        let classes = [MemoryClass::Records, MemoryClass::Control];
-        check_memory("requests", classes.into_iter().any(|class| requests.is_waited_for(class)));
+        check_memory("requests", requests.waiting_frames() > 0);
         check_memory("responses", responses.is_pressed());
     })
 }

@@ -76,19 +76,19 @@ impl RequestMeter {
 
     /// The connection has a frame. `has_received`: bytes have arrived since the frame before.
     pub fn on_frame(&mut self, has_received: bool) {
-        if has_received {
-            self.received = None;
-        }
         if std::mem::take(&mut self.is_holding_back) {
             self.api.counters.requests.change(RequestGauge::HeldBack, -1);
+        } else if has_received {
+            self.received = None;
         }
     }
 
+    /// The next request waits until responses hold less memory.
     pub fn on_held_back(&mut self) {
-        let now = self.read_clock();
-        self.received.get_or_insert(now);
-        self.is_holding_back = true;
-        self.api.counters.requests.change(RequestGauge::HeldBack, 1);
+        if !std::mem::replace(&mut self.is_holding_back, true) {
+            self.received = Some(self.read_clock());
+            self.api.counters.requests.change(RequestGauge::HeldBack, 1);
+        }
     }
 
     /// A frame's handler starts. `None`: the frame is no request.

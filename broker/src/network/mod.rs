@@ -6,6 +6,7 @@
 mod acceptor;
 mod address_rates;
 mod connection;
+mod frame_body;
 mod frame_reader;
 mod gate;
 mod health;
@@ -13,6 +14,9 @@ mod limits;
 mod meter;
 mod reauthentication;
 mod sending;
+#[cfg(test)]
+mod stepped_clock;
+mod write_timeout;
 
 use std::io;
 use std::sync::Arc;
@@ -67,9 +71,9 @@ impl Network {
         let names: Vec<Arc<str>> = listeners.iter().map(|listener| listener.name.clone()).collect();
         let connections = Connections::new(world.clone(), api.live.clone(), &names);
         let limits = world.spawn("connection limits", connections.clone().follow());
-        let requests = RequestMemory::new(config.queued_request_bytes_max.unwrap_or(config.request_memory_bytes));
+        let requests = RequestMemory::new(config.queued_request_bytes_max.unwrap_or(config.request_memory()));
         api.counters.memory.get_or_init(|| requests.clone());
-        let memory = (requests, ResponseMemory::new(config.request_memory_bytes));
+        let memory = (requests, ResponseMemory::new(config.request_memory()));
         let rates = Arc::new(AddressRates::new(world.clone(), api.cache.clone(), quota_windows(&api.config)));
         let acceptors = listeners.into_iter().map(|bound| {
             let acceptor = Acceptor {

@@ -2,19 +2,15 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
-use std::future::Future;
 use std::io::{self, IoSlice};
-use std::task::{Poll, ready};
-use std::time::Duration;
 
 use odradek_common::fs::{Advice, File};
-use odradek_common::time::Instant;
 use odradek_node::World;
-use odradek_node::world::{BoxFuture, DiskWork, Lane, SocketWriter, send_file, send_slices};
+use odradek_node::world::{DiskWork, Lane, SocketWriter, send_file, send_slices};
 use smallvec::SmallVec;
 
-use crate::api::{BusyTime, FilePart, Part};
-use crate::memory::ResponseMemory;
+use super::write_timeout::{WatchedWriter, WriteTimeout};
+use crate::api::{FilePart, Part};
 use odradek_broker_replica::ColdStream;
 
 /// Size of the pieces in which a file range is sent. Each piece is looked up in the page cache first, so that `sendfile` seldom
@@ -34,20 +30,13 @@ const COPIED_BYTES_MAX: usize = 16 * 1024;
 /// The copies of one write. A connection holds no more than these while its peer does not read.
 const GATHERED_BYTES_MAX: usize = 32 * 1024;
 
-/// Time for a peer to receive a response while responses hold more memory than they may.
-const PRESSED_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A response up to this size counts in the memory of responses only after it has waited for `UNCOUNTED_WAIT_MAX`. Across a
-/// network most large fetches wait briefly, and all threads share that count.
-const UNCOUNTED_BYTES_MAX: usize = 64 * 1024;
-const UNCOUNTED_WAIT_MAX: Duration = Duration::from_millis(100);
-
-/// Sends the parts in their order. The timeout applies to each write.
+/// Sends the parts in their order.
 pub(super) async fn send_parts(
     writer: &mut dyn SocketWriter,
     mut parts: &[Part],
     timeout: &WriteTimeout<'_>,
 ) -> io::Result<()> {
+    let writer = &mut WatchedWriter { writer, has_progress: &timeout.has_progress };
     if !parts.iter().any(|part| matches!(part, Part::File(_))) {
         let slices = parts.iter().filter_map(Part::as_bytes).map(|bytes| IoSlice::new(bytes));
         let mut slices: SmallVec<[_; 8]> = slices.collect();
@@ -201,70 +190,6 @@ fn read_through(file: &dyn File, mut offset: u64, mut left: usize) -> io::Result
         left = left.saturating_sub(read);
     }
     Ok(())
-}
-
-/// How long a response waits for its reader.
-pub(super) struct WriteTimeout<'a> {
-    pub world: &'a World,
-    pub longest: Duration,
-    pub response_memory: &'a ResponseMemory,
-    /// Bytes of the response that are in memory.
-    pub held: usize,
-    /// Runs during the write, and is stopped while the write waits.
-    pub busy: Option<&'a BusyTime>,
-}
-
-impl WriteTimeout<'_> {
-    /// Fails if the write waits too long in all. The timer is created only for a write that waits.
-    async fn with(&self, write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
-        let mut write = std::pin::pin!(write);
-        let mut waits_since = None;
-        let mut uncounted: Option<BoxFuture<()>> = None;
-        let mut timer: Option<BoxFuture<()>> = None;
-        std::future::poll_fn(|cx| {
-            self.busy.filter(|_| waits_since.is_some()).inspect(|busy| busy.start(self.world.instant()));
-            if let Poll::Ready(result) = write.as_mut().poll(cx) {
-                return Poll::Ready(result);
-            }
-            self.busy.inspect(|busy| busy.stop(self.world.instant()));
-            let began = *waits_since.get_or_insert_with(|| self.world.instant());
-            if timer.is_none() && self.held <= UNCOUNTED_BYTES_MAX {
-                let brief = || self.world.clock.sleep_until(began + UNCOUNTED_WAIT_MAX.min(self.longest));
-                ready!(uncounted.get_or_insert_with(brief).as_mut().poll(cx));
-            }
-            let timer = timer.get_or_insert_with(|| self.end(began));
-            timer.as_mut().poll(cx).map(|()| Err(io::Error::new(io::ErrorKind::TimedOut, "the peer takes no bytes")))
-        })
-        .await
-    }
-
-    /// Counts the response in the memory of responses, and completes when the timeout passes.
-    fn end(&self, began: Instant) -> BoxFuture<()> {
-        let longest = self.world.clock.sleep_until(began + self.longest);
-        let Some(held) = self.response_memory.hold(self.held) else { return longest };
-        let world = self.world.clone();
-        let mut pressure = self.response_memory.pressure();
-        Box::pin(async move {
-            let _held = held;
-            let pressed = async {
-                // The sender lives as long as `held`, so `wait_for` cannot fail.
-                loop {
-                    let _ = pressure.wait_for(|pressed| *pressed).await;
-                    let calm = pressure.wait_for(|pressed| !pressed);
-                    tokio::select! {
-                        biased;
-                        _ = calm => {}
-                        () = world.clock.sleep_until(began + PRESSED_TIMEOUT) => return,
-                    }
-                }
-            };
-            tokio::select! {
-                biased;
-                () = longest => {}
-                () = pressed => {}
-            }
-        })
-    }
 }
 
 #[cfg(test)]

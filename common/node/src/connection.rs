@@ -21,6 +21,10 @@ use crate::world::{Socket, SocketReader, SocketWriter, World, send_vectored};
 /// Larger responses are refused. The largest that `fetch.max.bytes` allows by default has 55 MiB.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// A frame's length alone reserves up to this much, so that a far leader's large responses are not copied. Pages take memory only
+/// when bytes arrive.
+const RESERVED_BYTES_MAX: usize = 33 << 20;
+
 /// Bytes that are received together with a response's length, so that a small response costs one call.
 const AHEAD_BYTES: usize = 4096;
 
@@ -153,7 +157,7 @@ pub async fn send_parts(writer: &mut dyn SocketWriter, parts: &[MessagePart]) ->
 pub async fn receive_frame(reader: &mut dyn SocketReader, bytes_max: usize) -> io::Result<Bytes> {
     let mut prefix = [0; LENGTH_BYTES];
     reader.read_exact(&mut prefix).await?;
-    receive_body(reader, check_length(prefix, bytes_max).map_err(invalid)?, 1 << 20).await
+    receive_body(reader, check_length(prefix, bytes_max).map_err(invalid)?, RESERVED_BYTES_MAX).await
 }
 
 /// Receives `len` bytes. The buffer grows with the bytes that arrive; the length alone reserves at most `reserved_max`.

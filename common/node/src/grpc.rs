@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use hyper_util::rt::TokioIo;
 use odradek_wire::ApiVersionsRequest;
 use odradek_wire::frame::encode_request;
@@ -22,6 +23,9 @@ use crate::world::{Listener, Socket, World};
 
 /// Time for opening a connection. TLS and the login have their own.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The round trip that fixed timeouts allow for: 300 ms between nodes, and some time for their work.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(350);
 
 /// A controller's response to ApiVersions lists a few requests.
 const VERSIONS_BYTES_MAX: usize = 4 * 1024;
@@ -41,8 +45,19 @@ pub fn channel(world: &World, host: &str, port: u16) -> Channel {
     endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
         let world = world.clone();
         let host = host.clone();
-        async move { connect(&world, &host, port).await.map(TokioIo::new) }
+        in_background(async move { connect(&world, &host, port).await.map(TokioIo::new) })
     }))
+}
+
+/// A channel polls its connector only while a call waits. The handshakes with a far peer may take longer than a call's timeout, and
+/// have to go on for the next call. They end with the channel.
+fn in_background<T: Send + 'static>(
+    connecting: impl Future<Output = io::Result<T>> + Send + 'static,
+) -> impl Future<Output = io::Result<T>> {
+    let (work, outcome) = connecting.remote_handle();
+    // On the runtime of the channel, as hyper's own tasks.
+    tokio::spawn(work);
+    outcome
 }
 
 async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
@@ -58,6 +73,13 @@ async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
         world.timeout(dialer.extra_time(), exchange).await??;
     }
     Ok(socket)
+}
+
+/// The time for the handshakes of a new channel to a far controller. The timeout of a channel's only call includes it.
+pub fn opening_time(world: &World) -> Duration {
+    let dialer = &world.dialers.controllers;
+    let round_trips = 1 + if dialer.has_tls() { 2 } else { 0 } + if dialer.has_login() { 4 } else { 0 };
+    ROUND_TRIP_MAX * round_trips
 }
 
 /// The reason of a call that failed for a certificate, a login or a permission. A retry does not help.

@@ -64,6 +64,9 @@ pub struct BrokerConfig {
     pub log: LogManagerConfig,
     pub cleaner: CleanerConfig,
     pub replication: ReplicationConfig,
+    /// `replica.fetch.max.bytes` and `replica.fetch.response.max.bytes`, if they are set. Only their defaults grow with the distance.
+    pub fetch_partition_ceiling: Option<u32>,
+    pub fetch_response_ceiling: Option<u32>,
     pub remote: RemoteConfig,
     pub topic_creation: TopicCreationConfig,
     pub groups: GroupConfig,
@@ -146,6 +149,8 @@ impl BrokerConfig {
             log: LogManagerConfig::read(&mut reader),
             cleaner: CleanerConfig::read(&mut reader),
             replication: ReplicationConfig::read(&mut reader),
+            fetch_partition_ceiling: number_if_set(&reader, "replica.fetch.max.bytes"),
+            fetch_response_ceiling: number_if_set(&reader, "replica.fetch.response.max.bytes"),
             remote: RemoteConfig::read(&mut reader),
             topic_creation: TopicCreationConfig::read(&mut reader),
             groups: GroupConfig::read(&mut reader),
@@ -235,6 +240,11 @@ fn network(reader: &mut ConfigReader<'_>) -> NetworkConfig {
     NetworkConfig { queued_request_bytes_max, ..config }
 }
 
+fn number_if_set(reader: &ConfigReader<'_>, name: &str) -> Option<u32> {
+    reader.get(name)?;
+    u32::try_from(reader.number(name)?).ok()
+}
+
 fn listener_limits(reader: &ConfigReader<'_>) -> BTreeMap<String, ListenerLimits> {
     let mut out: BTreeMap<String, ListenerLimits> = BTreeMap::new();
     for entry in reader.entries() {
@@ -279,6 +289,9 @@ fn check_together(reader: &mut ConfigReader<'_>, config: &BrokerConfig) {
     if network.queued_request_bytes_max.is_some_and(|bytes| bytes < network.request_bytes_max as u64) {
         let problem = "must not be less than socket.request.max.bytes, or the largest request would wait for ever";
         reader.refuse("queued.max.request.bytes", problem);
+    }
+    if (1..1 << 20).contains(&network.request_memory_bytes) {
+        reader.refuse("odradek.memory.request.bytes", "must be at least 1048576, or 0 to follow the machine's memory");
     }
     if network.connections_per_ip_max == 0 && network.connections_per_ip_overrides.is_empty() {
         let problem = "can be 0 only when max.connections.per.ip.overrides allows some addresses more";

@@ -31,6 +31,8 @@ pub struct ControllerConfig {
     /// The address that this controller announces: its own in `voters`, or else that of `advertised.listeners` or `listener`. An
     /// empty host stands for this machine's name.
     pub advertised: HostPort,
+    /// The address in `advertised.listeners`. It is announced instead of one that would follow a change of `listener`.
+    pub stated_address: Option<HostPort>,
     /// `controller.quorum.voters`: the controllers that form a new quorum, and their addresses from this machine.
     pub voters: Vec<Voter>,
     /// `controller.quorum.bootstrap.servers`: further addresses at which this controller looks for its quorum.
@@ -55,8 +57,12 @@ pub struct ControllerConfig {
 settings! {
     /// The Raft quorum and its log.
     pub struct QuorumConfig {
-        /// Minimum time without messages from a leader before a controller asks for votes.
+        /// About three attempts to elect a leader fit into this time.
         election_timeout: Duration = "controller.quorum.election.timeout.ms",
+        /// The silence after which a follower gives up its leader: at least `election_timeout`, and just that unless it is set.
+        leader_timeout: Duration = "controller.quorum.fetch.timeout.ms",
+        /// The least time for a response to a heartbeat or an append.
+        request_timeout: Duration = "controller.quorum.request.timeout.ms",
         /// A controller that is no voter at its start becomes one when it has caught up.
         auto_join: bool = "controller.quorum.auto.join.enable",
         /// Interval between the leader's heartbeats. At most a fifth of `election_timeout`.
@@ -134,6 +140,10 @@ impl ControllerConfig {
             }
             quorum.heartbeat_interval = (quorum.election_timeout / HEARTBEATS_MIN).max(Duration::from_millis(1));
         }
+        if reader.get("controller.quorum.fetch.timeout.ms").is_none() || quorum.leader_timeout < quorum.election_timeout
+        {
+            quorum.leader_timeout = quorum.election_timeout;
+        }
         let mut brokers = BrokersConfig::read(&mut reader);
         if reader.get("odradek.fence.silent.min.ms").is_some() && reader.get("odradek.fence.witnessed.ms").is_none() {
             brokers.witnessed_delay = brokers.witnessed_delay.max(brokers.silence_min);
@@ -154,6 +164,7 @@ impl ControllerConfig {
                 &advertised.host,
                 has_peers,
             ),
+            stated_address: stated_address(&reader, &listener),
             advertised,
             node_id,
             listener,
@@ -195,6 +206,13 @@ fn advertised_address(reader: &mut ConfigReader<'_>, own: &Listener) -> HostPort
         reader.refuse("listeners", "needs a port other than 0, at which the other nodes find this controller");
     }
     address
+}
+
+/// A controller that `controller.quorum.voters` names has always accepted any text here.
+fn stated_address(reader: &ConfigReader<'_>, own: &Listener) -> Option<HostPort> {
+    let listed = listener::listeners(reader.text("advertised.listeners")?, true, |_| Ok(own.protocol)).ok()?;
+    let address = listed.into_iter().find(|listener| listener.name == own.name)?.address;
+    (address.port != 0 && !address.host.is_empty() && !address.is_unspecified()).then_some(address)
 }
 
 /// Returns `None` after a refusal.

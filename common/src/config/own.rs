@@ -196,10 +196,10 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
     own(
         "odradek.memory.request.bytes",
         ConfigType::Long,
-        "16777216",
-        "[1048576,...]",
-        "The memory that the bodies of all requests may take together. Responses that clients do not read may take \
-         as much again.",
+        "0",
+        "[0,...]",
+        "The memory that the bodies of all requests may take together; at least 1 MiB. Responses that clients do not read \
+         may take as much again. 0 stands for a sixteenth of the machine's or container's memory, from 16 MiB to 1 GiB.",
     ),
     own(
         "odradek.metrics.client.series.max",

@@ -23,7 +23,7 @@ settings! {
         connections_per_second_max: u32 = "max.connection.creation.rate",
         /// Connections that wait in the kernel to be accepted.
         listen_backlog: u32 = "socket.listen.backlog.size",
-        /// Memory for the bodies of all requests in progress. A request larger than this is read while no other is.
+        /// Memory for the bodies of all requests in progress. 0: it follows the machine. See `request_memory`.
         request_memory_bytes: u64 = "odradek.memory.request.bytes",
         /// Threads that serve sockets, and handle requests where they read them. 0: they follow the cores.
         threads: usize = "odradek.network.threads",
@@ -35,6 +35,25 @@ settings! {
         fetch_session_slots: usize = "max.incremental.fetch.session.cache.slots",
         /// Default timeout of requests to other nodes.
         request_timeout: Duration = "request.timeout.ms",
+    }
+}
+
+impl NetworkConfig {
+    /// The bounds of a budget that follows the machine.
+    const REQUEST_MEMORY_BYTES_MIN: u64 = 16 << 20;
+    const REQUEST_MEMORY_BYTES_MAX: u64 = 1 << 30;
+
+    /// Sets a budget that is not configured, for a broker that has this much memory.
+    pub fn follow_memory(&mut self, machine_bytes: u64) {
+        if self.request_memory_bytes == 0 {
+            let share = machine_bytes / 16;
+            self.request_memory_bytes = share.clamp(Self::REQUEST_MEMORY_BYTES_MIN, Self::REQUEST_MEMORY_BYTES_MAX);
+        }
+    }
+
+    /// The budget for requests. Before `follow_memory`, one that is not configured has its least size.
+    pub fn request_memory(&self) -> u64 {
+        if self.request_memory_bytes == 0 { Self::REQUEST_MEMORY_BYTES_MIN } else { self.request_memory_bytes }
     }
 }
 

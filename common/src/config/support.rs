@@ -71,6 +71,12 @@ const BROKER: &[SupportRow] = &[
     ("controller.quorum.voters", Honoured, "The controllers, as ID@HOST:PORT. They form a new quorum."),
     ("controller.quorum.bootstrap.servers", Honoured, ""),
     ("controller.quorum.election.timeout.ms", Honoured, ""),
+    (
+        "controller.quorum.fetch.timeout.ms",
+        Honoured,
+        "The silence after which controllers replace their leader. Unless it is set to more, the election timeout applies.",
+    ),
+    ("controller.quorum.request.timeout.ms", Honoured, "The least time for a response to a heartbeat or an append."),
     ("controller.quorum.auto.join.enable", Honoured, "A new controller becomes a voter when it has caught up."),
     (
         "controller.quorum.election.backoff.max.ms",
@@ -140,7 +146,11 @@ const BROKER: &[SupportRow] = &[
     ("num.replica.alter.log.dirs.threads", WithoutEffect(MOVES), ""),
     ("alter.log.dirs.replication.*", WithoutEffect(MOVES_QUOTA), ""),
     ("replica.socket.receive.buffer.bytes", WithoutEffect(BUFFERS), ""),
-    ("replica.fetch.max.bytes", Honoured, "The bytes that a follower requests of a partition in one fetch."),
+    (
+        "replica.fetch.max.bytes",
+        Honoured,
+        "The bytes that a follower requests of a partition in one fetch. Unless it is set, a far follower requests more.",
+    ),
     (
         "replica.fetch.wait.max.ms",
         Honoured,

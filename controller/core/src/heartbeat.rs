@@ -33,6 +33,8 @@ pub struct Heartbeat {
     pub full_log_dirs: Vec<DirectoryId>,
     /// The longest pause before the next message. `None` from a broker of a released version.
     pub next_heartbeat: Option<Duration>,
+    /// The time that the sender needs to open a stream on a new connection.
+    pub reconnect_time: Duration,
     /// The brokers whose fetches or fetch responses are overdue at the sender.
     pub silent_peers: Vec<(BrokerId, BrokerEpoch)>,
 }
@@ -66,6 +68,7 @@ impl Decider {
         self.liveness.note_reports(message, &self.overlay, now);
         let liveness = self.liveness.entry(id, broker.epoch, now);
         liveness.heard(stream, message.metadata_offset, now);
+        liveness.reconnect_time = message.reconnect_time;
         let shutdown_offset = liveness.shutdown_offset;
         if liveness.full.heard(&message.full_log_dirs, now) {
             self.liveness.tick_due = self.liveness.tick_due.min(now);

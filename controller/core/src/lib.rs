@@ -27,6 +27,7 @@ pub mod access;
 pub mod alter_partition;
 pub mod bootstrap;
 pub mod brokers;
+pub mod campaign;
 pub mod configs;
 pub mod create_partitions;
 mod decider;

@@ -2,8 +2,8 @@
 //!
 //! A broker holds one stream to the active controller and sends messages at intervals. It counts as dead after one of three signs:
 //! - **A lost connection** (reset, EOF). A dying process closes its sockets, so this is the fast and usual sign. Because a network may
-//!   drop a single connection, the same incarnation has half a second to reconnect. It gets no time when its port refuses connections
-//!   now and accepted them before.
+//!   drop a single connection, the same incarnation has half a second to reconnect, plus twice the time that it says a new
+//!   connection takes. It gets no time when its port refuses connections now and accepted them before.
 //! - **Silence.** The limit adapts to the broker's usual intervals, between 3 s and `broker.session.timeout.ms`, because a loaded
 //!   machine sends later and must not be fenced for it. The last member of an ISR gets the whole session timeout, because no other
 //!   replica could replace it.
@@ -84,6 +84,8 @@ pub(crate) struct BrokerLiveness {
     pub(crate) stream: Option<StreamId>,
     /// The time at which the last stream ended, and its id, while there is no new one.
     lost: Option<(Instant, StreamId)>,
+    /// The time that it needs for a new connection.
+    pub(crate) reconnect_time: Duration,
     /// Whether its port has refused a connection since then.
     refused: bool,
     pub(crate) last_heard: Instant,
@@ -111,6 +113,7 @@ impl BrokerLiveness {
             epoch,
             stream: None,
             lost: None,
+            reconnect_time: Duration::ZERO,
             refused: false,
             last_heard: now,
             heard: false,
@@ -316,13 +319,15 @@ impl Liveness {
         if broker.refused {
             return Verdict::ProcessGone;
         }
-        if broker.lost.is_some_and(|(at, _)| now.saturating_since(at) >= self.limits.disconnect_grace) {
+        let grace = self.limits.disconnect_grace.saturating_add(broker.reconnect_time.saturating_mul(2));
+        if broker.lost.is_some_and(|(at, _)| now.saturating_since(at) >= grace) {
             return Verdict::ConnectionLost;
         }
         let silence = now.saturating_since(broker.last_heard);
+        let reconnecting = if broker.lost.is_some() { broker.reconnect_time.saturating_mul(2) } else { Duration::ZERO };
         if silence > self.limits.session_timeout {
             Verdict::Dead(silence)
-        } else if silence > broker.silence_max(&self.limits) {
+        } else if silence.saturating_sub(reconnecting) > broker.silence_max(&self.limits) {
             Verdict::Silent(silence)
         } else {
             Verdict::Alive

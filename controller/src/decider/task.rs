@@ -192,11 +192,11 @@ impl DeciderTask {
         Some(leader.last_quorum_acked().map_or(Duration::ZERO, |acked| acked.elapsed()))
     }
 
-    /// Whether Raft accepts proposals. It does for 0.45 of the election timeout after it heard from a majority, and
+    /// Whether Raft accepts proposals. It does for 0.65 of the leader timeout after it heard from a majority, and
     /// `quorum_silence_max` is twice that timeout.
     fn has_lease(&self) -> bool {
         self.node.roster.is_alone()
-            || self.quorum_silence().is_some_and(|silence| silence <= self.options.quorum_silence_max / 5)
+            || self.quorum_silence().is_some_and(|silence| silence <= self.options.quorum_silence_max * 3 / 10)
     }
 
     /// Whether the first entry of the term is applied, and the outcome of all earlier proposals of this node is known.
@@ -284,9 +284,9 @@ impl DeciderTask {
         self.node.view.activity().processing_times.record_duration(self.world.instant().saturating_since(start));
     }
 
-    /// Logs the decision's events, proposes its records, and queues its response.
+    /// Proposes the decision's records, and queues its response. Its events are logged once the records are committed.
     async fn commit(&mut self, leadership: &mut Leadership, decision: PendingDecision) -> Result<(), FatalError> {
-        crate::health::log_decision(&decision.events);
+        let events = decision.events;
         if !decision.records.is_empty() || decision.notes.need_batch() {
             let view = self.node.view.clone();
             let clock = self.world.clock.clone();
@@ -310,6 +310,7 @@ impl DeciderTask {
                 match result.await {
                     Ok(Ok(written)) => {
                         let written: openraft::raft::ClientWriteResponse<TypeConfig> = written;
+                        crate::health::log_decision(&events);
                         let time = clock.now().instant.saturating_since(proposed_at);
                         view.activity().commit_times.record_duration(time);
                         if elects {
@@ -320,6 +321,8 @@ impl DeciderTask {
                     Ok(Err(_)) | Err(_) => ProposalOutcome::Lost,
                 }
             }));
+        } else {
+            crate::health::log_decision(&events);
         }
         leadership.respond_at(decision.offset, decision.respond);
         Ok(())

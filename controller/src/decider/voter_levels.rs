@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::DeciderHandle;
 
-/// A controller that does not answer within this counts as silent. A broker waits 2 s for one attempt of its request.
+/// A controller that does not answer within this counts as silent. Opening the connection may take more.
 const ANSWER_MAX: Duration = Duration::from_millis(1_500);
 
 impl DeciderHandle {
@@ -42,7 +42,11 @@ pub(super) async fn ask(
         let id = voter.id;
         let request = DescribeRecordLevelRequest { cluster_id: cluster_id.to_owned() };
         asking.push(async move {
-            match world.timeout(ANSWER_MAX, client.describe_record_level(request)).await.ok()? {
+            match world
+                .timeout(ANSWER_MAX + odradek_node::grpc::opening_time(world), client.describe_record_level(request))
+                .await
+                .ok()?
+            {
                 Ok(response) => {
                     let response = response.into_inner();
                     let level = i16::try_from(response.record_level).unwrap_or(i16::MAX);

@@ -72,6 +72,7 @@ pub(super) fn heartbeat(request: &proto::LivenessRequest) -> Result<Heartbeat, S
         want_shutdown: request.want_shutdown,
         offline_log_dirs: uuids(&request.offline_log_dirs, "offline_log_dirs")?,
         full_log_dirs: uuids(&request.full_log_dirs, "full_log_dirs")?,
+        reconnect_time: Duration::from_millis(request.reconnect_ms.into()),
         next_heartbeat: (request.next_heartbeat_ms > 0)
             .then(|| Duration::from_millis(request.next_heartbeat_ms.into())),
         silent_peers: peers.map(|peer| (BrokerId(peer.broker_id), BrokerEpoch(peer.broker_epoch))).collect(),

@@ -10,9 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_controller_core::campaign::CampaignTimer;
 use odradek_node::{Shutdown, World};
 use odradek_proto::raft as proto;
 use odradek_proto::raft::raft_service_server::{RaftService, RaftServiceServer};
+use parking_lot::Mutex;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::raft::convert::{self, Malformed};
@@ -40,6 +42,7 @@ pub struct RaftApi {
     world: World,
     raft: Raft,
     leader_contact: Arc<LeaderContact>,
+    campaigns: Arc<Mutex<CampaignTimer>>,
     formation: Arc<Formation>,
     cluster_id: Arc<str>,
     seat: Arc<QuorumSeat>,
@@ -55,6 +58,7 @@ impl RaftApi {
             world,
             raft: node.raft.clone(),
             leader_contact: node.leader_contact.clone(),
+            campaigns: node.campaigns.clone(),
             formation: node.formation.clone(),
             cluster_id,
             seat: node.seat.clone(),
@@ -233,7 +237,12 @@ impl RaftService for RaftApi {
 
     async fn pre_vote(&self, request: Request<proto::VoteRequest>) -> Result<Response<proto::VoteResponse>, Status> {
         let rpc = self.vote_request(&request.into_inner()).await?;
-        Ok(self.vote_response(&self.in_raft(self.raft.pre_vote(rpc)).await?))
+        let has_lower_id = rpc.vote.leader_id.voted_for < self.seat.id;
+        let response = self.in_raft(self.raft.pre_vote(rpc)).await?;
+        if response.vote_granted {
+            self.campaigns.lock().on_rival(has_lower_id, self.world.instant());
+        }
+        Ok(self.vote_response(&response))
     }
 
     async fn install_snapshot(

@@ -19,7 +19,7 @@ use crate::decider::{DeciderHandle, NotActive};
 use crate::raft::RaftNode;
 use crate::raft::types::{NodeId, RaftInstant as _, WatchReceiver};
 
-/// The longest wait of a request for a member. A broker gives each attempt of a forwarded request 2 s.
+/// The longest wait of a request for a member. A broker gives the first attempt of a forwarded request 2 s.
 const TIMEOUT: Duration = Duration::from_millis(1_200);
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// An observer that is silent for this time is unregistered, as in Kafka. It returns with its next announcement.

@@ -140,7 +140,8 @@ impl<'a> PortConversation<'a> {
             },
             _ => self.respond(is_of(ApiKey::ApiVersions), frame).await?,
         };
-        send_parts(&mut *self.socket.writer, &response).await.ok()?;
+        // After an error, the requests that the client sent before it left can still be read.
+        let _ = send_parts(&mut *self.socket.writer, &response).await;
         Some(self)
     }
 
@@ -187,7 +188,10 @@ impl<'a> PortConversation<'a> {
             self.pass();
         }
         let identity = self.connection.identity.as_ref().unwrap_or(&self.certified);
+        // Other requests are finished and answered, because the client may have closed only its sending half.
+        let may_sample_stacks = frame.starts_with(&ApiKey::DescribeCluster.code().to_be_bytes());
         let disconnected = async {
+            port.world.sleep(DISCONNECT_CHECK_INTERVAL).await;
             while !self.socket.writer.is_closed_by_peer() {
                 port.world.sleep(DISCONNECT_CHECK_INTERVAL).await;
             }
@@ -195,7 +199,7 @@ impl<'a> PortConversation<'a> {
         let response = tokio::select! {
             biased;
             response = port.requests.handle(frame, identity, peer.ip()) => response,
-            () = disconnected => return None,
+            () = disconnected, if may_sample_stacks => return None,
         };
         if let Err(error) = &response {
             tracing::warn!(

@@ -96,6 +96,7 @@ fn raft_options(
         cluster_id,
         address: config.advertised.clone(),
         listener: config.listener.address.clone(),
+        stated_address: config.stated_address.clone(),
         voters,
         bootstrap_servers: config.bootstrap_servers.clone(),
         has_bootstrap: bootstrap.is_some_and(bootstrap::is_adopted),
@@ -105,6 +106,8 @@ fn raft_options(
         cache_bytes: config.quorum.log_cache_bytes,
         heartbeat_interval_ms: millis(config.quorum.heartbeat_interval),
         election_timeout_ms: millis(config.quorum.election_timeout),
+        leader_timeout_ms: millis(config.quorum.leader_timeout),
+        request_timeout_ms: millis(config.quorum.request_timeout),
         snapshot_interval_entries: options.snapshot_interval_entries,
     })
 }

@@ -315,7 +315,8 @@ pub(super) async fn describe_peer(
     timeout: Duration,
 ) -> Result<proto::DescribeFormationResponse, Status> {
     let request = proto::DescribeFormationRequest { cluster_id: cluster_id.to_owned(), node_id: asking };
-    let response = world.timeout(timeout, client.describe_formation(request)).await;
+    let response =
+        world.timeout(timeout + odradek_node::grpc::opening_time(world), client.describe_formation(request)).await;
     Ok(response.map_err(|elapsed| Status::deadline_exceeded(elapsed.to_string()))??.into_inner())
 }
 

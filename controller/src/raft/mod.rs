@@ -36,9 +36,11 @@ use std::time::Duration;
 
 use anyhow::Context;
 use odradek_common::config::HostPort;
+use odradek_controller_core::campaign::{CampaignTimer, leader_lease};
 use odradek_node::{Shutdown, World};
 use openraft::type_config::TypeConfigExt;
 use openraft::{Config, SnapshotPolicy};
+use parking_lot::Mutex;
 
 use formation::Formation;
 use log_store::{LogChange, LogStore, RaftLog, Recovered};
@@ -67,6 +69,8 @@ pub struct RaftOptions {
     /// The configured address, which this controller announces unless only its listener has moved.
     pub address: HostPort,
     pub listener: HostPort,
+    /// The address to announce instead of one that follows the listener.
+    pub stated_address: Option<HostPort>,
     /// The voters that the file lists. They form the quorum if none exists, unless the directory's format names others.
     pub voters: BTreeMap<NodeId, HostPort>,
     /// Further addresses at which this controller looks for its quorum.
@@ -81,8 +85,12 @@ pub struct RaftOptions {
     /// The size of sled's page cache.
     pub cache_bytes: u64,
     pub heartbeat_interval_ms: u64,
-    /// Another leader is elected after about this time without a message of the leader. The exact time is random.
+    /// About three attempts to elect a leader fit into this time.
     pub election_timeout_ms: u64,
+    /// Another leader is elected after about this time without a message of the leader. The exact time is random.
+    pub leader_timeout_ms: u64,
+    /// The least time for a response to a heartbeat or an append.
+    pub request_timeout_ms: u64,
     /// A snapshot is taken after this many entries.
     pub snapshot_interval_entries: u64,
 }
@@ -94,6 +102,7 @@ pub struct RaftNode {
     pub view: Arc<MetadataView>,
     /// Updated with every message of the leader.
     pub leader_contact: Arc<tick_control::LeaderContact>,
+    pub campaigns: Arc<Mutex<CampaignTimer>>,
     pub formation: Arc<Formation>,
     pub seat: Arc<QuorumSeat>,
     pub roster: Arc<QuorumRoster>,
@@ -113,10 +122,10 @@ impl RaftNode {
 }
 
 fn config(options: &RaftOptions) -> anyhow::Result<Config> {
-    // A follower waits for the leader's lease (`election_timeout_max`) and then for a random time between the two, so
-    // the sum lies between 0.75 and 0.9 of what is configured.
-    let election_timeout_max = (options.election_timeout_ms * 45 / 100).max(2);
-    let election_timeout_min = (options.election_timeout_ms * 30 / 100).max(1);
+    // `tick_control` times the elections. What is left of these two is the leader's lease, and the time for a vote's response.
+    let lease = leader_lease(Duration::from_millis(options.leader_timeout_ms));
+    let election_timeout_max = u64::try_from(lease.as_millis()).unwrap_or(u64::MAX).max(2);
+    let election_timeout_min = election_timeout_max - 1;
     #[allow(clippy::needless_update)]
     let config = Config {
         cluster_name: options.cluster_id.to_string(),
@@ -131,7 +140,7 @@ fn config(options: &RaftOptions) -> anyhow::Result<Config> {
         max_in_snapshot_log_to_keep: options.snapshot_interval_entries / 4,
         purge_batch_size: 1,
         enable_pre_vote: Some(true),
-        // `tick_control` turns it on, once it is certain that the file lists the quorum of this log. No election happens before.
+        // `tick_control` takes its place.
         enable_tick: false,
         // `tick_control` turns it on, once the membership names this directory.
         enable_elect: false,
@@ -216,15 +225,21 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
     let writes = log.writes();
     let machine = StateMachine::open(world.clone(), options.dir.join("snapshots")).await?;
     let view = machine.view();
+    let election_timeout = Duration::from_millis(options.election_timeout_ms);
+    let leader_timeout = Duration::from_millis(options.leader_timeout_ms);
+    let new_timer = || CampaignTimer::new(election_timeout, leader_timeout, world.rng(), world.instant());
+    let campaigns = Arc::new(Mutex::new(new_timer()));
     let network =
-        network::Network::new(world.clone(), options.cluster_id.clone(), seat.clone(), roster.clone(), witness.clone());
+        network::Network::new(&world, &options, seat.clone(), roster.clone(), witness.clone(), campaigns.clone());
     let raft = Raft::new(options.node_id, config, network, log, machine).await.context("Raft does not start")?;
     roster.attach(&raft);
     let formation = Arc::new(Formation::new(&options, seat.clone(), view.clone()));
+    let mut is_elected_alone = false;
     match formation.check_stored(&raft).await {
         // The only voter has no leader to wait for.
         Ok(true) if roster.is_alone() && seat.may_campaign(&roster.membership()) => {
             raft.trigger().elect(false).await.context("Raft does not start")?;
+            is_elected_alone = true;
         }
         Ok(true) => {}
         Ok(false) => drop(TypeConfig::spawn(formation.clone().run(world.clone(), raft.clone()))),
@@ -234,6 +249,8 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
             return Err(refused);
         }
     }
+    // The time that the log took to load is no silence of a leader.
+    *campaigns.lock() = new_timer();
     let leader_contact = Arc::new(tick_control::LeaderContact::default());
     let tick_control = tick_control::TickControl {
         standstill: tick_control::StandstillWatcher::new(&world, writes, options.dir.clone()),
@@ -243,15 +260,17 @@ pub async fn start(world: World, options: RaftOptions) -> anyhow::Result<RaftNod
         roster: roster.clone(),
         leader_contact: leader_contact.clone(),
         heartbeat_interval: Duration::from_millis(options.heartbeat_interval_ms),
-        quiet: Duration::from_millis(options.election_timeout_ms / 2),
+        campaigns: campaigns.clone(),
+        is_elected_alone,
     };
     // On the thread of Raft's own tasks.
     drop(TypeConfig::spawn(tick_control.run()));
-    let silence_max = Duration::from_millis(options.election_timeout_ms * 2);
+    let silence_max = leader_timeout * 2;
     Ok(RaftNode {
         raft,
         view,
         leader_contact,
+        campaigns,
         formation,
         seat,
         roster,

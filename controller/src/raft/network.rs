@@ -3,6 +3,8 @@
 //! Every message names its cluster and its receiver, so that a message to a wrong address does no harm. Heartbeats and snapshots have
 //! connections of their own and do not wait behind a large append. openraft retries, with pauses; this module does not.
 
+mod heartbeats;
+
 use std::collections::HashMap;
 use std::future::Future;
 use std::sync::Arc;
@@ -10,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_common::config::HostPort;
+use odradek_controller_core::campaign::{CampaignTimer, leader_lease};
 use odradek_controller_core::membership::QuorumMember;
 use odradek_node::World;
 use odradek_proto::raft as proto;
@@ -22,10 +25,13 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
+use self::heartbeats::HeartbeatPipeline;
+use super::RaftOptions;
 use super::convert::{self, Malformed};
 use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
@@ -34,8 +40,9 @@ use super::state_machine::Snapshot;
 use super::types::{NodeId, TypeConfig, Vote};
 use super::witness::QuorumWitness;
 
-/// An append of entries may wait for the follower's disk. Heartbeats have openraft's own, shorter limit.
+/// An append of entries may wait for the follower's disk. A large one gets a further second for each `APPEND_BYTES_PER_SECOND`.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+const APPEND_BYTES_PER_SECOND: usize = 256 * 1024;
 /// A follower reads and installs the whole snapshot before it answers. A longer transfer continues in the next attempt.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval of the attempts to reach a peer. It does not grow: a voter that returns must hear the leader before it campaigns.
@@ -64,6 +71,9 @@ pub struct Network {
     seat: Arc<QuorumSeat>,
     roster: Arc<QuorumRoster>,
     witness: Arc<QuorumWitness>,
+    campaigns: Arc<Mutex<CampaignTimer>>,
+    /// The time for a response to a heartbeat, and the least one for an append.
+    request_timeout: Duration,
     clients: Arc<Mutex<ClientTable>>,
 }
 
@@ -71,17 +81,29 @@ type ClientTable = HashMap<(NodeId, ConnectionPurpose), (HostPort, Client)>;
 
 impl Network {
     pub fn new(
-        world: World,
-        cluster_id: Arc<str>,
+        world: &World,
+        options: &RaftOptions,
         seat: Arc<QuorumSeat>,
         roster: Arc<QuorumRoster>,
         witness: Arc<QuorumWitness>,
+        campaigns: Arc<Mutex<CampaignTimer>>,
     ) -> Self {
-        Self { world, cluster_id, seat, roster, witness, clients: Arc::default() }
+        let lease = leader_lease(Duration::from_millis(options.leader_timeout_ms));
+        Self {
+            world: world.clone(),
+            cluster_id: options.cluster_id.clone(),
+            seat,
+            roster,
+            witness,
+            campaigns,
+            request_timeout: Duration::from_millis(options.request_timeout_ms).max(lease),
+            clients: Arc::default(),
+        }
     }
 
     fn connection(&self, target: NodeId, member: &QuorumMember, purpose: ConnectionPurpose) -> PeerConnection {
-        PeerConnection { network: self.clone(), target, member: member.clone(), purpose }
+        let heartbeats = HeartbeatPipeline::default();
+        PeerConnection { network: self.clone(), target, member: member.clone(), purpose, heartbeats }
     }
 
     fn client(&self, target: NodeId, purpose: ConnectionPurpose, address: &HostPort) -> Client {
@@ -121,6 +143,7 @@ pub struct PeerConnection {
     /// The peer as it was last seen in the membership.
     member: QuorumMember,
     purpose: ConnectionPurpose,
+    heartbeats: HeartbeatPipeline,
 }
 
 /// The destination of one call.
@@ -249,7 +272,6 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let limit = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
         let has_previous = rpc.prev_log_id.is_some();
         let CallTarget { address, mut client, receiver } = self.next_target().await?;
         let request = proto::AppendEntriesRequest {
@@ -260,6 +282,11 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
             entries: rpc.entries.iter().map(convert::entry_to_proto).collect(),
             committed: rpc.leader_commit.as_ref().map(convert::log_id_to_proto),
         };
+        if self.purpose == ConnectionPurpose::Heartbeat {
+            return self.heartbeat(client, address, request, option.soft_ttl()).await;
+        }
+        let transfer = Duration::from_secs((request.encoded_len() / APPEND_BYTES_PER_SECOND) as u64);
+        let limit = APPEND_TIMEOUT.max(self.network.request_timeout) + transfer;
         let response = self.call(&address, limit, client.append_entries(request)).await?;
         self.check_responder(response.responder.as_ref())?;
         append_response(response, has_previous).map_err(malformed)
@@ -282,9 +309,15 @@ impl RaftNetworkV2<TypeConfig> for PeerConnection {
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let CallTarget { address, mut client, receiver } = self.next_target().await?;
+        let asked_at = self.network.world.instant();
         let response =
             self.call(&address, option.hard_ttl(), client.pre_vote(self.vote_request(&rpc, receiver))).await?;
         self.check_responder(response.responder.as_ref())?;
+        if response.granted && self.network.campaigns.lock().has_yielded_since(asked_at) {
+            return Err(RPCError::Unreachable(Unreachable::from_string(
+                "this controller has yielded to another candidate",
+            )));
+        }
         vote_response(&response).map_err(malformed)
     }
 

@@ -23,6 +23,8 @@ use super::{Raft, convert};
 
 /// An address that has not answered for this time yields to the member's next one.
 const SILENCE_MAX: Duration = Duration::from_secs(1);
+/// That time grows by itself with each round of all addresses, up to this many times. The handshakes with a far member take longer.
+const ROUNDS_MAX: u32 = 3;
 
 /// The way to one member.
 #[derive(Default)]
@@ -32,6 +34,8 @@ struct MemberRoute {
     /// The address of the last call.
     current: Option<HostPort>,
     unanswered_since: Option<Instant>,
+    /// The changes of the address since the last answer.
+    changes: usize,
 }
 
 /// See the module.
@@ -159,8 +163,11 @@ impl QuorumRoster {
         let mut routes = self.routes.lock();
         let route = routes.entry(id).or_default();
         let position = candidates.iter().position(|address| Some(address) == route.current.as_ref());
-        let is_silent = route.unanswered_since.is_some_and(|since| now.saturating_since(since) > SILENCE_MAX);
+        let rounds = u32::try_from(route.changes / candidates.len().max(1)).unwrap_or(u32::MAX).min(ROUNDS_MAX);
+        let silence_max = SILENCE_MAX * (1 + rounds);
+        let is_silent = route.unanswered_since.is_some_and(|since| now.saturating_since(since) > silence_max);
         let next = position.map_or(0, |position| (position + usize::from(is_silent)) % candidates.len());
+        route.changes += usize::from(position.is_some_and(|position| position != next));
         if position != Some(next) || route.unanswered_since.is_none() {
             route.unanswered_since = Some(now);
         }
@@ -170,6 +177,7 @@ impl QuorumRoster {
     pub(super) fn on_answer(&self, id: NodeId, address: &HostPort) {
         if let Some(route) = self.routes.lock().get_mut(&id).filter(|route| route.current.as_ref() == Some(address)) {
             route.unanswered_since = None;
+            route.changes = 0;
         }
     }
 

@@ -56,7 +56,11 @@ impl QuorumSeat {
         let inner = world.clone();
         let dir = options.dir.clone();
         let (directory, properties) = world.on_disk(move || read_identity(&inner, &dir, is_empty)).await?;
-        let address = properties.clone().follow_listener(&options.address, &options.listener);
+        let address =
+            match (properties.clone().follow_listener(&options.address, &options.listener), &options.stated_address) {
+                (moved, Some(stated)) if moved != options.address => stated.clone(),
+                (address, _) => address,
+            };
         Ok(Self {
             id: options.node_id,
             directory: Mutex::new(directory),

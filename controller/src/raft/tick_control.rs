@@ -1,17 +1,10 @@
-//! Turns openraft's tick on and off.
+//! Takes the place of openraft's tick: it triggers a leader's heartbeats, and the campaigns that a [`CampaignTimer`] finds due.
 //!
-//! The tick wakes every node five times in a heartbeat interval, but matters only at two moments: when a leader's next heartbeat
-//! is due, and when a leader has been silent. It is off while neither can be near. A leader's heartbeats are triggered here. A
-//! follower's tick is turned on after half an election timeout without a message of the leader. The leader's lease alone is longer
-//! (`election_timeout_max` after the last message, and then a random time), so elections are not delayed.
-//!
-//! **Invariant:** the tick is off only while this node leads, follows a leader that was heard less than [`quiet`] ago, or stands
-//! still. In all cases a sleep is under way after which the state is checked again.
+//! The tick would wake every node five times in a heartbeat interval. It also derives the pause between two campaigns from the time
+//! for a vote's response. The first has to be short for a quick failover, and the second long for far controllers.
 //!
 //! Raft runs on a thread of its own and would keep leading in a process whose other threads wait for a disk. A leader that stands
 //! still therefore hands over and sends no heartbeats, and a follower does not stand for election.
-//!
-//! [`quiet`]: TickControl::quiet
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,16 +12,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use odradek_common::time::Instant;
+use odradek_controller_core::campaign::CampaignTimer;
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkProgress, WorkWatcher, WorkerProbe};
 use odradek_node::{World, log};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
+use openraft::errors::Fatal;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::Raft;
 use super::majority::successor;
 use super::roster::QuorumRoster;
 use super::seat::QuorumSeat;
+use super::types::TypeConfig;
 
 /// The time of the leader's last message. Written by the gRPC service, read by [`TickControl`].
 #[derive(Debug, Default)]
@@ -95,25 +92,39 @@ pub(super) struct TickControl {
     pub leader_contact: Arc<LeaderContact>,
     pub standstill: StandstillWatcher,
     pub heartbeat_interval: Duration,
-    /// Half of the election timeout.
-    pub quiet: Duration,
+    pub campaigns: Arc<Mutex<CampaignTimer>>,
+    /// The only voter has begun its election, which only waits for the disk. Another one would start over.
+    pub is_elected_alone: bool,
 }
 
 impl TickControl {
     pub async fn run(mut self) {
         let mut state = self.raft.server_metrics();
         let mut heartbeat_due = self.world.instant();
+        let mut last_vote = state.borrow_watched().vote;
+        let mut last_heard = None;
         loop {
             let now = self.world.instant();
             let current = state.borrow_watched().state;
-            let is_alone = self.roster.is_alone();
-            self.raft.runtime_config().elect(self.seat.may_campaign(&self.roster.membership()));
+            let vote = state.borrow_watched().vote;
+            if std::mem::replace(&mut last_vote, vote) != vote {
+                let mut campaigns = self.campaigns.lock();
+                if vote.is_committed() { campaigns.on_leader(now) } else { campaigns.on_vote(now) }
+            }
+            if let Some(heard) = self.leader_contact.last()
+                && last_heard.replace(heard) != Some(heard)
+            {
+                self.campaigns.lock().on_leader(heard);
+            }
+            let may_campaign = self.seat.may_campaign(&self.roster.membership());
+            self.raft.runtime_config().elect(may_campaign);
             let (stands_still, has_changed) = self.standstill.check(now);
             // A single controller has no successor.
-            let stands_still = stands_still && !is_alone;
+            let stands_still = stands_still && !self.roster.is_alone();
             let wake = match current {
                 ServerState::Leader => {
-                    self.raft.runtime_config().tick(false);
+                    self.campaigns.lock().on_leader(now);
+                    self.is_elected_alone = false;
                     if stands_still {
                         if has_changed
                             && let Some(successor) = successor(&self.raft)
@@ -131,17 +142,12 @@ impl TickControl {
                     heartbeat_due
                 }
                 // A voter whose removal is not committed counts as a learner, and may still have to lead.
-                ServerState::Follower | ServerState::Learner => {
-                    heartbeat_due = now;
-                    let quiet_until = self.leader_contact.last().map_or(now, |heard| heard + self.quiet);
-                    self.raft.runtime_config().tick(quiet_until <= now && !stands_still);
-                    if quiet_until > now { quiet_until } else { now + self.quiet }
-                }
-                // A candidate needs the tick.
                 _ => {
                     heartbeat_due = now;
-                    self.raft.runtime_config().tick(!stands_still);
-                    now + self.quiet
+                    match self.campaign_if_due(may_campaign && !stands_still, now).await {
+                        Ok(next) => next,
+                        Err(_) => return,
+                    }
                 }
             };
             tokio::select! {
@@ -151,5 +157,20 @@ impl TickControl {
                 () = self.world.clock.sleep_until(wake) => {}
             }
         }
+    }
+
+    /// Returns the time of the next attempt. Raft ignores the trigger on a node that does not vote, or still has its leader's lease.
+    async fn campaign_if_due(&mut self, may_campaign: bool, now: Instant) -> Result<Instant, Fatal<TypeConfig>> {
+        let is_alone = self.roster.is_alone() && self.roster.is_voter(self.seat.id);
+        let is_made = may_campaign && !(is_alone && self.is_elected_alone);
+        let is_due = self.campaigns.lock().due() <= now;
+        if is_due {
+            self.campaigns.lock().on_attempt(is_made, now);
+        }
+        if is_made && (is_due || is_alone) {
+            self.is_elected_alone = is_alone;
+            self.raft.trigger().elect(!is_alone).await?;
+        }
+        Ok(self.campaigns.lock().due())
     }
 }

@@ -278,7 +278,7 @@ impl QuorumWitness {
             }
             answered.extend(join_all(greetings).await.into_iter().flatten().flatten());
             self.has_greeted.send_replace(true);
-            limit = GREETING_MAX;
+            limit = GREETING_MAX + odradek_node::grpc::opening_time(&self.world);
             self.world.sleep_aligned(CHECK_INTERVAL).await;
         }
     }

@@ -2,22 +2,23 @@
 //!
 //! Such replicas have fetchers of their own and fetch in small pieces: a large response would delay the replicas that
 //! acknowledgements wait for. While this broker appends records that clients or in-sync replication wait for, a fetcher
-//! pauses after each piece for a multiple of the time that the piece took. The multiple halves, down to zero, while the
-//! replicas gain too slowly on their leaders. So they catch up under any load.
+//! pauses after each piece for a multiple of the time that the piece took. The multiple is small while those appends
+//! are little work. It halves, down to zero, while the replicas gain too slowly on their leaders. So they catch up under any load.
 
 use std::time::Duration;
 
+use odradek_broker_core::fetch_window::BACKLOG_BYTES;
 use odradek_common::Offset;
 use odradek_common::time::Instant;
 
 use crate::serving::RecentAppends;
 
-/// The size of a response while the broker is busy. Its transfer takes some milliseconds.
+/// The size of a near leader's response while the broker is busy. Its transfer takes some milliseconds.
 pub const PIECE_BYTES: u32 = 1 << 20;
-/// A shorter response ends at the end of the leader's log, after which no pause is needed.
-const FULL_BYTES: usize = PIECE_BYTES as usize / 2;
 /// With this factor a fetcher works a seventh of the time.
 const PAUSE_FACTOR_MAX: f64 = 6.0;
+/// The pauses have their full length while the appends that others wait for take this share of one core's time.
+const FULL_LOAD: f64 = 0.1;
 /// A smaller factor becomes zero.
 const PAUSE_FACTOR_MIN: f64 = 0.25;
 /// The longest pause. After a stalled transfer the measured time says little about the cost of a piece.
@@ -35,11 +36,16 @@ pub struct CatchUpPause {
     /// Offsets that the replicas appended in this window, and those that their leaders appended.
     appended: u64,
     grown: u64,
+    /// The work of other appends until this window began.
+    work: Duration,
+    /// Their load in the last window, as a part of `FULL_LOAD`.
+    load: f64,
 }
 
 impl CatchUpPause {
-    pub fn new(now: Instant) -> Self {
-        Self { factor: PAUSE_FACTOR_MAX, window_start: now, appended: 0, grown: 0 }
+    pub fn new(now: Instant, recent_appends: &RecentAppends) -> Self {
+        let work = recent_appends.work();
+        Self { factor: PAUSE_FACTOR_MAX, window_start: now, appended: 0, grown: 0, work, load: 1.0 }
     }
 
     /// A replica's log end has moved from one offset to another, and its leader's high watermark as well
@@ -61,12 +67,15 @@ impl CatchUpPause {
             } else {
                 (self.factor + PAUSE_FACTOR_MIN).min(PAUSE_FACTOR_MAX)
             };
+            let before = std::mem::replace(&mut self.work, recent_appends.work());
+            let share = self.work.saturating_sub(before).div_duration_f64(now.saturating_since(self.window_start));
+            self.load = (share / FULL_LOAD).min(1.0);
             (self.window_start, self.appended, self.grown) = (now, 0, 0);
         }
-        if bytes < FULL_BYTES || !recent_appends.is_busy(now) {
+        if bytes < BACKLOG_BYTES || !recent_appends.is_busy(now) {
             return Duration::ZERO;
         }
-        piece.mul_f64(self.factor).min(PAUSE_MAX)
+        piece.mul_f64(self.factor * self.load).min(PAUSE_MAX)
     }
 }
 
@@ -88,26 +97,27 @@ mod tests {
         taken: i64,
         grown: i64,
     ) -> Duration {
+        recent_appends.add_work(WINDOW);
         pauses.on_appended((Offset(0), Offset(taken)), (Offset(1_000), Offset(1_000 + grown)));
-        pauses.after(FULL_BYTES, PIECE, now, recent_appends)
+        pauses.after(BACKLOG_BYTES, PIECE, now, recent_appends)
     }
 
     #[test]
     fn a_fetcher_pauses_while_somebody_waits_for_records() {
         let recent_appends = RecentAppends::default();
-        let mut fetcher = CatchUpPause::new(at(0));
+        let mut fetcher = CatchUpPause::new(at(0), &recent_appends);
         assert_eq!(pause(&mut fetcher, at(1), &recent_appends, 100, 0), Duration::ZERO);
         recent_appends.note(at(50));
         assert_eq!(pause(&mut fetcher, at(149), &recent_appends, 100, 0), PIECE * 6);
-        assert_eq!(fetcher.after(FULL_BYTES - 1, PIECE, at(149), &recent_appends), Duration::ZERO);
-        assert_eq!(fetcher.after(FULL_BYTES, Duration::from_secs(9), at(149), &recent_appends), PAUSE_MAX);
+        assert_eq!(fetcher.after(BACKLOG_BYTES - 1, PIECE, at(149), &recent_appends), Duration::ZERO);
+        assert_eq!(fetcher.after(BACKLOG_BYTES, Duration::from_secs(9), at(149), &recent_appends), PAUSE_MAX);
         assert_eq!(pause(&mut fetcher, at(150), &recent_appends, 100, 0), Duration::ZERO);
     }
 
     #[test]
     fn pauses_shrink_while_the_leader_is_faster() {
         let recent_appends = RecentAppends::default();
-        let mut fetcher = CatchUpPause::new(at(0));
+        let mut fetcher = CatchUpPause::new(at(0), &recent_appends);
         let pauses: Vec<_> = (1..8)
             .map(|n| {
                 recent_appends.note(at(n * 500));
@@ -120,11 +130,24 @@ mod tests {
     }
 
     #[test]
+    fn pauses_follow_the_load_of_other_appends() {
+        for (work_millis, pause_millis) in [(0, 0), (5, 3), (25, 15), (400, 30)] {
+            let recent_appends = RecentAppends::default();
+            let mut fetcher = CatchUpPause::new(at(0), &recent_appends);
+            recent_appends.note(at(500));
+            recent_appends.add_work(Duration::from_millis(work_millis));
+            let pause = fetcher.after(BACKLOG_BYTES, PIECE, at(500), &recent_appends);
+            assert_eq!((pause.as_micros() + 1) / 1_000, pause_millis, "{work_millis} ms of work");
+        }
+    }
+
+    #[test]
     fn records_that_the_leader_held_before_are_no_growth() {
         let recent_appends = RecentAppends::default();
-        let mut fetcher = CatchUpPause::new(at(0));
+        let mut fetcher = CatchUpPause::new(at(0), &recent_appends);
         recent_appends.note(at(500));
+        recent_appends.add_work(WINDOW);
         fetcher.on_appended((Offset(0), Offset(10)), (Offset::NONE, Offset(1_000_000)));
-        assert_eq!(fetcher.after(FULL_BYTES, PIECE, at(500), &recent_appends), PIECE * 6);
+        assert_eq!(fetcher.after(BACKLOG_BYTES, PIECE, at(500), &recent_appends), PIECE * 6);
     }
 }

@@ -84,7 +84,8 @@ pub struct FollowedPartitions {
     held: BTreeSet<TopicIdPartition>,
     unchecked: BTreeSet<TopicIdPartition>,
     pub session: FetchSessionClient,
-    bytes_max: i32,
+    /// The limit of one partition in a response. A partition gets a new one with its next position.
+    pub bytes_max: i32,
     /// Of a partition that has had no error.
     backoff: Backoff,
 }

@@ -1,8 +1,10 @@
 //! Appends of records over many partitions, and where they are made: in place, or on the disk pool.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crossbeam_utils::CachePadded;
 use odradek_broker_storage::{AppendOrigin, FirstSequence};
 use odradek_common::time::Instant;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset};
@@ -10,6 +12,7 @@ use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
 use smallvec::SmallVec;
+use thread_local::ThreadLocal;
 
 use super::deleted_names::DeletedNames;
 use super::large_appends::{LargeAppends, largest_bytes};
@@ -24,10 +27,12 @@ use odradek_node::thread_copies::ThreadCopies;
 /// The broker counts as busy for this long after the last append that a client or an acknowledgement waits for.
 const BUSY_FOR: Duration = Duration::from_millis(100);
 
-/// The time at which the broker last appended records that a client or an acknowledgement waits for.
+/// The appends that a client or an acknowledgement waits for.
 #[derive(Debug, Default)]
 pub struct RecentAppends {
     last: LastMoment,
+    /// The nanoseconds that they have taken. Each thread writes only its own sum.
+    work: ThreadLocal<CachePadded<AtomicU64>>,
 }
 
 impl RecentAppends {
@@ -37,6 +42,16 @@ impl RecentAppends {
 
     pub fn is_busy(&self, now: Instant) -> bool {
         self.last.is_within(BUSY_FOR, now)
+    }
+
+    pub fn add_work(&self, time: Duration) {
+        let sum = self.work.get_or_default();
+        sum.store(sum.load(Ordering::Relaxed).wrapping_add(time.as_nanos() as u64), Ordering::Relaxed);
+    }
+
+    /// The time that all of them have taken.
+    pub fn work(&self) -> Duration {
+        self.work.iter().map(|sum| Duration::from_nanos(sum.load(Ordering::Relaxed))).sum()
     }
 }
 
@@ -156,7 +171,9 @@ impl Appends {
                 }
             }
         }
-        self.large.note(Some(largest_bytes), began, self.world.instant());
+        let appended = self.world.instant();
+        self.large.note(Some(largest_bytes), began, appended);
+        self.load.add_work(appended.saturating_since(began));
         let Some((join, receiver)) = join.into_made() else {
             return Outcome::Done(results);
         };

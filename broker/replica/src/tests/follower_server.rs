@@ -29,6 +29,7 @@ use super::cluster::{read, tp};
 enum FollowerRequest {
     Fetch(FetchRequest),
     ListOffsets(ListOffsetsRequest),
+    ApiVersions,
 }
 
 /// The part of a broker that its followers reach.
@@ -56,6 +57,7 @@ impl FollowerServer {
                 let request = match frame.api_key {
                     ApiKey::Fetch => FollowerRequest::Fetch(frame.decode().map_err(io::Error::other)?),
                     ApiKey::ListOffsets => FollowerRequest::ListOffsets(frame.decode().map_err(io::Error::other)?),
+                    ApiKey::ApiVersions => FollowerRequest::ApiVersions,
                     key => panic!("a follower asks for {key:?}"),
                 };
                 if let FollowerRequest::Fetch(fetch) = &request
@@ -77,6 +79,10 @@ impl FollowerServer {
                         let is_full = fetch.session_epoch == EPOCH_INITIAL;
                         self.sessions_opened.fetch_add(usize::from(is_full), Ordering::AcqRel);
                         let answer = serve_fetch(self, connection, fetch).await;
+                        send(&mut *writer, key, version, correlation, &answer).await?;
+                    }
+                    FollowerRequest::ApiVersions => {
+                        let answer = odradek_wire::ApiVersionsResponse::default();
                         send(&mut *writer, key, version, correlation, &answer).await?;
                     }
                     FollowerRequest::ListOffsets(request) => {

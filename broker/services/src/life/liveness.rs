@@ -2,8 +2,8 @@
 //!
 //! It runs on a thread of its own that touches no disk, so that a broker under load does not look dead. While the broker's
 //! workers stand still, no heartbeat is sent: such a broker serves no client, and others should lead instead. The end of the
-//! stream is the controller's first sign of a crash, so a broken stream is reopened at once, at the controller that is active
-//! by then.
+//! stream is the controller's first sign of a crash, so a broken stream is reopened at once: first at the same controller,
+//! then at the one that is active by then. The heartbeats state how long that takes, and the controller waits accordingly.
 //!
 //! The heartbeats also name the leaders and followers that are overdue, as the second witness of a frozen broker.
 
@@ -18,7 +18,7 @@ use odradek_common::config::HostPort;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_node::diagnostics::standstill::{STANDSTILL, WorkerProbe};
 use odradek_node::world::{BoxFuture, TaskHandle};
-use odradek_node::{World, grpc, log};
+use odradek_node::{Backoff, World, grpc, log};
 use odradek_proto::broker::broker_service_client::BrokerServiceClient;
 use odradek_proto::broker::{LivenessRequest, LivenessResponse, SilentPeer};
 use tokio::sync::{mpsc, watch};
@@ -40,8 +40,11 @@ const SEARCH_AFTER: Duration = Duration::from_millis(500);
 /// A controller that is silent for this time is left for another.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
-/// Time for a controller to open the stream.
-const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time for a controller to open the stream. It doubles when it has run out, because all controllers may be far.
+const OPEN_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(4));
+
+/// The attempts at a controller whose stream has broken, before another one is tried. A dead one refuses them at once.
+const REOPENINGS: u32 = 2;
 
 /// Heartbeats that may wait for a slow stream.
 const OUTBOX: usize = 2;
@@ -114,6 +117,8 @@ impl Liveness {
             workers: WorkerProbe::new(world),
             are_workers_stalled: false,
             standbys: BTreeMap::new(),
+            opening_time: None,
+            has_answered: false,
         };
         let task = world.spawn_isolated("liveness", stream.run());
         Self { status, report, task }
@@ -173,7 +178,11 @@ struct LivenessStream {
     are_workers_stalled: bool,
     /// Connections to controllers that were not active at the last attempt. During an election every broker retries ten times a
     /// second, and a new connection for each attempt would load the controllers that have to elect.
-    standbys: BTreeMap<HostPort, Channel>,
+    standbys: BTreeMap<HostPort, (Channel, Option<Duration>)>,
+    /// The time from the first use of the present channel to its first response, which includes the handshakes.
+    opening_time: Option<Duration>,
+    /// Whether the controller has answered a heartbeat of the present stream.
+    has_answered: bool,
 }
 
 /// Why a liveness stream ended.
@@ -183,8 +192,8 @@ enum LivenessStreamEnd {
     Status(#[from] Status),
     #[error("the controller closed the stream")]
     Closed,
-    #[error("no stream within {OPEN_TIMEOUT:?}")]
-    NotOpened,
+    #[error("no stream within {0:?}")]
+    NotOpened(Duration),
     #[error("nothing was heard for {SILENCE_MAX:?}")]
     Silent,
     #[error("it does not answer, and {0} is active")]
@@ -196,20 +205,35 @@ enum LivenessStreamEnd {
 impl LivenessStream {
     async fn run(mut self) {
         let mut backoff = ELECTION_BACKOFF;
+        let mut timeouts = OPEN_TIMEOUTS;
+        let mut timeout = timeouts.next_pause();
+        let mut reopenings = 0;
+        // Not by `active`, which a call over another broken connection may have cleared.
+        let mut same = None;
         loop {
             if !self.may_send() {
                 self.world.sleep(self.pace.interval(&PeerSilence::default(), false)).await;
                 continue;
             }
-            let controller = self.active.candidate();
+            let controller = same.take().unwrap_or_else(|| self.active.candidate());
             let opened_at = self.world.instant();
             // Not the controller client's connection, which belongs to another runtime.
-            let channel = self.standbys.remove(&controller);
-            let channel = channel.unwrap_or_else(|| grpc::channel(&self.world, &controller.host, controller.port));
-            let end = match self.serve(&controller, channel.clone()).await {
+            let new_channel = || (grpc::channel(&self.world, &controller.host, controller.port), None);
+            let (channel, opening_time) = self.standbys.remove(&controller).unwrap_or_else(new_channel);
+            self.opening_time = opening_time;
+            let end = match self.serve(&controller, channel.clone(), timeout).await {
                 Ok(never) => match never {},
                 Err(end) => end,
             };
+            let lasted = self.world.instant().saturating_since(opened_at);
+            if std::mem::take(&mut self.has_answered) && lasted > INTERVAL_MIN {
+                reopenings = REOPENINGS;
+                timeouts.reset();
+                timeout = timeouts.next_pause();
+            } else if matches!(end, LivenessStreamEnd::NotOpened(_)) {
+                timeout = timeouts.next_pause();
+            }
+            let attempts_left = std::mem::take(&mut reopenings);
             let at_once = match &end {
                 LivenessStreamEnd::Refused { code: ErrorCode::StaleBrokerEpoch, message } => {
                     let message = message.clone();
@@ -217,13 +241,19 @@ impl LivenessStream {
                     return;
                 }
                 LivenessStreamEnd::Status(status) if status.code() == tonic::Code::FailedPrecondition => {
-                    self.standbys.insert(controller.clone(), channel);
+                    self.standbys.insert(controller.clone(), (channel, self.opening_time));
                     self.active.follow(&controller, status)
                 }
                 LivenessStreamEnd::Succeeded(successor) => {
                     drop(channel);
                     self.active.set(successor.clone());
                     self.controller_state.urge(successor);
+                    true
+                }
+                LivenessStreamEnd::Status(_) | LivenessStreamEnd::Closed if attempts_left > 0 => {
+                    drop(channel);
+                    reopenings = attempts_left - 1;
+                    same = Some(controller.clone());
                     true
                 }
                 _ => {
@@ -241,7 +271,7 @@ impl LivenessStream {
                 self.controller_state.fell_silent();
             }
             tracing::debug!(%controller, %end, "the liveness stream ended");
-            if self.world.instant().saturating_since(opened_at) > SILENCE_MAX {
+            if lasted > SILENCE_MAX {
                 tracing::info!(event = "controller.lost", %controller, %end, "lost the active controller");
                 backoff.reset();
             }
@@ -255,14 +285,17 @@ impl LivenessStream {
         &mut self,
         controller: &HostPort,
         channel: Channel,
+        timeout: Duration,
     ) -> Result<std::convert::Infallible, LivenessStreamEnd> {
         let (outbox, messages) = mpsc::channel(OUTBOX);
         self.look_at_peers();
         let _ = outbox.try_send(self.message());
         let mut client = BrokerServiceClient::new(channel);
-        let timeout = OPEN_TIMEOUT + self.world.dialers.controllers.extra_time();
+        let timeout = timeout + self.world.dialers.controllers.extra_time();
+        let began = self.world.instant();
         let opened = self.world.timeout(timeout, client.liveness(ReceiverStream::new(messages))).await;
-        let responses = opened.map_err(|_| LivenessStreamEnd::NotOpened)??.into_inner();
+        self.opening_time.get_or_insert(self.world.instant().saturating_since(began));
+        let responses = opened.map_err(|_| LivenessStreamEnd::NotOpened(timeout))??.into_inner();
         self.exchange(controller, outbox, responses).await
     }
 
@@ -297,6 +330,7 @@ impl LivenessStream {
                     }
                     applied = response.metadata_offset;
                     self.on_response(controller, response)?;
+                    self.has_answered = true;
                     continue;
                 }
                 changed = self.report.changed(), if !has_changed => {
@@ -389,6 +423,7 @@ impl LivenessStream {
             position: self.history.position().map(Into::into),
             node_conditions: log::node_conditions(),
             next_heartbeat_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
+            reconnect_ms: self.opening_time.map_or(0, |time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX)),
             silent_peers: peers.map(|(id, epoch)| SilentPeer { broker_id: id.0, broker_epoch: epoch.0 }).collect(),
         }
     }

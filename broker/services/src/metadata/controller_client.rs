@@ -25,8 +25,8 @@ use tonic::{Code, Request, Response, Status};
 
 use super::{BrokerHistory, MetadataCache, log_if_other_history};
 
-/// Time for one attempt at one controller, which may be frozen.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the first attempt at one controller, which may be frozen. It doubles when it has run out, because all may be far.
+const ATTEMPT_TIMEOUTS: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(8));
 
 /// Between two attempts while no active controller is known. It is short, because starts and failovers wait for the election.
 pub const ELECTION_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(100));
@@ -320,13 +320,15 @@ impl ControllerClient {
     {
         let deadline = self.world.instant() + limit;
         let mut backoff = ELECTION_BACKOFF;
+        let mut timeouts = ATTEMPT_TIMEOUTS;
+        let mut attempt_timeout = timeouts.next_pause();
         let mut previous = None;
         let mut refused_since = None;
         loop {
             let left = deadline.saturating_since(self.world.instant());
             let controller = self.active.candidate();
             let attempt = call(self.client(&controller), self.history.request(message()));
-            let attempt = self.world.timeout(left.min(ATTEMPT_TIMEOUT), attempt);
+            let attempt = self.world.timeout(left.min(attempt_timeout), attempt);
             let (last, at_once) = match attempt.await {
                 Ok(Ok(response)) => {
                     log_reached(&controller);
@@ -363,7 +365,8 @@ impl ControllerClient {
                 Err(_) => {
                     self.active.clear(&controller);
                     // An attempt that the deadline cut short says nothing about its controller.
-                    let previous = previous.filter(|_| left < ATTEMPT_TIMEOUT);
+                    let previous = previous.filter(|_| left < attempt_timeout);
+                    attempt_timeout = timeouts.next_pause();
                     (previous.unwrap_or_else(|| format!("{controller}: no answer")), false)
                 }
             };

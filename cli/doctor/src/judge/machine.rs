@@ -12,7 +12,7 @@ use crate::facts::{Facts, NodeFacts};
 const READS_WITHOUT_WAITING: (u32, u32) = (4, 14);
 /// The first version whose `syncfs` reports failed writes (`common/src/fs/kernel.rs`).
 const SYNCFS_REPORTS_FAILURES: (u32, u32) = (5, 8);
-/// The default of `odradek.memory.request.bytes`.
+/// The least default of `odradek.memory.request.bytes`.
 const REQUEST_BYTES: u64 = 16 * MIB;
 /// From 2025, before which this program did not exist, to 2100.
 const PLAUSIBLE_MS: std::ops::Range<i64> = 1_735_689_600_000..4_102_444_800_000;
@@ -59,7 +59,7 @@ pub fn judge_kernel(facts: &Facts, out: &mut Diagnosis) {
         );
     }
     // The kernel begins to pause writers at about three quarters of the limit. Appends run on the threads that serve sockets.
-    let needed = 2 * brokers().map(|broker| broker.network.request_memory_bytes).max().unwrap_or(REQUEST_BYTES);
+    let needed = 2 * brokers().map(|broker| broker.network.request_memory()).max().unwrap_or(REQUEST_BYTES);
     if let Some(limit) = kernel.dirty_bytes_max.filter(|limit| *limit < needed) {
         out.warning(
             "kernel.dirty_limit",

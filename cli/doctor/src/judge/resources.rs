@@ -162,12 +162,12 @@ fn pass_limits(descriptors: Option<u64>, limits: &ProcessLimits, out: &mut Diagn
     out.pass("limit", format!("{descriptors} open files{cores}"));
 }
 
-/// The memory that a node may use at any time, without compaction.
+/// The memory that a node needs, without compaction. A budget that follows the machine counts with its least size.
 fn budget(facts: &Facts, node: &NodeFacts) -> u64 {
     let parts = match &node.node.config {
         // Requests have one budget, and unread responses another of the same size.
         NodeConfig::Broker(config) => [
-            config.network.request_memory_bytes.saturating_mul(2),
+            config.network.request_memory().saturating_mul(2),
             facts.partitions(node).saturating_mul(PARTITION_BYTES),
             facts.load.connections.unwrap_or(0).saturating_mul(CONNECTION_BYTES),
         ],
@@ -209,7 +209,7 @@ fn judge_memory(facts: &Facts, node: &NodeFacts, limits: &ProcessLimits, out: &m
         );
     }
     let used = running.resident_bytes.map(|bytes| format!(", uses {}", out.bytes(bytes))).unwrap_or_default();
-    out.pass("memory", format!("needs up to {}{used}", out.bytes(needed)));
+    out.pass("memory", format!("needs {}{used}", out.bytes(needed)));
 }
 
 fn judge_group_memory(limits: &ProcessLimits, needed: u64, out: &mut Diagnosis) {

@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use odradek_common::control_groups::ControlGroups;
+use odradek_common::control_groups::memory_of_process;
 use odradek_common::fs::{DirEntry, DiskSpace, File, Fs, OpenMode, RealFs, WholeFs};
 use parking_lot::Mutex;
 
@@ -53,9 +53,7 @@ impl MemoryFs {
 
     /// Half of the memory of this machine or container.
     pub fn capacity_of_machine() -> u64 {
-        let info = rustix::system::sysinfo();
-        let machine = info.totalram.saturating_mul(info.mem_unit.into());
-        machine.min(ControlGroups::of_process("self").memory_bytes().unwrap_or(u64::MAX)) / 2
+        memory_of_process() / 2
     }
 
     fn is_outside(&self, path: &Path) -> bool {

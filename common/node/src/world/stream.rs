@@ -21,6 +21,8 @@ use super::{Socket, SocketWriter};
 
 pub(super) fn socket(stream: TcpStream) -> io::Result<Socket> {
     stream.set_nodelay(true)?;
+    // With the kernel's intervals, as in Kafka.
+    rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
     let peer = unmapped(stream.peer_addr()?);
     let local = unmapped(stream.local_addr()?);
     let thread = ThreadMark::current();

@@ -28,6 +28,7 @@ use crate::raft::view::MetadataView;
 /// While all controllers answer, and while one does not.
 const CONTACT_INTERVAL: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// One round trip to a far controller. The channels stay open.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]

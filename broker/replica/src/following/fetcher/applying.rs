@@ -13,6 +13,7 @@ use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 use super::FetcherContext;
 use super::requests::list_offset;
 use super::task::{FetcherTask, log_refusal};
+use crate::following::catch_up::PIECE_BYTES;
 use crate::following::truncation::cut_logs;
 use crate::partition::{
     Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects,
@@ -189,6 +190,8 @@ impl FetcherTask {
         let started = self.context.world.instant();
         let is_large = self.context.large_appends.is_large(records.len(), || started);
         let has_records = !records.is_empty();
+        // The large response of a far leader takes long on any disk.
+        let shows_disk = records.len() <= 2 * PIECE_BYTES as usize;
         let append = move |partition: &Partition, context: &FetcherContext| {
             let image = context.registry.image();
             partition.append_as_follower(following, fetched_from, &records, leader, context.registry.context(&image))
@@ -202,7 +205,12 @@ impl FetcherTask {
         };
         if has_records {
             let now = self.context.world.instant();
-            self.context.large_appends.note(None, started, now);
+            if shows_disk {
+                self.context.large_appends.note(None, started, now);
+            }
+            if self.pauses.is_none() {
+                self.context.recent_appends.add_work(now.saturating_since(started));
+            }
             self.load.on_appended(partition.id, now.saturating_since(started));
         }
         appended

@@ -7,9 +7,9 @@ use std::time::Duration;
 use odradek_broker_core::fetch_session::ClientRequest;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
 use odradek_node::Connection;
-use odradek_wire::Str;
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use odradek_wire::{ApiVersionsRequest, Str};
 
 use super::{FetcherContext, FetcherId};
 use crate::following::source::trouble::SourceTrouble;
@@ -137,4 +137,12 @@ pub(super) async fn list_offset(
         Some(listed) => Err(ErrorCode::from_code(listed.error_code)),
         None => Err(ErrorCode::UnknownServerError),
     })
+}
+
+/// Measures the round trip by a request that needs no work.
+pub(super) async fn round_trip(context: &FetcherContext, connection: &mut Connection) -> io::Result<Duration> {
+    let began = context.world.instant();
+    let timeout = context.config.replication.socket_timeout;
+    context.world.timeout(timeout, connection.call(0, &ApiVersionsRequest::default())).await??;
+    Ok(context.world.instant().saturating_since(began))
 }

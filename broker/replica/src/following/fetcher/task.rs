@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::fetch_window::FetchWindow;
 use odradek_broker_core::fetcher_load::FetcherLoad;
 use odradek_common::time::Instant;
 use odradek_common::{BrokerEpoch, BrokerId};
@@ -13,12 +14,13 @@ use odradek_wire::fetch_request::FetchRequest;
 use odradek_wire::fetch_response::FetchResponse;
 
 use super::mirroring::SourceLink;
-use super::requests::{FETCH_VERSION, PollError, connect, fetch_request};
+use super::requests::{FETCH_VERSION, PollError, connect, fetch_request, round_trip};
 use super::{Fetcher, FetcherContext, Fetchers};
 use crate::contacts::PeerContact;
 use crate::following::catch_up;
 use crate::following::catch_up::CatchUpPause;
 use crate::standing_timer::StandingTimer;
+use crate::throttle::ReplicationSide;
 
 /// An open poll may end by itself for this long, before a request ends it. Partitions that come together are then added
 /// together.
@@ -27,7 +29,7 @@ const END_POLL_AFTER: Duration = Duration::from_millis(3);
 /// Runs for as long as the broker, or as its source.
 pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
     let context = fetchers.context.clone();
-    let pauses = fetcher.id.is_catching_up.then(|| CatchUpPause::new(context.world.instant()));
+    let pauses = fetcher.id.is_catching_up.then(|| CatchUpPause::new(context.world.instant(), &context.recent_appends));
     let load = FetcherLoad::new(context.world.instant());
     let timer = StandingTimer::default();
     let mut task = FetcherTask {
@@ -38,6 +40,7 @@ pub(super) async fn run(fetcher: Arc<Fetcher>, fetchers: Arc<Fetchers>) {
         connection: None,
         link: None,
         pauses,
+        window: FetchWindow::default(),
         load,
         timer,
         contact: None,
@@ -68,6 +71,7 @@ pub(super) struct FetcherTask {
     pub(super) backoff: Backoff,
     /// Only in a fetcher for replicas that catch up.
     pub(super) pauses: Option<CatchUpPause>,
+    window: FetchWindow,
     /// With the registration of the leader that the connection was opened to.
     contact: Option<PeerContact>,
     pub(super) load: FetcherLoad,
@@ -112,19 +116,54 @@ impl FetcherTask {
         match polled {
             Ok(response) => {
                 self.backoff.reset();
+                let received = self.context.world.instant();
                 let bytes = self.apply_response(response).await;
                 let applied = self.context.world.instant();
                 self.balance(applied);
+                if self.window.on_response(bytes, now, received)
+                    && let Err(error) = self.measure_round_trip(applied).await
+                {
+                    return self.fail(&error.into()).await;
+                }
                 self.pause_after(bytes, now, applied).await;
             }
-            Err(error) if self.fetcher.id.is_extra => self.give_up(&error),
-            Err(error) => self.on_failure(&error).await,
+            Err(error) => self.fail(&error).await,
         }
+    }
+
+    async fn fail(&mut self, error: &PollError) {
+        if self.fetcher.id.is_extra { self.give_up(error) } else { self.on_failure(error).await }
+    }
+
+    async fn measure_round_trip(&mut self, now: Instant) -> io::Result<()> {
+        let is_muted = self.link.as_ref().is_some_and(|link| link.muted_until > now);
+        if let (Some(connection), false) = (&mut self.connection, is_muted) {
+            self.window.on_round_trip(round_trip(&self.context, connection).await?, now);
+        }
+        Ok(())
+    }
+
+    /// The size of responses that the distance of the leader calls for. It is at most a second's worth of a throttle, and a quarter
+    /// of the memory for requests.
+    fn window_bytes(&self) -> u32 {
+        let config = &self.context.config;
+        let wanted = self.window.bytes(config.network.request_memory() / 4);
+        if wanted <= catch_up::PIECE_BYTES {
+            return 0;
+        }
+        let throttle = match (&self.link, &self.fetcher.source) {
+            (Some(link), Some(source)) => source.rate().map(|rate| link.share_of(rate)),
+            _ if self.pauses.is_some() => self.context.quotas.lock(ReplicationSide::Follower).rate(),
+            _ => None,
+        };
+        let ceilings = [throttle.and_then(|rate| u32::try_from(rate).ok()), config.fetch_response_ceiling];
+        ceilings.into_iter().flatten().fold(wanted, u32::min)
     }
 
     pub(super) fn disconnect(&mut self) {
         self.connection = None;
         self.link = None;
+        self.window = FetchWindow::default();
         self.fetcher.followed.lock().on_disconnect();
     }
 
@@ -144,7 +183,10 @@ impl FetcherTask {
     async fn pause_after(&mut self, bytes: usize, sent: Instant, now: Instant) {
         match &mut self.pauses {
             Some(pauses) => {
-                let pause = pauses.after(bytes, now.saturating_since(sent), now, &self.context.recent_appends);
+                // The round trip is no work, and the next one is a pause of its own.
+                let round_trip = self.window.round_trip();
+                let piece = now.saturating_since(sent).saturating_sub(round_trip);
+                let pause = pauses.after(bytes, piece, now, &self.context.recent_appends).saturating_sub(round_trip);
                 if !pause.is_zero() {
                     self.context.world.sleep(pause).await;
                 }
@@ -198,6 +240,7 @@ impl FetcherTask {
 
     /// Sends one fetch and waits for its response. A partition that is added meanwhile ends the wait, except at a source.
     async fn poll(&mut self, next: Option<Instant>, now: Instant) -> Result<FetchResponse, PollError> {
+        let window_bytes = self.window_bytes();
         let connection = match &mut self.connection {
             Some(connection) => connection,
             // A connection to a source begins with a comparison of the logs.
@@ -207,7 +250,13 @@ impl FetcherTask {
         let replication = &self.context.config.replication;
         let wait_max = replication.fetch_wait_max;
         let wait_max = next.map_or(wait_max, |next| wait_max.min(next.saturating_since(now)));
-        let session = self.fetcher.followed.lock().session.request();
+        let partition_bytes_max = replication.fetch_partition_bytes_max.max(window_bytes);
+        let partition_bytes_max = self.context.config.fetch_partition_ceiling.unwrap_or(partition_bytes_max);
+        let session = {
+            let mut followed = self.fetcher.followed.lock();
+            followed.bytes_max = i32::try_from(partition_bytes_max).unwrap_or(i32::MAX);
+            followed.session.request()
+        };
         let wait_max = if session.may_wait { wait_max } else { Duration::ZERO };
         let response_bytes_max = match &self.pauses {
             Some(_) if self.context.recent_appends.is_busy(now) => {
@@ -217,9 +266,11 @@ impl FetcherTask {
         };
         let (version, request) = match self.link.as_ref().zip(self.fetcher.source.as_ref()) {
             Some((link, source)) => {
-                (link.fetch_version, link.fetch_request(&self.context, session, wait_max, source.rate()))
+                (link.fetch_version, link.fetch_request(&self.context, session, wait_max, source.rate(), window_bytes))
             }
-            None => (FETCH_VERSION, fetch_request(&self.context, session, wait_max, response_bytes_max)),
+            None => {
+                (FETCH_VERSION, fetch_request(&self.context, session, wait_max, response_bytes_max.max(window_bytes)))
+            }
         };
         let world = &self.context.world;
         let (requests, responses) = connection.halves();

@@ -105,13 +105,14 @@ impl SourceLink {
         mut session: ClientRequest,
         wait_max: Duration,
         bytes_per_second: Option<u64>,
+        window_bytes: u32,
     ) -> FetchRequest {
         if session.is_full() {
             let first = self.served % session.partitions.len().max(1);
             session.partitions.rotate_left(first);
         }
         let bytes_max = response_bytes_max(Arc::strong_count(&self.links) - 1, bytes_per_second);
-        let mut request = fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max);
+        let mut request = fetch_request(context, session, wait_max.min(POLL_WAIT_MAX), bytes_max.max(window_bytes));
         request.replica_state = ReplicaState::default();
         request.min_bytes = 1;
         let wire = |local| self.source_topics.get(&local).cloned().unwrap_or_default();
@@ -145,6 +146,11 @@ impl SourceLink {
             ErrorCode::None | ErrorCode::FetchSessionIdNotFound | ErrorCode::InvalidFetchSessionEpoch => Ok(()),
             code => Err(PollError::Source(code.into())),
         }
+    }
+
+    /// This link's share of a mirror's throttle.
+    pub fn share_of(&self, bytes_per_second: u64) -> u64 {
+        bytes_per_second / (Arc::strong_count(&self.links) as u64 - 1).max(1)
     }
 
     /// A response was applied. One that a quota has emptied confirms nothing.
