@@ -3,6 +3,7 @@
 mod directories;
 mod disasters;
 pub mod disks;
+mod distance;
 mod failover;
 mod flush;
 mod loss;

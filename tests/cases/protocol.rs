@@ -11,5 +11,6 @@ mod idempotence;
 mod leniency;
 mod produce_fetch;
 mod remade_topics;
+mod request_order;
 mod share_delivery;
 pub mod transactions;

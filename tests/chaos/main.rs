@@ -5,6 +5,8 @@
 //! The cluster has three controllers and four brokers, each behind a proxy that identifies the sender. The seed determines
 //! the faults, their victims and durations, and the actions of operators, but not the timing of the processes.
 //!
+//! The seed also draws the distance, the rate and the resets of the links between nodes (`links`), unless `Distance` is left out.
+//!
 //! Brokers are configured to delete records after seconds, and every topic overrides that. A topic that loses its configs
 //! therefore loses its records at once, and the checker finds it.
 //!
@@ -23,6 +25,7 @@ mod files;
 mod history;
 mod java;
 mod keyed;
+mod links;
 mod liveness;
 mod nemesis;
 mod people;
@@ -233,6 +236,7 @@ fn run(
     let mut java = java::JavaWorker::start(cluster)?;
 
     std::thread::scope(|scope| -> anyhow::Result<()> {
+        scope.spawn(|| links::run(cluster, history, seed));
         let mut writers = Vec::new();
         for id in RAW_WRITERS {
             let ledger = &ledger;

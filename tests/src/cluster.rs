@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use rustix::process::{Pid, Signal};
 
 use crate::client::{Client, Connection};
-use crate::faults::Network;
+use crate::faults::{LinkEnd, Network};
 pub use crate::permit::Permit;
 pub use crate::ports::{free_port, free_port_range};
 use crate::process::{self, Process};
@@ -155,6 +155,15 @@ impl Spec {
             cluster.keep_evidence(&error);
             panic!("{error:#}");
         }
+    }
+
+    /// As [`Spec::run`], with proxies whose links `shape` sets before any node starts.
+    pub fn run_shaped(self, shape: impl FnOnce(&Network), body: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
+        let prepare = |cluster: &Cluster| {
+            shape(cluster.network());
+            cluster.format()
+        };
+        self.proxied().run_prepared(prepare, body);
     }
 
     /// Runs a second cluster in the body of [`Spec::run`]. Both count as one, or the second would wait for the end of the first.
@@ -636,6 +645,16 @@ impl Cluster {
     /// The network between the nodes of a `proxied` cluster; it numbers them by their index in `nodes`.
     pub fn network(&self) -> &Network {
         self.network.as_ref().expect("the cluster was made with Spec::proxied")
+    }
+
+    /// A node as an end of links.
+    pub fn link_end(&self, node: &Node) -> LinkEnd {
+        LinkEnd::Node(self.nodes.iter().position(|other| other.name == node.name).expect("a node of this cluster"))
+    }
+
+    /// The number of lines of all controllers' logs that have this event.
+    pub fn controllers_logged(&self, event: &str) -> usize {
+        self.controllers().map(|node| node.log_text().lines().filter(|line| line.contains(event)).count()).sum()
     }
 
     /// Cuts a broker off from everybody. Its own address stays reachable for the test.

@@ -4,6 +4,8 @@
 //! A blocked link moves no byte and reports no error, as in a partitioned network: open connections stay open, and new ones
 //! reach no node. `Network::heal` lets the bytes flow again, or resets the connections that hung, as after a long partition.
 //!
+//! A link may have a [`LinkShape`]: a distance and a rate. Its bytes are delayed in a line, so the distance alone bounds no rate.
+//!
 //! The first bytes identify the sender: a broker names itself in its Kafka requests, and the process behind a gRPC or TLS
 //! connection is found by the connection's ports in `/proc`, which is slow. So the nodes need no configuration, and the tests
 //! no permission. Any other sender is a client.
@@ -19,11 +21,29 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{OnceCell, mpsc, watch};
 
 use crate::cluster::free_port;
 
-const CHUNK_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 256 << 10;
+/// The chunks that are on their way in one direction of a connection.
+const LINE_CHUNKS: usize = 1024;
+/// A link with a rate passes its bytes in this many pieces a second.
+const PIECES_PER_SECOND: u64 = 50;
+
+/// The distance and the rate of a link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LinkShape {
+    pub round_trip: Duration,
+    /// For each connection and direction.
+    pub bytes_per_second: Option<u64>,
+}
+
+impl LinkShape {
+    pub fn far(round_trip_ms: u64) -> Self {
+        Self { round_trip: Duration::from_millis(round_trip_ms), bytes_per_second: None }
+    }
+}
 
 /// An end of a link: a node by its place in the cluster, or every client.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
@@ -36,8 +56,10 @@ pub enum LinkEnd {
 struct LinkRules {
     /// (from, to): no byte goes there.
     blocked: HashSet<(LinkEnd, LinkEnd)>,
-    /// Each chunk of bytes of any link waits this long.
+    /// The bytes of any link take this much longer.
     delay: Duration,
+    /// In both directions. They outlast a healing.
+    shapes: HashMap<(LinkEnd, LinkEnd), LinkShape>,
     /// How often a link was reset when it was healed.
     resets: HashMap<(LinkEnd, LinkEnd), u64>,
 }
@@ -51,7 +73,7 @@ impl LinkRules {
 
 #[derive(Debug)]
 struct NetworkState {
-    rules: watch::Sender<LinkRules>,
+    rules: watch::Sender<Arc<LinkRules>>,
     names: Vec<String>,
     /// The process of each node, while it runs.
     pids: Mutex<Vec<Option<u32>>>,
@@ -71,7 +93,7 @@ impl Network {
     pub fn start(nodes: &[(String, u16, String)]) -> anyhow::Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
         let shared = Arc::new(NetworkState {
-            rules: watch::Sender::new(LinkRules::default()),
+            rules: watch::Sender::default(),
             names: nodes.iter().map(|(name, ..)| name.clone()).collect(),
             pids: Mutex::new(vec![None; nodes.len()]),
         });
@@ -103,30 +125,56 @@ impl Network {
         self.shared.pids.lock()[node] = Some(pid);
     }
 
+    fn change(&self, change: impl FnOnce(&mut LinkRules)) {
+        self.shared.rules.send_modify(|rules| change(Arc::make_mut(rules)));
+    }
+
+    /// Gives a link a distance and a rate.
+    pub fn shape(&self, one: LinkEnd, other: LinkEnd, shape: LinkShape) {
+        self.change(|rules| rules.shapes.extend([((one, other), shape), ((other, one), shape)]));
+    }
+
+    /// Shapes the links of a node to all other nodes.
+    pub fn shape_node(&self, node: usize, shape: LinkShape) {
+        for other in (0..self.addresses.len()).filter(|other| *other != node) {
+            self.shape(LinkEnd::Node(node), LinkEnd::Node(other), shape);
+        }
+    }
+
+    /// Shapes all links between nodes.
+    pub fn shape_nodes(&self, shape: LinkShape) {
+        (0..self.addresses.len()).for_each(|node| self.shape_node(node, shape));
+    }
+
+    /// Ends the open connections of a link.
+    pub fn reset(&self, one: LinkEnd, other: LinkEnd) {
+        self.change(|rules| *rules.resets.entry((one, other)).or_default() += 1);
+    }
+
     /// Blocks one direction of a link.
     pub fn block(&self, from: LinkEnd, to: LinkEnd) {
-        self.shared.rules.send_modify(|rules| _ = rules.blocked.insert((from, to)));
+        self.change(|rules| _ = rules.blocked.insert((from, to)));
     }
 
     /// Blocks all links of a node, in both directions.
     pub fn isolate(&self, node: usize) {
         let others =
             (0..self.addresses.len()).filter(|other| *other != node).map(LinkEnd::Node).chain([LinkEnd::Clients]);
-        self.shared.rules.send_modify(|rules| {
+        self.change(|rules| {
             for other in others {
                 rules.blocked.extend([(LinkEnd::Node(node), other), (other, LinkEnd::Node(node))]);
             }
         });
     }
 
-    /// Every chunk of bytes waits this long.
+    /// Delays the bytes of all links, until `heal`.
     pub fn delay(&self, delay: Duration) {
-        self.shared.rules.send_modify(|rules| rules.delay = delay);
+        self.change(|rules| rules.delay = delay);
     }
 
     /// Unblocks all links. With `reset`, the connections that hung are reset instead of continued.
     pub fn heal(&self, reset: bool) {
-        self.shared.rules.send_modify(|rules| {
+        self.change(|rules| {
             rules.delay = Duration::ZERO;
             for link in rules.blocked.drain().filter(|_| reset) {
                 *rules.resets.entry(link).or_default() += 1;
@@ -161,7 +209,7 @@ struct ProxiedConnection {
     from: Arc<OnceCell<LinkEnd>>,
     to: LinkEnd,
     /// The rules when it was opened.
-    former: LinkRules,
+    former: Arc<LinkRules>,
 }
 
 impl ProxiedConnection {
@@ -185,6 +233,14 @@ impl ProxiedConnection {
         rules.blocked.contains(&if is_back { (to, from) } else { (from, to) })
     }
 
+    async fn shape(&self, rules: &LinkRules) -> LinkShape {
+        let mut shape = LinkShape::default();
+        if rules.shapes.keys().any(|(_, to)| *to == self.to) {
+            shape = rules.shapes.get(&(self.from().await, self.to)).copied().unwrap_or_default();
+        }
+        LinkShape { round_trip: shape.round_trip + 2 * rules.delay, ..shape }
+    }
+
     async fn is_reset(&self, rules: &LinkRules) -> bool {
         if rules.resets == self.former.resets {
             return false;
@@ -194,7 +250,7 @@ impl ProxiedConnection {
     }
 
     /// Waits while one way is blocked, and for ever after a reset: the rules may change between the checks of `reset` and this one.
-    async fn passable(&self, rules: &mut watch::Receiver<LinkRules>, is_back: bool) {
+    async fn passable(&self, rules: &mut watch::Receiver<Arc<LinkRules>>, is_back: bool) {
         loop {
             let now = rules.borrow_and_update().clone();
             let is_open = !self.is_blocked(&now, is_back).await && !self.is_reset(&now).await;
@@ -206,7 +262,7 @@ impl ProxiedConnection {
     }
 
     /// Waits until it is reset.
-    async fn reset(&self, rules: &mut watch::Receiver<LinkRules>) {
+    async fn reset(&self, rules: &mut watch::Receiver<Arc<LinkRules>>) {
         loop {
             let now = rules.borrow_and_update().clone();
             if self.is_reset(&now).await || rules.changed().await.is_err() {
@@ -223,7 +279,7 @@ async fn connect(
     to: LinkEnd,
     target: &str,
 ) -> std::io::Result<()> {
-    let mut first = vec![0; CHUNK_BYTES];
+    let mut first = vec![0; 4096];
     let count = client.read(&mut first).await?;
     first.truncate(count);
     let mut rules = shared.rules.subscribe();
@@ -242,6 +298,9 @@ async fn carry(ends: &ProxiedConnection, mut client: TcpStream, target: &str) ->
     let mut back = ends.shared.rules.subscribe();
     ends.passable(&mut there, false).await;
     ends.passable(&mut back, true).await;
+    // TCP's handshake, and the way of the first bytes.
+    let rules = there.borrow().clone();
+    sleep_until(Instant::now() + ends.shape(&rules).await.round_trip * 3 / 2).await;
     let mut server = TcpStream::connect(target).await?;
     client.set_nodelay(true)?;
     server.set_nodelay(true)?;
@@ -255,26 +314,66 @@ async fn carry(ends: &ProxiedConnection, mut client: TcpStream, target: &str) ->
     }
 }
 
+/// A timer takes a millisecond at least, even for a time that has passed.
+async fn sleep_until(time: Instant) {
+    if time > Instant::now() {
+        tokio::time::sleep_until(time.into()).await;
+    }
+}
+
+/// Carries one direction of a connection, until its end has arrived.
 async fn pump(
     mut from: impl AsyncReadExt + Unpin,
     mut to: impl AsyncWriteExt + Unpin,
-    rules: &mut watch::Receiver<LinkRules>,
+    rules: &mut watch::Receiver<Arc<LinkRules>>,
     ends: &ProxiedConnection,
     is_back: bool,
 ) -> std::io::Result<()> {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    loop {
-        let read = from.read(&mut buffer).await;
-        // Bytes, or an end, that came just before the network went stay with it.
-        ends.passable(rules, is_back).await;
-        let delay = rules.borrow().delay;
-        if !delay.is_zero() {
-            tokio::time::sleep(delay).await;
+    let (line, mut arrivals) = mpsc::channel::<(Instant, Vec<u8>)>(LINE_CHUNKS);
+    let present_shape = async || {
+        let rules = ends.shared.rules.borrow().clone();
+        ends.shape(&rules).await
+    };
+    let receive = async {
+        let mut buffer = Vec::with_capacity(CHUNK_BYTES);
+        let mut free_at = Instant::now();
+        loop {
+            let rate = present_shape().await.bytes_per_second;
+            let piece = rate.map_or(u64::MAX, |rate| rate.div_ceil(PIECES_PER_SECOND));
+            buffer.clear();
+            // An error ends the stream, too.
+            let count = (&mut from).take(piece).read_buf(&mut buffer).await.unwrap_or(0);
+            let shape = present_shape().await;
+            let transfer = Duration::from_secs_f64(rate.map_or(0.0, |rate| count as f64 / rate as f64));
+            // A timer that was late takes nothing from the rate.
+            free_at = (free_at + transfer).max(Instant::now());
+            let _ = line.send((free_at + shape.round_trip / 2, buffer.clone())).await;
+            if count == 0 {
+                return std::future::pending().await;
+            }
+            sleep_until(free_at).await;
+            if shape.round_trip.is_zero() {
+                // A near link holds nothing.
+                drop(line.reserve_many(LINE_CHUNKS).await);
+            }
         }
-        match read? {
-            0 => return Ok(()),
-            count => to.write_all(&buffer[..count]).await?,
+    };
+    let deliver = async {
+        while let Some((due, bytes)) = arrivals.recv().await {
+            sleep_until(due).await;
+            // Bytes, or an end, that came just before the network went stay with it.
+            ends.passable(rules, is_back).await;
+            if bytes.is_empty() {
+                break;
+            }
+            to.write_all(&bytes).await?;
         }
+        Ok(())
+    };
+    tokio::select! {
+        biased;
+        outcome = deliver => outcome,
+        outcome = receive => outcome,
     }
 }
 
@@ -366,7 +465,7 @@ mod tests {
     #[test]
     fn who_comes_is_told_by_its_requests_and_by_its_process() {
         let shared = NetworkState {
-            rules: watch::Sender::new(LinkRules::default()),
+            rules: watch::Sender::default(),
             names: vec!["broker-1".to_owned(), "broker-12".to_owned(), "controller-1".to_owned()],
             pids: Mutex::new(vec![None, None, Some(std::process::id())]),
         };

@@ -38,6 +38,7 @@ pub mod secure;
 pub mod share;
 mod skips;
 pub mod slow_disk;
+pub mod slow_links;
 pub mod tool_shell;
 pub mod verdicts;
 pub mod wire;

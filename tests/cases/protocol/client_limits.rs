@@ -8,17 +8,23 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use odradek_tests::client::{Connection, NewTopic};
 use odradek_tests::cluster::Node;
+use odradek_tests::faults::LinkEnd;
 use odradek_tests::install::has;
+use odradek_tests::slow_links::{MEGABIT, beside_producer, deliver_backlogs};
 use odradek_tests::wire::{Batch, Writer};
 use odradek_tests::{Cluster, Spec, ensure_eq, real, skip, wait_for};
 
 use crate::values;
 
 const LIMIT: Duration = Duration::from_secs(60);
-/// `odradek.memory.request.bytes`, for the bodies of requests, and as much again for answers.
+/// The least default of `odradek.memory.request.bytes`, for the bodies of requests, and as much again for answers.
 const BUDGET: u64 = 16 << 20;
 /// What the allocator and the kernel's accounts of a busy broker add at most.
 const SLACK: u64 = 48 << 20;
+
+fn small_machine() -> Spec {
+    Spec::new(1, 1).set("odradek.memory.request.bytes", BUDGET)
+}
 
 /// A connection from an address of the loopback network, with a receive buffer of this size, if any.
 fn connect(broker: &Node, from: [u8; 4], receive_bytes: Option<u32>) -> anyhow::Result<TcpStream> {
@@ -222,7 +228,7 @@ fn ten_thousand_connections_are_served_in_little_memory() {
 
 #[test]
 fn floods_by_clients_that_do_not_read_hold_no_memory_and_nobody_up() {
-    Spec::new(1, 1).run(|cluster| {
+    small_machine().run(|cluster| {
         let broker = cluster.broker(1);
         let mut client = cluster.client();
         client.limit = LIMIT;
@@ -285,7 +291,7 @@ fn floods_by_clients_that_do_not_read_hold_no_memory_and_nobody_up() {
 
 #[test]
 fn slow_writers_hold_only_their_budget_and_nobody_up_for_long() {
-    Spec::new(1, 1).run(|cluster| {
+    small_machine().run(|cluster| {
         let broker = cluster.broker(1);
         cluster.client().create_topic(&NewTopic::new("others", 1, 1))?;
         others_are_served(cluster, "others")?;
@@ -311,5 +317,41 @@ fn slow_writers_hold_only_their_budget_and_nobody_up_for_long() {
         drop(slow);
         others_are_served(cluster, "others")?;
         Ok(())
+    });
+}
+
+#[test]
+fn producers_on_slow_links_deliver_more_than_the_budget_at_once() {
+    small_machine().proxied().run(|cluster| {
+        let broker = cluster.broker(1);
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::new("slow", 1, 1))?;
+        client.create_topic(&NewTopic::new("near", 1, 1))?;
+        cluster.network().shape(LinkEnd::Clients, cluster.link_end(broker), MEGABIT);
+        beside_producer(&broker.address, "near", || {
+            deliver_backlogs(cluster.bootstrap(), "slow", (20, 1_000), 2 * LIMIT)
+        })?;
+        ensure_eq!(client.end_offset("slow", 0)?, 20_000, "no batch was sent twice");
+        Ok(())
+    });
+}
+
+#[test]
+fn connections_of_clients_and_fetchers_have_keep_alive() {
+    Spec::new(1, 2).run(|cluster| {
+        cluster.client().create_topic(&NewTopic::assigned("followed", &[&[1, 2]]))?;
+        let port = format!(":{:04X}", cluster.broker(1).address.parse::<SocketAddr>()?.port());
+        let mut client = connect(cluster.broker(1), LOCALHOST, None)?;
+        ensure!(is_served(&mut client));
+        let own = format!(":{:04X}", client.local_addr()?.port());
+        wait_for("both ends of the fetcher and the broker's end of the client have the timer", LIMIT, || {
+            // The columns: number, local address, remote address, state (01: established), queues, timer (02: keep-alive).
+            let table = std::fs::read_to_string("/proc/net/tcp")?;
+            let rows = table.lines().map(|line| Vec::from_iter(line.split_whitespace()));
+            let watched = Vec::from_iter(rows.filter(|row| row[3] == "01" && row[5].starts_with("02")));
+            let has_client = watched.iter().any(|row| row[1].ends_with(&port) && row[2].ends_with(&own));
+            let has_fetcher = watched.iter().any(|row| row[2].ends_with(&port));
+            Ok((has_client && has_fetcher).then_some(()))
+        })
     });
 }

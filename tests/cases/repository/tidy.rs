@@ -429,6 +429,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("cold_reader", &[]),
             ("deletion_clock", &[]),
             ("fetch_session", &[]),
+            ("fetch_window", &[]),
             ("fetcher_load", &[]),
             ("log_fate", &[]),
             ("log_source", &[]),

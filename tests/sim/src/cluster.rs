@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 
 use self::security::ClusterAuthority;
 pub use self::sites::Site;
+use crate::links::NodeLinks;
 use crate::linux_fs::LinuxFs;
 use crate::oracle::quorum::QuorumOracle;
 use crate::slow_disk::SlowDisk;
@@ -122,6 +123,7 @@ pub struct Cluster<'a> {
     clients: usize,
     twins: usize,
     shape: Shape,
+    links: NodeLinks,
     /// The number of controllers that the file of a new node lists.
     listed_voters: usize,
     settings: Vec<String>,
@@ -154,6 +156,7 @@ impl<'a> Cluster<'a> {
 
     fn build(seed: u64, shape: Shape, settings: &[&str], authority: Option<ClusterAuthority>) -> Self {
         crate::stall::clear();
+        crate::links::clear();
         crate::addresses::clear();
         crate::oracle::erasures::clear();
         let mut builder = turmoil::Builder::new();
@@ -183,6 +186,7 @@ impl<'a> Cluster<'a> {
             clients: 0,
             twins: 0,
             shape,
+            links: NodeLinks::default(),
             listed_voters: shape.controllers,
             settings: settings.iter().map(|setting| (*setting).to_owned()).collect(),
             authority,
@@ -331,6 +335,9 @@ impl<'a> Cluster<'a> {
             }
         });
         self.nodes.insert(name.to_owned(), Node { id, fs, world, process, dirs, edits, is_up: true });
+        if self.links != NodeLinks::default() {
+            self.link_node(name);
+        }
     }
 
     pub fn count_fault(&mut self, name: &str) {
@@ -543,9 +550,28 @@ impl<'a> Cluster<'a> {
         self.sim.release(a, b);
     }
 
+    /// Sets the links between all nodes, present and later ones.
+    pub fn set_links(&mut self, links: NodeLinks) {
+        if std::mem::replace(&mut self.links, links) != links {
+            self.note(format_args!("{links}"));
+            Vec::from_iter(self.nodes.keys().cloned()).iter().for_each(|name| self.link_node(name));
+        }
+    }
+
+    fn link_node(&mut self, name: &str) {
+        let others = Vec::from_iter(self.nodes.keys().filter(|other| *other != name).cloned());
+        others.iter().for_each(|other| self.set_latency(name, other, None));
+        let addresses = self.nodes.keys().map(|name| self.sim.lookup(name.as_str())).collect();
+        crate::links::set(self.links, addresses, self.seed ^ self.nodes.len() as u64);
+    }
+
     /// Sets the minimum and maximum latency between two hosts. `None` restores the usual one.
     pub fn set_latency(&mut self, a: &str, b: &str, bounds: Option<(Duration, Duration)>) {
-        let (min, max) = bounds.unwrap_or((LATENCY_MIN, LATENCY_MAX));
+        let (min, max) = bounds.unwrap_or_else(|| {
+            let are_nodes = self.nodes.contains_key(a) && self.nodes.contains_key(b);
+            let delay = if are_nodes { self.links.delay(a, b) } else { Duration::ZERO };
+            (delay + LATENCY_MIN, delay + LATENCY_MAX)
+        });
         self.sim.set_link_latency(a, b, min);
         self.sim.set_link_max_message_latency(a, b, max);
     }

@@ -43,6 +43,7 @@ pub mod cluster;
 pub mod entropy;
 pub mod faults;
 pub mod large;
+pub mod links;
 mod linux_fs;
 mod lost_history;
 mod mirroring;

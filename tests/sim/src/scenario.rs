@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use crate::bad_days;
 use crate::cluster::{Cluster, Shape};
 use crate::entropy::on_seeded_thread;
+use crate::links::NodeLinks;
 use crate::mixes;
 use crate::report::{Report, hash_lines};
 
@@ -151,7 +152,12 @@ impl Scenario {
     /// or a failed node ends the run and is in the report.
     pub fn run(&'static self, seed: u64) -> (Report, Vec<String>) {
         let shape = Shape { brokers: self.brokers, ..Shape::drawn(seed) };
-        run(self.name, seed, move || (self.start)(seed, shape, mixes::SETTINGS), self.run)
+        let start = move || {
+            let mut cluster = (self.start)(seed, shape, mixes::SETTINGS);
+            cluster.set_links(NodeLinks::drawn(self.name, seed));
+            cluster
+        };
+        run(self.name, seed, start, self.run)
     }
 }
 

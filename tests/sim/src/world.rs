@@ -25,6 +25,7 @@ use odradek_node::world::{
 };
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
 use turmoil::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use turmoil::net::{TcpListener, TcpStream};
 
@@ -187,9 +188,16 @@ fn socket(stream: TcpStream, gate: Arc<Gate>) -> io::Result<Socket> {
     let peer = stream.peer_addr()?;
     let local = stream.local_addr()?;
     let (reader, writer) = stream.into_split();
+    let (bytes_per_second, lifetime) = crate::links::of_connection(local.ip(), peer.ip());
+    let reset = lifetime.map(|lifetime| Box::pin(tokio::time::sleep(lifetime)));
     Ok(Socket {
-        reader: Box::new(SimReader { half: reader, gate: gate.clone() }),
-        writer: Box::new(SimWriter { half: writer, chunk: Vec::new(), gate }),
+        reader: Box::new(SimReader { half: reader, gate: gate.clone(), reset }),
+        writer: Box::new(SimWriter {
+            half: writer,
+            chunk: Vec::new(),
+            gate,
+            pace: bytes_per_second.map(SendingPace::new),
+        }),
         peer,
         local,
     })
@@ -197,12 +205,17 @@ fn socket(stream: TcpStream, gate: Arc<Gate>) -> io::Result<Socket> {
 
 struct SimReader {
     half: OwnedReadHalf,
+    /// Completes when the connection is reset.
+    reset: Option<Pin<Box<Sleep>>>,
     gate: Arc<Gate>,
 }
 
 impl AsyncRead for SimReader {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         std::task::ready!(self.gate.poll_open(cx));
+        if self.reset.as_mut().is_some_and(|reset| reset.as_mut().poll(cx).is_ready()) {
+            return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+        }
         Pin::new(&mut self.half).poll_read(cx, buffer)
     }
 }
@@ -211,13 +224,54 @@ struct SimWriter {
     half: OwnedWriteHalf,
     chunk: Vec<u8>,
     gate: Arc<Gate>,
+    pace: Option<SendingPace>,
+}
+
+/// Limits the rate of a connection's direction.
+struct SendingPace {
+    bytes_per_second: u64,
+    /// Completes when the earlier bytes have left.
+    free: Pin<Box<Sleep>>,
+}
+
+impl SendingPace {
+    /// The bytes of one write, and those that may wait in the socket's buffer.
+    const BUFFER_BYTES: usize = 16 * 1024;
+
+    fn new(bytes_per_second: u64) -> Self {
+        Self { bytes_per_second, free: Box::pin(tokio::time::sleep(Duration::ZERO)) }
+    }
+
+    fn time_of(&self, bytes: usize) -> Duration {
+        Duration::from_nanos(bytes as u64 * 1_000_000_000 / self.bytes_per_second)
+    }
+}
+
+/// Writes to a socket, at a pace if it has one.
+fn poll_send(
+    half: &mut OwnedWriteHalf,
+    pace: &mut Option<SendingPace>,
+    cx: &mut Context<'_>,
+    bytes: &[u8],
+) -> Poll<io::Result<usize>> {
+    let Some(pace) = pace else { return Pin::new(half).poll_write(cx, bytes) };
+    let now = tokio::time::Instant::now();
+    if pace.free.deadline() > now + pace.time_of(SendingPace::BUFFER_BYTES) {
+        std::task::ready!(pace.free.as_mut().poll(cx));
+    }
+    let written =
+        std::task::ready!(Pin::new(half).poll_write(cx, &bytes[..bytes.len().min(SendingPace::BUFFER_BYTES)]))?;
+    let free_at = pace.free.deadline().max(now) + pace.time_of(written);
+    pace.free.as_mut().reset(free_at);
+    Poll::Ready(Ok(written))
 }
 
 impl AsyncWrite for SimWriter {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
         std::task::ready!(crate::stall::poll(self.half.local_addr()?.ip(), self.half.peer_addr()?.ip(), cx));
         std::task::ready!(self.gate.poll_open(cx));
-        let written = std::task::ready!(Pin::new(&mut self.half).poll_write(cx, buffer))?;
+        let Self { half, pace, .. } = &mut *self;
+        let written = std::task::ready!(poll_send(half, pace, cx, buffer))?;
         BYTES_WRITTEN.set(BYTES_WRITTEN.get() + written as u64);
         Poll::Ready(Ok(written))
     }
@@ -252,7 +306,7 @@ impl SocketWriter for SimWriter {
             Err(error) => return Poll::Ready(Err(error)),
         };
         let Some(bytes) = this.chunk.get(..read) else { return Poll::Ready(Ok(0)) };
-        Pin::new(&mut this.half).poll_write(cx, bytes)
+        poll_send(&mut this.half, &mut this.pace, cx, bytes)
     }
 }
 

@@ -109,6 +109,11 @@ impl Cluster<'_> {
         Some((self.site.controller(id as usize - 100), term))
     }
 
+    /// The number of entries that the site's controllers have committed.
+    pub fn committed_entries(&self) -> usize {
+        self.quorums[self.site as usize].committed_count()
+    }
+
     /// The membership, if all controllers in service have stored the same one, and it names their directories and ports.
     pub fn settled_membership(&self) -> Option<Membership> {
         let mut agreed = None;
