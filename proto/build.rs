@@ -27,8 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .bytes(".odradek.broker.v1.ForwardResponse")
         .skip_debug([".odradek.metadata.v1.ScramCredentialRecord", ".odradek.admin.v2.SetUserPasswordRequest"])
         .skip_debug([".odradek.metadata.v1.MirrorSecret", ".odradek.admin.v2.MirrorSourceSettings"])
-        // It is rare, and would make every record larger.
+        // They are rare, and would make every record larger.
         .boxed(".odradek.metadata.v1.Record.kind.mirror")
+        .boxed(".odradek.metadata.v1.Record.kind.loss")
         // Equal requests must have equal encodings, and the log must not depend on the order of a hash table.
         .btree_map(".odradek.admin.v2")
         .btree_map(".odradek.metadata.v1")

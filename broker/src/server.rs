@@ -112,7 +112,6 @@ async fn serve(world: World, config: BrokerConfig, options: BrokerOptions, shutd
     let replicas = opened.replicas.clone();
     let dirs = Arc::downgrade(&opened.dirs);
     let health = replicas.watch_health();
-    // Without metrics nobody reads the lag.
     let lag = config.has_metrics().then(LagBoard::default);
     metrics::register_logs(exporter.metrics(), &world, &replicas, lag.clone().unwrap_or_default());
     let previous_broker_epoch = opened.previous.epoch.filter(|_| !opened.previous.has_lost);
@@ -243,7 +242,7 @@ async fn join(
     let liveness =
         Liveness::start(world, &controller, incarnation, pace, &cache, controller_state, replicas.contacts.clone());
     let lag_interval = config.groups.lag_interval;
-    let lag = lag.filter(|_| !lag_interval.is_zero()).map(|board| {
+    let lag = (!lag_interval.is_zero()).then(|| {
         let watch = LagWatch {
             world: world.clone(),
             config: config.clone(),
@@ -252,7 +251,7 @@ async fn join(
             replicas: replicas.clone(),
             groups: groups.clone(),
             peers: peers.clone(),
-            board,
+            board: lag,
             series_max: config.groups.lag_metrics_max,
         };
         world.spawn("lag of groups", watch.run(lag_interval))
@@ -332,10 +331,19 @@ async fn open_logs(
     let requests = ControllerRequests::new(controller.clone(), config.node_id, broker_epoch.clone());
     let dirs = Arc::new(dirs);
     metrics::register_recovery(exporter.metrics(), config.node_id, &dirs);
+    let on_disk = dirs.clone();
+    let files = move || {
+        if on_disk.epoch_of_last_stop().is_some() {
+            on_disk.accept_copied_files();
+        }
+        (on_disk.files_id(), on_disk.has_copied_files(odradek_metadata::broker_copy::FILE_NAME))
+    };
+    let (files_id, has_copied_files) = world.on_disk(files).await;
     let replicas = ReplicaManager::start(world.clone(), config.clone(), dirs.clone(), Arc::new(requests), store);
     let (position, replicas) = futures::join!(stored_position(world, &dirs), replicas);
     controller.history.start_at(position);
     let epoch = dirs.epoch_of_last_stop().map(BrokerEpoch);
-    let previous = LastStop { epoch, has_lost: dirs.has_lost() };
+    let stored_offset = position.map_or(0, |position| position.offset);
+    let previous = LastStop { epoch, has_lost: dirs.has_lost(), files_id, has_copied_files, stored_offset };
     Ok(OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous })
 }

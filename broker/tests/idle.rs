@@ -69,6 +69,10 @@ impl ControllerChannel for Nobody {
         Box::pin(std::future::pending())
     }
 
+    fn report_losses(&self, _: Vec<odradek_metadata::losses::Loss>) -> BoxFuture<Result<(), ErrorCode>> {
+        Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
+    }
+
     fn commit_remote(&self, _: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
         Box::pin(std::future::pending())
     }

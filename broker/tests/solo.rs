@@ -189,6 +189,10 @@ impl BrokerService for Service {
             has_remote_storage: request.has_remote_storage,
             log_dirs: request.log_dirs.iter().map(|id| uuid(id)).collect(),
             previous_broker_epoch: BrokerEpoch(request.previous_broker_epoch),
+            files_id: request.files_id,
+            has_copied_files: request.has_copied_files,
+            stored_offset: request.stored_offset,
+            is_old_address_served: false,
         };
         Ok(Response::new(match self.decide(|decider, context| decider.register_broker(context, &wanted)) {
             Ok(epoch) => RegisterBrokerResponse { broker_epoch: epoch.0, ..Default::default() },

@@ -8,6 +8,7 @@ pub mod doctor;
 mod error;
 pub mod features;
 pub mod log;
+mod loss;
 pub mod manual;
 pub mod mirror;
 mod partitions;
@@ -36,6 +37,7 @@ pub use self::cert::{CertCommand, CertIssueArgs, CertRenewArgs, CertificateName}
 pub use self::cert::{CertRotateArgs, RotationStep};
 pub use self::cert_revoke::CertRevokeArgs;
 pub use self::log::{DecoderFlags, LogCommand, LogDumpArgs, LogVerifyArgs};
+pub use self::loss::LossCommand;
 pub use self::partitions::{
     DecommissionArgs, ElectCommand, ReassignCancelArgs, ReassignCommand, ReassignDiskArgs, ReassignPlanArgs,
     ReassignRunArgs, RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
@@ -152,6 +154,9 @@ pub enum Command {
     /// Delete records.
     #[command(subcommand)]
     Records(RecordsCommand),
+    /// List, show and acknowledge losses of records.
+    #[command(subcommand, aliases = ["losses"])]
+    Loss(LossCommand),
     /// Check the object store of tiered storage.
     #[command(subcommand)]
     Remote(remote::RemoteCommand),

@@ -50,11 +50,14 @@ pub struct DirEntry {
     pub is_dir: bool,
 }
 
-/// Size of a file system and its free space, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Size of a file system and its free space, in bytes and in inodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskSpace {
     pub total: u64,
     pub available: u64,
+    /// 0 if the file system has no fixed number.
+    pub inodes_total: u64,
+    pub inodes_available: u64,
 }
 
 /// Intended use of a range of a file, as a hint for the page cache.
@@ -112,6 +115,14 @@ pub trait Fs: Send + Sync + Debug {
         }
     }
     fn space(&self, path: &Path) -> io::Result<DiskSpace>;
+    /// Whether the file was created after its last modification, as by `cp -a`, `rsync -a` or `tar`.
+    fn is_copy(&self, _path: &Path) -> io::Result<bool> {
+        Ok(false)
+    }
+    /// A number that names this file during this boot of the machine. A copy of the file has another one. 0: unknown.
+    fn identity(&self, _path: &Path) -> io::Result<u64> {
+        Ok(0)
+    }
     /// Length of a file, by its path.
     fn len(&self, path: &Path) -> io::Result<u64> {
         self.open(path, OpenMode::Read)?.len()

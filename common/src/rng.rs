@@ -41,3 +41,8 @@ impl Rng for SplitMix64 {
         z ^ (z >> 31)
     }
 }
+
+/// One number for several, which is the same in every version.
+pub fn mix(numbers: impl IntoIterator<Item = u64>) -> u64 {
+    numbers.into_iter().fold(0, |mixed, number| SplitMix64::new(mixed ^ number).next_u64())
+}

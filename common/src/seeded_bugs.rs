@@ -137,6 +137,10 @@ bugs! {
     MirrorCutsUnasked = "mirror-cuts-unasked", noticed by "diverged-source";
     /// The transactions that were open at the source stay open after a failover, and block `read_committed` forever.
     FailoverLeavesTransactions = "failover-leaves-transactions", noticed by "failover-and-back";
+    /// The last known leader leads after an unclean stop, whatever the other replicas have, and they cut their logs to its end.
+    NameProvesLog = "name-proves-log", noticed by "erring";
+    /// A process with the directory id of a registered broker proves that broker's end.
+    DirectoryIdProvesEnd = "directory-id-proves-end", noticed by "erring";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]

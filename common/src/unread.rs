@@ -3,6 +3,9 @@
 //! Producers choose timestamps, so a timestamp may be missing or ahead. An observer that reads the log's end repeatedly knows for
 //! itself how long a record has waited. The brokers' metrics and `insight::lag` of the client both use this module. It reads no clock.
 
+/// A group without members and commits for this long is taken to be stopped on purpose.
+pub const ABANDONED_MS: i64 = 3_600_000;
+
 /// The log ends that a watch remembers. Older ones are further apart.
 const SIGHTINGS_MAX: usize = 16;
 

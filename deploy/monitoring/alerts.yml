@@ -242,6 +242,15 @@ groups:
             Run `odradek group why` with the name of the group. Produce the records again if they are needed, lengthen the
             retention, and reset the group's offsets.
 
+      - alert: OdradekRecordsLost
+        expr: max by (job) (odradek_losses_unacknowledged) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: The ledger has {{ $value }} losses of records that nobody has acknowledged.
+          action: >-
+            Run `odradek loss list`. Produce the records again if they are needed, and run `odradek loss ack`.
+
       - alert: OdradekRebalanceLoop
         expr: >-
           rate(kafka_server_group_coordinator_metrics_group_completed_rebalance_count[5m])

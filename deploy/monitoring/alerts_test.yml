@@ -336,6 +336,18 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekRecordsLost
+    interval: 1m
+    input_series:
+      - series: odradek_losses_unacknowledged{job="odradek-sick"}
+        values: 0 0 1+0x20
+      - series: odradek_losses_unacknowledged{job="odradek-well"}
+        values: 0 1 0+0x20
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekRecordsLost", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekRebalanceLoop
     interval: 1m
     input_series:

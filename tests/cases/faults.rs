@@ -8,6 +8,7 @@ mod failover;
 mod flush;
 mod loss;
 mod many_partitions;
+mod mistakes;
 mod outages;
 mod refused_starts;
 mod restart;

@@ -1,7 +1,7 @@
 //! A disk small enough to be filled, and copies of files.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 
 use anyhow::{Context, ensure};
 
@@ -56,22 +56,24 @@ impl SmallDisk {
         crate::wait_for("the disk is full", std::time::Duration::from_secs(10), || {
             let used = rustix::fs::statvfs(&self.path)?;
             let pages = used.f_blocks - used.f_bfree;
-            let output = self.resize(&(pages * used.f_frsize).to_string())?;
-            ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-            Ok(Some(()))
+            self.remount(&format!("size={}", pages * used.f_frsize)).map(Some)
         })
     }
 
     pub fn clear(&self) -> anyhow::Result<()> {
-        let output = self.resize(&format!("{}m", self.mebibytes))?;
-        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
+        self.remount(&format!("size={}m", self.mebibytes))
     }
 
-    fn resize(&self, size: &str) -> anyhow::Result<Output> {
+    pub fn limit_inodes(&self, count: u32) -> anyhow::Result<()> {
+        self.remount(&format!("nr_inodes={count}"))
+    }
+
+    fn remount(&self, option: &str) -> anyhow::Result<()> {
         let mut command = Command::new("mount");
-        command.args(["-o", &format!("remount,size={size}")]).arg(&self.path);
-        command.output().context("mount")
+        command.args(["-o", &format!("remount,{option}")]).arg(&self.path);
+        let output = command.output().context("mount")?;
+        ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        Ok(())
     }
 }
 

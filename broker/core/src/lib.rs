@@ -35,6 +35,7 @@ pub mod lag;
 pub mod log_fate;
 pub mod log_source;
 pub mod mirror_source;
+pub mod missed_records;
 pub mod partition;
 pub mod peer_silence;
 pub mod purgatory;

@@ -2,9 +2,13 @@
 //!
 //! A log is erased only for a decision that this broker has seen: the deletion of its topic id, or the record that has moved its
 //! replica away. The absence of a topic or of a replica is no decision, because the metadata may be older than the log.
+//!
+//! A cut and a move destroy records only if the leader's log has them, or if they were never committed. The ledger of losses says
+//! where that is in doubt.
 
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{BrokerId, LeaderEpoch, TopicIdPartition};
+use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,9 +21,9 @@ pub enum LogFate {
     SetAside,
 }
 
-/// `has_seen_move`: this broker has replayed the record that took the replica from it.
-pub fn decide(id: TopicIdPartition, local: BrokerId, image: &Image, has_seen_move: bool) -> LogFate {
-    if has_seen_move || image.is_removed_topic(id.topic_id) {
+/// `has_seen_removal`: this broker has replayed the record that took the replica from it, or that deleted its topic for good.
+pub fn decide(id: TopicIdPartition, local: BrokerId, image: &Image, has_seen_removal: bool) -> LogFate {
+    if has_seen_removal || image.is_removed_topic(id.topic_id) {
         LogFate::Erase
     } else if image.kept_topic(id.topic_id).is_some() {
         LogFate::Keep
@@ -30,6 +34,43 @@ pub fn decide(id: TopicIdPartition, local: BrokerId, image: &Image, has_seen_mov
     } else {
         LogFate::SetAside
     }
+}
+
+/// How far a log reaches.
+#[derive(Clone, Copy, Debug)]
+pub struct LogReach {
+    /// Of the last record.
+    pub last_epoch: LeaderEpoch,
+    pub high_watermark: Offset,
+    pub end: Offset,
+}
+
+impl LogReach {
+    /// Of a log that is not open.
+    pub const UNKNOWN: Self =
+        Self { last_epoch: LeaderEpoch::NONE, high_watermark: Offset::ZERO, end: Offset(i64::MAX) };
+}
+
+/// The elections after the log's last record that may have lost committed records.
+fn later_elections(id: TopicIdPartition, log: LogReach, image: &Image) -> impl Iterator<Item = &Loss> {
+    let known = image.losses().of_partition(id);
+    known
+        .filter(move |loss| loss.is_of_election() && loss.leader_epoch > log.last_epoch)
+        .chain(image.losses().overflow())
+}
+
+/// Whether a log may have records that the ledger counts as lost. A move sets such a log aside.
+pub fn may_have_lost_records(id: TopicIdPartition, log: LogReach, image: &Image) -> bool {
+    let damaged =
+        image.losses().of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged);
+    later_elections(id, log, image).chain(damaged).any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
+}
+
+/// Whether a follower that cuts its log at `offset` keeps the records behind it. Its high watermark lags, so after an unclean
+/// election the records above it may be committed too.
+pub fn keeps_tail(id: TopicIdPartition, log: LogReach, offset: Offset, image: &Image) -> bool {
+    let may_be_committed = offset < log.high_watermark || later_elections(id, log, image).next().is_some();
+    offset < log.end && may_be_committed && !active(Bug::NameProvesLog)
 }
 
 /// A stray with the id of a partition that has no other log on this broker.
@@ -95,6 +136,33 @@ mod tests {
             let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(partition) };
             assert_eq!(decide(at, BrokerId(broker), &image, has_seen_move), expected, "{what}");
             assert_eq!(decide(at, BrokerId(broker), &Image::new(), false), LogFate::SetAside);
+        }
+    }
+
+    #[test]
+    fn records_that_may_be_committed_survive_a_cut_and_a_move() {
+        let at = TopicIdPartition { topic_id: Uuid([7; 16]), partition: PartitionIndex(0) };
+        let log = LogReach { last_epoch: LeaderEpoch(4), high_watermark: Offset(100), end: Offset(120) };
+        let election = |epoch, from: Option<i64>| Loss {
+            leader_epoch: LeaderEpoch(epoch),
+            from: from.map(Offset),
+            ..Loss::new(LossCause::UncleanElection, at)
+        };
+        for (what, loss, cut, expected) in [
+            ("an ordinary failover", None, 100, (false, false)),
+            ("below the high watermark", None, 99, (true, false)),
+            ("after an unclean election", Some(election(5, Some(110))), 110, (true, true)),
+            ("whose leader has not reported", Some(election(5, None)), 110, (true, true)),
+            ("whose leader had all", Some(election(5, Some(120))), 120, (false, false)),
+            ("long after one", Some(election(4, Some(10))), 110, (false, false)),
+            ("beside a damaged replica", Some(Loss::new(LossCause::DamagedSegment, at)), 110, (false, true)),
+            ("beside a full ledger", Some(Loss::new(LossCause::Overflow, Loss::NO_PARTITION)), 110, (true, true)),
+        ] {
+            let mut image = Image::new();
+            let records = Vec::from_iter(loss.map(|loss| Record { kind: Some(loss.record()) }));
+            image.apply_records(&records, 1).expect("they fit");
+            let found = (keeps_tail(at, log, Offset(cut), &image), may_have_lost_records(at, log, &image));
+            assert_eq!(found, expected, "{what}");
         }
     }
 

@@ -64,7 +64,8 @@ pub struct LogFacts {
     pub closed: Vec<ClosedLog>,
     pub home: HomeDir,
     pub suspicion: Option<Suspicion>,
-    /// The replica is in the ISR or the ELR, or is the last known leader: it counts as one that has all records.
+    /// The replica is in the ISR or the ELR, or is the last known leader: it counts as one that has all records. While no replica
+    /// is known to be complete, each may count.
     pub counts: bool,
     pub is_led_elsewhere: bool,
     /// A log directory cannot be looked into.

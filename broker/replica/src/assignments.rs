@@ -11,7 +11,7 @@ use std::sync::Arc;
 use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_core::log_source::Suspicion;
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::{BrokerEpoch, BrokerId, TopicId, TopicIdPartition, TopicPartition};
+use odradek_common::{BrokerEpoch, TopicId, TopicIdPartition, TopicPartition};
 use odradek_metadata::{Delta, Image, PartitionRegistration, ResourceType, Topic};
 use odradek_node::World;
 use tokio::sync::watch;
@@ -45,6 +45,7 @@ impl Assignments {
     /// Applies one change of metadata. `image` is the state after `delta`.
     pub fn apply(&self, image: &Arc<Image>, delta: &Delta) {
         self.registry.set_image(image.clone());
+        self.deletion.kept.note_removals(delta);
         let mut departed = Vec::new();
         for topic in &delta.removed_topics {
             for (partition, _) in topic.partitions() {
@@ -74,6 +75,7 @@ impl Assignments {
         self.deletion.delete(departed);
         self.fetchers.on_mirrors_changed(image, delta);
         self.applied.send_replace(Some(image.clone()));
+        self.opener.held.on_change();
         if is_first || !delta.kept_topics.is_empty() {
             self.deletion.kept.notify();
         }
@@ -99,7 +101,7 @@ impl Assignments {
                     departed.extend(self.remove(id, Some(registration), delta));
                     continue;
                 }
-                self.opener.held.set_orphan(id, is_orphan(registration));
+                self.opener.held.set_leaderless(id, !registration.has_leader());
                 if let Some(partition) = self.registry.get(id) {
                     let was_leader = || delta.before.partition(*topic_id, *index).is_some_and(|it| it.leader == local);
                     elected += usize::from(registration.leader == local && !was_leader());
@@ -200,7 +202,7 @@ impl Assignments {
     ) -> Option<DepartedLog> {
         let partition = self.registry.take(id)?;
         self.fetchers.remove(id);
-        self.opener.held.set_orphan(id, false);
+        self.opener.held.set_leaderless(id, false);
         let (log, was_opening, wake) = partition.close(moved, delta.is_replayed);
         wake.fire();
         self.moves.cancel_move(&partition);
@@ -264,10 +266,4 @@ impl Assignments {
             self.found.suspect_missing(partition.id);
         }
     }
-}
-
-/// Whether the partition has no leader, and no replica that is known to have all records.
-fn is_orphan(registration: &PartitionRegistration) -> bool {
-    let PartitionRegistration { leader, isr, elr, last_known_elr, .. } = registration;
-    *leader == BrokerId::NONE && isr.is_empty() && elr.is_empty() && last_known_elr.is_empty()
 }

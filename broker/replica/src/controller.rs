@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use odradek_broker_core::partition::{IsrCommitted, IsrProposal};
 use odradek_common::remote::RemoteHead;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicId, TopicIdPartition, Uuid};
+use odradek_metadata::losses::Loss;
 use odradek_node::world::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -73,6 +74,9 @@ pub trait ControllerChannel: Send + Sync {
     /// older controller.
     fn report_logs(&self, logs: Vec<LogReport>)
     -> BoxFuture<Result<Vec<Result<PartitionEpoch, ErrorCode>>, ErrorCode>>;
+
+    /// Adds to the ledger of losses. Errors as above.
+    fn report_losses(&self, losses: Vec<Loss>) -> BoxFuture<Result<(), ErrorCode>>;
 
     /// Returns one code for each head. Errors as above.
     fn commit_remote(&self, commit: RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>>;

@@ -11,6 +11,7 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::remote::RemoteStore;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, ErrorCode, LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
+use odradek_metadata::losses::Loss;
 use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::Lane;
@@ -41,6 +42,7 @@ use super::upkeep::Upkeep;
 use super::upkeep::cleaner::LogCleaner;
 use super::upkeep::disks::DiskWatcher;
 use super::upkeep::kept_review::KeptLogReview;
+use super::upkeep::ledger::LedgerReporter;
 use super::upkeep::moves::LogMoves;
 use super::upkeep::retention::Retention;
 
@@ -272,6 +274,13 @@ impl ReplicaManager {
             controller: controller.clone(),
         };
         tasks.spawn("lost records", losses.run());
+        let ledger = LedgerReporter {
+            world: world.clone(),
+            dirs: self.dirs.clone(),
+            registry: registry.clone(),
+            controller: controller.clone(),
+        };
+        tasks.spawn("ledger of losses", ledger.run());
         let kept_logs = KeptLogReview {
             world: world.clone(),
             dirs: self.dirs.clone(),
@@ -307,6 +316,11 @@ impl ReplicaManager {
             tasks.spawn("log write-back", super::upkeep::write_back::run(world.clone(), dir.clone()));
             tasks.spawn("log moves", moves.clone().run_moves(dir.id));
         }
+    }
+
+    /// Passes a finding on to the ledger of losses.
+    pub fn report_loss(&self, loss: Loss) {
+        self.registry.losses.add(loss);
     }
 
     /// Ends replication, flushes and closes every log, writes the checkpoints and, with a broker epoch, the marker of a

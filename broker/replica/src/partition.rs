@@ -94,7 +94,7 @@ use log_end::LogEnd;
 pub(super) use mirror_sample::MirrorSample;
 use mirroring::PartitionMirror;
 pub(super) use moving::{CopyError, SwapOutcome};
-pub(super) use reaching::reach;
+pub(super) use reaching::{log_reach, reach};
 pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
 pub(super) use tiering::{HeadCut, LedTiers, RemoteRestart, TieringConfig};

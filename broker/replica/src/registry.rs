@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use super::partition::{Partition, PartitionContext};
 use super::traffic::{ReplicaCounters, TrafficLedger};
 use super::types::{CurrentLeader, FetchResult, PartitionError};
+use super::upkeep::ledger::PendingLosses;
 use odradek_node::thread_copies::ThreadCopies;
 
 /// Partitions that a task visits without a break: some tens of microseconds.
@@ -38,6 +39,7 @@ pub(super) struct PartitionRegistry {
     pub counters: Arc<ReplicaCounters>,
     /// Locked for new partitions and for metrics, never for a request.
     pub ledger: Mutex<TrafficLedger>,
+    pub losses: Arc<PendingLosses>,
     clock: Mutex<DeletionClock>,
 }
 
@@ -61,6 +63,7 @@ impl PartitionRegistry {
             listed: Mutex::default(),
             counters: Arc::default(),
             ledger: Mutex::default(),
+            losses: Arc::default(),
         }
     }
 

@@ -81,7 +81,7 @@ impl RemoteTier {
         let RemoteContext { world, dirs, configs, .. } = &context;
         let bucket = Arc::new(Bucket::new(world.clone(), store, configs.clone()));
         Self {
-            reader: Arc::new(RemoteReader::new(bucket.clone(), dirs.clone())),
+            reader: Arc::new(RemoteReader::new(bucket.clone(), dirs.clone(), context.registry.losses.clone())),
             commits: HeadCommits::default(),
             uploads: Uploads::new(&configs.live()),
             claim: StoreClaim::default(),

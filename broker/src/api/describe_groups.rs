@@ -99,7 +99,12 @@ fn to_proto(history: RebalanceHistory) -> proto::GroupHistory {
         moves: entry.moves.into_iter().map(one_move).collect(),
         moved: count(entry.moved),
     });
-    proto::GroupHistory { since_ms: history.since_ms, dropped: history.dropped, rebalances: rebalances.collect() }
+    proto::GroupHistory {
+        since_ms: history.since_ms,
+        dropped: history.dropped,
+        rebalances: rebalances.collect(),
+        committed_ms: history.committed_ms,
+    }
 }
 
 fn failed(group_id: Str, error: ErrorCode) -> DescribedGroup {

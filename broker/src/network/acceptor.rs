@@ -109,6 +109,10 @@ impl Acceptor {
 fn log_end(listener: &str, peer: SocketAddr, ended: ConnectionEnd) {
     match ended {
         ConnectionEnd::Read(ReadError::Frame(error)) => health::log_bad_frame(listener, peer, &error),
+        ConnectionEnd::Read(ReadError::Stalled { .. }) => health::log_stalled(listener, peer, &ended),
+        ConnectionEnd::Write(ref error) if error.kind() == std::io::ErrorKind::TimedOut => {
+            health::log_stalled(listener, peer, &ended);
+        }
         ended => tracing::debug!(%peer, %ended, "a connection ended"),
     }
 }

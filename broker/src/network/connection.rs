@@ -40,6 +40,9 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(600);
 /// A fetch waits at most this long if its client sends no more. Nearly all such clients have left, and a poll may ask for days.
 const CLOSED_POLL_MAX: Duration = Duration::from_secs(5);
 
+/// The interval at which a poll with a request behind it checks whether its client has left.
+const LEFT_INTERVAL: Duration = Duration::from_millis(100);
+
 /// After a large request, further ones that have arrived completely are handled before its response is sent, up to this many
 /// bytes of requests: responses sent together cost one call and wake their client once. Small requests are received together
 /// anyway, and to look for more of them only delayed each response.
@@ -76,6 +79,7 @@ pub(super) struct Connection {
     idle_timer: Option<BoxFuture<()>>,
     /// Ends a poll after the client's last byte.
     closed_timer: Option<BoxFuture<()>>,
+    left_timer: Option<BoxFuture<()>>,
     last_request: Instant,
     /// When the first request since the task's last yield started.
     slice_began: Option<Instant>,
@@ -150,6 +154,7 @@ impl Connection {
             response_memory,
             idle_timer: None,
             closed_timer: None,
+            left_timer: None,
             reauthentication: session.map(Reauthentication::new),
             activity,
             api,
@@ -286,12 +291,29 @@ impl Connection {
         if let Some(ended) = self.ended.take_if(|_| self.queue.is_empty()) {
             return Poll::Ready(Err(ended.into()));
         }
-        if self.ended.is_some() && self.give_up_first(cx) {
+        if (self.ended.is_some() || self.has_left_unread(cx)) && self.give_up_first(cx) {
             return Poll::Ready(Ok(ConnectionEvent::ResponseReady));
         }
         // The task waits now, unless the connection ends, so others run.
         self.slice_began = None;
         self.poll_idle(cx)
+    }
+
+    /// Whether the client has closed behind a request that waits for its turn. Nothing reads meanwhile, so a timer looks.
+    fn has_left_unread(&mut self, cx: &mut Context<'_>) -> bool {
+        let is_poll = |entry: &QueueEntry| matches!(entry.api(), Some(ApiKey::Fetch | ApiKey::ShareFetch));
+        if !self.queue.front().is_some_and(is_poll) || self.frames.next_api().is_none() {
+            return false;
+        }
+        while !self.writer.is_closed_by_peer() {
+            let world = &self.api.world;
+            let timer = self.left_timer.get_or_insert_with(|| world.clock.sleep_until(world.instant() + LEFT_INTERVAL));
+            if timer.as_mut().poll(cx).is_pending() {
+                return false;
+            }
+            self.left_timer = None;
+        }
+        true
     }
 
     /// Ends the wait of the first request, if it is one that nobody needs after the client's last byte.

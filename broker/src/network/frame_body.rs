@@ -144,14 +144,15 @@ impl FrameBody {
         if self.try_grow(memory) {
             return;
         }
-        let class = match (self.class, &self.stage) {
-            // It has what it would wait for.
-            (MemoryClass::Control, BodyStage::Prompt) => return self.stage = BodyStage::Slow,
-            (MemoryClass::Control, _) => MemoryClass::Control,
-            _ => MemoryClass::Reserved,
-        };
-        self.resize(self.buffer.len());
-        self.permit.shrink(self.room);
+        if matches!(self.stage, BodyStage::Prompt) {
+            // It reads on. Only a frame that reads shows that its client has stalled, and must return the fast clients' memory.
+            if self.class != MemoryClass::Control {
+                self.resize(self.bytes.min(self.buffer.len() + ROOM_BYTES_MIN));
+                self.permit.shrink(self.room);
+            }
+            return self.stage = BodyStage::Slow;
+        }
+        let class = if self.class == MemoryClass::Control { MemoryClass::Control } else { MemoryClass::Reserved };
         self.stage = BodyStage::Waiting(memory.take(class, self.bytes));
     }
 
@@ -232,10 +233,12 @@ mod tests {
         second: u64,
         bytes: usize,
         bytes_per_second: usize,
+        /// Its link fails after so many bytes.
+        stalls_at: usize,
     }
 
     fn sent(second: u64, bytes: usize, bytes_per_second: usize) -> SentFrame {
-        SentFrame { second, bytes, bytes_per_second }
+        SentFrame { second, bytes, bytes_per_second, stalls_at: bytes }
     }
 
     /// Runs for two minutes. Returns each frame's seconds, as `Err` if it was given up, and the most memory that all held.
@@ -254,7 +257,8 @@ mod tests {
                     continue;
                 }
                 // As in TCP, the sender stops while the socket's buffer is full.
-                link.arrived = (link.arrived + frame.bytes_per_second / 20).min(link.read + MIB / 16);
+                link.arrived =
+                    (link.arrived + frame.bytes_per_second / 20).min(link.read + MIB / 16).min(frame.stalls_at);
                 let begun = body.get_or_insert_with(|| FrameBody::new(frame.bytes, MemoryClass::Prompt, &[], &memory));
                 let mut context = Context::from_waker(Waker::noop());
                 let polled = std::pin::pin!(tokio::task::unconstrained(std::future::poll_fn(|cx| {
@@ -298,5 +302,14 @@ mod tests {
         let (mut outcomes, _) = receive(MIB, &frames);
         assert!(matches!(outcomes.pop(), Some(Some(Ok(4..8)))), "{outcomes:?}");
         assert!(outcomes.contains(&Some(Err(5))), "{outcomes:?}");
+    }
+
+    #[tokio::test]
+    async fn stalled_frames_leave_the_memory_of_fast_clients_within_seconds() {
+        let stalled = |second| SentFrame { stalls_at: MIB / 25, ..sent(second, MIB / 16, 100 * MIB) };
+        let mut frames = Vec::from_iter((0..150).map(|index| stalled(index / 50)));
+        frames.push(sent(9, MIB / 16, 100 * MIB));
+        let (mut outcomes, _) = receive(MIB, &frames);
+        assert_eq!(outcomes.pop(), Some(Some(Ok(0))));
     }
 }

@@ -32,6 +32,15 @@ pub(super) fn log_bad_frame(listener: &str, peer: SocketAddr, error: &FrameError
     }
 }
 
+/// Logs a connection that was closed because its request or response did not move.
+pub(super) fn log_stalled(listener: &str, peer: SocketAddr, reason: &dyn std::fmt::Display) {
+    tracing::warn!(
+        event = "connection.stalled", recurring = "", listener, %peer, %reason,
+        remedy = "check this client and its link",
+        "connections are closed because their bytes do not move"
+    );
+}
+
 /// Recognises a protocol by the bytes in the place of a frame's length. Returns its name and the remedy.
 fn other_protocol(first: [u8; 4]) -> Option<(&'static str, &'static str)> {
     Some(match &first {

@@ -1,10 +1,12 @@
-//! Requests to the active controller: ISR changes, assignments to log directories, reports of logs, remote heads, blocks of producer ids.
+//! Requests to the active controller: ISR changes, assignments to log directories, reports of logs and losses, remote heads, blocks of
+//! producer ids.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use odradek_broker_core::partition::IsrCommitted;
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicIdPartition, Uuid};
+use odradek_metadata::losses::Loss;
 use odradek_node::world::BoxFuture;
 use odradek_proto::broker as proto;
 
@@ -101,6 +103,21 @@ impl ControllerChannel for ControllerRequests {
             };
             match error_code(response.error_code) {
                 ErrorCode::None => Ok(response.results.into_iter().map(result).collect()),
+                error => Err(error),
+            }
+        })
+    }
+
+    fn report_losses(&self, losses: Vec<Loss>) -> BoxFuture<Result<(), ErrorCode>> {
+        let request = proto::ReportLossesRequest {
+            broker_id: self.broker_id.0,
+            broker_epoch: self.broker_epoch.get().0,
+            losses: losses.iter().map(Into::into).collect(),
+        };
+        let client = self.client.clone();
+        Box::pin(async move {
+            match error_code(client.report_losses(request, TIMEOUT).await.map_err(failure_code)?.error_code) {
+                ErrorCode::None => Ok(()),
                 error => Err(error),
             }
         })

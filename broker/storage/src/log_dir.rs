@@ -7,6 +7,7 @@
 //! within the limits of its [`Room`]. And an error that concerns only one partition ([`StorageError::is_of_partition`]), such as
 //! removed files, fails only that log.
 
+mod findings;
 mod probes;
 
 use std::fmt;
@@ -22,6 +23,7 @@ use odradek_common::meta_properties;
 use parking_lot::{Mutex, MutexGuard};
 use thread_local::ThreadLocal;
 
+use self::findings::LossFindings;
 use self::probes::DirProbes;
 use crate::checkpoints::CheckpointLines;
 use crate::disk_calls::{DiskCalls, DiskProgress};
@@ -80,6 +82,7 @@ pub struct LogDir {
     pub(crate) probes: DirProbes,
     pub(crate) calls: DiskCalls,
     pub write_backs: WriteBackQueue,
+    pub findings: LossFindings,
 }
 
 impl fmt::Debug for LogDir {
@@ -124,6 +127,7 @@ impl LogDir {
             probes: DirProbes::default(),
             calls: DiskCalls::default(),
             write_backs: WriteBackQueue::default(),
+            findings: LossFindings::default(),
         })
     }
 

@@ -18,6 +18,9 @@ pub(crate) const SWAP_SUFFIX: &str = ".swap";
 /// Maximum length of a file name on common file systems.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
+/// Maximum length of a file name on an encrypting file system.
+pub(crate) const NAME_BYTES_ENCRYPTED: usize = 143;
+
 const HEX_DIGITS: usize = 32;
 
 /// Parses the name of a partition's directory: `<topic>-<partition>`.
@@ -49,6 +52,13 @@ pub(crate) fn parse_future(name: &str) -> Option<TopicPartition> {
     let (partition, unique) = name.strip_suffix(FUTURE_SUFFIX)?.rsplit_once('.')?;
     let is_hex = unique.len() == HEX_DIGITS && unique.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_hex { parse_partition(partition) } else { None }
+}
+
+/// `<topic>-<partition>.<unique><suffix>`, with the topic shortened to fit.
+pub(crate) fn departed_name(partition: &TopicPartition, unique: &str, suffix: &str, bytes_max: usize) -> String {
+    let tail = format!("-{}.{unique}{suffix}", partition.partition);
+    let topic_bytes = partition.topic.floor_char_boundary(bytes_max.saturating_sub(tail.len()));
+    format!("{}{tail}", partition.topic.split_at(topic_bytes).0)
 }
 
 pub(crate) fn hex(unique: Uuid) -> String {

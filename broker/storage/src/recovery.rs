@@ -50,11 +50,19 @@ pub struct Recovery {
     pub clean: bool,
     /// End of the last compaction, if there was one.
     pub cleaned_to: Option<Offset>,
+    /// The high watermark. What a cut below it removes is kept as a tail.
+    pub committed: Offset,
 }
 
 impl Recovery {
     /// For a new log.
-    pub const NEW: Self = Self { recovery_point: Offset::ZERO, log_start: Offset::ZERO, clean: true, cleaned_to: None };
+    pub const NEW: Self = Self {
+        recovery_point: Offset::ZERO,
+        log_start: Offset::ZERO,
+        clean: true,
+        cleaned_to: None,
+        committed: Offset::ZERO,
+    };
 }
 
 /// A damaged batch that recovery has found, and the data that was lost.
@@ -82,11 +90,14 @@ pub struct RecoveryReport {
     pub bytes_scanned: u64,
     pub indexes_rebuilt: usize,
     pub damage: Option<Damage>,
+    /// The end of the valid batches that were cut with a damaged one. A killed process leaves none.
+    pub valid_end: Option<Offset>,
 }
 
 impl RecoveryReport {
     /// The report of a log that needed no recovery, as nearly all.
-    pub const NOTHING: Self = Self { segments_scanned: 0, bytes_scanned: 0, indexes_rebuilt: 0, damage: None };
+    pub const NOTHING: Self =
+        Self { segments_scanned: 0, bytes_scanned: 0, indexes_rebuilt: 0, damage: None, valid_end: None };
 }
 
 /// A log that is being opened.
@@ -103,6 +114,7 @@ pub(crate) struct Loader {
     /// The offsets of the producer snapshots on disk.
     snapshots: BTreeSet<i64>,
     cleaned_to: i64,
+    committed: Offset,
     /// Segments with `.deleted` files: a cleaning has replaced them shortly before the crash, possibly before it wrote its
     /// checkpoint.
     replaced: BTreeSet<i64>,
@@ -132,11 +144,13 @@ impl Loader {
         let mut loader = Self {
             has_changed: is_new,
             cleaned_to: recovery.cleaned_to.unwrap_or(Offset::ZERO).0,
+            committed: recovery.committed,
             ..Self::of_parts(dir, config, Vec::new(), LeaderEpochs::default(), producers, now)
         };
         let names = if is_new { Vec::new() } else { loader.names()? };
         let names = loader.finish_interrupted_cleaning(names)?;
-        loader.open_segments(&names)?;
+        let without_log = loader.open_segments(&names)?;
+        loader.report_missing(&without_log, recovery);
         let has_epochs_file = names.iter().any(|name| name == leader_epochs::FILE);
         let stored_epochs = if has_epochs_file { LeaderEpochs::load(&loader.dir)? } else { None };
         let has_epochs = stored_epochs.is_some();
@@ -197,6 +211,7 @@ impl Loader {
             has_changed: false,
             snapshots: BTreeSet::new(),
             cleaned_to: 0,
+            committed: Offset::ZERO,
             replaced: BTreeSet::new(),
         }
     }
@@ -216,7 +231,8 @@ impl Loader {
     }
 
     /// Opens the segments in order and collects the producer snapshots. Removes indexes without a log file.
-    fn open_segments(&mut self, names: &[String]) -> Result<(), LogError> {
+    /// Returns the bases of the indexes that had no log.
+    fn open_segments(&mut self, names: &[String]) -> Result<BTreeSet<i64>, LogError> {
         let present: BTreeSet<&str> = names.iter().map(String::as_str).collect();
         let mut without_log = BTreeSet::new();
         for name in names {
@@ -241,14 +257,23 @@ impl Loader {
             }
         }
         self.segments.sort_by_key(|segment| segment.base);
-        self.report_missing(&without_log);
-        Ok(())
+        Ok(without_log)
     }
 
     /// Reports a missing segment. Odradek removes segments only at the ends of a log, and the log file first. So an index
     /// without a log file in the middle means that somebody else has removed a segment. Readers skip it.
-    fn report_missing(&mut self, without_log: &BTreeSet<i64>) {
+    fn report_missing(&mut self, without_log: &BTreeSet<i64>, recovery: Recovery) {
         let (Some(first), Some(last)) = (self.segments.first(), self.segments.last()) else { return };
+        // A crash may interrupt the deletion of the oldest segments.
+        let earliest = if recovery.clean { i64::MIN } else { first.base };
+        for base in without_log.range(earliest..last.base) {
+            let next = self.segments.iter().map(|segment| segment.base).find(|next| next > base);
+            let missing = Offset(*base).max(recovery.log_start)..Offset(next.unwrap_or(*base));
+            let partition = self.dir.path.file_name().and_then(|name| crate::parse_partition(name.to_str()?));
+            if let (Some(partition), false) = (partition, missing.is_empty()) {
+                self.dir.log_dir.findings.note_skipped(partition, missing);
+            }
+        }
         let Some(base) = without_log.range(first.base..last.base).next() else { return };
         let file = self.dir.file(*base, LOG_SUFFIX);
         tracing::error!(

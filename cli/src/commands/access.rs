@@ -16,8 +16,8 @@ use crate::args::cluster::ClusterCommand;
 use crate::args::mirror::{MirrorCommand, MirrorPromoteArgs, MirrorResumeArgs};
 use crate::args::strays::{StraysArgs, StraysCommand};
 use crate::args::{
-    AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, QuorumCommand,
-    QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
+    AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, LossCommand,
+    QuorumCommand, QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
 };
 
 /// The longest delay of an error for the sake of a suggestion.
@@ -56,7 +56,7 @@ impl ClusterAccess {
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
             Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
-            | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) => false,
+            | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) | Loss(_) => false,
         };
         Some(Self { needs_only_brokers, is_verdict: matches!(command, Status(_)), effect: effect(command) })
     }
@@ -148,6 +148,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Acl(AclCommand::Grant(_) | AclCommand::Deny(_))
         | Quota(QuotaCommand::Set { .. } | QuotaCommand::Remove { .. })
         | Token(TokenCommand::Create(_) | TokenCommand::Renew { .. } | TokenCommand::Expire { .. })
+        | Loss(LossCommand::Ack { .. })
         | Mirror(_)
         | Elect(_) => CommandEffect::Changes,
         _ => CommandEffect::Harmless,

@@ -24,6 +24,8 @@ struct DecommissionProgress {
     partitions_left: usize,
     /// Partitions without a target broker at the moment, or waiting for their turn.
     partitions_waiting: usize,
+    /// Those without a leader, as `TOPIC:PARTITION`. The decommission does not end while one is left.
+    offline: Vec<String>,
     /// Absent if unknown.
     bytes_left: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -38,6 +40,12 @@ pub async fn decommission(context: &Context, command: DecommissionArgs) -> Resul
     if command.dry_run || command.no_wait {
         let state = if command.dry_run { "could be decommissioned" } else { "decommissioning" };
         let progress = progress(state, &status, before);
+        if command.dry_run && !progress.offline.is_empty() {
+            return Err(ClientError::failed(format!(
+                "the decommission of broker {id} would not end: {}",
+                obstacle(&progress)
+            )));
+        }
         return output::print(context.output, &progress, text);
     }
     watch(context, admin, status, before).await
@@ -76,6 +84,7 @@ fn done(context: &Context, broker_id: i32) -> Result<(), ClientError> {
         state: "decommissioned",
         partitions_left: 0,
         partitions_waiting: 0,
+        offline: Vec::new(),
         bytes_left: Some(0),
         seconds_left: None,
     };
@@ -88,9 +97,18 @@ fn progress(state: &'static str, status: &DecommissionStatus, bytes_left: Option
         state,
         partitions_left: status.partitions.len(),
         partitions_waiting: status.partitions.iter().filter(|partition| !partition.moving).count(),
+        offline: brokers::offline_partitions(status),
         bytes_left,
         seconds_left: None,
     }
+}
+
+fn obstacle(DecommissionProgress { offline, .. }: &DecommissionProgress) -> String {
+    format!(
+        "no leader can be copied for {}. Start a broker that has the records, or give them up with `odradek elect unclean` during \
+         the decommission",
+        odradek_client::text::some_of(offline)
+    )
 }
 
 fn text(progress: &DecommissionProgress) -> String {
@@ -106,8 +124,10 @@ fn text(progress: &DecommissionProgress) -> String {
         }
         _ => {
             let eta = pace::text(progress.seconds_left);
+            let obstacle =
+                if progress.offline.is_empty() { String::new() } else { format!("; {}", obstacle(progress)) };
             format!(
-                "broker {id}: {} partitions to go ({} waiting), {size}{eta}",
+                "broker {id}: {} partitions to go ({} waiting), {size}{eta}{obstacle}",
                 progress.partitions_left, progress.partitions_waiting
             )
         }

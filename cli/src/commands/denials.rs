@@ -116,6 +116,8 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Mirror(command) if command.is_read() => "--observer --cluster --topic '*' --group '*'".to_owned(),
         Command::Acl(_) | Command::User(_) | Command::Quorum(_) | Command::Mirror(_) => cluster("alter"),
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
+        Command::Loss(crate::args::LossCommand::Ack { .. }) => cluster("describe,alter"),
+        Command::Loss(_) => "--observer --cluster".to_owned(),
         Command::Quota(_) => cluster("alter-configs"),
         Command::Report(ReportCommand::LogLevel(_)) => cluster("describe,alter-configs"),
         Command::Reassign(ReassignCommand::Plan(_) | ReassignCommand::List { .. } | ReassignCommand::Watch { .. }) => {

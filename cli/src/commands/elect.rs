@@ -17,7 +17,7 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     };
     let mut admin = context.admin()?;
     let partitions = partitions(&mut admin, &targets.targets).await?;
-    let outcomes = elections::elect(&mut admin, election, (!targets.all).then_some(&partitions[..])).await?;
+    let outcomes = elections::elect(&mut admin, election, (!targets.all).then_some(&partitions[..]), false).await?;
     let elections = ElectionsReport { elections: outcomes.into_iter().map(OutcomeEntry::from).collect() };
     output::print(context.output, &elections, |report| {
         outcome_table(&report.elections, "elected").if_empty("no partition needs an election")

@@ -21,6 +21,7 @@ mod elect;
 mod group;
 mod log;
 mod log_dirs;
+mod loss;
 mod manual;
 mod mirror;
 mod pace;
@@ -82,6 +83,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Elect(command) => elect::execute(context, command).await,
         Command::Reassign(command) => reassign::execute(context, command).await,
         Command::Records(command) => records::execute(context, command).await,
+        Command::Loss(command) => loss::execute(context, command).await,
         Command::Remote(command) => remote::execute(context, command).await,
         Command::Quorum(command) => quorum::execute(context, command).await,
         Command::Cluster(command) => cluster::execute(context, command).await,

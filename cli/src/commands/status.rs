@@ -14,11 +14,11 @@ use odradek_client::error::ClientError;
 use odradek_client::insight::evidence::{
     BrokerState, ControllerReport, HealthVerdict, MetadataDoubt, NodeEvidence, NodeStates, ReadingTime, RollCall,
 };
-use odradek_client::insight::health::{ClusterFacts, DataSafety, HealthFinding, TopicFacts};
+use odradek_client::insight::health::{ClusterFacts, DataSafety, HealthFinding, HealthNote, TopicFacts};
 use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_client::insight::quorum::QuorumHealth;
 use odradek_metadata::{Image, Topic};
-use odradek_proto::admin::{ConfigResourceType, OngoingReassignment, QuorumStatusRequest};
+use odradek_proto::admin::{ConfigResourceType, OngoingReassignment, OpenLosses, QuorumStatusRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
 use serde::Serialize;
 
@@ -44,6 +44,8 @@ struct StatusReport {
     bytes_in_per_second: Option<u64>,
     bytes_out_per_second: Option<u64>,
     findings: Vec<HealthFinding>,
+    /// They do not make the cluster unhealthy.
+    notes: Vec<HealthNote>,
     /// The user lacks the permission for some checks, which are left out.
     is_partial: bool,
 }
@@ -53,6 +55,7 @@ struct ControllerReading {
     cluster_id: String,
     report: ControllerReport,
     node_troubles: Vec<NodeTrouble>,
+    open_losses: Option<OpenLosses>,
     time: ReadingTime,
 }
 
@@ -84,6 +87,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     }
     facts.topics = metadata.map(|metadata| metadata.topics(&facts.nodes));
     facts.node_troubles = controllers.as_ref().map(|reading| reading.node_troubles.clone()).unwrap_or_default();
+    facts.open_losses = controllers.as_ref().ok().and_then(|reading| reading.open_losses.clone());
     gaps.extend(controllers.as_ref().err().cloned());
     let is_partial = gaps.iter().any(ClientError::lacks_permission);
     facts.gaps.extend(gaps.into_iter().filter(|gap| !gap.lacks_permission()).map(|gap| gap.message));
@@ -97,6 +101,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
         healthy: findings.is_empty(),
         verdict: findings.iter().map(|one| one.verdict).fold(facts.safety().verdict(), HealthVerdict::max),
         data: facts.safety(),
+        notes: facts.notes(),
         brokers: facts.nodes.brokers_in(BrokerState::Responding).len(),
         controllers: facts.nodes.quorum.map(|quorum| quorum.voters - quorum.silent.len()),
         topics: facts.topics.map(|topics| topics.iter().filter(|topic| !topic.is_internal).count()),
@@ -146,7 +151,13 @@ async fn from_controllers(context: &Context) -> Result<ControllerReading, Client
         Err(error) => return Err(error),
     };
     let node_troubles = NodeTrouble::all_of(&status.node_conditions);
-    Ok(ControllerReading { cluster_id: status.cluster_id, report, node_troubles, time: just_read(context) })
+    Ok(ControllerReading {
+        cluster_id: status.cluster_id,
+        report,
+        node_troubles,
+        open_losses: status.open_losses,
+        time: just_read(context),
+    })
 }
 
 /// The metadata of a broker that still follows the controllers.
@@ -226,4 +237,5 @@ fn page(report: &StatusReport, format: OutputFormat) -> Page {
     Page::of(format!("{}: {}; {summary}", report.cluster, report.data.text()))
         .table(Table::list(rows).alarms(vec![true; listed.len()]))
         .fields(fields)
+        .lines(report.notes.iter().map(|note| format!("note: {}; see `{}`", note.text, note.next_command)))
 }

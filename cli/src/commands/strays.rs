@@ -47,6 +47,7 @@ fn table(strays: &[BrokerStray], format: OutputFormat) -> Table {
             StrayStanding::Copy => "copy",
             StrayStanding::Deleted => "deleted",
             StrayStanding::Purged => "purged",
+            StrayStanding::Tail => "tail",
         };
         [
             topic.clone(),

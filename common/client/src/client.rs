@@ -107,7 +107,10 @@ impl Client {
     /// The same cluster with a timeout of at most `limit`, for facts that a command can do without.
     pub fn within(&self, limit: Duration) -> Self {
         Self {
-            options: ClusterOptions { timeout: self.options.timeout.min(limit), ..self.options.clone() },
+            options: ClusterOptions {
+                timeout: self.options.timeout.min(self.world.with_handshake(limit)),
+                ..self.options.clone()
+            },
             ..self.clone()
         }
     }

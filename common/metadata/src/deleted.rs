@@ -28,6 +28,8 @@ pub struct KeptTopic {
     /// How long it is kept, unless a dynamic config says otherwise.
     pub period_ms: i64,
     unclean: OrdSet<BrokerId>,
+    /// Invariant: a part of `unclean`.
+    doubtful: OrdSet<BrokerId>,
     lost: OrdSet<(BrokerId, PartitionIndex)>,
 }
 
@@ -35,6 +37,11 @@ impl KeptTopic {
     /// Whether the broker has stopped uncleanly since the deletion.
     pub fn is_unclean(&self, broker: BrokerId) -> bool {
         self.unclean.contains(&broker)
+    }
+
+    /// Whether the broker has returned with other files, or after a loss of power, since the deletion.
+    pub fn is_doubtful(&self, broker: BrokerId) -> bool {
+        self.doubtful.contains(&broker)
     }
 
     /// Whether the broker has reported that it no longer has the partition's log.
@@ -62,6 +69,7 @@ impl KeptTopic {
                 topic_id: topic_id.clone(),
                 broker_id: broker.0,
                 is_unclean: self.is_unclean(broker),
+                is_doubtful: self.is_doubtful(broker),
                 lost_partitions: lost.map(|(_, index)| index.0).collect(),
             })
         });
@@ -99,6 +107,7 @@ impl Image {
             deleted_offset: record.deleted_offset,
             period_ms: record.period_ms,
             unclean: OrdSet::new(),
+            doubtful: OrdSet::new(),
             lost: OrdSet::new(),
         };
         let twin = self.kept_topics.insert(kept.topic.id, Arc::new(kept));
@@ -112,6 +121,7 @@ impl Image {
         let kept = Arc::make_mut(self.kept_topics.get_mut(&id).ok_or(ReplayError::UnknownTopic(id))?);
         if record.is_unclean {
             kept.unclean.insert(broker);
+            kept.doubtful.extend(record.is_doubtful.then_some(broker));
         }
         kept.lost.extend(record.lost_partitions.iter().map(|index| (broker, PartitionIndex(*index))));
         Ok(())

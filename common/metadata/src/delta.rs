@@ -235,7 +235,7 @@ impl DeltaTracker {
             Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
             // The publication compares the images.
             Kind::RemoteClaim(_) | Kind::RemotePurge(_) | Kind::RemoteBackups(_) => {}
-            Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
+            Kind::Cluster(_) | Kind::SecurityInUse(_) | Kind::Loss(_) => {}
         }
     }
 

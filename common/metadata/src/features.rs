@@ -30,8 +30,10 @@ pub const UNDELETE_RECORD_LEVEL: i16 = 2;
 pub const REMOTE_RECORD_LEVEL: i16 = 3;
 /// The same level adds mirrors.
 pub const MIRROR_RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
+/// The level that adds the ledger of losses.
+pub const LOSS_RECORD_LEVEL: i16 = 4;
 /// The highest level of records that this version reads.
-pub const RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
+pub const RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
 
 /// The only level of `metadata.version` that release 0.1.0 supports.
 pub const FIRST_METADATA_VERSION: i16 = 30;

@@ -8,6 +8,7 @@ use imbl::OrdMap;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
 use crate::deleted::KeptTopic;
+use crate::losses::LossLedger;
 use crate::mirrors::{Mirror, MirrorId};
 use crate::remote::RemoteTables;
 use crate::removed::RemovedTopics;
@@ -41,6 +42,7 @@ pub struct Image {
     pub(crate) remote: RemoteTables,
     pub(crate) mirrors: OrdMap<MirrorId, Arc<Mirror>>,
     pub(crate) producer_id_floor: i64,
+    pub(crate) losses: LossLedger,
 }
 
 impl Default for Image {
@@ -62,6 +64,7 @@ impl Default for Image {
             remote: RemoteTables::default(),
             mirrors: OrdMap::new(),
             producer_id_floor: 0,
+            losses: LossLedger::default(),
         }
     }
 }

@@ -8,7 +8,8 @@
 //! A [`Lineage`] names the history that an image belongs to, and [`broker_copy`] is the file in which a broker keeps both.
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
 //! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
-//! [`remote`] has the heads of tiered partitions, and [`mirrors`] what is copied from other clusters.
+//! [`remote`] has the heads of tiered partitions, and [`mirrors`] what is copied from other clusters. [`losses`] is the
+//! ledger of lost records.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
@@ -22,6 +23,7 @@ pub mod delta;
 pub mod features;
 mod image;
 mod lineage;
+pub mod losses;
 pub mod mirrors;
 pub mod plan;
 mod records;
@@ -43,6 +45,6 @@ pub use records::{partition_record, register_broker_record};
 pub use replay::{ReplayError, registered_epoch};
 pub use security::{AclFilter, AclId, QuotaValues, acl_record, quota_entity, quota_record, scram_record, token_record};
 pub use types::{
-    BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,
+    BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, DirectoryId, Endpoint, FeatureRange,
     LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic, directory,
 };

@@ -4,6 +4,7 @@ use odradek_common::{PartitionIndex, TopicId};
 use odradek_proto::metadata::{self as proto, Record, record::Kind};
 
 use crate::deleted::restoration_records;
+use crate::losses::Loss;
 use crate::remote::head_record;
 use crate::types::{BrokerRegistration, DirectoryId, PartitionRegistration, Replicas, directory};
 use crate::{ConfigResource, Configs, Image, Topic};
@@ -51,6 +52,7 @@ impl Image {
             .chain(configs)
             .chain(producer_ids)
             .chain(self.security.to_records())
+            .chain(self.losses.all().map(Loss::record))
             .map(|kind| Record { kind: Some(kind) })
     }
 }
@@ -134,6 +136,10 @@ pub fn register_broker_record(broker: &BrokerRegistration) -> proto::RegisterBro
         fenced_by_operator: broker.fenced_by_operator,
         log_dirs: directory_bytes(&broker.log_dirs),
         has_remote_storage: broker.has_remote_storage,
+        files_id: broker.past.files_id,
+        twins: broker.past.twins.clone(),
+        stored_offset: broker.past.stored_offset,
+        fenced_offset: broker.past.fenced_offset,
     }
 }
 

@@ -15,8 +15,8 @@ use smallvec::SmallVec;
 
 use crate::remote::RemoteHeadError;
 use crate::types::{
-    BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange, LeaderRecoveryState,
-    PartitionRegistration, Replicas, ResourceType, Topic,
+    BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange,
+    LeaderRecoveryState, PartitionRegistration, Replicas, ResourceType, Topic,
 };
 use crate::{Configs, Image};
 
@@ -89,7 +89,7 @@ impl Image {
             Kind::PartitionChange(record) => self.replay_partition_change(record)?,
             Kind::RegisterBroker(record) => self.replay_register_broker(record, offset)?,
             Kind::UnregisterBroker(record) => self.replay_unregister_broker(record)?,
-            Kind::BrokerRegistrationChange(record) => self.replay_broker_registration_change(record)?,
+            Kind::BrokerRegistrationChange(record) => self.replay_broker_registration_change(record, offset)?,
             Kind::Config(record) => self.replay_config(record)?,
             Kind::FeatureLevel(record) => self.replay_feature_level(record)?,
             Kind::ProducerIds(record) => self.next_producer_id = record.next_producer_id,
@@ -119,6 +119,7 @@ impl Image {
             Kind::MirrorEntry(record) => self.replay_mirror_entry(record)?,
             Kind::MirroredTopic(record) => self.replay_mirrored_topic(record)?,
             Kind::ProducerIdFloor(record) => self.replay_producer_id_floor(record),
+            Kind::Loss(record) => self.losses.replay(record)?,
         }
         assert_eq!(self.topics.len(), self.topics_by_name.len(), "each topic has one name");
         self.offset = offset;
@@ -244,6 +245,12 @@ impl Image {
             fenced_by_operator: record.fenced_by_operator,
             log_dirs,
             has_remote_storage: record.has_remote_storage,
+            past: BrokerPast {
+                files_id: record.files_id,
+                twins: record.twins.clone(),
+                stored_offset: record.stored_offset,
+                fenced_offset: record.fenced_offset,
+            },
         };
         self.brokers.insert(registration.id, Arc::new(registration));
         Ok(())
@@ -259,6 +266,7 @@ impl Image {
     fn replay_broker_registration_change(
         &mut self,
         record: &proto::BrokerRegistrationChangeRecord,
+        offset: i64,
     ) -> Result<(), ReplayError> {
         let log_dirs = match &record.log_dirs {
             None => None,
@@ -270,6 +278,10 @@ impl Image {
         };
         let broker = self.broker_at_epoch(BrokerId(record.broker_id), BrokerEpoch(record.broker_epoch))?;
         let broker = Arc::make_mut(broker);
+        if record.fenced == Some(true) {
+            broker.past.fenced_offset = offset;
+        }
+        broker.past.twins.extend(record.twin);
         broker.fenced = record.fenced.unwrap_or(broker.fenced);
         broker.in_controlled_shutdown = record.in_controlled_shutdown.unwrap_or(broker.in_controlled_shutdown);
         broker.decommissioning = record.decommissioning.unwrap_or(broker.decommissioning);

@@ -95,6 +95,11 @@ impl PartitionRegistration {
         self.leader != BrokerId::NONE
     }
 
+    /// Whether the partition has neither a leader nor a replica that is known to be complete.
+    pub fn is_contested(&self) -> bool {
+        !self.has_leader() && self.isr.is_empty() && self.elr.is_empty()
+    }
+
     pub fn preferred_replica(&self) -> BrokerId {
         self.replicas.first().copied().unwrap_or(BrokerId::NONE)
     }
@@ -199,6 +204,20 @@ pub struct BrokerRegistration {
     pub log_dirs: Vec<DirectoryId>,
     /// It runs with `remote.log.storage.system.enable`.
     pub has_remote_storage: bool,
+    pub past: BrokerPast,
+}
+
+/// What tells a broker's directories from copies of them, and how old they may be.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BrokerPast {
+    /// Names the files of its log directories during one boot of its machine. 0: unknown.
+    pub files_id: u64,
+    /// Those of copies that have run beside it. The list survives restarts.
+    pub twins: Vec<u64>,
+    /// After an unclean stop: the metadata offset that its directories had reached. They may be a copy from that time.
+    pub stored_offset: Option<i64>,
+    /// The metadata offset of its last fencing. 0: there was none since its registration.
+    pub fenced_offset: i64,
 }
 
 impl BrokerRegistration {

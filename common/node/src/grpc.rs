@@ -19,13 +19,11 @@ use tonic::transport::{Channel, Endpoint, Uri};
 
 use crate::connection::{receive_frame, send_parts};
 use crate::security::sasl::DialRefusal;
+use crate::security::sasl::ROUND_TRIP_MAX;
 use crate::world::{Listener, Socket, World};
 
 /// Time for opening a connection. TLS and the login have their own.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The round trip that fixed timeouts allow for: 300 ms between nodes, and some time for their work.
-const ROUND_TRIP_MAX: Duration = Duration::from_millis(350);
 
 /// A controller's response to ApiVersions lists a few requests.
 const VERSIONS_BYTES_MAX: usize = 4 * 1024;
@@ -77,9 +75,7 @@ async fn connect(world: &World, host: &str, port: u16) -> io::Result<Socket> {
 
 /// The time for the handshakes of a new channel to a far controller. The timeout of a channel's only call includes it.
 pub fn opening_time(world: &World) -> Duration {
-    let dialer = &world.dialers.controllers;
-    let round_trips = 1 + if dialer.has_tls() { 2 } else { 0 } + if dialer.has_login() { 4 } else { 0 };
-    ROUND_TRIP_MAX * round_trips
+    ROUND_TRIP_MAX + world.dialers.controllers.handshake_time()
 }
 
 /// The reason of a call that failed for a certificate, a login or a permission. A retry does not help.

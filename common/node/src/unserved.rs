@@ -44,6 +44,8 @@ pub enum StrayStanding {
     Deleted,
     /// The topic was deleted for good.
     Purged,
+    /// No whole log, but records that a cut has taken out of one.
+    Tail,
     #[default]
     #[serde(other)]
     Unknown,

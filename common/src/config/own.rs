@@ -74,8 +74,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Int,
         "25",
         "[0,...,100]",
-        "With a smaller share of its file system free, a log directory removes the logs of deleted topics early, until they \
-         take less than 1% of it. Below twice the soft limit it removes all of them.",
+        "With a smaller share of its bytes or inodes free, a log directory removes the logs of deleted topics early, until they \
+         take less than 1% of it. Below twice the soft limit, or 10% of the inodes, it removes all of them.",
     ),
     own(
         "odradek.disk.free.soft.bytes",
@@ -136,8 +136,8 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "30000",
         "[0,...]",
-        "How often a broker measures the lag of the groups that it coordinates, for its metrics. 0 disables them, \
-         and so does a broker that neither serves nor pushes metrics.",
+        "How often a broker measures the lag of the groups that it coordinates, for its metrics and for the \
+         ledger of losses. 0: never.",
     ),
     own(
         "odradek.group.lag.metrics.max",

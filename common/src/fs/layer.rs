@@ -59,6 +59,8 @@ layer! {
         fn lock_when_free(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
         fn is_locked(&self, path: &Path) -> io::Result<bool>;
         fn space(&self, path: &Path) -> io::Result<DiskSpace>;
+        fn is_copy(&self, path: &Path) -> io::Result<bool>;
+        fn identity(&self, path: &Path) -> io::Result<u64>;
         fn len(&self, path: &Path) -> io::Result<u64>;
     }
     own {

@@ -2,7 +2,7 @@
 
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -16,6 +16,9 @@ use crate::time::Timestamp;
 
 /// The kernel reads no more than this for one hint, with its default settings.
 const WILL_NEED_BYTES: usize = 128 * 1024;
+
+/// Linux draws its content anew at each boot.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The files of the operating system.
 #[derive(Debug, Default, Clone, Copy)]
@@ -157,7 +160,26 @@ impl Fs for RealFs {
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
         let stat = rustix::fs::statvfs(path)?;
-        Ok(DiskSpace { total: stat.f_blocks * stat.f_frsize, available: stat.f_bavail * stat.f_frsize })
+        Ok(DiskSpace {
+            total: stat.f_blocks * stat.f_frsize,
+            available: stat.f_bavail * stat.f_frsize,
+            inodes_total: stat.f_files,
+            inodes_available: stat.f_favail,
+        })
+    }
+
+    fn is_copy(&self, path: &Path) -> io::Result<bool> {
+        let file = std::fs::metadata(path)?;
+        Ok(file.created()? > file.modified()?)
+    }
+
+    fn identity(&self, path: &Path) -> io::Result<u64> {
+        let file = std::fs::metadata(path)?;
+        // A file system gives the inode of a removed file to the next one, so the time of birth counts too.
+        let born = file.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        let boot = std::fs::read(BOOT_ID).unwrap_or_default();
+        let parts = [file.dev(), file.ino(), born.map_or(0, |born| born.as_nanos() as u64)];
+        Ok(crate::rng::mix(parts.into_iter().chain(boot.into_iter().map(u64::from))))
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {

@@ -10,8 +10,8 @@ use odradek_metadata::{
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::TopicSettingsCache;
+use crate::elections::IsrDeparture;
 use crate::features;
-use crate::liveness::Verdict;
 use crate::settings::Settings;
 use crate::tiering::check_broker_without_store;
 
@@ -29,6 +29,14 @@ pub struct RegisterBroker {
     /// The epoch of the registration before this one if the last stop was clean, else -1 (KIP-966).
     pub previous_broker_epoch: BrokerEpoch,
     pub has_remote_storage: bool,
+    /// As in [`odradek_metadata::BrokerPast`].
+    pub files_id: u64,
+    /// Files in the log directories show that they were put back from a copy.
+    pub has_copied_files: bool,
+    /// The offset of the metadata that the log directories had at the start.
+    pub stored_offset: i64,
+    /// A process accepts connections at the address of the present registration, which is none of `endpoints`.
+    pub is_old_address_served: bool,
 }
 
 impl Decider {
@@ -36,18 +44,24 @@ impl Decider {
     ///
     /// # Errors
     /// - INCONSISTENT_CLUSTER_ID, INVALID_REGISTRATION: the broker should stop.
-    /// - DUPLICATE_BROKER_REGISTRATION: another incarnation is alive. The broker may retry.
+    /// - DUPLICATE_BROKER_REGISTRATION, BROKER_NOT_AVAILABLE: another incarnation is alive, or may be. The broker may retry.
     /// - UNSUPPORTED_VERSION: the broker does not support a finalized feature, or cannot read the records of the log.
     pub fn register_broker(
         &mut self,
         context: &mut Context<'_>,
         request: &RegisterBroker,
     ) -> Decision<Result<BrokerEpoch, ApiError>> {
-        if let Err(error) = self.check_registration(request, context) {
+        if let Err(error) = self.check_registration(request) {
             return self.answer(Err(error));
         }
         let id = request.broker_id;
         let existing = self.overlay.broker(id).cloned();
+        let mut draft = self.draft(context);
+        if let Some(existing) = existing.as_ref().filter(|existing| existing.incarnation != request.incarnation)
+            && let Err(error) = self.check_successor(&mut draft, existing, request, context.now.instant)
+        {
+            return self.decide(draft, Err(error));
+        }
         let mut wanted = BrokerRegistration {
             id,
             epoch: BrokerEpoch(context.next_offset),
@@ -61,9 +75,9 @@ impl Decider {
             fenced_by_operator: existing.as_ref().is_some_and(|existing| existing.fenced_by_operator),
             log_dirs: request.log_dirs.clone(),
             has_remote_storage: request.has_remote_storage,
+            past: existing.as_ref().map(|existing| existing.past.clone()).unwrap_or_default(),
         };
         wanted.log_dirs.sort_unstable();
-        let mut draft = self.draft(context);
         match existing {
             Some(existing) if existing.incarnation == request.incarnation => {
                 wanted.epoch = existing.epoch;
@@ -74,20 +88,18 @@ impl Decider {
                 }
             }
             existing => {
-                let previous = existing.as_ref().map(|existing| existing.epoch);
-                let unclean = previous.is_some_and(|epoch| epoch != request.previous_broker_epoch);
-                // Every start removes the mark of the last clean stop. An older mark comes from a restored copy of the directories.
-                let is_restored = request.previous_broker_epoch != BrokerEpoch::NONE
-                    && previous.is_some_and(|epoch| request.previous_broker_epoch < epoch);
+                let departure = departure_after(existing.as_deref(), request);
+                let is_clean = matches!(departure, IsrDeparture::Clean(_));
+                // A second start does not make the directories newer while a partition waits for their logs.
+                let is_awaited = draft.held(id).any(|(_, _, partition)| partition.is_contested());
+                let earlier = if is_awaited { wanted.past.stored_offset } else { None };
+                let stored = (!is_clean || existing.is_none()).then_some(request.stored_offset);
+                wanted.past.stored_offset = earlier.into_iter().chain(stored).min();
+                wanted.past.files_id = request.files_id;
+                wanted.past.fenced_offset = 0;
                 draft.push(Kind::RegisterBroker(register_broker_record(&wanted)));
-                draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean });
-                if is_restored {
-                    draft.leave_after_restoration(id, &self.settings);
-                } else if unclean {
-                    draft.leave_after_unclean_shutdown(id, &self.settings);
-                } else {
-                    draft.leave_isrs(id, &self.settings);
-                }
+                draft.event(Event::BrokerRegistered { broker: id, epoch: wanted.epoch, unclean: !is_clean });
+                draft.leave(departure, &self.settings);
                 let had: &[DirectoryId] = existing.as_ref().map_or(&[], |existing| &existing.log_dirs);
                 draft.replace_lost_directory(&wanted, had, &self.settings);
                 self.liveness.register(id, wanted.epoch, context.now.instant);
@@ -111,7 +123,7 @@ impl Decider {
         self.decide(draft, Ok(()))
     }
 
-    fn check_registration(&self, request: &RegisterBroker, context: &Context<'_>) -> Result<(), ApiError> {
+    fn check_registration(&self, request: &RegisterBroker) -> Result<(), ApiError> {
         let id = request.broker_id;
         if request.cluster_id != self.overlay.cluster_id() {
             return Err(ApiError::new(
@@ -136,32 +148,23 @@ impl Decider {
         if !request.has_remote_storage {
             check_broker_without_store(&self.overlay, id)?;
         }
-        if let Some(existing) = self.overlay.broker(id)
-            && existing.incarnation != request.incarnation
-            && self.is_living(existing, request, context)
-        {
-            let message = format!(
-                "Another broker is registered with id {id} and is alive. Give this one another node.id, or stop the \
-                 other."
-            );
-            return Err(ApiError::new(ErrorCode::DuplicateBrokerRegistration, message));
-        }
         Ok(())
     }
+}
 
-    /// Whether the registered incarnation may still be running.
-    fn is_living(&self, existing: &BrokerRegistration, request: &RegisterBroker, context: &Context<'_>) -> bool {
-        let now = context.now.instant;
-        if self.liveness.is_connected(existing.id, now) {
-            return true;
-        }
-        // A running broker holds the locks of its log directories. If the new process has one of them, the old one is gone, and its
-        // session need not expire first.
-        let has_its_directory = existing.log_dirs.iter().any(|dir| request.log_dirs.contains(dir));
-        if existing.fenced || has_its_directory {
-            return false;
-        }
-        matches!(self.liveness.verdict(existing.id, now), Verdict::Alive | Verdict::Silent(_))
+/// What a new process has of the records that its predecessor had.
+fn departure_after(existing: Option<&BrokerRegistration>, request: &RegisterBroker) -> IsrDeparture {
+    let id = request.broker_id;
+    let Some(existing) = existing else { return IsrDeparture::Clean(id) };
+    if request.previous_broker_epoch == existing.epoch {
+        IsrDeparture::Clean(id)
+    } else if request.previous_broker_epoch != BrokerEpoch::NONE && request.previous_broker_epoch < existing.epoch {
+        // Every start removes the mark of the last clean stop. An older mark comes from a restored copy of the directories.
+        IsrDeparture::Restored(id)
+    } else if request.files_id != 0 && request.files_id == existing.past.files_id && !request.has_copied_files {
+        IsrDeparture::Crashed(id)
+    } else {
+        IsrDeparture::Unclean(id)
     }
 }
 
@@ -210,24 +213,27 @@ impl Draft {
             broker_id: broker.id.0,
             broker_epoch: broker.epoch.0,
         }));
-        self.leave_after_unclean_shutdown(broker.id, settings);
+        self.leave(IsrDeparture::Unregistered(broker.id), settings);
     }
 
-    /// A broker whose only directory is a new one (a disk was replaced): its partitions are in that one from now on.
+    /// A broker whose directories are all new ones (its disks were replaced): its partitions are in those from now on.
     /// They would otherwise count as offline for ever. One that it had before is what is left of several, and the others
     /// may come back with what they hold.
     fn replace_lost_directory(&mut self, broker: &BrokerRegistration, had: &[DirectoryId], settings: &Settings) {
-        let [only] = broker.log_dirs.as_slice() else { return };
-        if had.contains(only) {
-            return;
-        }
+        let new = match broker.log_dirs.as_slice() {
+            all if all.is_empty() || all.iter().any(|id| had.contains(id)) => return,
+            [only] => *only,
+            _ => directory::UNASSIGNED,
+        };
         let elsewhere = self.select_held(broker.id, |partition| {
-            partition.directory(broker.id).is_some_and(|id| id != *only && !directory::is_reserved(id))
+            partition
+                .directory(broker.id)
+                .is_some_and(|id| !broker.log_dirs.contains(&id) && !directory::is_reserved(id))
         });
         let mut cache = TopicSettingsCache::default();
         for at in elsewhere {
             let Some(topic_settings) = cache.get(at, &self.image, settings) else { continue };
-            self.change_partition(at, topic_settings, |change| change.directory(broker.id, *only));
+            self.change_partition(at, topic_settings, |change| change.directory(broker.id, new));
         }
     }
 }

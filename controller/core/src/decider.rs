@@ -13,7 +13,7 @@ use std::fmt;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::rng::Rng;
-use odradek_common::time::{Instant, Now};
+use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
@@ -21,7 +21,7 @@ use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
 use crate::access::Access;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::liveness::{FenceReason, Liveness};
-use crate::losses::LogEnds;
+use crate::losses::{IntactReplicas, LogEnds};
 use crate::mutations::MutationQuotas;
 use crate::replica_index::{ImagePartition, ReplicaIndex};
 use crate::request_outcomes::RequestOutcomes;
@@ -121,6 +121,16 @@ pub enum Event {
         partition: PartitionIndex,
         broker: BrokerId,
     },
+    /// The ledger has a new loss that nobody has acknowledged. An error.
+    LossRecorded {
+        topic: String,
+        partition: PartitionIndex,
+    },
+    /// A second process wants the id of a broker.
+    TwinRefused {
+        broker: BrokerId,
+        address: String,
+    },
     /// Its last replica has moved away, and it was unregistered.
     BrokerDecommissioned {
         broker: BrokerId,
@@ -165,6 +175,10 @@ impl fmt::Display for Event {
                 "broker {broker} has lost records of {topic}-{partition}: it copies them from another replica, and leads only \
                  when no replica has more"
             ),
+            Self::LossRecorded { topic, partition } => write!(f, "records of {topic}-{partition} are lost, or may be"),
+            Self::TwinRefused { broker, address } => {
+                write!(f, "broker {broker} has a twin: a second process with its id, at {address}, is refused")
+            }
             Self::BrokerDecommissioned { broker } => {
                 write!(f, "broker {broker} is decommissioned: it holds no replica any more and is unregistered")
             }
@@ -186,6 +200,7 @@ pub struct Decider {
     pub(crate) balance_from: Option<TopicIdPartition>,
     pub(crate) unclean_due: Instant,
     pub(crate) log_ends: LogEnds,
+    intact: IntactReplicas,
     pub(crate) full: FullDirectories,
     /// The metadata offset at which every leader had room, or no other member of its ISR had.
     pub(crate) room_checked_at: Option<i64>,
@@ -219,6 +234,7 @@ impl Decider {
             balance_from: None,
             unclean_due,
             log_ends: LogEnds::default(),
+            intact: IntactReplicas::new(),
             full: FullDirectories::default(),
             room_checked_at: None,
             request_outcomes,
@@ -260,6 +276,7 @@ impl Decider {
             replicas: self.replicas.clone(),
             liveness: self.liveness.clone(),
             log_ends: self.log_ends.clone(),
+            intact: self.intact.clone(),
             full: self.full.clone(),
             request_outcomes: RequestOutcomes::starting_after(self.overlay.offset()),
             mutations: self.mutations.clone(),
@@ -278,12 +295,16 @@ impl Decider {
             records: Vec::new(),
             events: Vec::new(),
             offset: context.next_offset,
+            time: context.now.wall,
+            intact: self.intact.clone(),
+            confirms_loss: false,
             full: self.full.clone(),
         }
     }
 
     /// The draft becomes the overlay.
     pub(crate) fn decide<R>(&mut self, draft: Draft, response: R) -> Decision<R> {
+        self.intact = draft.intact;
         if !draft.records.is_empty() {
             debug_assert!(draft.offset >= self.overlay.offset(), "the overlay's offset never falls");
             self.replicas.commit(draft.replicas, &draft.image);
@@ -323,6 +344,10 @@ pub(crate) struct Draft {
     pub(crate) events: Vec<Event>,
     /// The offset of the entry with these records.
     pub(crate) offset: i64,
+    pub(crate) time: Timestamp,
+    pub(crate) intact: IntactReplicas,
+    /// The caller has confirmed the losses of unclean elections in a preview.
+    pub(crate) confirms_loss: bool,
     /// The directories without room.
     pub(crate) full: FullDirectories,
 }

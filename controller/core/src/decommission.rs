@@ -13,10 +13,10 @@ use odradek_common::time::Instant;
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_metadata::plan::Loads;
 use odradek_metadata::proto::{self, record::Kind};
-use odradek_metadata::{BrokerRegistration, Image};
+use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration};
 
 use crate::brokers::registered;
-use crate::decider::{Context, Decider, Decision, Draft, Event};
+use crate::decider::{Context, Decider, Decision, Draft, Event, RECORDS_PER_REQUEST_MAX};
 use crate::heartbeat::change_of;
 use crate::replica_index::ImagePartition;
 use crate::settings::Settings;
@@ -42,6 +42,8 @@ pub struct RemainingPartition {
     pub is_moving: bool,
     /// The new replicas that have not caught up yet.
     pub waits_for: Vec<BrokerId>,
+    /// It has no leader to copy from, and stays until it has one.
+    pub is_offline: bool,
 }
 
 /// The state of a broker's decommission.
@@ -55,6 +57,7 @@ pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, Api
         partition: TopicPartition::new(&*topic.name, index.0),
         is_moving: partition.removing.contains(&id),
         waits_for: partition.adding.iter().copied().filter(|id| !partition.isr.contains(id)).collect(),
+        is_offline: !partition.has_leader(),
     });
     Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect() })
 }
@@ -222,22 +225,21 @@ impl Draft {
     /// that would keep the replica here is replaced. A partition without a possible target is tried again later.
     fn move_away(&mut self, id: BrokerId, settings: &Settings) -> usize {
         let image = self.image.clone();
-        let (left, moving) = self.held(id).fold((0, 0), |(left, moving), (_, _, partition)| {
-            (left + 1, moving + usize::from(partition.removing.contains(&id)))
-        });
-        let mut room = MOVES_AT_ONCE.saturating_sub(moving);
-        if left == moving || room == 0 {
-            return left;
-        }
-        let mut loads = targets(&image);
+        // A partition without a leader copies nothing, and must not take the turn of others. It gets its new replica at once,
+        // which an unclean election needs.
+        let is_copying = |partition: &PartitionRegistration| partition.has_leader() && partition.removing.contains(&id);
+        let copying = self.held(id).filter(|(_, _, partition)| is_copying(partition)).count();
+        let mut room = MOVES_AT_ONCE.saturating_sub(copying);
+        let mut loads = None;
         let staying = self.replicas.held(&image, id).filter(|(_, _, partition)| !partition.removing.contains(&id));
         for (topic, index, partition) in staying {
-            if room == 0 {
-                break;
+            if room == 0 && partition.has_leader() || self.records.len() >= RECORDS_PER_REQUEST_MAX {
+                continue;
             }
-            if let Some(target) = loads.replace(&partition.target_replicas(), id) {
+            if let Some(target) = loads.get_or_insert_with(|| targets(&image)).replace(&partition.target_replicas(), id)
+            {
                 self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, settings);
-                room -= 1;
+                room -= usize::from(partition.has_leader());
             }
         }
         self.held(id).count()

@@ -16,6 +16,8 @@ pub enum ElectionType {
     Preferred = 0,
     /// Any replica, for a partition that has no leader. Acknowledged records may be lost.
     Unclean = 1,
+    /// The same after a preview, so that the loss counts as acknowledged. Kafka has no such number.
+    ConfirmedUnclean,
 }
 
 /// One partition's outcome.
@@ -38,6 +40,7 @@ impl Decider {
         partitions: Option<&[TopicPartition]>,
     ) -> Decision<Vec<ElectionOutcome>> {
         let mut draft = self.draft(context);
+        draft.confirms_loss = election == ElectionType::ConfirmedUnclean;
         let wanted: Vec<TopicPartition> = match partitions {
             Some(partitions) => partitions.to_vec(),
             None => {
@@ -77,7 +80,9 @@ fn elect(
         ElectionType::Preferred => {
             (registration.has_preferred_leader(), Election::Preferred, ErrorCode::PreferredLeaderNotAvailable)
         }
-        ElectionType::Unclean => (registration.has_leader(), Election::Unclean, ErrorCode::EligibleLeadersNotAvailable),
+        ElectionType::Unclean | ElectionType::ConfirmedUnclean => {
+            (registration.has_leader(), Election::Unclean, ErrorCode::EligibleLeadersNotAvailable)
+        }
     };
     if needless {
         return Err(ApiError::new(ErrorCode::ElectionNotNeeded, "Leader election not needed for topic partition."));
@@ -86,11 +91,14 @@ fn elect(
     let preferred = registration.preferred_replica();
     let is_full = election == ElectionType::Preferred && !draft.full.has_room(&draft.image, registration, preferred);
     let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
-    let furthest = log_ends.furthest_serving(at, &draft.image).filter(|_| election == ElectionType::Unclean);
+    let furthest = if change == Election::Unclean { log_ends.furthest_serving(at, &draft.image) } else { None };
     let changed = draft.change_partition(at, topic_settings, |builder| match furthest {
-        Some(furthest) => builder.nominate(furthest),
+        Some((furthest, _)) => builder.election(change).nominate(furthest),
         None => builder.election(change),
     });
+    if let Some((_, end)) = furthest {
+        draft.locate_loss(at, end);
+    }
     match changed {
         Some(_) => Ok(()),
         None if is_full => {

@@ -12,6 +12,7 @@ use odradek_metadata::{DirectoryId, Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Draft, Event};
 use crate::effective::{TopicSettings, TopicSettingsCache};
+use crate::losses::may_lead_unasked;
 use crate::partition_change::{BuiltChange, Elected, Election, PartitionChange};
 use crate::settings::Settings;
 use crate::topics::default_directory;
@@ -29,10 +30,15 @@ pub(crate) enum IsrDeparture {
     None,
     /// Its logs have all records that it acknowledged. It may become eligible to lead.
     Clean(BrokerId),
-    /// Its last records may be lost.
+    /// Its process has died, and the next one has the same files and page cache. They have all its records, unless a volume was
+    /// rolled back in place.
+    Crashed(BrokerId),
+    /// Its machine has stopped, or its directories are a copy: its last records may be lost.
     Unclean(BrokerId),
     /// Its logs are an older copy. It must not be the last known leader either.
     Restored(BrokerId),
+    /// It is not expected back. Nothing is known of its logs.
+    Unregistered(BrokerId),
 }
 
 impl Draft {
@@ -50,22 +56,24 @@ impl Draft {
         self.update(affected, IsrDeparture::Clean(broker), settings);
     }
 
-    /// The broker may have lost its last records: it leaves every ISR and ELR (KIP-966).
-    pub(crate) fn leave_after_unclean_shutdown(&mut self, broker: BrokerId, settings: &Settings) {
-        let affected =
-            self.select_held(broker, |partition| partition.isr.contains(&broker) || partition.elr.contains(&broker));
-        self.update(affected, IsrDeparture::Unclean(broker), settings);
-        self.note_unclean_kept_replicas(broker);
-    }
-
-    /// The broker returned with an older copy of its directories: it leaves every ISR and ELR, and is no longer the last known leader
-    /// of any partition.
-    pub(crate) fn leave_after_restoration(&mut self, broker: BrokerId, settings: &Settings) {
+    /// A registration has ended. Unless the broker has stopped cleanly, it leaves every ISR and ELR (KIP-966).
+    pub(crate) fn leave(&mut self, departure: IsrDeparture, settings: &Settings) {
+        let broker = match departure {
+            IsrDeparture::None => return,
+            IsrDeparture::Clean(broker) => return self.leave_isrs(broker, settings),
+            IsrDeparture::Crashed(broker) => broker,
+            IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) | IsrDeparture::Unregistered(broker) => {
+                self.intact = self.intact.iter().copied().filter(|(_, id)| *id != broker).collect();
+                broker
+            }
+        };
         let affected = self.select_held(broker, |partition| {
-            [&partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(&broker))
+            let is_named =
+                [&partition.isr, &partition.elr, &partition.last_known_elr].iter().any(|ids| ids.contains(&broker));
+            is_named || partition.is_contested()
         });
-        self.update(affected, IsrDeparture::Restored(broker), settings);
-        self.note_unclean_kept_replicas(broker);
+        self.update(affected, departure, settings);
+        self.note_unclean_kept_replicas(broker, matches!(departure, IsrDeparture::Crashed(_)));
     }
 
     /// The broker can lead again: elects leaders for those of its partitions that have none.
@@ -83,6 +91,7 @@ impl Draft {
     /// `min.insync.replicas` has changed. Where the ISR is large enough for the new value, the high watermark advances without the
     /// eligible leader replicas, and they lose their eligibility.
     pub(crate) fn review_elr(&mut self, settings: &Settings) {
+        self.intact.clear();
         let affected = self.select(|partition| !partition.elr.is_empty());
         self.update(affected, IsrDeparture::None, settings);
     }
@@ -118,16 +127,37 @@ impl Draft {
         let mut cache = TopicSettingsCache::default();
         for at in partitions {
             let Some(topic_settings) = cache.get(at, &self.image, settings) else { continue };
-            self.change_partition(at, topic_settings, |change| {
-                let change = change.election(topic_settings.election());
-                match departure {
-                    IsrDeparture::None => change,
-                    IsrDeparture::Clean(broker) => change.isr_without(broker),
-                    IsrDeparture::Unclean(broker) => change.unclean_shutdown(broker),
-                    IsrDeparture::Restored(broker) => change.lost(broker),
-                }
-            });
+            self.depart(at, topic_settings, departure);
         }
+    }
+
+    /// Updates one partition after `departure`, and enters a loss if no replica is left that must have its committed records.
+    pub(crate) fn depart(&mut self, at: TopicIdPartition, settings: TopicSettings, mut departure: IsrDeparture) {
+        let Some(before) = self.image.partition(at.topic_id, at.partition).cloned() else { return };
+        match departure {
+            IsrDeparture::Crashed(broker) => self.note_intact(at, &before, broker, settings),
+            IsrDeparture::Unclean(broker) | IsrDeparture::Restored(broker) => self.note_doubtful(at, &before, broker),
+            IsrDeparture::None | IsrDeparture::Clean(_) | IsrDeparture::Unregistered(_) => {}
+        }
+        if let IsrDeparture::Crashed(broker) | IsrDeparture::Unclean(broker) = departure
+            && !settings.elr_enabled
+            && before.isr.as_slice() == [broker]
+            && !may_lead_unasked(&self.image, &before, broker)
+        {
+            // Without ELR it would stay in the ISR, and lead by its name.
+            departure = IsrDeparture::Restored(broker);
+        }
+        self.change_partition(at, settings, |change| {
+            let change = change.election(settings.election());
+            match departure {
+                IsrDeparture::None => change,
+                IsrDeparture::Clean(broker) => change.isr_without(broker),
+                IsrDeparture::Crashed(broker) | IsrDeparture::Unclean(broker) | IsrDeparture::Unregistered(broker) => {
+                    change.unclean_shutdown(broker)
+                }
+                IsrDeparture::Restored(broker) => change.lost(broker),
+            }
+        });
     }
 
     /// Builds and pushes one partition's change. `None` when nothing changes.
@@ -137,15 +167,39 @@ impl Draft {
         settings: TopicSettings,
         describe: impl FnOnce(PartitionChange<'_>) -> PartitionChange<'_>,
     ) -> Option<Elected> {
-        let partition = self.image.partition(at.topic_id, at.partition)?.clone();
+        let before = self.image.partition(at.topic_id, at.partition)?.clone();
+        let elected = self.push_change(at, &before, settings, describe)?;
+        let after = self.image.partition(at.topic_id, at.partition)?.clone();
+        if let Elected::Unclean(leader) = elected {
+            self.note_unclean_election(at, &before, leader);
+        }
+        if after.isr.len() >= settings.min_insync_replicas && after.has_leader() {
+            // The high watermark moves on without the replicas that have left.
+            self.forget_intact(at);
+        }
+        if !before.has_leader() && after.has_leader() && after.is_reassigning() {
+            // The new leader may be the last replica that the reassignment has waited for.
+            self.push_change(at, &after, settings, |change| change);
+        }
+        Some(elected)
+    }
+
+    fn push_change(
+        &mut self,
+        at: TopicIdPartition,
+        partition: &PartitionRegistration,
+        settings: TopicSettings,
+        describe: impl FnOnce(PartitionChange<'_>) -> PartitionChange<'_>,
+    ) -> Option<Elected> {
         let image = &self.image;
-        let can_lead = |id: BrokerId| can_lead(image, &partition, id);
-        let has_room = |id: BrokerId| self.full.has_room(image, &partition, id);
+        let can_lead = |id: BrokerId| can_lead(image, partition, id);
+        let has_room = |id: BrokerId| self.full.has_room(image, partition, id);
+        let is_furthest = |id: BrokerId| may_lead_unasked(image, partition, id);
         let default_directory = |id: BrokerId| default_directory(image, id);
-        let change =
-            PartitionChange::new(&partition, at, &can_lead, settings.min_insync_replicas, settings.elr_enabled)
-                .has_room(&has_room)
-                .default_directory(&default_directory);
+        let change = PartitionChange::new(partition, at, &can_lead, settings.min_insync_replicas, settings.elr_enabled)
+            .has_room(&has_room)
+            .is_furthest(&is_furthest)
+            .default_directory(&default_directory);
         let BuiltChange { record, elected } = describe(change).build()?;
         self.note_election(at, elected);
         self.push(Kind::PartitionChange(record));
@@ -180,6 +234,7 @@ impl Decider {
     /// again.
     pub(crate) fn run_due_elections(&mut self, context: &Context<'_>, draft: &mut Draft) {
         let now = context.now.instant;
+        self.log_ends.forget_outdated(&draft.image);
         if now >= self.unclean_due {
             self.unclean_due = now + UNCLEAN_ELECTION_INTERVAL;
             draft.elect_for_leaderless(&self.settings);

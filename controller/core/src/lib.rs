@@ -42,6 +42,7 @@ pub mod formation;
 mod forwarded;
 pub mod guards;
 pub mod heartbeat;
+pub mod ledger;
 mod liveness;
 pub mod losses;
 pub mod membership;
@@ -66,6 +67,7 @@ mod tiering;
 pub mod tokens;
 pub mod topic_name;
 pub mod topics;
+mod twins;
 pub mod update_features;
 mod witnesses;
 

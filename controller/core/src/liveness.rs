@@ -18,7 +18,7 @@ use std::fmt;
 use std::time::Duration;
 
 use odradek_common::time::Instant;
-use odradek_common::{BrokerEpoch, BrokerId};
+use odradek_common::{BrokerEpoch, BrokerId, Uuid};
 use odradek_metadata::Image;
 
 use crate::heartbeat::Heartbeat;
@@ -35,6 +35,8 @@ pub(crate) const TICK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const TICK_LATE: Duration = Duration::from_millis(150);
 /// The number of messages that must be missing, at the broker's longest usual interval.
 const MISSED_MESSAGES: u32 = 4;
+/// A service that restarts a refused process brings a new rival each time.
+const RIVALS_MAX: usize = 8;
 
 /// The id of one stream between a broker and this controller. Later streams have greater ids.
 pub type StreamId = u64;
@@ -105,6 +107,10 @@ pub(crate) struct BrokerLiveness {
     /// The metadata offset that must be applied before its last message is answered.
     pub(crate) response_offset: i64,
     pub(crate) full: BrokerFullDirectories,
+    /// The arrival of its last message. Unlike `last_heard`, nothing else moves it.
+    last_message: Instant,
+    /// The other processes that want its id, each with the time of its first request.
+    rivals: Vec<(Uuid, Instant)>,
 }
 
 impl BrokerLiveness {
@@ -126,6 +132,8 @@ impl BrokerLiveness {
             shutdown_offset: None,
             response_offset: -1,
             full: BrokerFullDirectories::default(),
+            last_message: now,
+            rivals: Vec::new(),
         }
     }
 
@@ -147,6 +155,7 @@ impl BrokerLiveness {
         self.refused = false;
         self.witness = None;
         self.last_heard = self.last_heard.max(now);
+        self.last_message = now;
         self.heard = true;
         self.metadata_offset = metadata_offset;
     }
@@ -337,6 +346,22 @@ impl Liveness {
     /// Whether the broker's process is certainly alive: it holds its stream and is not silent.
     pub(crate) fn is_connected(&self, id: BrokerId, now: Instant) -> bool {
         self.brokers.get(&id).is_some_and(|broker| broker.stream.is_some()) && self.verdict(id, now) == Verdict::Alive
+    }
+
+    /// Notes another process's request for the broker's id. Returns for how long the broker has sent messages since its first one.
+    pub(crate) fn overlap(&mut self, id: BrokerId, rival: Uuid, now: Instant) -> Duration {
+        let Some(broker) = self.brokers.get_mut(&id) else { return Duration::ZERO };
+        if let Some((_, since)) = broker.rivals.iter().find(|(known, _)| *known == rival) {
+            return broker.last_message.saturating_since(*since);
+        }
+        broker.rivals.insert(0, (rival, now));
+        broker.rivals.truncate(RIVALS_MAX);
+        Duration::ZERO
+    }
+
+    /// Whether the broker has been silent for the shortest time after which any broker is fenced.
+    pub(crate) fn is_overdue(&self, id: BrokerId, now: Instant) -> bool {
+        self.silence(id, now) > self.limits.silence_min
     }
 
     /// Whether this leader has received any message of the broker.

@@ -1,23 +1,34 @@
 //! Replicas whose logs have lost records, and partitions without a replica that is known to be complete.
 //!
 //! A broker reports a missing or shortened log before it opens or replaces that log. The replica leaves ISR and ELR, and another one
-//! leads. If neither ISR, ELR nor a last known leader remains, each replica reports the end of its log. Once all have reported, the
-//! replica with the longest log leads (the balanced unclean recovery of KIP-966). Until then an administrator can elect a replica
-//! uncleanly, which is the one with the longest log among those that have reported.
+//! leads. If neither ISR nor ELR remains, each replica reports the end of its log, and the one with the longest log leads (the
+//! balanced unclean recovery of KIP-966). Until all have reported, an administrator can elect a replica uncleanly, which is the one
+//! with the longest log among those that have.
+//!
+//! The name of the last known leader proves nothing after an unclean stop, because its directories may be a copy. It only spares the
+//! wait for a broker that has been down since before the time that those directories show.
+//!
+//! The longest log may still lack committed records. It has them if any replica was complete and has kept its files and its page
+//! cache: such a replica is *intact*. When the last complete replica turns out not to be, the ledger gets an entry.
 //!
 //! A tiered partition needs no other rule. Every leader knows the heads before its election, so a log that continues the head has a
 //! greater end than any that does not. Among the others the choice is free: such a leader restarts at the head's end by itself.
 //!
-//! Reports are soft state: brokers repeat them while the partition has no leader.
+//! Reports are soft state: brokers repeat them while the partition has no leader. So are the intact replicas. A new active controller
+//! knows none, and may enter a loss that is none.
 
 use std::collections::BTreeMap;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionEpoch, TopicIdPartition};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
 use crate::effective::TopicSettings;
+use crate::elections::can_lead;
+use crate::ledger;
 use crate::settings::Settings;
 
 /// A report on a broker's logs.
@@ -45,36 +56,134 @@ pub struct LogEnd {
     pub log_end: Offset,
 }
 
-/// The reported log ends of partitions without a replica that is known to be complete. Bounded by the number of replicas.
+/// Replicas outside ISR and ELR that have every committed record. See the module.
+pub(crate) type IntactReplicas = imbl::OrdSet<(TopicIdPartition, BrokerId)>;
+
+/// The reported log ends of partitions without a leader. Bounded by the number of replicas.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogEnds(BTreeMap<TopicIdPartition, BTreeMap<BrokerId, (BrokerEpoch, LogEnd)>>);
+pub(crate) struct LogEnds(BTreeMap<TopicIdPartition, BTreeMap<BrokerId, ReportedEnd>>);
+
+/// It counts until the broker registers again, or the partition has had a leader.
+#[derive(Clone, Copy, Debug)]
+struct ReportedEnd {
+    broker_epoch: BrokerEpoch,
+    leader_epoch: LeaderEpoch,
+    end: LogEnd,
+}
 
 impl LogEnds {
-    /// The replica with the longest log, the first of several. `None` until every replica has reported since its last start.
-    fn furthest(&self, at: TopicIdPartition, partition: &PartitionRegistration, image: &Image) -> Option<BrokerId> {
-        let reports = self.0.get(&at)?;
-        let mut best: Option<(LogEnd, BrokerId)> = None;
-        for id in &partition.replicas {
-            let (epoch, end) = reports.get(id)?;
-            if image.broker(*id).is_none_or(|broker| broker.epoch != *epoch) {
-                return None;
-            }
-            if best.is_none_or(|(furthest, _)| *end > furthest) {
-                best = Some((*end, *id));
-            }
-        }
-        best.map(|(_, id)| id)
+    fn of(&self, at: TopicIdPartition, id: BrokerId, image: &Image) -> Option<LogEnd> {
+        let report = self.0.get(&at)?.get(&id)?;
+        let is_current = image.broker(id)?.epoch == report.broker_epoch
+            && image.partition(at.topic_id, at.partition)?.leader_epoch == report.leader_epoch;
+        is_current.then_some(report.end)
     }
 
-    /// The same among the serving replicas that have reported, for an administrator who cannot wait for the others.
-    pub(crate) fn furthest_serving(&self, at: TopicIdPartition, image: &Image) -> Option<BrokerId> {
-        let partition = image.partition(at.topic_id, at.partition).filter(|partition| is_orphaned(partition))?;
-        let reports = self.0.get(&at)?;
-        let ends = partition.replicas.iter().rev().filter_map(|id| {
-            let (epoch, end) = reports.get(id)?;
-            image.broker(*id).is_some_and(|broker| broker.epoch == *epoch && broker.is_active()).then_some((*end, *id))
+    /// The replica with the longest log among those that have reported. Of several, the first one that can lead.
+    fn longest(
+        &self,
+        at: TopicIdPartition,
+        image: &Image,
+        counts: impl Fn(BrokerId) -> bool,
+    ) -> Option<(BrokerId, LogEnd)> {
+        let partition = image.partition(at.topic_id, at.partition)?;
+        let replicas = partition.replicas.iter().rev().copied().filter(|id| counts(*id));
+        let ends = replicas.filter_map(|id| Some((id, self.of(at, id, image)?)));
+        ends.max_by_key(|(id, end)| (*end, can_lead(image, partition, *id)))
+    }
+
+    /// The replica of a contested partition that no other one can exceed. `None` while a report is missing.
+    fn furthest(&self, at: TopicIdPartition, image: &Image) -> Option<(BrokerId, LogEnd)> {
+        let partition = image.partition(at.topic_id, at.partition).filter(|partition| partition.is_contested())?;
+        let is_awaited = |id: &BrokerId| match partition.last_known_elr.as_slice() {
+            [last] => id == last || !is_older(image, *id, *last),
+            _ => true,
+        };
+        let has_all = partition.replicas.iter().filter(|id| is_awaited(id)).all(|id| self.of(at, *id, image).is_some());
+        // Below the level of the ledger, the last known leader leads by its name.
+        let is_open = image.records_losses() || partition.last_known_elr.is_empty();
+        if has_all && is_open { self.longest(at, image, |_| true) } else { None }
+    }
+
+    /// The same among the replicas that can lead, for an administrator who cannot wait for the others.
+    pub(crate) fn furthest_serving(&self, at: TopicIdPartition, image: &Image) -> Option<(BrokerId, LogEnd)> {
+        let partition = image.partition(at.topic_id, at.partition)?;
+        self.longest(at, image, |id| can_lead(image, partition, id))
+    }
+
+    pub(crate) fn forget_outdated(&mut self, image: &Image) {
+        self.0.retain(|at, _| image.partition(at.topic_id, at.partition).is_some_and(|found| !found.has_leader()));
+    }
+}
+
+/// Whether a partition's last known leader may lead before the other replicas have reported their logs.
+pub(crate) fn may_lead_unasked(image: &Image, partition: &PartitionRegistration, last: BrokerId) -> bool {
+    let is_exceeded = |id: &BrokerId| *id != last && !is_older(image, *id, last);
+    !image.records_losses() || !partition.replicas.iter().any(is_exceeded) || active(Bug::NameProvesLog)
+}
+
+/// Whether a broker is gone for good, or has been down since before the time that the directories of `last` show.
+fn is_older(image: &Image, id: BrokerId, last: BrokerId) -> bool {
+    let Some(broker) = image.broker(id) else { return true };
+    let stored_offset = image.broker(last).and_then(|last| last.past.stored_offset).unwrap_or(i64::MAX);
+    // A broker that an operator has fenced goes on copying.
+    broker.fenced && !broker.fenced_by_operator && broker.epoch.0.max(broker.past.fenced_offset) <= stored_offset
+}
+
+impl Draft {
+    /// A complete replica leaves ISR and ELR with all its records. It has every committed one while the ISR is too small.
+    pub(crate) fn note_intact(
+        &mut self,
+        at: TopicIdPartition,
+        before: &PartitionRegistration,
+        broker: BrokerId,
+        settings: TopicSettings,
+    ) {
+        let others = before.isr.iter().filter(|id| **id != broker).count();
+        if (before.isr.contains(&broker) || before.elr.contains(&broker)) && others < settings.min_insync_replicas {
+            self.intact.insert((at, broker));
+        }
+    }
+
+    pub(crate) fn forget_intact(&mut self, at: TopicIdPartition) {
+        while let Some(replica) = self.first_intact(at) {
+            self.intact.remove(&(at, replica));
+        }
+    }
+
+    fn first_intact(&self, at: TopicIdPartition) -> Option<BrokerId> {
+        self.intact.get_next(&(at, BrokerId(i32::MIN))).filter(|(of, _)| *of == at).map(|(_, id)| *id)
+    }
+
+    /// A replica may lack records that it had. Enters a loss if no other replica must have them.
+    pub(crate) fn note_doubtful(&mut self, at: TopicIdPartition, before: &PartitionRegistration, broker: BrokerId) {
+        self.intact.remove(&(at, broker));
+        let has_complete = before.isr.iter().chain(&before.elr).any(|id| *id != broker);
+        if !has_complete && self.first_intact(at).is_none() {
+            self.note_loss(ledger::of_election(LossCause::LostReplicas, at, before));
+        }
+    }
+
+    pub(crate) fn note_unclean_election(
+        &mut self,
+        at: TopicIdPartition,
+        before: &PartitionRegistration,
+        leader: BrokerId,
+    ) {
+        if self.intact.contains(&(at, leader)) {
+            return;
+        }
+        let holders = before.replicas.iter().copied().filter(|id| {
+            let is_named = [&before.isr, &before.elr, &before.last_known_elr].iter().any(|ids| ids.contains(id));
+            *id != leader && (is_named || self.intact.contains(&(at, *id)))
         });
-        ends.max_by_key(|(end, _)| *end).map(|(_, id)| id)
+        let loss = Loss {
+            copies: ledger::logs_of(holders),
+            is_acknowledged: self.confirms_loss,
+            ..ledger::of_election(LossCause::UncleanElection, at, before)
+        };
+        self.forget_intact(at);
+        self.note_loss(loss);
     }
 }
 
@@ -120,32 +229,31 @@ fn apply_report(
     let topic_settings = TopicSettings::of(&topic, &draft.image, settings);
     if report.has_lost {
         draft.event(Event::RecordsLost { topic: topic.name.to_string(), partition: at.partition, broker });
+        if report.end.log_end == Offset::NONE {
+            // The files may be whole. The broker reports the log again if they are not.
+            draft.note_intact(at, partition, broker, topic_settings);
+        } else {
+            draft.note_doubtful(at, partition, broker);
+        }
         draft.change_partition(at, topic_settings, |change| change.election(topic_settings.election()).lost(broker));
     }
-    if is_orphaned(registration(draft, at)?) {
-        if report.end.log_end != Offset::NONE {
-            ends.0.entry(at).or_default().insert(broker, (request.broker_epoch, report.end));
-        }
-        if let Some(furthest) = ends.furthest(at, registration(draft, at)?, &draft.image) {
-            draft.change_partition(at, topic_settings, |change| change.nominate(furthest));
-        }
-    }
     let partition = registration(draft, at)?;
-    if !is_orphaned(partition) {
-        ends.0.remove(&at);
+    if !partition.has_leader() && report.end.log_end != Offset::NONE {
+        let end =
+            ReportedEnd { broker_epoch: request.broker_epoch, leader_epoch: partition.leader_epoch, end: report.end };
+        ends.0.entry(at).or_default().insert(broker, end);
     }
-    Ok(partition.partition_epoch)
+    // A broker that cannot lead yet reports again when it can.
+    if let Some((furthest, end)) = ends.furthest(at, &draft.image)
+        && (can_lead(&draft.image, partition, furthest) || !draft.image.records_losses())
+    {
+        draft.change_partition(at, topic_settings, |change| change.nominate(furthest));
+        draft.locate_loss(at, end);
+    }
+    Ok(registration(draft, at)?.partition_epoch)
 }
 
 fn registration(draft: &Draft, at: TopicIdPartition) -> Result<&PartitionRegistration, ErrorCode> {
     let found = draft.image.partition(at.topic_id, at.partition);
     found.map(AsRef::as_ref).ok_or(ErrorCode::UnknownTopicOrPartition)
-}
-
-/// Whether the partition has neither a leader nor a replica that is known to be complete.
-fn is_orphaned(partition: &PartitionRegistration) -> bool {
-    !partition.has_leader()
-        && partition.isr.is_empty()
-        && partition.elr.is_empty()
-        && partition.last_known_elr.is_empty()
 }

@@ -7,8 +7,8 @@
 //! 1. A reassignment whose new replicas are all in sync completes.
 //! 2. Members that leave an ISR which is (or becomes) smaller than `min.insync.replicas` become eligible leader
 //!    replicas: the high watermark no longer advances, so they have all records below it.
-//! 3. A leader is elected: from the ISR; if that is empty, from the ELR; if both are empty, the last known leader; and only where
-//!    configured, any replica.
+//! 3. A leader is elected: from the ISR; if that is empty, from the ELR; if both are empty, the last known leader, unless
+//!    another replica may have more ([`crate::losses`]); and only where configured, any replica.
 //! 4. When a partition loses its last ISR member, its leader is remembered until there is a new one. If a reassignment removes that
 //!    replica meanwhile, or its log has lost records, a member of the ELR is remembered instead.
 
@@ -53,6 +53,7 @@ pub struct PartitionChange<'a> {
     at: TopicIdPartition,
     can_lead: &'a dyn Fn(BrokerId) -> bool,
     has_room: &'a dyn Fn(BrokerId) -> bool,
+    is_furthest: &'a dyn Fn(BrokerId) -> bool,
     min_insync_replicas: usize,
     elr_enabled: bool,
     election: Election,
@@ -83,6 +84,7 @@ impl<'a> PartitionChange<'a> {
             at,
             can_lead,
             has_room: &|_| true,
+            is_furthest: &|_| true,
             min_insync_replicas,
             elr_enabled,
             election: Election::Online,
@@ -104,6 +106,12 @@ impl<'a> PartitionChange<'a> {
     /// without.
     pub fn has_room(mut self, has_room: &'a dyn Fn(BrokerId) -> bool) -> Self {
         self.has_room = has_room;
+        self
+    }
+
+    /// `is_furthest` says of the last known leader whether no other replica can have records that it lacks.
+    pub fn is_furthest(mut self, is_furthest: &'a dyn Fn(BrokerId) -> bool) -> Self {
+        self.is_furthest = is_furthest;
         self
     }
 
@@ -143,7 +151,7 @@ impl<'a> PartitionChange<'a> {
         self.unclean_shutdown(broker)
     }
 
-    /// Makes this broker the last known leader of a partition without ISR and ELR.
+    /// Makes this broker the last known leader of a partition without ISR and ELR, or the first choice of an unclean election.
     pub fn nominate(mut self, broker: BrokerId) -> Self {
         self.nominee = Some(broker);
         self
@@ -261,11 +269,12 @@ impl<'a> PartitionChange<'a> {
         if let Some(leader) = self.last_known_leader() {
             return (leader, Elected::LastKnown(leader));
         }
-        if self.election == Election::Unclean
-            && let Some(leader) =
-                self.replicas.iter().copied().find(|id| (self.can_lead)(*id) && self.lost != Some(*id))
-        {
-            return (leader, Elected::Unclean(leader));
+        if self.election == Election::Unclean {
+            let candidates = self.nominee.iter().chain(&self.partition.last_known_elr).chain(&self.replicas);
+            let is_able = |id: &BrokerId| self.replicas.contains(id) && (self.can_lead)(*id) && self.lost != Some(*id);
+            if let Some(leader) = candidates.copied().find(is_able) {
+                return (leader, Elected::Unclean(leader));
+            }
         }
         (BrokerId::NONE, Elected::NoLeader)
     }
@@ -277,23 +286,13 @@ impl<'a> PartitionChange<'a> {
 
     /// Several entries would be former ELR members, and none of them is known to have led last.
     fn last_known_leader(&self) -> Option<BrokerId> {
-        let (remembered, is_enabled) = match &self.nominee {
-            Some(nominee) => (std::slice::from_ref(nominee), true),
-            None => (self.partition.last_known_elr.as_slice(), self.elr_enabled),
+        let last = match (self.nominee, self.partition.last_known_elr.as_slice()) {
+            (Some(nominee), _) if self.election != Election::Unclean => nominee,
+            (None, [last]) if self.elr_enabled && (self.is_furthest)(*last) => *last,
+            _ => return None,
         };
-        match remembered {
-            [last]
-                if is_enabled
-                    && self.lost != Some(*last)
-                    && self.isr.is_empty()
-                    && self.elr.is_empty()
-                    && self.replicas.contains(last)
-                    && (self.can_lead)(*last) =>
-            {
-                Some(*last)
-            }
-            _ => None,
-        }
+        let is_able = self.lost != Some(last) && self.replicas.contains(&last) && (self.can_lead)(last);
+        (is_able && self.isr.is_empty() && self.elr.is_empty()).then_some(last)
     }
 
     /// A removed replica must not continue to fetch at the same leader epoch.
@@ -334,7 +333,9 @@ impl<'a> PartitionChange<'a> {
             }
         } else if leader != BrokerId::NONE {
             Replicas::new()
-        } else if let Some(nominee) = self.nominee {
+        } else if let Some(nominee) = self.nominee
+            && self.election != Election::Unclean
+        {
             Replicas::from_slice(&[nominee])
         } else if old.iter().any(is_out) {
             successor()

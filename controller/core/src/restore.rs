@@ -13,8 +13,9 @@ use std::collections::BTreeMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
-use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionIndex, TopicId, Uuid};
+use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
 use odradek_metadata::features::{METADATA_VERSION, SCRAM_LEVEL, UNDELETE_RECORD_LEVEL};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::proto::{KeepTopicRecord, ProducerIdsRecord, RestoreTopicRecord, TopicRecord, record::Kind};
 use odradek_metadata::remote::{claim_record, head_record};
 use odradek_metadata::{ConfigResource, Image, PartitionRegistration, partition_record, scram_record};
@@ -150,6 +151,14 @@ impl Decider {
         }
         for (index, head) in heads {
             draft.push(head_record(topic.id, *index, head));
+        }
+        if let (Some(stored), None) = (&topic.stored, topic.stray_epoch) {
+            // The preview of the restore has shown where each partition ends.
+            for partition in (first..topic.partitions).map(|index| PartitionIndex(index as i32)) {
+                let from = Some(stored.heads.get(&partition).map_or(Offset::ZERO, |head| head.end));
+                let loss = Loss::new(LossCause::Restore, TopicIdPartition { topic_id: topic.id, partition });
+                draft.note_loss(Loss { from, is_acknowledged: true, ..loss });
+            }
         }
         Ok(count)
     }

@@ -22,6 +22,8 @@ mod fencing;
 mod histories;
 #[path = "main/large.rs"]
 mod large;
+#[path = "main/ledger.rs"]
+mod ledger;
 #[path = "main/liveness.rs"]
 mod liveness;
 #[path = "main/losses.rs"]

@@ -58,6 +58,10 @@ pub(super) fn registration(request: proto::RegisterBrokerRequest) -> Result<Regi
         log_dirs: uuids(&request.log_dirs, "log_dirs")?,
         previous_broker_epoch: BrokerEpoch(previous),
         has_remote_storage: request.has_remote_storage,
+        files_id: request.files_id,
+        has_copied_files: request.has_copied_files,
+        stored_offset: request.stored_offset,
+        is_old_address_served: false,
     })
 }
 

@@ -16,6 +16,7 @@ use odradek_controller_core::alter_partition::AlterPartition;
 use odradek_controller_core::directories::AssignDirectories;
 use odradek_controller_core::losses::ReportLogs;
 use odradek_controller_core::{ForwardError, ForwardedApi, ForwardedRequest, forwarded_api};
+use odradek_metadata::losses::Loss;
 use odradek_node::World;
 use odradek_proto::broker as proto;
 use odradek_proto::broker::broker_service_server::{BrokerService, BrokerServiceServer};
@@ -30,7 +31,7 @@ use super::history_guard::{HistoryGuard, named_position};
 use super::liveness_stream::LivenessStream;
 use super::metadata_frames::{EncodedMessages, WithEncodedMessages};
 use super::metadata_stream::MetadataStreams;
-use super::port_probe::PortProbe;
+use super::port_probe::{PortProbe, is_served};
 use crate::decider::{BatchNotes, DeciderHandle};
 use crate::history;
 use crate::membership::{QuorumCall, QuorumSteward};
@@ -95,8 +96,14 @@ impl BrokerService for BrokerApi {
         request: Request<proto::RegisterBrokerRequest>,
     ) -> Result<Response<proto::RegisterBrokerResponse>, Status> {
         let position = named_position(request.metadata())?;
-        let request = registration(from_broker(request, |request| request.broker_id)?.0)?;
+        let mut request = registration(from_broker(request, |request| request.broker_id)?.0)?;
         self.history.check_candidate(request.broker_id, position).await?;
+        if let Some(existing) = self.node.view.image().broker(request.broker_id).cloned()
+            && request.may_be_copy_of(&existing)
+            && request.is_elsewhere_than(&existing)
+        {
+            request.is_old_address_served = is_served(&self.world, &self.node.view.image(), &existing).await;
+        }
         let epoch = self.decider.decide(move |decider, context| decider.register_broker(context, &request)).await?;
         Ok(Response::new(match epoch {
             Ok(epoch) => proto::RegisterBrokerResponse {
@@ -225,6 +232,21 @@ impl BrokerService for BrokerApi {
             }
             Err(error) => proto::ReportLogsResponse { error_code: i32::from(error.code.code()), results: Vec::new() },
         }))
+    }
+
+    async fn report_losses(
+        &self,
+        request: Request<proto::ReportLossesRequest>,
+    ) -> Result<Response<proto::ReportLossesResponse>, Status> {
+        let request = self.of_follower(request, |request| request.broker_id).await?;
+        let broker = BrokerId(request.broker_id);
+        let epoch = BrokerEpoch(request.broker_epoch);
+        let losses = request.losses.iter().map(Loss::try_from).collect::<Result<Vec<_>, _>>();
+        let losses = losses.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let decided =
+            self.decider.decide(move |decider, context| decider.report_losses(context, broker, epoch, losses)).await?;
+        let error_code = decided.err().map_or(0, |error| i32::from(error.code.code()));
+        Ok(Response::new(proto::ReportLossesResponse { error_code }))
     }
 
     async fn commit_remote(

@@ -46,6 +46,7 @@ const BROKERS: MethodTable = &[
     ("AlterPartition", Broker),
     ("AssignDirectories", Broker),
     ("ReportLogs", Broker),
+    ("ReportLosses", Broker),
     ("CommitRemote", Broker),
     ("AllocateProducerIds", Broker),
     // The metadata contains the users' credentials.
@@ -84,6 +85,8 @@ const ADMIN: MethodTable = &[
     ("AlterReassignments", OnCluster(Alter)),
     ("ListReassignments", OnCluster(Describe)),
     ("WatchReassignments", OnCluster(Describe)),
+    ("ListLosses", OnCluster(Describe)),
+    ("AcknowledgeLosses", OnCluster(Alter)),
     ("ListConfigs", PerItem),
     ("DescribeConfigs", PerItem),
     ("AlterConfigs", PerItem),

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use odradek_common::BrokerId;
 use odradek_controller_core::StreamId;
+use odradek_metadata::{BrokerRegistration, Endpoint, Image};
 use odradek_node::world::Socket;
 use odradek_node::{Backoff, World};
 use tokio::io::AsyncReadExt;
@@ -76,6 +77,13 @@ impl PortProbe {
         let endpoint = image.broker(broker)?.endpoints.first()?;
         Some((endpoint.host.clone(), endpoint.port))
     }
+}
+
+/// Whether a process accepts connections at a broker's address, which no other broker has registered.
+pub(super) async fn is_served(world: &World, image: &Image, broker: &BrokerRegistration) -> bool {
+    let Some(Endpoint { host, port, .. }) = broker.endpoints.first() else { return false };
+    let mut others = image.brokers().filter(|other| other.id != broker.id).flat_map(|other| &other.endpoints);
+    !others.any(|other| other.host == *host && other.port == *port) && connect(world, host, *port).await.is_ok()
 }
 
 /// Returns true as soon as the port refuses a connection, and false if it does not in any attempt.

@@ -14,6 +14,7 @@ enum PartitionOutcome {
     NoLeader,
     LastKnownLeader(BrokerId),
     UncleanLeader(BrokerId),
+    Loss,
 }
 
 /// Logs the events of one decision.
@@ -32,6 +33,12 @@ pub fn log_decision(events: &[Event]) {
             Event::UncleanElection { topic, partition, leader } => {
                 add(PartitionOutcome::UncleanLeader(*leader), topic, *partition)
             }
+            Event::LossRecorded { topic, partition } => add(PartitionOutcome::Loss, topic, *partition),
+            Event::TwinRefused { broker, .. } => tracing::error!(
+                event = "broker.twin", recurring = %broker,
+                remedy = "stop the process on the copy, and give it new log directories and another node.id; keep the old ones while `odradek loss list` names a loss",
+                "{event}"
+            ),
             Event::BrokerRegistered { .. } => tracing::info!(event = "broker.registered", "{event}"),
             Event::BrokerUnfenced { .. } | Event::FencingLifted { .. } => {
                 tracing::info!(event = "broker.unfenced", "{event}")
@@ -72,9 +79,16 @@ fn log_partitions(outcome: &PartitionOutcome, list: &PartitionList<'_>) {
             event = "election.unclean",
             partitions,
             topics,
-            remedy = "copy the former leader's files before it starts, because it will truncate them",
+            remedy = "a former leader keeps the records that it cuts; `odradek loss list` names them",
             "unclean election: broker {leader} leads though it was not in sync; acknowledged records may be lost in \
              {list}"
+        ),
+        PartitionOutcome::Loss => tracing::error!(
+            event = "loss.recorded",
+            partitions,
+            topics,
+            remedy = "`odradek loss list` shows the offsets, and where the records may still be",
+            "records are lost, or may be, in {list}"
         ),
         PartitionOutcome::RecordsLost(broker) => tracing::error!(
             event = "replica.records_lost",

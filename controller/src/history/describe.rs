@@ -125,6 +125,8 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
         Kind::UnregisterBroker(record) => {
             of_broker(ChangeKind::BrokerUnregistered, record.broker_id, "was unregistered")
         }
+        // Each attempt of a twin is logged, and `odradek status` names it.
+        Kind::BrokerRegistrationChange(record) if record.twin.is_some() => return None,
         Kind::BrokerRegistrationChange(record) => {
             let (broker_events, words): (_, Vec<_>) =
                 broker_events(record).map(|(event, words)| (i32::from(event), words)).unzip();

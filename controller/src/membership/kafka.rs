@@ -50,7 +50,9 @@ impl QuorumCall<'_> {
                 let mut response = quorum::answer(&known, self.listener, self.version, &request);
                 if own::field(&request.unknown_tagged_fields, own::NODE_CONDITIONS).is_some() {
                     let node_conditions = crate::quorum::node_conditions(&steward.world, &steward.node);
-                    let data = QuorumStatusResponse { node_conditions, ..Default::default() }.encode_to_vec();
+                    let open_losses = odradek_client::cluster::losses::open(&steward.node.view.image());
+                    let data =
+                        QuorumStatusResponse { node_conditions, open_losses, ..Default::default() }.encode_to_vec();
                     response
                         .unknown_tagged_fields
                         .push(RawTaggedField { tag: own::NODE_CONDITIONS, data: data.into() });

@@ -53,7 +53,13 @@ pub(super) fn of_image(image: &Image) -> Vec<Metric> {
     }
     let version = Metric::gauge("kafka_server_metadataloader_currentmetadataversion", "The level of metadata.version.");
     let counts = counts.map(|(name, help, count)| Metric::gauge(controller_name(name), help).of(count as f64));
-    counts.into_iter().chain([states, levels, version.of(image.feature_level(METADATA_VERSION).into())]).collect()
+    let losses =
+        Metric::gauge("odradek_losses_unacknowledged", "Entries in the ledger of losses that nobody has acknowledged.");
+    let losses = losses.of(image.losses().open_count() as f64);
+    counts
+        .into_iter()
+        .chain([losses, states, levels, version.of(image.feature_level(METADATA_VERSION).into())])
+        .collect()
 }
 
 pub(super) fn of_loading(activity: &ControllerActivity, now: Instant) -> Vec<Metric> {

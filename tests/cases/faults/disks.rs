@@ -163,6 +163,7 @@ fn a_full_disk_refuses_records_until_there_is_room() {
         client.wait_isr("followed", 0, &[1, 2])?;
         ensure_eq!(client.read_all("led", 0, 0)?.len(), acknowledged, "all that was acknowledged is there");
         ensure!(directory(cluster, 1, &data)?["error"].is_null(), "a full directory is not offline");
+        wait_for("status names the refusal", LIMIT, || cluster.cli().says("status", 1, "writes").map(Some))?;
         // Deletion makes room.
         ok(cluster, &format!("records delete led --before {}", acknowledged - 4))?;
         wait_for("records are taken again", LIMIT, || {

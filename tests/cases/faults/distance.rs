@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use odradek_common::config::SecurityProtocol;
 use odradek_tests::client::NewTopic;
 use odradek_tests::cluster::{Permit, free_port};
 use odradek_tests::faults::{LinkEnd, LinkShape};
-use odradek_tests::secure::Security;
+use odradek_tests::secure::{Login, Security};
 use odradek_tests::slow_links::{add_replica, beside_producer, deliver_backlogs, fill};
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
 
@@ -39,6 +40,25 @@ fn nodes_that_are_all_far_apart_form_a_cluster_and_replace_their_active_controll
             Ok(())
         },
     );
+}
+
+#[test]
+fn commands_reach_far_nodes_through_tls_and_a_login() {
+    Spec::new(1, 1)
+        .small_internal_topics()
+        .secured(Security::closed().controllers_on(SecurityProtocol::SaslSsl))
+        .run_shaped(
+            |network| network.shape_nodes(LinkShape::far(300)),
+            |cluster| {
+                let cli = cluster.secured().cli(&Login::scram("admin"))?;
+                for node in cluster.nodes() {
+                    cluster.network().shape(LinkEnd::Clients, cluster.link_end(node), LinkShape::far(300));
+                }
+                ["status", "group list", "txn list", "log-level"]
+                    .into_iter()
+                    .try_for_each(|line| cli.ok(line).map(drop))
+            },
+        );
 }
 
 #[test]

@@ -28,7 +28,7 @@ fn refused(what: &str, command: Command, words: &[&str]) -> anyhow::Result<()> {
 }
 
 /// A copy of a node's configuration with other lines for some names, in a directory of its own.
-fn variant(
+pub(super) fn variant(
     cluster: &Cluster,
     node: &Node,
     name: &str,
@@ -61,7 +61,7 @@ fn variant(
     Ok((config, data))
 }
 
-fn broker(config: &Path) -> Command {
+pub(super) fn broker(config: &Path) -> Command {
     let mut command = program("odradek-broker");
     command.arg("--config").arg(config);
     command

@@ -241,7 +241,7 @@ fn open(release: &Path, kind: ArchiveKind, clock: &Path, released: Option<&Path>
         cluster.start_all()?;
         cluster.wait_served()?;
         compare().context("after the second start")?;
-        if released.is_none() && !expected.contains("feature odradek.metadata.records 3\n") {
+        if released.is_none() && !expected.contains("feature odradek.metadata.records 4\n") {
             upgrade_features(cluster, &expected)?;
         }
         continue_clients(cluster, kind)?;
@@ -267,13 +267,16 @@ fn await_content(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
 
 /// Raises `kraft.version` as Kafka's tool does, and the other levels by the command. Nothing else changes.
 fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
-    for too_early in [
-        &format!("mirror create m --source {} --topics *", cluster.bootstrap()),
-        "topic create tiered --config remote.storage.enable=true",
-        "consume orders --share workers -n 1",
-    ] {
-        cluster.broker_cli().says(too_early, 1, "odradek quorum features upgrade")?;
+    let mirror = format!("mirror create m --source {} --topics *", cluster.bootstrap());
+    let mut too_early = vec!["loss list"];
+    if !expected.contains("feature odradek.metadata.records 3\n") {
+        too_early.extend([
+            &mirror,
+            "topic create tiered --config remote.storage.enable=true",
+            "consume orders --share workers -n 1",
+        ]);
     }
+    too_early.iter().try_for_each(|line| cluster.broker_cli().says(line, 1, "odradek quorum features upgrade"))?;
     let update = FeatureUpdateKey { feature: "kraft.version".into(), max_version_level: 1, ..Default::default() };
     let request = UpdateFeaturesRequest { timeout_ms: 30_000, feature_updates: vec![update], ..Default::default() };
     ask(cluster, 2, &request, |response| response.error_code)?;
@@ -285,7 +288,7 @@ fn upgrade_features(cluster: &Cluster, expected: &str) -> anyhow::Result<()> {
         for level in [
             "kraft.version 1",
             "metadata.version 33",
-            "odradek.metadata.records 3",
+            "odradek.metadata.records 4",
             "share.version 2",
             "streams.version 1",
         ] {

@@ -10,7 +10,8 @@ use odradek_tests::client::NewTopic;
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::wire::Batch;
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
-use odradek_wire::OffsetFetchRequest;
+use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use odradek_wire::{OffsetCommitRequest, OffsetFetchRequest};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
 use rdkafka::{Message, Offset, TopicPartitionList};
@@ -163,6 +164,38 @@ fn listed_offsets(cluster: &Cluster, group: &str) -> anyhow::Result<Vec<String>>
         });
         Ok(Some(offsets.collect()))
     })
+}
+
+#[test]
+fn an_offset_that_was_stored_without_its_topics_id_returns_too() {
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        ok(cluster, "topic create t")?;
+        ok(cluster, "group reset-offsets readers --topic t --to-earliest --execute")?;
+        // The format of an offset with a retention of its own has no topic id.
+        let partition = OffsetCommitRequestPartition { committed_offset: 33, ..Default::default() };
+        let topics =
+            vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() }];
+        let commit = OffsetCommitRequest {
+            group_id: "readers".into(),
+            retention_time_ms: 86_400_000,
+            topics,
+            ..Default::default()
+        };
+        let (host, port) = cluster.broker(1).advertised().split_once(':').context("HOST:PORT")?;
+        real::block_on(async {
+            let mut connection = Connection::open(&World::real(), host, port.parse()?, "odradek-tests", LIMIT).await?;
+            anyhow::Ok(connection.call(2, &commit).await?)
+        })?;
+        cluster.broker(1).kill()?;
+        cluster.broker(1).start()?;
+        ensure_eq!(listed_offsets(cluster, "readers")?, ["t=33"]);
+        ok(cluster, "topic delete t")?;
+        wait_for("the offset is hidden", LIMIT, || Ok(listed_offsets(cluster, "readers")?.is_empty().then_some(())))?;
+        ok(cluster, "topic undelete t")?;
+        cluster.client().end_offset("t", 0)?;
+        ensure_eq!(listed_offsets(cluster, "readers")?, ["t=33"]);
+        Ok(())
+    });
 }
 
 #[test]

@@ -12,8 +12,9 @@ use odradek_node::connection::decode_response;
 use odradek_tests::client::NewTopic;
 use odradek_tests::{Spec, ensure_eq, real, wait_for};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::frame::encode_request;
-use odradek_wire::{CreateTopicsRequest, DescribeClusterRequest, MessagePart, Request};
+use odradek_wire::{CreateTopicsRequest, DescribeClusterRequest, FetchRequest, MessagePart, Request};
 use rdkafka::admin::{AdminClient, AdminOptions, AlterConfig, ResourceSpecifier};
 use rdkafka::client::DefaultClientContext;
 
@@ -105,6 +106,21 @@ fn requests_take_effect_after_their_client_has_closed() {
         half_closed.shutdown(Shutdown::Write)?;
         ensure_eq!(receive(&mut half_closed, &steps)?, ["0"]);
         Ok(())
+    });
+}
+
+#[test]
+fn a_poll_ends_with_its_client_although_a_request_waits_behind_it() {
+    Spec::new(1, 1).run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new("empty", 1, 1))?;
+        let partitions = vec![FetchPartition { partition_max_bytes: 1 << 20, ..Default::default() }];
+        let topics = vec![FetchTopic { topic: "empty".into(), partitions, ..Default::default() }];
+        let poll = FetchRequest { max_wait_ms: 600_000, min_bytes: 1, topics, ..Default::default() };
+        send(
+            &mut connect(&cluster.broker(1).address)?,
+            &[step(11, poll, |_| String::new()), create(single("behind"))],
+        )?;
+        wait_for("the topic exists", LIMIT, || Ok((cluster.client().metadata(None)?.topics.len() == 2).then_some(())))
     });
 }
 

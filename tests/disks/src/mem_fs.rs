@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use odradek_common::fs::{DirEntry, DiskSpace, File, Fs, OpenMode, WholeFs};
 use odradek_common::rng::Rng;
@@ -85,6 +86,7 @@ impl MemFs {
         if crash == Crash::Process {
             return;
         }
+        state.identity = None;
         let pending = std::mem::take(&mut state.pending_names);
         let kept = match crash {
             Crash::PowerTears => rng.below(pending.len() as u64 + 1) as usize,
@@ -314,7 +316,12 @@ impl Fs for MemFs {
         let state = &mut *self.state.lock();
         state.check(Operation::Look, path)?;
         let total = state.capacity_bytes.unwrap_or(1 << 40);
-        Ok(DiskSpace { total, available: total.saturating_sub(state.used_bytes()) })
+        Ok(DiskSpace { total, available: total.saturating_sub(state.used_bytes()), ..DiskSpace::default() })
+    }
+
+    fn identity(&self, _path: &Path) -> io::Result<u64> {
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        Ok(*self.state.lock().identity.get_or_insert_with(|| NEXT.fetch_add(1, Ordering::Relaxed)))
     }
 
     fn len(&self, path: &Path) -> io::Result<u64> {

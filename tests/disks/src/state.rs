@@ -47,6 +47,8 @@ pub struct DiskState {
     pub next_inode: u64,
     /// The number of crashes. Handles and locks of an older life are void.
     pub life: u64,
+    /// Of all files. A copy and a loss of power draw another one.
+    pub identity: Option<u64>,
     pub locks: BTreeSet<PathBuf>,
     pub capacity_bytes: Option<u64>,
     pub fault: Option<Fault>,

@@ -281,7 +281,7 @@ impl ReplicationState {
             rack: None,
             log_dirs: vec![Uuid([100 + at as u8; 16])],
             previous_broker_epoch: BrokerEpoch::NONE,
-            has_remote_storage: false,
+            ..Default::default()
         };
         let epoch = decide(&mut self.image, scope, |decider, context| decider.register_broker(context, &request));
         self.brokers[at].epoch = epoch.expect("registered").0;

@@ -20,6 +20,7 @@ mod quorum;
 mod shares;
 mod transactions;
 
+pub(crate) use admin::Admin;
 pub use data::{
     BatchOptions, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, FetchPosition, FetchResult, FetchedRecord, LATEST,
     LATEST_TIERED, MAX_TIMESTAMP, PROBE, RecordToSend,
@@ -89,7 +90,7 @@ pub struct Producer {
 
 /// A client that keeps a connection to each broker that it has used.
 pub struct Client {
-    world: World,
+    pub(crate) world: World,
     bootstrap: Vec<(String, u16)>,
     brokers: BTreeMap<i32, (String, u16)>,
     connections: BTreeMap<i32, Connection>,

@@ -421,6 +421,7 @@ impl<'a> Cluster<'a> {
         }
         self.branches.iter().for_each(|branch| self.history.absorb(branch));
         self.store.advance(self.sim.elapsed());
+        crate::entropy::set_time(self.sim.elapsed());
         self.end_stopped();
         self.renew_certificates();
         if self.sim.elapsed() >= self.quorum_checked_at + quorum::CHECK_INTERVAL {

@@ -1,12 +1,18 @@
 //! Replaces the kernel's randomness in this process: `getrandom` reads from a generator of the calling thread, which
 //! [`on_seeded_thread`] seeds. Hash tables (`RandomState`) and the crates that use `rand` draw from it, so two runs of one
-//! seed are identical.
+//! seed are identical. For the same reason the kernel's clocks show the simulated time on such a thread.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 thread_local! {
     /// The state of SplitMix64. 0: the thread is not seeded, and uses the kernel's randomness.
     static STATE: Cell<u64> = const { Cell::new(0) };
+    static ELAPSED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+}
+
+pub(crate) fn set_time(elapsed: Duration) {
+    ELAPSED.set(elapsed);
 }
 
 fn next() -> u64 {
@@ -52,6 +58,26 @@ pub unsafe extern "C" fn getrandom(buffer: *mut libc::c_void, len: libc::size_t,
     len as libc::ssize_t
 }
 
+/// The C library's `clock_gettime`. Libraries read it past the simulated clock: hyper for the `date` of each response, whose
+/// compressed size decides the time on a slow link, and h2 for the expiry of streams.
+///
+/// # Safety
+/// `time` is writable, as for the function of the C library.
+// SAFETY: the name and the signature are those of the C library's function.
+#[allow(unsafe_code)]
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
+    // SAFETY: the arguments are passed on unchanged.
+    let result = unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int;
+    if result == 0 && STATE.with(Cell::get) != 0 {
+        // SAFETY: the kernel has just written there.
+        let time = unsafe { &mut *time };
+        time.tv_sec = 1_800_000_000 + ELAPSED.get().as_secs() as libc::time_t;
+        time.tv_nsec = ELAPSED.get().subsec_nanos().into();
+    }
+    result
+}
+
 #[cfg(test)]
 mod tests {
     use std::collections::HashMap;
@@ -62,7 +88,7 @@ mod tests {
         let draw = |seed| {
             super::on_seeded_thread(seed, || {
                 let map: HashMap<u32, u32> = (0..100).map(|n| (n, n)).collect();
-                (RandomState::new().hash_one(7), map.into_keys().collect::<Vec<_>>())
+                (RandomState::new().hash_one(7), map.into_keys().collect::<Vec<_>>(), std::time::SystemTime::now())
             })
         };
         assert_eq!(draw(1), draw(1));

@@ -12,6 +12,7 @@
 //! - `faults` injects faults. `scenario` lists the runs, `mixes` defines their workloads, and `bad_days` is a run with
 //!   faults of all kinds. `quorum_changes` is the operator of a changing quorum, and `lost_history` makes
 //!   mistakes with all controllers. `report` is the result of a run.
+//! - `erring` is the run with an operator who draws mistakes from the seed.
 //! - `mirroring` is the run with two clusters, and `cluster/sites` keeps them apart.
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
@@ -41,6 +42,7 @@ mod bad_days;
 pub mod client;
 pub mod cluster;
 pub mod entropy;
+mod erring;
 pub mod faults;
 pub mod large;
 pub mod links;

@@ -134,6 +134,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: bad_days::run,
     },
     Scenario {
+        name: "erring",
+        about: "an operator combines snapshots, clones, emptied disks, unclean elections, moves and deletions with faults",
+        brokers: 4,
+        start: Cluster::of_shape,
+        run: crate::erring::run,
+    },
+    Scenario {
         name: "mirror",
         about: "two clusters: a mirror is promoted or fails over, is reversed, and takes the clients back",
         brokers: 3,

@@ -248,7 +248,7 @@ pub enum GroupResponse {
     Refused(GroupRefusal),
     /// `None`: the group does not exist.
     History(Option<Box<RebalanceHistory>>),
-    Committed(Vec<(OffsetKey, i64)>),
+    Committed(Vec<(OffsetKey, super::records::CommittedOffset)>),
     Assigned(Vec<OffsetKey>),
     Done,
 }

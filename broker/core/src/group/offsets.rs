@@ -92,15 +92,15 @@ impl Offsets {
 
     /// All offsets whose records are committed, under the present names of their topics. Those that wait for the restoration of
     /// their topic are left out.
-    pub fn all_committed(&self, image: &Image) -> Vec<(OffsetKey, i64)> {
+    pub fn all_committed(&self, image: &Image) -> Vec<(OffsetKey, CommittedOffset)> {
         let all = self.committed.range_committed(..);
         let all = all.filter(|(key, stored)| self.is_valid_copy(key, stored, OffsetView::Committed));
         let named = all.filter_map(|(key, (_, offset))| match image.topic(offset.topic_id) {
-            Some(topic) => Some((key.under(topic.name.clone()), offset.offset)),
+            Some(topic) => Some((key.under(topic.name.clone()), offset.clone())),
             None if key.is_parked() || image.kept_topic(offset.topic_id).is_some() => None,
             // Another topic has taken the name.
             None if !offset.topic_id.is_zero() && image.topic_by_name(&key.topic).is_some() => None,
-            None => Some((key.clone(), offset.offset)),
+            None => Some((key.clone(), offset.clone())),
         });
         named.collect()
     }

@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use odradek_broker_storage::LogDir;
-use odradek_node::World;
 use odradek_node::world::DiskWork;
 
-use crate::logs::DirectoryCheckpoints;
+use super::FetcherContext;
 use crate::partition::{Cut, FetchPosition, FollowError, Following, MovedBack, Partition};
 
 /// Logs that one fetcher cuts at a time.
@@ -16,20 +15,18 @@ const AT_ONCE: usize = 8;
 pub type CutResult = (Arc<Partition>, Following, Result<FetchPosition, FollowError>);
 
 /// Returns the results in any order.
-pub async fn cut_logs(
-    world: &World,
-    checkpoints: &Arc<DirectoryCheckpoints>,
-    mut cuts: Vec<(Arc<Partition>, Following, Cut)>,
-) -> Vec<CutResult> {
+pub async fn cut_logs(context: &FetcherContext, mut cuts: Vec<(Arc<Partition>, Following, Cut)>) -> Vec<CutResult> {
+    let FetcherContext { world, checkpoints, registry, .. } = context;
     let mut done = Vec::with_capacity(cuts.len());
     while !cuts.is_empty() {
         let some = cuts.split_off(cuts.len().saturating_sub(AT_ONCE));
         let jobs = some.into_iter().map(|(partition, following, cut)| {
             let checkpoints = checkpoints.clone();
+            let image = registry.image();
             let now = world.timestamp();
             world.on_lane(partition.lane(DiskWork::Open), move || {
                 let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
-                let result = partition.cut(following, cut, checkpoint, now);
+                let result = partition.cut(following, cut, checkpoint, &image, now);
                 (partition, following, result)
             })
         });

@@ -69,7 +69,9 @@ pub fn absolute(path: &Path) -> String {
 
 fn description(stray: &StrayLog, image: &Image) -> StrayDescription {
     let id = stray.place.id;
-    let standing = if image.partition(id.topic_id, id.partition).is_some() {
+    let standing = if stray.tail.is_some() {
+        StrayStanding::Tail
+    } else if image.partition(id.topic_id, id.partition).is_some() {
         StrayStanding::Copy
     } else if image.kept_topic(id.topic_id).is_some() {
         StrayStanding::Deleted

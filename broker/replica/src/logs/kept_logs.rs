@@ -5,13 +5,13 @@
 //!
 //! **Invariant:** whoever renames or removes a log takes it out of the map first, so only one does.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_broker_core::log_fate::{self, LogFate};
 use odradek_broker_storage::{KeptLog, LogDir, LogDirs};
 use odradek_common::{BrokerId, TopicId, TopicIdPartition, Uuid};
-use odradek_metadata::Image;
+use odradek_metadata::{Delta, Image};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
 use parking_lot::Mutex;
@@ -22,6 +22,9 @@ pub struct KeptLogs {
     dirs: Arc<LogDirs>,
     local: BrokerId,
     inventory: Mutex<KeptInventory>,
+    /// The topics whose deletion for good this broker has replayed, while it may have logs of them. The metadata names only the last
+    /// 20,000, and one decision may delete more.
+    removed: Mutex<BTreeSet<TopicId>>,
     /// The number of syncs that are running.
     syncing: watch::Sender<usize>,
     changed: Notify,
@@ -34,25 +37,37 @@ struct KeptInventory {
     logs: BTreeMap<(TopicIdPartition, Uuid), (KeptLog, Option<u64>)>,
     /// Invariant: the sum of the measured sizes in each log directory.
     bytes: BTreeMap<Uuid, u64>,
+    /// Invariant: the number of `logs` in each log directory.
+    counts: BTreeMap<Uuid, u64>,
 }
 
 impl KeptInventory {
     fn take(&mut self, id: TopicIdPartition, dir: Uuid) -> Option<KeptLog> {
         let (log, bytes) = self.logs.remove(&(id, dir))?;
         *self.bytes.entry(dir).or_default() -= bytes.unwrap_or(0);
+        *self.counts.entry(dir).or_default() -= 1;
         Some(log)
     }
 }
 
 impl KeptLogs {
     pub fn new(world: World, dirs: Arc<LogDirs>, local: BrokerId) -> Self {
-        Self { world, dirs, local, inventory: Mutex::default(), syncing: watch::Sender::new(0), changed: Notify::new() }
+        Self {
+            world,
+            dirs,
+            local,
+            inventory: Mutex::default(),
+            removed: Mutex::default(),
+            syncing: watch::Sender::new(0),
+            changed: Notify::new(),
+        }
     }
 
     pub fn add(&self, logs: impl IntoIterator<Item = KeptLog>) {
         let mut inventory = self.inventory.lock();
         for log in logs {
             inventory.take(log.id, log.dir.id);
+            *inventory.counts.entry(log.dir.id).or_default() += 1;
             inventory.logs.insert((log.id, log.dir.id), (log, None));
         }
     }
@@ -104,7 +119,11 @@ impl KeptLogs {
         self.inventory.lock().bytes.get(&dir).copied().unwrap_or(0)
     }
 
-    /// The same for each topic.
+    pub fn count_in(&self, dir: Uuid) -> u64 {
+        self.inventory.lock().counts.get(&dir).copied().unwrap_or(0)
+    }
+
+    /// The size of each topic's measured logs in a directory.
     pub fn bytes_by_topic(&self, dir: Uuid) -> BTreeMap<TopicId, u64> {
         let mut topics = BTreeMap::new();
         for (log, bytes) in self.inventory.lock().logs.values().filter(|(log, _)| log.dir.id == dir) {
@@ -136,11 +155,39 @@ impl KeptLogs {
 
     // ---- removal ----
 
+    /// Notes the topics that the records of `delta` have deleted for good. Call it before their logs depart.
+    pub fn note_removals(&self, delta: &Delta) {
+        let changed = delta.kept_topics.iter().copied().chain(delta.removed_topics.iter().map(|topic| topic.id));
+        let mut removed = self.removed.lock();
+        if delta.is_replayed {
+            removed.extend(changed.filter(|id| delta.after.existing_or_kept_topic(*id).is_none()));
+        } else {
+            removed.retain(|id| delta.after.existing_or_kept_topic(*id).is_none());
+        }
+        // A restore brings an id back.
+        delta.topics.keys().for_each(|id| _ = removed.remove(id));
+    }
+
+    pub fn has_seen_removal(&self, id: TopicId, image: &Image) -> bool {
+        image.existing_or_kept_topic(id).is_none() && self.removed.lock().contains(&id)
+    }
+
+    /// Forgets those of the removals `before` of whose topics no log is kept. Call it while no log departs.
+    pub fn forget_removals(&self, before: &BTreeSet<TopicId>) {
+        let kept: BTreeSet<TopicId> = self.all().into_iter().map(|(id, _)| id.topic_id).collect();
+        self.removed.lock().retain(|id| kept.contains(id) || !before.contains(id));
+    }
+
+    pub fn removals(&self) -> BTreeSet<TopicId> {
+        self.removed.lock().clone()
+    }
+
     /// Gives a log up, on a thread that may wait. It is erased if `image` has its topic's deletion, and set aside otherwise. Returns
     /// whether it was erased.
     pub fn remove(&self, id: TopicIdPartition, dir: Uuid, image: &Image) -> bool {
         let Some(log) = self.take(id, dir) else { return false };
-        let is_deleted = matches!(log_fate::decide(id, self.local, image, false), LogFate::Erase | LogFate::Keep);
+        let fate = log_fate::decide(id, self.local, image, self.has_seen_removal(id.topic_id, image));
+        let is_deleted = matches!(fate, LogFate::Erase | LogFate::Keep);
         let removed = if is_deleted { self.dirs.remove_kept(&log) } else { self.dirs.set_aside_kept(&log) };
         let Err(error) = removed else { return is_deleted };
         tracing::error!(event = "log.not_deleted", %error, "the log of a deleted topic cannot be removed");
@@ -154,7 +201,7 @@ impl KeptLogs {
     /// Returns whether the directory still has such logs.
     pub fn make_room(&self, dir: &LogDir, image: &Image, mut needs_space: impl FnMut() -> bool) -> bool {
         if !needs_space() {
-            return self.inventory.lock().logs.keys().any(|(_, of)| *of == dir.id);
+            return self.count_in(dir.id) > 0;
         }
         let in_dir = self.all().into_iter().filter(|(_, of)| *of == dir.id);
         let mut oldest_first: Vec<_> =

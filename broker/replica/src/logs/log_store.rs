@@ -97,7 +97,7 @@ impl LogStore {
             closed: self.found.closed_facts(partition),
             home: HomeDir::of(registered, is_online),
             suspicion: self.found.suspicion(partition.id),
-            counts: registration.is_some_and(|found| self.registry.counts_as_whole(found)),
+            counts: registration.is_some_and(|found| self.registry.counts_as_whole(found) || found.is_contested()),
             is_led_elsewhere: self.registry.is_led_elsewhere(partition.id),
             has_failed_dir: self.dirs.has_failed(),
             has_new_dir: self.dirs.has_new(),
@@ -158,7 +158,8 @@ impl LogStore {
 
     /// Suspects a log that ends below its high watermark, or was damaged since a clean stop: other replicas may have more.
     pub(super) fn suspect_short(&self, log: &Log, request: &LoadRequest) {
-        let high_watermark = request.high_watermark.max(request.log_end);
+        let high_watermark =
+            request.high_watermark.max(request.log_end).max(log.recovery().valid_end.unwrap_or(Offset::ZERO));
         let is_damaged = log.recovery().damage.is_some();
         if is_damaged || log.log_end() < high_watermark {
             self.dirs.note_loss();

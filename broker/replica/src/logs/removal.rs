@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::log_fate::{self, LogFate};
+use odradek_broker_core::log_fate::{self, LogFate, LogReach};
 use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
 use odradek_common::{TopicId, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::Image;
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
-use crate::partition::Partition;
+use crate::partition::{Partition, log_reach};
 use crate::registry::PartitionRegistry;
 
 /// Partitions whose names have become free.
@@ -71,7 +71,7 @@ pub struct DepartedLog {
     /// `None`: it could not be opened.
     log: Option<Box<Log>>,
     delete_delay_ms: i64,
-    /// This broker has replayed the record that moved the replica away.
+    /// This broker has replayed the record that moved the replica away, and the new replicas have its committed records.
     has_seen_move: bool,
 }
 
@@ -166,7 +166,9 @@ impl LogDeletion {
     pub fn depart(&self, partition: &Partition, log: Option<Box<Log>>) -> DepartedLog {
         let id = partition.id;
         let delete_delay_ms = partition.log_config().file_delete_delay_ms;
-        let has_seen_move = partition.has_seen_move();
+        let reach = log.as_deref().map_or(LogReach::UNKNOWN, log_reach);
+        let has_seen_move =
+            partition.has_seen_move() && !log_fate::may_have_lost_records(id, reach, &self.registry.image());
         let departed = DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move };
         if self.fate(&departed, &self.registry.image()) != LogFate::Erase {
             departed.log.iter().for_each(|log| self.found.add_departing(log));
@@ -184,7 +186,8 @@ impl LogDeletion {
     }
 
     fn fate(&self, departed: &DepartedLog, image: &Image) -> LogFate {
-        log_fate::decide(departed.id, self.registry.local(), image, departed.has_seen_move)
+        let has_seen_removal = departed.has_seen_move || self.kept.has_seen_removal(departed.id.topic_id, image);
+        log_fate::decide(departed.id, self.registry.local(), image, has_seen_removal)
     }
 
     // ---- strays ----

@@ -25,9 +25,9 @@ pub struct HeldLogs {
     lost: Mutex<BTreeMap<TopicIdPartition, LostLog>>,
     /// In a directory that `log.dirs` lacks: another leader makes them replaceable.
     omitted: Mutex<Vec<Arc<Partition>>>,
-    /// Their partitions get no leader before the controller knows how far each log reaches.
-    orphans: Mutex<BTreeSet<TopicIdPartition>>,
-    has_lost: Notify,
+    /// The controller is to know how far each of their logs reaches, for its election.
+    leaderless: Mutex<BTreeSet<TopicIdPartition>>,
+    has_news: Notify,
 }
 
 impl HeldLogs {
@@ -51,7 +51,7 @@ impl HeldLogs {
     pub fn hold_lost(&self, partition: &Arc<Partition>, last_epoch: LeaderEpoch, log_end: Offset) {
         let report = LogReport { partition: partition.id, has_lost: true, last_epoch, log_end };
         self.lost.lock().insert(partition.id, (partition.clone(), report));
-        self.has_lost.notify_one();
+        self.has_news.notify_one();
     }
 
     /// Takes the next reports, at most [`REPORTS_MAX`].
@@ -68,21 +68,28 @@ impl HeldLogs {
         }
     }
 
-    pub fn set_orphan(&self, id: TopicIdPartition, is_orphan: bool) {
-        let mut orphans = self.orphans.lock();
-        if is_orphan {
-            orphans.insert(id)
+    pub fn set_leaderless(&self, id: TopicIdPartition, is_leaderless: bool) {
+        let mut leaderless = self.leaderless.lock();
+        if is_leaderless {
+            leaderless.insert(id)
         } else {
-            orphans.remove(&id)
+            leaderless.remove(&id)
         };
     }
 
-    pub fn orphans(&self) -> Vec<TopicIdPartition> {
-        self.orphans.lock().iter().copied().collect()
+    pub fn leaderless(&self) -> Vec<TopicIdPartition> {
+        self.leaderless.lock().iter().copied().collect()
     }
 
-    /// Waits for the next lost log.
-    pub async fn lost_one(&self) {
-        self.has_lost.notified().await;
+    /// The metadata has changed, or a log is open: an election may wait only for the next report.
+    pub fn on_change(&self) {
+        if !self.leaderless.lock().is_empty() {
+            self.has_news.notify_one();
+        }
+    }
+
+    /// Waits for the next lost log or change.
+    pub async fn news(&self) {
+        self.has_news.notified().await;
     }
 }

@@ -5,7 +5,7 @@
 //! 2. The opener holds the log instead of opening it. The loss is reported, again and again until that succeeds.
 //! 3. When the partition's own metadata has reached the epoch that the controller answered with, the log is opened.
 //!
-//! Partitions that no replica is known to have whole are reported, too, with how far each log reaches: the furthest one leads
+//! Partitions without a leader are reported, too, with how far each log reaches: the furthest one leads
 //! (KIP-966). Neither costs anything in a start that finds all logs.
 
 use std::sync::Arc;
@@ -58,16 +58,28 @@ impl LossReporter {
             }
             let replaceable = self.opener.held.take_omitted(|held| self.registry.is_led_elsewhere(held.id));
             self.opener.open_again(replaceable);
-            let reports = self.reaches(&self.opener.held.orphans());
+            self.report_ends().await;
+            let interval = INTERVAL.max(self.registry.pass_interval());
+            let _ = self.world.timeout(interval, self.opener.held.news()).await;
+        }
+    }
+
+    /// Reports how far the open logs of partitions without a leader reach.
+    async fn report_ends(&self) {
+        let report = |partition: &TopicIdPartition| {
+            let (last_epoch, log_end) = self.registry.get(*partition)?.reach()?;
+            Some(LogReport { partition: *partition, has_lost: false, last_epoch, log_end })
+        };
+        for partitions in self.opener.held.leaderless().chunks(REPORTS_MAX) {
+            let reports: Vec<_> = partitions.iter().filter_map(report).collect();
             if !reports.is_empty()
                 && let Err(error) = self.controller.report_logs(reports).await
             {
-                tracing::info!(
+                return tracing::info!(
                     event = "replica.report_failed", recurring = "ends", %error,
                     "the ends of logs without a leader were not reported; trying again"
                 );
             }
-            let _ = self.world.timeout(INTERVAL, self.opener.held.lost_one()).await;
         }
     }
 
@@ -106,14 +118,5 @@ impl LossReporter {
             self.opener.store.found.suspect(partition.id, Suspicion::Settled);
         }
         self.opener.open_again(partitions);
-    }
-
-    /// How far the open ones of these logs reach.
-    fn reaches(&self, partitions: &[TopicIdPartition]) -> Vec<LogReport> {
-        let report = |partition: &TopicIdPartition| {
-            let (last_epoch, log_end) = self.registry.get(*partition)?.reach()?;
-            Some(LogReport { partition: *partition, has_lost: false, last_epoch, log_end })
-        };
-        partitions.iter().filter_map(report).take(REPORTS_MAX).collect()
     }
 }

@@ -1,5 +1,6 @@
 //! The partition as a follower: it appends the leader's records, and truncates its log where the two histories diverge.
 
+use odradek_broker_core::log_fate;
 use odradek_broker_storage::{AppendError, ReplicatedBatches, WrittenAhead};
 
 use super::*;
@@ -189,6 +190,7 @@ impl Partition {
         following: Following,
         cut: Cut,
         checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
+        image: &Image,
         now: Timestamp,
     ) -> Result<FetchPosition, FollowError> {
         let mut guard = self.lock_end();
@@ -196,7 +198,7 @@ impl Partition {
         let cut = guard.plan_cut(following, cut)?;
         guard.end = LogEnd::Cut { has_new_metadata: false };
         drop(guard);
-        let result = self.cut_copy(&mut log, cut, checkpoint, now);
+        let result = self.cut_copy(&mut log, cut, checkpoint, image, now);
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let end = self.free_end(inner);
@@ -228,8 +230,16 @@ impl Partition {
         log: &mut Log,
         cut: Cut,
         checkpoint: impl FnOnce(&LogDir, MovedBack) -> Result<(), StorageError>,
+        image: &Image,
         now: Timestamp,
     ) -> Result<bool, FollowError> {
+        let truncate = |log: &mut Log, to| {
+            if log_fate::keeps_tail(self.id, log_reach(log), to, image) {
+                log.truncate_keeping_tail(to, now)
+            } else {
+                log.truncate_to(to, now)
+            }
+        };
         let recovery_point = log.recovery_point();
         let cleaned_to = log.cleaned_to();
         let from = log.log_end();
@@ -242,14 +252,14 @@ impl Partition {
                     leader_end = %leader.end,
                     "truncating to where the leader's history parts"
                 );
-                log.truncate_to(to, now)?;
+                truncate(log, to)?;
             }
             Cut::To(to) => {
                 tracing::warn!(
                     event = "log.truncated", partition = %self.name, %from, %to,
                     "the leader's log is shorter"
                 );
-                log.truncate_to(to, now)?;
+                truncate(log, to)?;
             }
             // Most mirrors begin like this.
             Cut::StartAt(to) if from == Offset::ZERO && log.first_own_epoch().is_some() => {

@@ -1,5 +1,7 @@
 //! The end of a partition's log and its metadata's epoch, for reports of lost records (`losses`).
 
+use odradek_broker_core::log_fate::LogReach;
+
 use super::*;
 
 impl Partition {
@@ -7,6 +9,17 @@ impl Partition {
     pub fn reach(&self) -> Option<(LeaderEpoch, Offset)> {
         let inner = self.inner.lock();
         inner.log.as_ref().filter(|_| !inner.is_being_cut()).map(reach)
+    }
+
+    /// The last epoch and the end of the records of earlier leader epochs. `None` unless this replica leads in `epoch` or a later one.
+    pub fn end_as_leader_before(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let inner = self.inner.lock();
+        let (Role::Leader(leader), Some(log)) = (&inner.role, &inner.log) else { return None };
+        let later = log.epoch_entries().iter().find(|entry| entry.epoch >= epoch);
+        let end = later.map_or(log.log_end(), |entry| entry.start);
+        let last = log.epoch_entries().iter().rfind(|entry| entry.start < end);
+        // A log without records has no history that could differ.
+        (leader.leader_epoch() >= epoch).then(|| (last.map_or(epoch, |entry| entry.epoch), end))
     }
 
     pub fn registered_epoch(&self) -> PartitionEpoch {
@@ -18,4 +31,9 @@ impl Partition {
 pub(crate) fn reach(log: &Log) -> (LeaderEpoch, Offset) {
     let FetchPosition { last_epoch, log_end, .. } = position(log, false);
     (last_epoch, log_end)
+}
+
+pub(crate) fn log_reach(log: &Log) -> LogReach {
+    let (last_epoch, end) = reach(log);
+    LogReach { last_epoch, high_watermark: log.high_watermark(), end }
 }

@@ -6,21 +6,26 @@
 mod download;
 mod lookups;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use odradek_broker_storage::{AbortedTxn, CHUNK_BYTES, ChunkEntry, ChunkError, ChunkFile, LogDirs, Room};
 use odradek_common::remote::{RemoteHead, RemoteObjectId};
+use odradek_common::time::Instant;
 use odradek_common::{Offset, TopicIdPartition};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_node::world::{DiskWork, Lane};
 use odradek_remote::{Manifest, ManifestPage, ObjectKey, ObjectKind, PageEntry, SegmentEntry, SegmentFooter};
+use parking_lot::Mutex;
 
 use self::download::ChunkDownloads;
 use super::RemoteError;
 use super::bucket::Bucket;
 use super::cache::{CacheLimits, CacheUse, DownloadCache, Downloads};
 use crate::types::{AnswerRoom, FileRange};
+use crate::upkeep::ledger::PendingLosses;
 
 /// For manifests, for pages and for footers, each.
 const INDEX_LIMITS: CacheLimits = CacheLimits { bytes: 4 << 20, entries: 2_048, downloads: 32 };
@@ -37,6 +42,8 @@ const CHUNKS_AHEAD: usize = 10;
 /// A value that nobody has used for this time leaves its cache.
 const IDLE: Duration = Duration::from_secs(60);
 const TIDY_INTERVAL: Duration = Duration::from_secs(5);
+/// A segment that fails for this long enters the ledger of losses.
+const LOST_AFTER: Duration = Duration::from_secs(3);
 
 /// A downloaded chunk.
 pub(super) struct CachedChunk {
@@ -61,10 +68,13 @@ pub(crate) struct RemoteReader {
     footers: Arc<DownloadCache<ObjectKey, SegmentFooter>>,
     /// By object and position.
     chunks: Arc<DownloadCache<(ObjectKey, u64), CachedChunk>>,
+    /// The first failure of each segment that is missing or damaged, by its partition and its start.
+    failing: Mutex<BTreeMap<(TopicIdPartition, Offset), Instant>>,
+    losses: Arc<PendingLosses>,
 }
 
 impl RemoteReader {
-    pub(super) fn new(bucket: Arc<Bucket>, dirs: Arc<LogDirs>) -> Self {
+    pub(super) fn new(bucket: Arc<Bucket>, dirs: Arc<LogDirs>, losses: Arc<PendingLosses>) -> Self {
         let world = &bucket.world;
         Self {
             downloads: Downloads::default(),
@@ -73,6 +83,8 @@ impl RemoteReader {
             footers: DownloadCache::new(world.clone()),
             chunks: DownloadCache::new(world.clone()),
             chunk_downloads: Arc::new(ChunkDownloads::new(bucket.clone(), dirs)),
+            failing: Mutex::default(),
+            losses,
             bucket,
         }
     }
@@ -107,9 +119,10 @@ impl RemoteReader {
         while from < head.end {
             let segments = self.segments_from(partition, &head, from).await?;
             let Some(segment) = segments.first() else { break };
-            let footer = self.footer(partition, segment).await?;
+            let note = |error: &RemoteError| self.note_failure(partition, segment, error);
+            let footer = self.footer(partition, segment).await.inspect_err(note)?;
             if let Some(entry) = footer.chunks_from(from).first().copied() {
-                let place = self.place(partition, segment, footer, entry).await?;
+                let place = self.place(partition, segment, footer, entry).await.inspect_err(note)?;
                 // One read may be a look at a single record. The reader of a second chunk probably wants them all.
                 let count = if self.chunks.was_ahead((place.key, entry.position)) { CHUNKS_AHEAD } else { 1 };
                 self.read_ahead(partition, &head, entry.end, count);
@@ -118,6 +131,19 @@ impl RemoteReader {
             from = segment.end;
         }
         Ok(None)
+    }
+
+    /// Reports a segment that stays missing or damaged. One that expires while it is read is missing once.
+    fn note_failure(&self, partition: TopicIdPartition, segment: &SegmentEntry, error: &RemoteError) {
+        if !matches!(error, RemoteError::Object { .. }) {
+            return;
+        }
+        let now = self.bucket.world.instant();
+        let mut failing = self.failing.lock();
+        failing.retain(|_, since| now.saturating_since(*since) < IDLE);
+        if now.saturating_since(*failing.entry((partition, segment.start)).or_insert(now)) >= LOST_AFTER {
+            self.losses.add(Loss::of_range(LossCause::LostObject, partition, segment.start..segment.end));
+        }
     }
 
     /// The range of a chunk for a fetch, and the aborted transactions in it. The error is the offset at which to go on, if the chunk

@@ -129,10 +129,11 @@ impl RemoteRestarts {
         }
         let on = partition.clone();
         let checkpoints = context.checkpoints.clone();
+        let image = self.context.registry.image();
         let now = context.world.timestamp();
         let cut = context.world.on_lane(partition.lane(DiskWork::Open), move || {
             let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
-            on.cut(following, Cut::AtHead(Box::new(HeadCut { head, producers, refused })), checkpoint, now)
+            on.cut(following, Cut::AtHead(Box::new(HeadCut { head, producers, refused })), checkpoint, &image, now)
         });
         let result = cut.await;
         context.fetchers.apply_metadata(partition);

@@ -192,6 +192,10 @@ impl ControllerChannel for BrokerClient {
     }
 
     /// These brokers have no store. The simulation tests tiered storage.
+    fn report_losses(&self, _: Vec<odradek_metadata::losses::Loss>) -> BoxFuture<Result<(), ErrorCode>> {
+        Box::pin(std::future::ready(Err(ErrorCode::UnsupportedVersion)))
+    }
+
     fn commit_remote(&self, _: crate::RemoteCommit) -> BoxFuture<Result<Vec<ErrorCode>, ErrorCode>> {
         Box::pin(async { Err(ErrorCode::UnsupportedVersion) })
     }

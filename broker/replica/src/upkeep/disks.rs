@@ -41,6 +41,13 @@ const RESERVE_FACTOR: u64 = 2;
 /// Logs of deleted topics that take a smaller part of a disk give way only to the reserve. Their removal would end no alarm.
 const KEPT_SHARE_DIVISOR: u64 = 100;
 
+/// The inodes of a log with one segment: its directory, the segment with two indexes, and three small files. Each also takes a block.
+const INODES_PER_LOG: u64 = 7;
+const BLOCK_BYTES: u64 = 4096;
+
+/// With a smaller share of its inodes free, all deleted topics give way.
+const INODE_RESERVE_PERCENT: u64 = 10;
+
 /// The kept logs that one look measures, so that it stays short.
 const MEASURED_LOGS_MAX: usize = 500;
 
@@ -221,6 +228,8 @@ impl DiskWatcher {
             dir.set_last_space(space);
             let first_mark = if has_kept_logs { marks.reserve(space.total) } else { marks.soft };
             is_close = space.available < first_mark.saturating_mul(CLOSE_FACTOR) || dir.room() != Room::Enough;
+            is_close |= has_kept_logs
+                && space.inodes_available < space.inodes_total / 100 * INODE_RESERVE_PERCENT * CLOSE_FACTOR;
             set_room(dir, marks, space, has_kept_logs, self.dirs.log_count(dir));
             self.checkpoints.pay(dir);
         } else if dir.failure().is_some() {
@@ -246,13 +255,21 @@ impl DiskWatcher {
         let mut is_measured = true;
         let kept = &self.opener.store.kept;
         kept.measure(dir.id, MEASURED_LOGS_MAX);
-        let wanted = space.total / 100 * u64::from(self.config.log.free_kept_percent);
         let needs_space = || {
             if !std::mem::take(&mut is_measured) {
                 space = self.dirs.space(dir).unwrap_or(space);
             }
-            let is_in_the_way = space.available < wanted && kept.bytes_in(dir.id) > space.total / KEPT_SHARE_DIVISOR;
-            std::mem::take(&mut has_failed_write) || space.available < needed || is_in_the_way
+            let inodes = kept.count_in(dir.id) * INODES_PER_LOG;
+            let bytes = kept.bytes_in(dir.id) + inodes * BLOCK_BYTES;
+            let is_in_the_way = |total: u64, available: u64, kept: u64| {
+                available < total / 100 * u64::from(self.config.log.free_kept_percent)
+                    && kept > total / KEPT_SHARE_DIVISOR
+            };
+            std::mem::take(&mut has_failed_write)
+                || space.available < needed
+                || space.inodes_available < space.inodes_total / 100 * INODE_RESERVE_PERCENT
+                || is_in_the_way(space.total, space.available, bytes)
+                || is_in_the_way(space.inodes_total, space.inodes_available, inodes)
         };
         let has_kept_logs = kept.make_room(dir, &self.registry.image(), needs_space);
         (space, has_kept_logs)

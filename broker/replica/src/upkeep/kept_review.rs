@@ -4,7 +4,7 @@
 //! The report only informs the operator, and spares the restoration a second election. A replica that finds no log after a
 //! restoration reports that loss before it serves (`losses`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +40,8 @@ pub struct KeptLogReview {
 impl KeptLogReview {
     /// Runs for as long as the broker.
     pub async fn run(self) {
+        // Their logs have departed by the next round, or are departing.
+        let mut removals = BTreeSet::new();
         loop {
             let is_idle = self.world.timeout(INTERVAL_MAX, self.kept.changed()).await.is_err();
             if is_idle && self.dirs.online().any(|dir| self.dirs.stray_bytes(dir) > 0) {
@@ -47,6 +49,11 @@ impl KeptLogReview {
                 self.world.disk.execute(DiskWork::Upkeep.into(), Box::new(move || dirs.forget_missing_strays()));
             }
             let Some(image) = self.applied.borrow().clone() else { continue };
+            if !self.deletion.has_departures() {
+                self.kept.forget_removals(&removals);
+            }
+            removals = self.kept.removals();
+            removals.retain(|id| image.existing_or_kept_topic(*id).is_none());
             self.remove_unwanted();
             if self.report_missing(&image).await {
                 self.kept.notify();

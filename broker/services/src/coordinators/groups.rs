@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use odradek_broker_core::coordinator::{RuntimeConfig, TransactionEnd};
 use odradek_broker_core::group::{
-    Assignor, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard, MigrationPolicy,
-    OFFSETS_TOPIC, OffsetKey,
+    Assignor, CommittedOffset, ConsumerConfig, GroupConfig, GroupQuery, GroupRequest, GroupResponse, GroupShard,
+    MigrationPolicy, OFFSETS_TOPIC, OffsetKey,
 };
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
@@ -106,7 +106,7 @@ impl GroupCoordinators {
     }
 
     /// The committed offsets of all groups that this broker coordinates, except those that are being loaded.
-    pub fn committed(&self) -> Vec<(OffsetKey, i64)> {
+    pub fn committed(&self) -> Vec<(OffsetKey, CommittedOffset)> {
         let answers = self.led.drivers().into_iter().filter_map(|driver| driver.query(GroupQuery::Committed).ok());
         let offsets = answers.filter_map(|answer| match answer {
             GroupResponse::Committed(offsets) => Some(offsets),
@@ -175,7 +175,7 @@ impl GroupCoordinators {
 
     /// Only a deletion that the metadata records removes offsets: a topic that it merely lacks may be adopted again. The
     /// offsets of a topic that can be restored stay under its id. Offsets without a topic id go by the name,
-    /// which another topic may take, so these are removed with the deletion.
+    /// which another topic may take, so these get the id at the deletion.
     fn remove_offsets_of_deleted(&self, delta: &Delta) {
         let is_gone = |id: &TopicId| delta.after.is_removed_topic(*id);
         let is_known = |id: &TopicId| is_gone(id) || delta.after.existing_or_kept_topic(*id).is_some();

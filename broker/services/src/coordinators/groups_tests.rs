@@ -83,7 +83,7 @@ impl GroupBench {
     }
 
     fn committed(&self) -> Vec<i64> {
-        self.groups.committed().into_iter().map(|(_, offset)| offset).collect()
+        self.groups.committed().into_iter().map(|(_, offset)| offset.offset).collect()
     }
 }
 

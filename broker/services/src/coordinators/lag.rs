@@ -1,4 +1,5 @@
-//! The lag of the groups that this broker coordinates, in records and in seconds, for metrics.
+//! The lag of the groups that this broker coordinates, in records and in seconds, for metrics. The same rounds find
+//! the records that groups have lost, for the ledger.
 //!
 //! The lag is measured in rounds. A round sends each leader one request for log starts and one for log ends per thousand
 //! partitions, then one for the timestamps of the partitions that have metrics of their own, whose number is bounded.
@@ -12,12 +13,14 @@ use std::time::Duration;
 
 use odradek_broker_core::group::OffsetKey;
 use odradek_broker_core::lag::{self, LagSelection, PartitionLag};
+use odradek_broker_core::missed_records::{GroupUse, MissedRecords};
 use odradek_broker_core::share_state::{ShareKey, ShareStateSummary};
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Instant;
 use odradek_common::unread::{ReadPosition, UnreadAge, UnreadWatch};
 use odradek_common::{Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_node::World;
 use odradek_node::metrics::{Gauge, Labels};
 use odradek_wire::own;
@@ -151,7 +154,8 @@ pub struct LagWatch {
     pub groups: Arc<GroupCoordinators>,
     pub share_states: Arc<ShareStates>,
     pub peers: Arc<Peers>,
-    pub board: LagBoard,
+    /// `None` if nobody reads the metrics.
+    pub board: Option<LagBoard>,
     /// `odradek.group.lag.metrics.max`.
     pub series_max: usize,
 }
@@ -162,7 +166,10 @@ struct GroupPosition {
     /// A share group's start offset counts as its commit.
     read: ReadPosition,
     share: Option<ShareStateSummary>,
+    committed_at_ms: Option<i64>,
 }
+
+type GroupPositions = BTreeMap<OffsetKey, Option<GroupPosition>>;
 
 impl GroupPosition {
     fn lag(self, of: &OffsetKey) -> Option<PartitionLag> {
@@ -176,17 +183,50 @@ impl LagWatch {
     /// Runs until the task is aborted.
     pub async fn run(self, interval: Duration) {
         let mut watches = UnreadWatches::new();
+        let mut missed = MissedRecords::default();
         loop {
             self.world.sleep(interval).await;
-            let round = self.look(&mut watches).await;
-            *self.board.0.lock() = Some(round);
+            let image = self.cache.image();
+            let assigned = self.groups.assigned();
+            let positions = self.positions(&image, &assigned).await;
+            self.report_losses(&image, &assigned, &positions, &mut missed);
+            if let Some(board) = &self.board {
+                let round = self.look(&image, &assigned, positions, &mut watches).await;
+                *board.0.lock() = Some(round);
+            }
         }
     }
 
-    async fn look(&self, watches: &mut UnreadWatches) -> LagRound {
-        let image = self.cache.image();
-        let assigned = self.groups.assigned();
-        let positions = self.positions(&image, &assigned).await;
+    fn report_losses(
+        &self,
+        image: &Image,
+        assigned: &[OffsetKey],
+        positions: &GroupPositions,
+        missed: &mut MissedRecords<(Arc<str>, TopicIdPartition)>,
+    ) {
+        let assigned = BTreeSet::from_iter(assigned);
+        let now_ms = self.world.timestamp().0;
+        let groups = positions.iter().filter_map(|(of, position)| {
+            let group = position.map(|at| GroupUse {
+                position: at.read,
+                is_assigned: assigned.contains(of),
+                idle_ms: at.committed_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
+            });
+            Some(((of.group.clone(), locate(image, of)?.id), group))
+        });
+        for ((group, partition), offsets) in missed.look(groups) {
+            let loss = Loss::of_range(LossCause::Unread, partition, Offset(offsets.start)..Offset(offsets.end));
+            self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
+        }
+    }
+
+    async fn look(
+        &self,
+        image: &Image,
+        assigned: &[OffsetKey],
+        positions: GroupPositions,
+        watches: &mut UnreadWatches,
+    ) -> LagRound {
         let known = positions.iter().filter_map(|(of, position)| Some((of, (*position)?)));
         let lags = known.clone().filter_map(|(of, at)| at.lag(of));
         let chosen = lag::choose(lags.collect(), self.series_max);
@@ -196,7 +236,7 @@ impl LagWatch {
         let listed = chosen.listed.iter().chain(chosen.groups.iter().map(|group| &group.largest)).map(|lag| &lag.of);
         let measured = listed.chain(uncommitted.map(|(of, _)| of).take(self.series_max));
         let measured = measured.filter_map(|of| Some((of.clone(), (*positions.get(of)?)?))).collect();
-        let ages = self.ages(&image, measured, watches).await;
+        let ages = self.ages(image, measured, watches).await;
         let active: BTreeSet<_> = assigned.iter().map(|key| &key.group).collect();
         let read: BTreeSet<_> = assigned.iter().map(|key| (&key.group, &key.topic)).collect();
         for (of, position) in &positions {
@@ -215,7 +255,7 @@ impl LagWatch {
 
     /// The place of each group in each partition with a commit, a start offset or a member. `None`: the leader or the share
     /// coordinator did not respond.
-    async fn positions(&self, image: &Image, assigned: &[OffsetKey]) -> BTreeMap<OffsetKey, Option<GroupPosition>> {
+    async fn positions(&self, image: &Image, assigned: &[OffsetKey]) -> GroupPositions {
         let commits = || {
             let committed = self.groups.committed().into_iter().map(|(key, offset)| (key, Some(offset)));
             let mut all: BTreeMap<_, _> = assigned.iter().map(|key| (key.clone(), None)).collect();
@@ -233,18 +273,23 @@ impl LagWatch {
         // Commits are read after the starts, because Kafka Streams deletes records as soon as it has committed them.
         let commits = commits();
         let ends = leaders.ask(LATEST, query).await;
-        let position = |key: OffsetKey, committed, share| {
+        let position = |key: OffsetKey, committed, committed_at_ms, share| {
             let at = locate(image, &key)?;
             let bounds = starts.get(&at)?.as_ref().zip(ends.get(&at)?.as_ref());
             let read = bounds.map(|(start, end)| ReadPosition { committed, log_start: start.0, log_end: end.0 });
-            Some((key, read.map(|read| GroupPosition { read, share })))
+            Some((key, read.map(|read| GroupPosition { read, share, committed_at_ms })))
         };
         let of_shares = summaries.into_iter().filter_map(|(key, summary)| {
             let key = offset_key(image, &key)?;
             let Ok(summary) = summary else { return Some((key, None)) };
-            position(key, Some(summary.start_offset.0).filter(|start| *start >= 0), Some(summary))
+            position(key, Some(summary.start_offset.0).filter(|start| *start >= 0), None, Some(summary))
         });
-        commits.into_iter().filter_map(|(key, committed)| position(key, committed, None)).chain(of_shares).collect()
+        let of_commits = commits.into_iter().filter_map(|(key, commit)| {
+            // No member of this cluster has made a mirror's commit.
+            let at_ms = commit.as_ref().filter(|commit| !commit.is_mirrored).map(|commit| commit.commit_timestamp);
+            position(key, commit.map(|commit| commit.offset), at_ms, None)
+        });
+        of_commits.chain(of_shares).collect()
     }
 
     /// The age of the oldest unread record of each partition. In a group with delays, a record ages from its due time on.

@@ -62,13 +62,18 @@ pub async fn register(
         };
         let code = i16::try_from(response.error_code).map_or(ErrorCode::UnknownServerError, ErrorCode::from_code);
         let message = response.error_message;
+        // Each new active controller needs a few seconds to tell whether the last process runs.
+        let retried_until =
+            if code == ErrorCode::BrokerNotAvailable { deadline.max(duplicate_until) } else { duplicate_until };
         match code {
             ErrorCode::None => {
                 let position = response.position.map_or(LogPosition::unknown(response.broker_epoch), Into::into);
                 controller.history.start_at(Some(position));
                 return Ok(BrokerEpoch(response.broker_epoch));
             }
-            ErrorCode::DuplicateBrokerRegistration if world.instant() < duplicate_until => {
+            ErrorCode::DuplicateBrokerRegistration | ErrorCode::BrokerNotAvailable
+                if world.instant() < retried_until =>
+            {
                 tracing::info!(
                     event = "broker.id_taken", recurring = "", broker = %id, cause = message,
                     "this id is still taken; waiting for its last holder to go"
@@ -89,6 +94,10 @@ pub struct LastStop {
     pub epoch: Option<BrokerEpoch>,
     /// Whether a log has lost records since.
     pub has_lost: bool,
+    /// As in the request.
+    pub files_id: u64,
+    pub has_copied_files: bool,
+    pub stored_offset: i64,
 }
 
 /// The request that registers this process.
@@ -110,6 +119,9 @@ pub fn request(
         rack: config.rack.clone(),
         has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),
+        files_id: previous.files_id,
+        has_copied_files: previous.has_copied_files,
+        stored_offset: previous.stored_offset,
         // A controller without reports of single logs reads only this field.
         previous_broker_epoch: if previous.has_lost { BrokerEpoch::NONE.0 } else { epoch.0 },
         previous_broker_epoch_but_for_losses: if previous.has_lost { epoch.0.max(0) } else { 0 },

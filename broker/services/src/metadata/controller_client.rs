@@ -243,6 +243,15 @@ impl ControllerClient {
             .await
     }
 
+    pub async fn report_losses(
+        &self,
+        request: proto::ReportLossesRequest,
+        limit: Duration,
+    ) -> Result<proto::ReportLossesResponse, ControllerError> {
+        self.call(limit, || request.clone(), |mut client, request| async move { client.report_losses(request).await })
+            .await
+    }
+
     pub async fn commit_remote(
         &self,
         request: proto::CommitRemoteRequest,

@@ -14,20 +14,11 @@ use crate::checkpoints;
 use crate::error::{LogError, SYNCING, StorageError};
 use crate::log::{DeferredDelete, Log};
 use crate::log_dir::LogDir;
-use crate::names::{DELETE_SUFFIX, NAME_BYTES_MAX, STRAY_SUFFIX, hex};
+use crate::names::{DELETE_SUFFIX, NAME_BYTES_ENCRYPTED, NAME_BYTES_MAX, STRAY_SUFFIX, departed_name, hex};
 use crate::partition_dir::PartitionDir;
-
-/// Maximum length of a file name on an encrypting file system.
-const NAME_BYTES_ENCRYPTED: usize = 143;
 
 /// A log whose directory could not be renamed, and the error.
 pub type DeleteFailure = (Box<Log>, LogError);
-
-fn departed_name(partition: &TopicPartition, unique: &str, suffix: &str, bytes_max: usize) -> String {
-    let tail = format!("-{}.{unique}{suffix}", partition.partition);
-    let topic_bytes = partition.topic.floor_char_boundary(bytes_max.saturating_sub(tail.len()));
-    format!("{}{tail}", partition.topic.split_at(topic_bytes).0)
-}
 
 /// Renames a partition's directory within its log directory. Returns the new path.
 pub(crate) fn rename(

@@ -99,6 +99,7 @@ pub(super) fn is_given_up(
 /// Logs once per segment that readers skip records.
 fn report_gap(dir: &PartitionDir, partition: &TopicPartition, segment: &Segment, from: Offset, to: Offset) {
     if !segment.is_gap_reported.swap(true, Ordering::Relaxed) {
+        dir.log_dir.findings.note_skipped(partition.clone(), from..to);
         tracing::error!(
             event = "log.records_skipped", %partition, %from, %to, file = %segment.path(dir).display(),
             "records cannot be read, and readers skip them: let a replica that has them lead, then delete and copy \

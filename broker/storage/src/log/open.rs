@@ -207,6 +207,7 @@ impl Log {
                 log_start: self.log_start,
                 clean: false,
                 cleaned_to: self.cleaned_to,
+                ..Recovery::NEW
             },
             high_watermark: self.high_watermark,
             log_end: self.log_end.plus(is_damaged.into()),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use odradek_common::{Offset, time::Timestamp};
+use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 
 use crate::error::{LogError, StorageError};
 use crate::log::Log;
@@ -12,6 +12,7 @@ use crate::producer_snapshot;
 use crate::read_mode::ReadMode;
 use crate::recovery::{remove_segment, replay_batch};
 use crate::segment::Segment;
+use crate::tail::{KeptTail, TailFacts};
 
 impl Log {
     /// Removes the records from `offset` on, including the whole batch that contains `offset`. Returns whether records were
@@ -21,7 +22,43 @@ impl Log {
     /// recovery after a crash would take later records for durable or cleaned.
     pub fn truncate_to(&mut self, offset: Offset, now: Timestamp) -> Result<bool, LogError> {
         self.check_online()?;
-        self.cut(offset, now).inspect_err(|error| self.end_after(error))
+        self.cut(offset, None, now).inspect_err(|error| self.end_after(error))
+    }
+
+    /// As [`Log::truncate_to`], and keeps the removed records beside the log (`crate::tail`). Without room for the part of one
+    /// segment it fails, and removes nothing.
+    pub fn truncate_keeping_tail(&mut self, offset: Offset, now: Timestamp) -> Result<bool, LogError> {
+        self.check_online()?;
+        let from = offset.max(self.log_start);
+        if from >= self.log_end {
+            return self.truncate_to(offset, now);
+        }
+        let Some(tail) = self.begin_tail(from)? else { return Ok(false) };
+        self.cut(offset, Some(&tail), now).inspect_err(|error| self.end_after(error))
+    }
+
+    /// Starts the tail with the rest of the segment that has `from`. `None`: the log was deleted meanwhile.
+    fn begin_tail(&mut self, from: Offset) -> Result<Option<KeptTail>, LogError> {
+        let dir = self.dir.clone();
+        let mut no_cleaning = dir.begin_truncation();
+        if dir.is_gone() {
+            return Ok(None);
+        }
+        self.end_work(&mut no_cleaning)?;
+        let epoch_at = |offset| self.epoch_at(offset).unwrap_or(LeaderEpoch::NONE);
+        let last_epoch = epoch_at(self.log_end.plus(-1));
+        let facts = TailFacts { topic_id: self.topic_id, offsets: from..self.log_end, last_epoch, is_damaged: false };
+        let tail = KeptTail::begin(&dir, &self.partition, &facts, epoch_at(from))?;
+        if let Some(segment) = self.segments.get(self.segment_index(from)) {
+            // A segment that cannot be searched is kept whole.
+            let (position, first) = match segment.locate(&dir, ReadMode::Blocking, from.0) {
+                Ok(Some(batch)) => (batch.position, batch.base_offset),
+                Ok(None) => return Ok(Some(tail)),
+                Err(_) => (0, segment.base),
+            };
+            tail.copy(&dir, segment.base, position..segment.size, Offset(first))?;
+        }
+        Ok(Some(tail))
     }
 
     /// Ends the log after an incomplete truncation.
@@ -31,7 +68,7 @@ impl Log {
         }
     }
 
-    fn cut(&mut self, offset: Offset, now: Timestamp) -> Result<bool, LogError> {
+    fn cut(&mut self, offset: Offset, tail: Option<&KeptTail>, now: Timestamp) -> Result<bool, LogError> {
         let offset = offset.max(Offset::ZERO);
         if offset >= self.log_end {
             return Ok(false);
@@ -39,7 +76,7 @@ impl Log {
         // Segments below the log's start are deleted, although their files may still exist.
         let first_kept = self.segments.get(self.segment_index(self.log_start));
         if first_kept.is_none_or(|first| first.base > offset.0) {
-            self.begin_anew(offset, now)?;
+            self.begin_anew(offset, tail, now)?;
             return Ok(true);
         }
         let dir = self.dir.clone();
@@ -54,6 +91,7 @@ impl Log {
         // file is cut: otherwise segments might reappear behind the cut, below the recovery point, where no scan checks them.
         if self.segments.len() > index + 1 {
             for segment in self.segments.split_off(index + 1).iter().rev() {
+                tail.map_or(Ok(()), |tail| tail.take(&dir, segment.base))?;
                 remove_segment(&dir, segment.base)?;
             }
             dir.guard("syncing", || dir.path.clone(), dir.fs.sync_dir(&dir.path))?;
@@ -88,7 +126,7 @@ impl Log {
     /// Removes all records and restarts at `offset`, for a follower whose leader has none of its records any more.
     pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         self.check_online()?;
-        self.begin_anew(offset, now).inspect_err(|error| self.end_after(error))
+        self.begin_anew(offset, None, now).inspect_err(|error| self.end_after(error))
     }
 
     /// As [`Log::truncate_fully_and_start_at`], for a replica whose earlier records are in tiered storage. `producer_snapshot` is
@@ -110,7 +148,7 @@ impl Log {
         Ok(self.dir.sync_dir()?)
     }
 
-    fn begin_anew(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
+    fn begin_anew(&mut self, offset: Offset, tail: Option<&KeptTail>, now: Timestamp) -> Result<(), LogError> {
         let dir = self.dir.clone();
         let mut no_cleaning = dir.begin_truncation();
         // The log was deleted meanwhile, and another topic may use the directory's name.
@@ -120,6 +158,12 @@ impl Log {
         self.end_work(&mut no_cleaning)?;
         self.recent.clear();
         while let Some(segment) = self.segments.last() {
+            // The tail has the records of the first segment already.
+            if let Some(tail) = tail
+                && segment.base > self.log_start.0
+            {
+                tail.take(&dir, segment.base)?;
+            }
             remove_segment(&dir, segment.base)?;
             self.segments.pop();
         }

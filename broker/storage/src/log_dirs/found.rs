@@ -275,6 +275,7 @@ impl LogDirs {
         now: Timestamp,
     ) -> Result<Log, LogError> {
         let LoadRequest { location, recovery, .. } = request;
+        let recovery = Recovery { committed: request.high_watermark, ..recovery };
         let found = request.topic_id.filter(|_| request.summary.is_none());
         let mut log = Log::open_in(location.dir(), location, topic_id, found, config, producers, recovery, now)?;
         log.set_high_watermark(request.high_watermark);

@@ -213,6 +213,7 @@ fn decode_offsets(bytes: &[u8]) -> (Recovery, Offset) {
         recovery_point: offset("recovery-point").unwrap_or_default(),
         log_start: offset("log-start").unwrap_or_default(),
         cleaned_to: offset("cleaned-to"),
+        ..Recovery::NEW
     };
     (recovery, offset("high-watermark").unwrap_or_default())
 }

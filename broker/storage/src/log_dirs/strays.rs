@@ -21,6 +21,7 @@ use crate::log_dir::LogDir;
 use crate::names::{KEPT_SUFFIX, STRAY_SUFFIX, parse_partition};
 use crate::recovery::Recovery;
 use crate::segment::LOG_SUFFIX;
+use crate::tail::TailFacts;
 use crate::{checkpoints, files};
 
 pub(super) type StrayMap = BTreeMap<(TopicIdPartition, PathBuf), StrayLog>;
@@ -37,6 +38,8 @@ pub struct StrayLog {
     /// The leader epoch of the last record.
     pub last_epoch: LeaderEpoch,
     pub is_superseded: bool,
+    /// Set if it is no whole log, but what a cut has taken out of one.
+    pub tail: Option<TailFacts>,
     /// The name and the size of the last segment, which order the logs of one leader epoch.
     last_segment: Option<(String, u64)>,
     is_claimed: bool,
@@ -121,6 +124,7 @@ impl LogDirs {
         let last_epoch = files::last_leader_epoch(&*self.fs, &path);
         let files = file_sizes(&*self.fs, &path);
         let stray = StrayLog {
+            tail: TailFacts::read(&*self.fs, &path),
             place: KeptLog { id: TopicIdPartition { topic_id, partition: name.partition }, dir, path },
             topic: name.topic,
             bytes: files.iter().map(|(_, bytes)| bytes).sum(),

@@ -2,15 +2,21 @@
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use std::ops::Range;
+
 use odradek_common::fs::Advice;
 use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::BatchHeader;
 
 use super::{Damage, Loader, marker_at, read_failed, remove_segment};
+use crate::checkpoints::read_topic_id;
 use crate::error::LogError;
 use crate::leader_epochs::LeaderEpochs;
+use crate::names::parse_partition;
+use crate::partition_dir::PartitionDir;
 use crate::producer_snapshot;
 use crate::scan::{RECOVERY_BUFFER_BYTES, Scan, ScanError, is_unwritten};
+use crate::tail::{KeptTail, TailFacts};
 
 /// Number of bytes after which the progress is updated.
 const PROGRESS_BYTES: u64 = 8 << 20;
@@ -47,9 +53,15 @@ impl Loader {
                         damage.segments_dropped
                     );
                 }
+                let tail = if damage.segments_dropped > 0 {
+                    begin_tail(&self.dir, &self.epochs, damage.offset..self.committed)?
+                } else {
+                    None
+                };
                 let dropped = self.segments.split_off(index + 1);
                 for segment in &dropped {
                     self.snapshots.remove(&segment.base);
+                    tail.as_ref().map_or(Ok(()), |tail| tail.take(&self.dir, segment.base))?;
                     remove_segment(&self.dir, segment.base)?;
                 }
                 self.sync_dir()?;
@@ -90,7 +102,7 @@ impl Loader {
     }
 
     fn scan_segment(&mut self, index: usize, expected: &mut i64) -> Result<Option<Damage>, LogError> {
-        let Self { dir, config, segments, producers, epochs, report, .. } = self;
+        let Self { dir, config, segments, producers, epochs, report, committed, .. } = self;
         let is_last = index + 1 == segments.len();
         let Some(segment) = segments.get_mut(index) else {
             return Ok(None);
@@ -121,7 +133,17 @@ impl Loader {
             };
             match scan.check_crc(position, &header) {
                 Ok(()) => {}
-                Err(ScanError::Batch(position, error)) => break Some((position, error.to_string())),
+                Err(ScanError::Batch(position, error)) => {
+                    // The stored high watermark lags, so these batches may be committed.
+                    while let Ok(Some((at, behind))) = scan.next()
+                        && scan.check_crc(at, &behind).is_ok()
+                        && behind.base_offset.0 > *expected
+                    {
+                        report.valid_end = Some(behind.next_offset());
+                        *committed = behind.next_offset().max(*committed);
+                    }
+                    break Some((position, error.to_string()));
+                }
                 Err(ScanError::Io(error)) => return Err(read_failed(dir, segment, &error)),
             }
             if header.base_offset.0 < *expected || !segment.offset_index.can_hold(header.last_offset().0) {
@@ -190,6 +212,9 @@ impl Loader {
             segments_dropped: 0,
         });
         if let Some(damage) = &damage {
+            if let Some(tail) = begin_tail(dir, epochs, damage.offset..*committed)? {
+                tail.copy(dir, segment.base, damage.position..size, damage.offset)?;
+            }
             // Synced at once: the removed batches must never reappear behind later appends.
             let result = file.set_len(damage.position).and_then(|()| file.sync_data());
             dir.guard("truncating", || damage.file.clone(), result)?;
@@ -200,6 +225,20 @@ impl Loader {
         }
         Ok(damage)
     }
+}
+
+/// The place for what a cut at damage removes. `None` if none of `committed` lies behind the damage, as after an ordinary crash.
+fn begin_tail(
+    dir: &PartitionDir,
+    epochs: &LeaderEpochs,
+    committed: Range<Offset>,
+) -> Result<Option<KeptTail>, LogError> {
+    let partition = dir.path.file_name().and_then(|name| parse_partition(name.to_str()?));
+    let (Some(partition), false) = (partition, committed.is_empty()) else { return Ok(None) };
+    let topic_id = read_topic_id(&*dir.fs, &dir.path).ok().flatten().unwrap_or_default();
+    let last_epoch = epochs.latest().map_or(LeaderEpoch::NONE, |last| last.epoch);
+    let facts = TailFacts { topic_id, offsets: committed, last_epoch, is_damaged: true };
+    Ok(Some(KeptTail::begin(dir, &partition, &facts, last_epoch)?))
 }
 
 /// Checks whether a jump of the offset or leader epoch in `header` is damage: then the next batch continues without it.

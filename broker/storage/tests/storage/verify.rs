@@ -94,12 +94,7 @@ impl Dir {
 
     /// Starts on the directory, to compare the result with the prediction.
     fn opened(&self, recovery_point: i64) -> odradek_broker_storage::Log {
-        let recovery = Recovery {
-            recovery_point: Offset(recovery_point),
-            log_start: Offset::ZERO,
-            clean: self.clean,
-            cleaned_to: None,
-        };
+        let recovery = Recovery { recovery_point: Offset(recovery_point), clean: self.clean, ..Recovery::NEW };
         self.home.open(&config(), recovery)
     }
 }

@@ -66,13 +66,13 @@ impl AlertBatch {
     ) -> Value {
         let firing = self.firing.iter().map(|(posted, rule, alarm)| {
             let mut alert = alert(posted, origin, now_ms + LIFETIME_MS);
-            let state = language.state(rule.kind, alarm.value);
+            let state = language.state(rule.kind, &alarm.name, alarm.value);
             let reason = reasons(rule, &alarm.name).map(|reason| inert(&reason));
-            if let Some(link) = reason.as_ref().and_then(|_| origin.subject_link(rule.kind.subject(), &alarm.name)) {
+            if let Some(link) = reason.as_ref().and_then(|_| origin.subject_link(rule.kind.subject_named(&alarm.name), &alarm.name)) {
                 alert["generatorURL"] = link.into();
             }
             alert["annotations"] = json!({
-                "summary": format!("{}{} {state}", language.noun(rule.kind), cut(&inert(&alarm.name), LABEL_BYTES_MAX)),
+                "summary": format!("{}{} {state}", language.noun(rule.kind, &alarm.name), cut(&inert(&alarm.name), LABEL_BYTES_MAX)),
                 "description": reason.unwrap_or_else(|| language.condition(rule)),
                 "action": language.advice_for(rule.kind, Some(alarm.value)),
             });
@@ -102,7 +102,7 @@ pub fn notice(message: &AlarmMessage<'_>, heartbeat_ms: i64, now_ms: i64) -> Val
 }
 
 fn identity(rule: &AlarmRule, alarm: &SubjectAlarm) -> PostedAlert {
-    let subject = match rule.kind.subject() {
+    let subject = match rule.kind.subject_named(&alarm.name) {
         SubjectKind::Cluster => None,
         SubjectKind::Broker => Some("broker"),
         SubjectKind::Controller => Some("controller"),

@@ -17,7 +17,7 @@ pub fn value(rule: &AlarmRule, group: &GroupSummary) -> Option<f64> {
 }
 
 fn lost(lag: &GroupLag) -> Option<i64> {
-    lag.loss.as_ref().map(|loss| loss.records).or(lag.is_loss_known.then_some(0))
+    lag.loss.as_ref().map(|loss| if lag.is_abandoned { 0 } else { loss.records }).or(lag.is_loss_known.then_some(0))
 }
 
 fn age_ms(lag: &GroupLag, threshold_ms: i64) -> Option<i64> {
@@ -28,6 +28,9 @@ fn age_ms(lag: &GroupLag, threshold_ms: i64) -> Option<i64> {
 
 /// The sentences of the group's page. `None` for another kind of subject, and for a group that has recovered since.
 pub fn reason(snapshot: &ClusterSnapshot, rule: &AlarmRule, name: &str, language: MessageLanguage) -> Option<String> {
+    if rule.kind == RuleKind::Lost && name.is_empty() {
+        return Some(snapshot.open_losses()?.newest.first()?.summary.clone());
+    }
     let group = snapshot.group(name).filter(|_| rule.kind.subject() == SubjectKind::Group)?;
     let language = language.pick(Language::English, Language::Chinese);
     let reader = Reader { language, zone: TimeZone::system(), now_ms: snapshot.taken_ms };

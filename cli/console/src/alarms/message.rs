@@ -87,7 +87,7 @@ impl<'a> AlarmMessage<'a> {
             change => language.change(change),
         };
         let name = &rule.name;
-        let count = language.subjects(rule.kind, event.count);
+        let count = language.subjects(rule.kind, event.count, event.subjects.iter().map(|subject| &subject.name));
         let summary = language.pick(format!("{name}, {count}"), format!("{name}，{count}"));
         let title = title(state, origin, &summary);
         let lines = closing_lines(event, language);
@@ -103,16 +103,21 @@ impl<'a> AlarmMessage<'a> {
             named += 1;
             let is_explained = event.change == AlarmChange::Firing && position < DETAILS_MAX;
             if let Some(reason) = is_explained.then(|| reasons(rule, &subject.name)).flatten() {
-                let is_group = rule.kind.subject() == SubjectKind::Group;
+                let kind = rule.kind.subject_named(&subject.name);
+                let is_group = kind == SubjectKind::Group;
                 let reason = cut(&inert(&reason), if is_group { REASON_BYTES_MAX } else { NODE_REASON_BYTES_MAX });
                 lines.extend(Some(format!("{}{reason}", language.pick("Why: ", "原因："))).filter(&mut fits));
-                let link = origin.subject_link(rule.kind.subject(), &subject.name).filter(&mut fits);
-                let label = format!("{}{}", language.noun(rule.kind), cut(&inert(&subject.name), NAME_BYTES_MAX));
+                let link = origin.subject_link(kind, &subject.name).filter(&mut fits);
+                let label = format!(
+                    "{}{}",
+                    language.noun(rule.kind, &subject.name),
+                    cut(&inert(&subject.name), NAME_BYTES_MAX)
+                );
                 message.details.push(SubjectDetail { position, label, reason, link });
             }
         }
         if named < event.count {
-            let more = language.subjects(rule.kind, event.count - named);
+            let more = language.counted(rule.kind, event.count - named);
             lines.push(language.pick(format!("… and {more} besides"), format!("…… 另有 {more}")));
         }
         message.lines.splice(0..0, lines);
@@ -170,13 +175,13 @@ fn title(state: &str, origin: &MessageOrigin, summary: &str) -> String {
 fn subject_line(event: &AlarmEvent, subject: &EventSubject, language: MessageLanguage) -> String {
     let kind = event.rule.kind;
     let state = match event.change {
-        AlarmChange::Firing => language.state(kind, subject.value),
+        AlarmChange::Firing => language.state(kind, &subject.name, subject.value),
         AlarmChange::Resolved => language.pick("no longer meets the condition", "不再满足告警条件").to_owned(),
         AlarmChange::Withdrawn => language
             .pick("is no longer watched: it or its rule was removed", "不再受监控：它或其规则已被移除")
             .to_owned(),
     };
-    format!("{}{} {state}", language.noun(kind), cut(&inert(&subject.name), NAME_BYTES_MAX))
+    format!("{}{} {state}", language.noun(kind, &subject.name), cut(&inert(&subject.name), NAME_BYTES_MAX))
 }
 
 fn closing_lines(event: &AlarmEvent, language: MessageLanguage) -> Vec<String> {

@@ -91,6 +91,7 @@ impl RuleReadings {
             RuleKind::Lag | RuleKind::Lost => {
                 snapshot.is_fresh(ClusterPart::Groups)
                     || is_reachable && snapshot.groups.iter().any(|group| group.is_fresh)
+                    || kind == RuleKind::Lost && snapshot.open_losses().is_some()
             }
             _ => is_reachable,
         }
@@ -122,7 +123,8 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
             disk.full_at_ms.map(|at_ms| (at_ms - snapshot.taken_ms).max(0) as f64).or(is_known.then_some(f64::MAX))
         }),
         RuleKind::Lag | RuleKind::Lost => {
-            snapshot.groups.iter().map(|group| named(group.name.clone(), groups::value(rule, group))).collect()
+            let groups = snapshot.groups.iter().map(|group| named(group.name.clone(), groups::value(rule, group)));
+            groups.chain((rule.kind == RuleKind::Lost).then(|| ledger(snapshot))).collect()
         }
         RuleKind::RateAbove | RuleKind::RateBelow => topics(snapshot, |topic| topic.rates.records_in),
         RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
@@ -144,6 +146,13 @@ fn broker(snapshot: &ClusterSnapshot, id: i32) -> SubjectReading {
         HealthVerdict::Bad => Some(1.0),
     };
     named(id.to_string(), value)
+}
+
+/// The losses that nobody has acknowledged. Only an active controller can tell that there is none.
+fn ledger(snapshot: &ClusterSnapshot) -> SubjectReading {
+    let is_known = RuleReadings::is_readable(snapshot, RuleKind::Mirror) || snapshot.is_kafka();
+    let value = snapshot.open_losses().map(|open| f64::from(open.count)).or(is_known.then_some(0.0));
+    SubjectReading { identity: "/ledger".to_owned(), name: String::new(), value }
 }
 
 fn controllers(quorum: &QuorumSummary) -> impl Iterator<Item = SubjectReading> {

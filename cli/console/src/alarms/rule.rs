@@ -54,7 +54,7 @@ pub enum RuleKind {
     DiskFull,
     /// A group is further behind than a threshold such as 5m.
     Lag,
-    /// Records were deleted before a group had read them.
+    /// Records were deleted before a group had read them, or the ledger has a loss that nobody has acknowledged.
     Lost,
     /// A topic receives more records a second than the threshold.
     RateAbove,
@@ -115,6 +115,11 @@ impl RuleKind {
             Self::Offline | Self::BelowMinIsr | Self::UnderReplicated => SubjectKind::Topic,
             Self::RateAbove | Self::RateBelow | Self::TopicSize => SubjectKind::Topic,
         }
+    }
+
+    /// The kind of the subject with this name. Beside the groups, `lost` watches the cluster, which has an empty name.
+    pub fn subject_named(self, name: &str) -> SubjectKind {
+        if self == Self::Lost && name.is_empty() { SubjectKind::Cluster } else { self.subject() }
     }
 
     /// `None` for a kind that counts faults, and fires for the first one.

@@ -53,7 +53,20 @@ impl MessageLanguage {
     }
 
     /// `3 groups`.
-    pub fn subjects(self, kind: RuleKind, count: usize) -> String {
+    pub fn subjects<'a>(self, kind: RuleKind, count: usize, mut names: impl Iterator<Item = &'a String>) -> String {
+        if kind == RuleKind::Lost && names.any(String::is_empty) {
+            let ledger = self.pick("the ledger of losses", "丢失记录");
+            let groups = self.counted(kind, count.saturating_sub(1));
+            return if count > 1 {
+                format!("{ledger}{}{groups}", self.pick(" and ", "和 "))
+            } else {
+                ledger.to_owned()
+            };
+        }
+        self.counted(kind, count)
+    }
+
+    pub fn counted(self, kind: RuleKind, count: usize) -> String {
         let (english, chinese) = match kind.subject() {
             SubjectKind::Cluster => return self.pick("the cluster", "集群").to_owned(),
             SubjectKind::Broker => ("broker", "个 Broker"),
@@ -68,8 +81,8 @@ impl MessageLanguage {
     }
 
     /// The words before the name of a subject. The cluster has an empty name.
-    pub fn noun(self, kind: RuleKind) -> &'static str {
-        match kind.subject() {
+    pub fn noun(self, kind: RuleKind, name: &str) -> &'static str {
+        match kind.subject_named(name) {
             SubjectKind::Cluster => self.pick("The cluster", "集群"),
             SubjectKind::Broker => "Broker ",
             SubjectKind::Controller => self.pick("Controller ", "控制器 "),
@@ -82,9 +95,13 @@ impl MessageLanguage {
     }
 
     /// The words after the name of a subject, such as `is 14 min behind`.
-    pub fn state(self, kind: RuleKind, value: f64) -> String {
+    pub fn state(self, kind: RuleKind, name: &str, value: f64) -> String {
         let amount = self.amount(kind, value);
         let (english, chinese) = match kind {
+            RuleKind::Lost if name.is_empty() => {
+                let losses = if value == 1.0 { "loss" } else { "losses" };
+                (format!("has {value} {losses} that nobody has acknowledged"), format!("有 {value} 项数据丢失尚未确认"))
+            }
             RuleKind::Unreachable => ("does not respond".into(), "无法访问".into()),
             RuleKind::BrokerDown if value == ESTRANGED => {
                 ("runs, but the controllers have fenced it".into(), "仍在运行，但已被控制器隔离".into())
@@ -136,9 +153,10 @@ impl MessageLanguage {
             RuleKind::DiskUsed => (format!("a disk is more than {limit} full"), format!("磁盘使用率超过 {limit}")),
             RuleKind::DiskFull => (format!("a disk will be full within {limit}"), format!("磁盘将在 {limit}内写满")),
             RuleKind::Lag => (format!("a group is more than {limit} behind"), format!("消费组落后超过 {limit}")),
-            RuleKind::Lost => {
-                ("records were deleted before a group read them".into(), "记录在消费组读取前被删除".into())
-            }
+            RuleKind::Lost => (
+                "records are lost, or were deleted before a group read them".into(),
+                "记录丢失，或在消费组读取前被删除".into(),
+            ),
             RuleKind::RateAbove => (format!("a topic receives more than {limit}"), format!("主题写入速率高于 {limit}")),
             RuleKind::RateBelow => (format!("a topic receives less than {limit}"), format!("主题写入速率低于 {limit}")),
             RuleKind::Security => ("a node cannot honour a security setting".into(), "节点无法执行某项安全设置".into()),
@@ -211,8 +229,8 @@ impl MessageLanguage {
                 "请检查消费者。消费组页面会说明落后的原因。",
             ),
             RuleKind::Lost => self.pick(
-                "Produce the records again if they are needed, lengthen the retention, and reset the group's offsets.",
-                "如仍需要这些记录请重新生产，延长保留时间，并重置该组的位移。",
+                "Produce the records again if they are needed, and run odradek loss ack. For a group, lengthen the retention and reset its offsets.",
+                "如仍需要这些记录请重新生产，然后运行 odradek loss ack。对于消费组，请延长保留时间并重置其位移。",
             ),
             RuleKind::RateAbove => self.pick(
                 "Find the busiest producer on the topic's page, and check that the disks can take the growth.",

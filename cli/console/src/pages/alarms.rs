@@ -86,7 +86,8 @@ impl<'a> RuleStanding<'a> {
     /// `Group billing is 14 min behind`, or the number of subjects. Empty if none fires.
     fn sentence(&self, v: &Visit) -> Markup {
         let name = &self.rule.name;
-        let count = language(v).subjects(self.rule.kind, self.firing.len());
+        let count =
+            language(v).subjects(self.rule.kind, self.firing.len(), self.firing.iter().map(|alarm| &alarm.name));
         match self.firing[..] {
             [] => html! {},
             [only] => subject_state(v, self.rule.kind, &only.name, only.value),
@@ -205,20 +206,20 @@ fn firing_concern(v: &Visit, standing: &RuleStanding<'_>) -> Markup {
 /// `Group billing`, with a link to the subject's page.
 fn subject(v: &Visit, kind: RuleKind, name: &str) -> Markup {
     let broker = || name.split(':').next()?.parse::<i32>().ok();
-    let url = match kind.subject() {
+    let url = match kind.subject_named(name) {
         SubjectKind::Topic => links::topic(name),
         SubjectKind::Group => links::group(name),
         SubjectKind::Broker | SubjectKind::Disk => broker().map_or_else(links::cluster, links::broker),
         SubjectKind::Mirror => links::mirror(name),
         SubjectKind::Controller => links::cluster(),
         SubjectKind::Node => links::overview(),
-        SubjectKind::Cluster => return html! { (language(v).noun(kind)) },
+        SubjectKind::Cluster => return html! { (language(v).noun(kind, name)) },
     };
-    html! { (language(v).noun(kind)) a href=(url) { (ui::name(name)) } }
+    html! { (language(v).noun(kind, name)) a href=(url) { (ui::name(name)) } }
 }
 
 fn subject_state(v: &Visit, kind: RuleKind, name: &str, value: f64) -> Markup {
-    html! { (subject(v, kind, name)) " " (language(v).state(kind, value)) }
+    html! { (subject(v, kind, name)) " " (language(v).state(kind, name, value)) }
 }
 
 fn language(v: &Visit) -> MessageLanguage {

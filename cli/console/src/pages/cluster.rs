@@ -1,11 +1,12 @@
 //! The pages of brokers, controllers, features and moves, and the actions on them.
 //!
-//! All of them work on Apache Kafka too, except `decommission`.
+//! All of them work on Apache Kafka too, except `decommission` and `losses`.
 
 mod broker;
 mod decommission;
 pub mod elect;
 mod features;
+pub mod losses;
 mod nodes;
 pub mod plan;
 mod progress;
@@ -17,12 +18,14 @@ use crate::prelude::*;
 
 const NODES: &str = "/cluster";
 const MOVES: &str = "/cluster/moves";
+pub const LOSSES: &str = "/cluster/losses";
 pub const ALL_CONFIGS: &str = "/cluster/configs";
 
 pub fn routes(routes: &mut Routes) {
     routes.page(NODES, nodes::show);
     routes.page(MOVES, progress::show);
     routes.page(ALL_CONFIGS, broker::all_configs);
+    routes.page(LOSSES, losses::list);
     routes.page("/cluster/broker", broker::show);
     routes.action::<ChangeBrokerConfig>();
     routes.action::<features::UpdateFeature>();
@@ -32,6 +35,7 @@ pub fn routes(routes: &mut Routes) {
     routes.action::<reassign::CancelMoves>();
     routes.action::<elect::ElectPreferred>();
     routes.action::<elect::ElectUnclean>();
+    routes.action::<losses::AcknowledgeLosses>();
     routes.action::<decommission::Decommission>();
     routes.action::<decommission::Recommission>();
 }
@@ -41,6 +45,7 @@ fn tabs(v: &Reader, current: &str) -> Markup {
         (NODES, v.t("Nodes and features", "节点与特性")),
         (MOVES, v.t("Moves and leaders", "迁移与 Leader")),
         (ALL_CONFIGS, v.t("Configs of all brokers", "所有 Broker 的配置")),
+        (LOSSES, v.t("Losses", "数据丢失")),
     ];
     ui::tabs(v.t("Cluster", "集群"), tabs.map(|(path, text)| (Url::new(path), text, path == current)))
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use odradek_client::insight::evidence::HealthVerdict;
 use odradek_client::insight::health::FindingSubject;
 use odradek_client::insight::health::FindingSubject::{Directory, DivergedBrokers, Group, MoreGroups, Node, Quorum};
-use odradek_client::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store};
+use odradek_client::insight::node_troubles::TroubleArea::{Mirror, Queue, Security, Store, Twin, Writes};
 
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, NODE_PARTS};
@@ -43,16 +43,22 @@ fn verdicts(snapshot: &ClusterSnapshot) -> [(&'static str, HealthVerdict); 9] {
         let findings = snapshot.findings.iter().filter(|finding| concerns(&finding.subject));
         findings.map(|finding| finding.verdict).fold(of_reading, Ord::max)
     };
-    let brokers = nodes.brokers.keys().map(|id| nodes.verdict_of_broker(*id)).max();
+    let brokers = nodes.brokers.keys().map(|id| nodes.verdict_of_broker(*id));
+    let twins = snapshot.findings.iter().filter(|one| matches!(&one.subject, Node(one) if one.area() == Twin));
     [
         ("data", snapshot.safety.verdict()),
-        ("brokers", brokers.unwrap_or(HealthVerdict::Unknown)),
+        ("brokers", brokers.chain(twins.map(|one| one.verdict)).max().unwrap_or(HealthVerdict::Unknown)),
         ("controllers", of_part(ClusterPart::Quorum, |subject| matches!(subject, Quorum(_) | DivergedBrokers(_)))),
         ("security", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Security))),
         ("store", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Store))),
         ("queues", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Queue))),
         ("mirrors", of_part(ClusterPart::Quorum, |subject| matches!(subject, Node(one) if one.area() == Mirror))),
-        ("disks", of_part(ClusterPart::Disks, |subject| matches!(subject, Directory { .. }))),
+        (
+            "disks",
+            of_part(ClusterPart::Disks, |subject| {
+                matches!(subject, Directory { .. }) || matches!(subject, Node(one) if one.area() == Writes)
+            }),
+        ),
         ("groups", of_part(ClusterPart::Groups, |subject| matches!(subject, Group(..) | MoreGroups(..)))),
     ]
 }

@@ -93,6 +93,7 @@ fn headline(v: &Reader, snapshot: &ClusterSnapshot, alarms: Option<String>) -> S
         DataSafety::Safe => v.t("All data is safe.", "所有数据都安全。"),
         DataSafety::AtRisk => v.t("Some data has too few copies.", "部分数据的副本不足。"),
         DataSafety::Unavailable => v.t("Some data cannot be read.", "部分数据无法读取。"),
+        DataSafety::Lost => v.t("Records are lost, or may be.", "有记录已丢失或可能丢失。"),
         // Only the controllers could confirm the brokers' view.
         DataSafety::Unknown if snapshot.is_limited && snapshot.findings.is_empty() => {
             v.t("The brokers report no problem with your topics.", "Broker 未报告你的主题有任何问题。")

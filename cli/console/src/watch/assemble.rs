@@ -71,6 +71,7 @@ impl ClusterReadings {
             if snapshot.is_fresh(ClusterPart::Quorum) {
                 facts.node_troubles = snapshot.node_troubles();
             }
+            facts.open_losses = snapshot.open_losses().cloned();
             let gaps: BTreeSet<_> =
                 HEALTH_PARTS.iter().filter_map(|part| Some(&snapshot.gap(*part)?.message)).collect();
             facts.gaps = gaps.into_iter().cloned().collect();

@@ -73,7 +73,7 @@ impl MetadataReader {
             client: client.within(TIMEOUT_MIN),
             bootstrap: Vec::new(),
             brokers: None,
-            timeout: TIMEOUT_MIN,
+            timeout: client.world.with_handshake(TIMEOUT_MIN),
             due: Instant::default(),
             witnesses: Default::default(),
             source: None,
@@ -123,7 +123,8 @@ impl MetadataReader {
         let moves = if is_refresh && was_same { Some(partitions::ongoing_if_known(&mut brokers).await) } else { None };
         let began = world.instant();
         let image = brokers.read_image().await?;
-        self.timeout = (world.instant().saturating_since(began) * 4).clamp(TIMEOUT_MIN, TIMEOUT_MAX);
+        self.timeout =
+            (world.instant().saturating_since(began) * 4).clamp(world.with_handshake(TIMEOUT_MIN), TIMEOUT_MAX);
         self.due = began
             + interval.mul_f64(intervals(1, image.topic_count() + image.partitions().count(), ITEMS_PER_INTERVAL));
         let moves = match moves {
@@ -204,7 +205,7 @@ impl MetadataReader {
         let id = serving_ids(listed).into_iter().nth(count % listed.brokers.len())?;
         let broker = listed.brokers.iter().find(|broker| broker.node_id == id)?;
         let address = HostPort { host: broker.host.to_string(), port: broker.port.try_into().ok()? };
-        let mut witness = BrokerClient::new(world, vec![address.clone()], WITNESS_TIMEOUT);
+        let mut witness = BrokerClient::new(world, vec![address.clone()], world.with_handshake(WITNESS_TIMEOUT));
         let seen = witness.metadata(Some(&[])).await.ok()?;
         if seen.cluster_id != listed.cluster_id || serving_ids(&seen).is_superset(&serving_ids(listed)) {
             return None;
@@ -227,8 +228,10 @@ impl MetadataReader {
         if serving.is_empty() {
             return None;
         }
-        let controllers =
-            BrokerClient::new(&self.client.world, serving, TIMEOUT_MIN).configured_controllers().await.ok()?;
+        let controllers = BrokerClient::new(&self.client.world, serving, self.client.world.with_handshake(TIMEOUT_MIN))
+            .configured_controllers()
+            .await
+            .ok()?;
         Some(if controllers.is_some() { ClusterKind::Odradek } else { ClusterKind::Kafka })
     }
 }

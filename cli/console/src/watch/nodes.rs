@@ -50,7 +50,7 @@ impl PartReader for QuorumReader {
                 ClusterAdmin::Brokers(_) => ClusterAdmin::Brokers(Box::new(BrokerClient::new(
                     turn.world,
                     turn.addresses.clone(),
-                    QUORUM_TIMEOUT,
+                    turn.world.with_handshake(QUORUM_TIMEOUT),
                 ))),
                 controllers => controllers,
             },

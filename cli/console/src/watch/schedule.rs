@@ -77,7 +77,8 @@ impl ReadingTurn<'_> {
 
     pub fn brokers_with(&self, image: Image) -> BrokerClient {
         let timeout = if self.is_round { ROUND_RETRY_TIMEOUT } else { Duration::ZERO };
-        BrokerClient::new(self.world, self.addresses.clone(), TIMEOUT).with_fixed_image(image, timeout)
+        BrokerClient::new(self.world, self.addresses.clone(), self.world.with_handshake(TIMEOUT))
+            .with_fixed_image(image, timeout)
     }
 }
 

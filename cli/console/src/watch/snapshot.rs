@@ -104,6 +104,11 @@ impl ClusterSnapshot {
         self.quorum.iter().flat_map(|quorum| NodeTrouble::all_of(&quorum.status.node_conditions)).collect()
     }
 
+    /// Those of the last reading of the controllers.
+    pub fn open_losses(&self) -> Option<&odradek_proto::admin::OpenLosses> {
+        self.quorum.as_ref()?.status.open_losses.as_ref()
+    }
+
     /// The number of problems of each mirror that has one.
     pub fn mirror_troubles(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();

@@ -131,6 +131,7 @@ fn trouble(v: &Visit, snapshot: &ClusterSnapshot) -> Option<(Tone, &'static str)
         DataSafety::Safe => None,
         DataSafety::AtRisk => Some((Tone::Warn, v.t("too few copies", "副本不足"))),
         DataSafety::Unavailable => Some((Tone::Bad, v.t("data unreadable", "数据无法读取"))),
+        DataSafety::Lost => Some((Tone::Bad, v.t("records lost", "记录丢失"))),
         DataSafety::Unknown => (!snapshot.findings.is_empty()).then(|| (Tone::Warn, v.t("state unknown", "状态未知"))),
     }
 }

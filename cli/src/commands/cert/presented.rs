@@ -46,7 +46,7 @@ impl CertificateProbe {
         if !is_named && global.command_config.is_none() && context.target().is_err() {
             return Ok(None);
         }
-        let context = context.within(NODE_MAX).with_credentials().await?;
+        let context = context.clone().with_credentials().await?.within(NODE_MAX);
         let of_directory = directory.filter(|_| is_named).map(|directory| {
             let trust_store =
                 TrustStoreSettings::File { path: directory.authority_path(), format: StoreFormat::Pem, password: None };

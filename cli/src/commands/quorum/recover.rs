@@ -170,7 +170,7 @@ async fn status_at(world: &World, address: &HostPort) -> Result<Option<QuorumSta
     let channel = grpc::channel(world, &address.host, address.port);
     let ask = async |local| {
         let asked = send(channel.clone(), AdminVersion::V1, tonic::Request::new(QuorumStatusRequest { local }));
-        match world.timeout(ANSWER_MAX, asked).await {
+        match world.timeout(world.with_handshake(ANSWER_MAX), asked).await {
             Ok(Ok(status)) => Ok(Some(status)),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Err(error_of("quorum", &status)),
             Ok(Err(status)) => match refused_connection(address, &status) {

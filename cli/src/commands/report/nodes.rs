@@ -67,9 +67,8 @@ pub fn seeds(context: &Context) -> Result<Vec<NodeAddress>, ClientError> {
     Ok(of(NodeKind::Broker, brokers).chain(of(NodeKind::Controller, controllers)).collect())
 }
 
-/// Asks the seeds and every node that they name.
+/// Asks the seeds and every node that they name. Each has `limit` to respond.
 pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -> FoundCluster {
-    let client = NodeClient::new(world, limit);
     let mut expected = BTreeSet::from_iter(seeds);
     let mut asked = BTreeSet::new();
     let mut answers = BTreeMap::new();
@@ -79,7 +78,7 @@ pub async fn discover(world: &World, seeds: Vec<NodeAddress>, limit: Duration) -
     loop {
         for node in expected.iter().filter(|node| asked.insert((node.role, node.address.clone()))) {
             let node = node.clone();
-            let client = &client;
+            let client = NodeClient::new(world, world.with_handshake(limit));
             pending.push(async move { (client.introduce(&node).await, node) });
         }
         let Some((response, node)) = pending.next().await else { break };
@@ -179,7 +178,8 @@ impl NodeClient {
     }
 
     pub async fn query(&self, node: &NodeAddress, query: NodeQuery) -> Result<Bytes, ClientError> {
-        let response = self.describe_cluster(node, WITH_FENCED, Some(query)).await?;
+        let mut connection = self.in_time(BrokerConnection::open(&self.world, &node.address)).await?;
+        let response = self.describe_cluster(&mut connection, node, WITH_FENCED, Some(query)).await?;
         let answer = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
         answer.cloned().ok_or_else(|| ClientError::failed("the node's version has no diagnostics"))
     }
@@ -194,15 +194,17 @@ impl NodeClient {
                 _ => ClientError::of_refused(&error).unwrap_or_else(|| error.into()),
             }
         });
-        let version = connection?.version(ApiKey::DescribeCluster, 0, WITH_FENCED)?;
-        match self.describe_cluster(node, version, Some(NodeQuery::Identity)).await {
-            Err(error) if error.lacks_permission() => self.describe_cluster(node, version, None).await,
+        let connection = &mut connection?;
+        let version = connection.version(ApiKey::DescribeCluster, 0, WITH_FENCED)?;
+        match self.describe_cluster(connection, node, version, Some(NodeQuery::Identity)).await {
+            Err(error) if error.lacks_permission() => self.describe_cluster(connection, node, version, None).await,
             response => response,
         }
     }
 
     async fn describe_cluster(
         &self,
+        connection: &mut BrokerConnection,
         node: &NodeAddress,
         version: i16,
         query: Option<NodeQuery>,
@@ -213,7 +215,7 @@ impl NodeClient {
             unknown_tagged_fields: query.into_iter().map(|query| query.field()).collect(),
             ..Default::default()
         };
-        let response = self.call(&node.address, version, &request).await?;
+        let response = self.in_time(connection.call(&self.world, self.remaining(), version, version, &request)).await?;
         check(response.error_code, response.error_message.as_deref())?;
         Ok(response)
     }

@@ -95,6 +95,12 @@ pub async fn recommission(client: &Client, id: i32) -> Result<i32, ClientError> 
     Ok(client.controllers("broker recommission").await?.call("recommission", request).await?.undone)
 }
 
+/// The partitions that a decommission waits for because they have no leader, as `TOPIC:PARTITION`.
+pub fn offline_partitions(status: &DecommissionStatus) -> Vec<String> {
+    let offline = status.partitions.iter().filter(|partition| partition.offline);
+    offline.map(|partition| format!("{}:{}", partition.topic, partition.partition)).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

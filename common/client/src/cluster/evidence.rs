@@ -38,7 +38,7 @@ pub fn addresses_of(image: &Image) -> BTreeMap<i32, HostPort> {
 /// Calls each of these brokers. The request needs no permission, no disk and no controller.
 pub async fn roll_call(brokers: &mut BrokerClient, addresses: BTreeMap<i32, HostPort>) -> RollCall {
     brokers.addresses = addresses.into_iter().collect();
-    let deadline = brokers.world.instant() + ROLL_CALL_TIMEOUT.min(brokers.timeout);
+    let deadline = brokers.world.instant() + brokers.world.with_handshake(ROLL_CALL_TIMEOUT).min(brokers.timeout);
     let mut responses: RollCall = brokers.addresses.keys().map(|id| (*id, false)).collect();
     // The first attempt may use a connection to a process that has been replaced.
     for _ in 0..2 {

@@ -39,10 +39,11 @@ pub fn of_topics(
         let mut facts =
             TopicFacts { name: topic.name.to_string(), is_internal: topic.is_internal(), ..Default::default() };
         for (index, partition) in topic.partitions() {
-            let copies = partition.replicas.len().saturating_sub(*adding.get(&(&*topic.name, index.0)).unwrap_or(&0));
+            let adding = *adding.get(&(&*topic.name, index.0)).unwrap_or(&0);
+            let copies = partition.replicas.len().saturating_sub(adding);
             let leader = partition.has_leader().then_some(partition.leader.0);
             let isr = partition.isr.iter().map(|id| id.0);
-            match nodes.partition(StoredPartition { leader, isr, copies, min_isr }) {
+            match nodes.partition(StoredPartition { leader, isr, copies, adding, min_isr }) {
                 PartitionState::Offline => facts.offline += 1,
                 PartitionState::BelowMinIsr => facts.below_min_isr += 1,
                 PartitionState::UnderReplicated => facts.under_replicated += 1,

@@ -14,6 +14,7 @@ pub mod groups;
 pub mod identity;
 pub mod image;
 pub mod lag;
+pub mod losses;
 pub mod mirrors;
 mod nodes;
 pub mod partitions;

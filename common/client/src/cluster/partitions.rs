@@ -12,7 +12,9 @@ use odradek_metadata::plan::{PlanRequest, plan};
 use odradek_proto::admin as proto;
 use odradek_wire::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use odradek_wire::elect_leaders_request::TopicPartitions;
-use odradek_wire::{AlterPartitionReassignmentsRequest, ElectLeadersRequest, ListPartitionReassignmentsRequest, Str};
+use odradek_wire::{
+    AlterPartitionReassignmentsRequest, ElectLeadersRequest, ListPartitionReassignmentsRequest, Str, own,
+};
 
 use super::client::{check, outcome, refusal};
 use super::{BrokerClient, ClusterCall};
@@ -27,7 +29,9 @@ impl ClusterCall for proto::ElectLeadersRequest {
             election_type: self.election_type() as i8,
             topic_partitions: (!self.all).then(|| topics.collect()),
             timeout_ms: brokers.timeout_ms(),
-            ..Default::default()
+            unknown_tagged_fields: Vec::from_iter(
+                self.confirms_loss.then(|| own::numbers_field(own::CONFIRMS_LOSS, [])),
+            ),
         };
         let response = brokers.call((1, 2), &request).await?;
         check("elections", response.error_code, None)?;

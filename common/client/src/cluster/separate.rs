@@ -54,7 +54,7 @@ pub async fn find(world: &World, addresses: &[HostPort], timeout: Duration) -> V
     if addresses.len() < 2 {
         return Vec::new();
     }
-    let limit = timeout.min(ANSWER_TIMEOUT);
+    let limit = timeout.min(world.with_handshake(ANSWER_TIMEOUT));
     let views = join_all(addresses.iter().map(|address| world.timeout(limit, view(world, address, limit)))).await;
     let mut views: Vec<ClusterView> = views.into_iter().filter_map(|view| view.ok().flatten()).collect();
     // A cluster that advertises all addresses needs no second round, which would wait while it has no quorum.

@@ -135,7 +135,7 @@ async fn every_operation_guards_internal_topics() {
 #[tokio::test]
 async fn elections_are_requested_in_pages() {
     let partitions = vec![PartitionName::default(); PAGE + 1];
-    let outcomes = elections::elect(&mut admin().await, ElectionType::Preferred, Some(&partitions)).await;
+    let outcomes = elections::elect(&mut admin().await, ElectionType::Preferred, Some(&partitions), false).await;
     let sizes = Vec::from_iter(outcomes.expect("answered").iter().map(|one| one.partition as usize));
     assert_eq!(sizes, [PAGE, 1]);
 }

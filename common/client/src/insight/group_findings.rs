@@ -1,13 +1,13 @@
 //! The groups that need a person: those that have lost records, those that are late, and those that may be late.
 
+use odradek_common::unread::ABANDONED_MS;
+
 use super::evidence::HealthVerdict;
 use super::health::{FindingSubject, HealthFinding};
 use super::lag::{GroupLag, LagReason, command};
 use super::{ReaderClock, span};
 use crate::text::counted;
 
-/// A group that has been empty for longer is taken to be stopped on purpose.
-const RECENTLY_EMPTY_MS: i64 = 3_600_000;
 /// Further groups with the same trouble are counted in one finding.
 const GROUPS_NAMED_MAX: usize = 3;
 
@@ -19,16 +19,21 @@ pub enum GroupTrouble {
 }
 
 impl GroupLag {
-    /// The gravest reason to call a person. Abandoned groups would otherwise keep a cluster unhealthy for days, so they count only
-    /// with a loss. A partition without a leader has a finding of its own.
+    /// The gravest reason to call a person. Abandoned groups would otherwise keep a cluster unhealthy for days, so they do not
+    /// count. A partition without a leader has a finding of its own.
     pub fn trouble(&self, late_ms: i64, now_ms: i64) -> Option<GroupTrouble> {
         match self.lateness(late_ms) {
-            _ if self.loss.is_some() => Some(GroupTrouble::Lost),
-            _ if !self.is_meant_to_run(late_ms, now_ms) => None,
+            _ if self.has_lost() => Some(GroupTrouble::Lost),
+            _ if self.loss.is_some() || !self.is_meant_to_run(late_ms, now_ms) => None,
             HealthVerdict::Bad => Some(GroupTrouble::Late),
             HealthVerdict::Unknown if self.doubt.is_some() => Some(GroupTrouble::Unknown),
             HealthVerdict::Unknown | HealthVerdict::Good => None,
         }
+    }
+
+    /// Whether records were deleted that a group in use has not read.
+    pub fn has_lost(&self) -> bool {
+        self.loss.is_some() && !self.is_abandoned
     }
 
     pub(super) fn is_meant_to_run(&self, late_ms: i64, now_ms: i64) -> bool {
@@ -38,7 +43,7 @@ impl GroupLag {
             LagReason::Standalone { committed_at_ms, .. } => committed_at_ms.map(|at| now_ms - at).or(self.lag_ms),
             _ => None,
         };
-        idle_ms < Some(late_ms.saturating_add(RECENTLY_EMPTY_MS))
+        idle_ms < Some(late_ms.saturating_add(ABANDONED_MS))
     }
 }
 
@@ -145,10 +150,22 @@ mod tests {
         assert_eq!(judged("consumer", &[&[all]]), "Bad: [lost] g: 9,900 records of orders were deleted unread");
         assert_eq!(
             judged("consumer", &[&[("", Some(100), 200, 300, NOW - 9 * HOUR)]]),
-            "Bad: [lost] g: 100 records of orders were deleted unread; no members"
+            "Bad: 100 records of orders were deleted unread; no members"
+        );
+        assert_eq!(
+            judged("consumer", &[&[("a", Some(100), 200, 300, NOW - 9 * HOUR)]]),
+            "Bad: [lost] g: 100 records of orders were deleted unread; members are behind on 1 of 1 partitions"
         );
         let left_behind = [("a", Some(5), 0, 5, ALL_READ), ("-", Some(100), 10_000, 10_000, ALL_READ)];
         assert_eq!(judged("consumer", &[&left_behind]), "Good: caught up");
+    }
+
+    #[test]
+    fn an_offset_beyond_the_end_is_not_caught_up() {
+        assert_eq!(
+            judged("consumer", &[&[("a", Some(1_100), 0, 100, ALL_READ)]]),
+            "Unknown: [unknown] g may be late: its offset 1100 lies beyond the end of orders:0, which is 100"
+        );
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //!
 //! `odradek status`, and the console's pages, alarms and metrics, all show this judgement.
 
+use odradek_proto::admin::{Loss, OpenLosses};
 use serde::Serialize;
 
 use super::disks::{DirectoryFacts, DiskForecast};
@@ -22,6 +23,7 @@ pub struct ClusterFacts {
     /// The worst first.
     pub groups: Vec<GroupLag>,
     pub node_troubles: Vec<NodeTrouble>,
+    pub open_losses: Option<OpenLosses>,
     /// The errors of checks that could not be made.
     pub gaps: Vec<String>,
 }
@@ -44,6 +46,8 @@ pub enum DataSafety {
     Safe,
     AtRisk,
     Unavailable,
+    /// Records are lost, or may be, and nobody has acknowledged it.
+    Lost,
     #[default]
     Unknown,
 }
@@ -52,7 +56,7 @@ impl DataSafety {
     pub fn verdict(self) -> HealthVerdict {
         match self {
             Self::Safe => HealthVerdict::Good,
-            Self::AtRisk | Self::Unavailable => HealthVerdict::Bad,
+            Self::AtRisk | Self::Unavailable | Self::Lost => HealthVerdict::Bad,
             Self::Unknown => HealthVerdict::Unknown,
         }
     }
@@ -62,6 +66,7 @@ impl DataSafety {
             Self::Safe => "all data is safe",
             Self::AtRisk => "some data has too few copies",
             Self::Unavailable => "some data cannot be read",
+            Self::Lost => "records are lost, or may be",
             Self::Unknown => "the state of the data is unknown",
         }
     }
@@ -69,14 +74,14 @@ impl DataSafety {
 
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
-    /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `broker`, `offline`, `writes`, `copies`, `disk`, `lost`,
-    /// `late` or `unknown`.
+    /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `twin`, `broker`, `offline`, `writes`, `copies`, `disk`,
+    /// `lost`, `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
     pub problem: String,
     pub next_command: String,
-    /// The node's own advice. Only for `security`, `store`, `queue` and `mirror`.
+    /// The node's own advice. Only for a problem that a node reports.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub remedy: Option<String>,
     #[serde(skip)]
@@ -105,6 +110,8 @@ pub enum FindingSubject {
         trouble: DirectoryTrouble,
     },
     Node(NodeTrouble),
+    Loss(Box<Loss>),
+    MoreLosses(usize),
     Group(String, GroupTrouble),
     MoreGroups(usize, GroupTrouble),
     /// A check could not be made.
@@ -116,6 +123,15 @@ pub enum DirectoryTrouble {
     Offline,
     NearlyFull { free_bytes: u64 },
     Filling(DiskForecast),
+}
+
+/// Something that an operator may want to know, and that needs nobody.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct HealthNote {
+    /// `missed` or `strays`.
+    pub kind: &'static str,
+    pub text: String,
+    pub next_command: String,
 }
 
 impl HealthFinding {
@@ -132,13 +148,16 @@ fn finding(kind: &'static str, subject: FindingSubject, problem: String, next: i
 
 impl ClusterFacts {
     pub fn safety(&self) -> DataSafety {
-        let Some(topics) = &self.topics else { return DataSafety::Unknown };
+        let has_loss = self.open_losses.is_some() || self.groups.iter().any(GroupLag::has_lost);
+        let Some(topics) = &self.topics else { return if has_loss { DataSafety::Lost } else { DataSafety::Unknown } };
         let nodes = &self.nodes;
         let is_confirmed = nodes.quorum.is_some()
             && nodes.brokers.keys().any(|id| nodes.verdict_of_broker(*id) == HealthVerdict::Good)
             && topics.iter().all(|topic| topic.unconfirmed == 0);
         if topics.iter().any(|topic| topic.offline > 0) {
             DataSafety::Unavailable
+        } else if has_loss {
+            DataSafety::Lost
         } else if topics.iter().any(|topic| topic.below_min_isr + topic.under_replicated > 0) {
             DataSafety::AtRisk
         } else if is_confirmed && self.gaps.is_empty() {
@@ -163,9 +182,31 @@ impl ClusterFacts {
         ];
         findings.extend(of_brokers_and_topics.into_iter().flatten());
         findings.extend(self.directories.iter().filter_map(|directory| of_directory(directory, clock)));
+        findings.extend(self.open_losses.iter().flat_map(of_losses));
         findings.extend(group_findings::findings(&self.groups, late_ms, clock));
         findings.extend(self.gaps.iter().map(|gap| HealthFinding::of_gap(gap)));
         findings
+    }
+
+    pub fn notes(&self) -> Vec<HealthNote> {
+        let abandoned = self.groups.iter().filter(|group| group.loss.is_some() && group.is_abandoned);
+        let abandoned: Vec<&String> = abandoned.map(|group| &group.group).collect();
+        let missed = abandoned.first().map(|first| HealthNote {
+            kind: "missed",
+            text: format!(
+                "retention has passed {}: {}",
+                counted(abandoned.len(), "abandoned group"),
+                some_of(&abandoned)
+            ),
+            next_command: command("group why", first),
+        });
+        let strays: u64 = self.directories.iter().filter_map(|directory| directory.stray_bytes).sum();
+        let strays = (strays > 0).then(|| HealthNote {
+            kind: "strays",
+            text: format!("logs that brokers have set aside take {}", bytes(strays)),
+            next_command: "odradek broker strays".to_owned(),
+        });
+        missed.into_iter().chain(strays).collect()
     }
 
     fn has_active_controller(&self) -> bool {
@@ -245,6 +286,17 @@ fn of_node(trouble: &NodeTrouble) -> HealthFinding {
     let remedy = Some(trouble.remedy.clone()).filter(|remedy| !remedy.is_empty());
     let kind = trouble.area().name();
     HealthFinding { remedy, ..finding(kind, FindingSubject::Node(trouble.clone()), problem, next) }
+}
+
+fn of_losses(open: &OpenLosses) -> Vec<HealthFinding> {
+    let named = open.newest.iter().map(|loss| {
+        let subject = FindingSubject::Loss(Box::new(loss.clone()));
+        finding("lost", subject, loss.summary.clone(), format!("odradek loss show {}", loss.id))
+    });
+    let more = usize::try_from(open.count).unwrap_or(0).saturating_sub(open.newest.len());
+    let problem = format!("{more} more {}", if more == 1 { "loss" } else { "losses" });
+    let more = (more > 0).then(|| finding("lost", FindingSubject::MoreLosses(more), problem, "odradek loss list"));
+    named.chain(more).collect()
 }
 
 fn of_directory(directory: &DirectoryFacts, clock: ReaderClock) -> Option<HealthFinding> {
@@ -331,6 +383,23 @@ mod tests {
                 "broker 2 is full by +172800s: clicks grows by 41.0 GiB a day | odradek topic list --sort growth",
             ]
         );
+    }
+
+    #[test]
+    fn data_is_not_safe_beside_a_loss_and_an_abandoned_group_is_a_note() {
+        let newest = vec![Loss { id: 7, summary: "orders:0 lost offsets 100 to 199".into(), ..Default::default() }];
+        let facts = ClusterFacts { open_losses: Some(OpenLosses { count: 3, newest }), ..healthy() };
+        assert_eq!(facts.safety(), DataSafety::Lost);
+        assert_eq!(
+            lines(&facts),
+            ["orders:0 lost offsets 100 to 199 | odradek loss show 7", "2 more losses | odradek loss list"]
+        );
+        for (is_abandoned, expected) in [(false, (DataSafety::Lost, 1, 0)), (true, (DataSafety::Safe, 0, 1))] {
+            let loss = Some(crate::insight::lag::RecordLoss { records: 5, topic: None });
+            let facts =
+                ClusterFacts { groups: vec![GroupLag { loss, is_abandoned, ..Default::default() }], ..healthy() };
+            assert_eq!((facts.safety(), lines(&facts).len(), facts.notes().len()), expected);
+        }
     }
 
     #[test]

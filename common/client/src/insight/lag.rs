@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::unread::UnreadAge;
+use odradek_common::unread::{ABANDONED_MS, UnreadAge};
 use odradek_proto::admin::{DescribeGroupResponse, GroupOffset, Rebalance};
 use serde::Serialize;
 
@@ -58,6 +58,8 @@ pub enum LagReason {
     NoCommits,
     /// Nothing is left to read, because the unread records were deleted.
     Lost,
+    /// Nothing is left to read, because an offset lies beyond its log's end.
+    BeyondEnd,
     /// A member has a partition with records, and has committed nothing there.
     Uncommitted,
     Unavailable {
@@ -146,6 +148,11 @@ pub enum DoubtCause {
     },
     /// The record has no timestamp, or its leader has not told it.
     Undated,
+    /// The log has lost records, or the offset is not of this log. The group may skip the next records.
+    BeyondEnd {
+        committed: i64,
+        log_end: i64,
+    },
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -166,6 +173,9 @@ pub struct GroupLag {
     pub reason: LagReason,
     pub loss: Option<RecordLoss>,
     pub doubt: Option<LagDoubt>,
+    /// It has had no member and no commit for long. What it misses is a note, and no loss.
+    #[serde(skip)]
+    pub is_abandoned: bool,
     /// Over all topics that the group reads.
     #[serde(skip)]
     pub age: UnreadAge,
@@ -219,6 +229,14 @@ fn loss(partitions: &[JudgedPartition<'_>]) -> Option<RecordLoss> {
 
 /// The doubt that leaves room for the greatest age.
 fn doubt(partitions: &[JudgedPartition<'_>]) -> Option<LagDoubt> {
+    let beyond = partitions.iter().find_map(|(offset, _)| {
+        let (committed, log_end) = offset.committed.zip(offset.log_end).filter(|(committed, end)| committed > end)?;
+        let cause = DoubtCause::BeyondEnd { committed, log_end };
+        Some(LagDoubt { topic: offset.topic.clone(), partition: offset.partition, cause })
+    });
+    if beyond.is_some() {
+        return beyond;
+    }
     let doubtful = partitions.iter().filter(|(_, it)| it.waiting > 0 && !it.age.is_exact() && it.lost <= Some(0));
     let (offset, standing) = doubtful.max_by_key(|(_, it)| (it.age.max_ms.unwrap_or(i64::MAX), it.waiting))?;
     let cause = match (offset.committed, standing.ahead_ms) {
@@ -264,11 +282,27 @@ impl GroupFacts<'_> {
         lag.lag = total_records(&group.offsets).filter(|records| *records > 0 || lag.doubt.is_none());
         lag.lag_ms = worst.lag_ms.filter(|age| *age > 0 || lag.loss.is_none());
         lag.topic = Some(worst.topic.clone());
+        let is_beyond = matches!(lag.doubt, Some(LagDoubt { cause: DoubtCause::BeyondEnd { .. }, .. }));
         lag.reason = match self.reason(worst, standing, now_ms) {
             LagReason::CaughtUp if lag.loss.is_some() => LagReason::Lost,
+            LagReason::CaughtUp if is_beyond => LagReason::BeyondEnd,
             reason => reason,
         };
+        if is_beyond {
+            lag.age.max_ms = None;
+            lag.lag_ms = lag.lag_ms.filter(|age| *age > 0);
+        }
+        lag.is_abandoned = group.members.is_empty() && self.idle_ms(lag.lag_ms, now_ms) >= Some(ABANDONED_MS);
         lag
+    }
+
+    /// The time since the last commit or member. Without a history, the oldest unread record dates the group's stop.
+    fn idle_ms(&self, lag_ms: Option<i64>, now_ms: i64) -> Option<i64> {
+        let history = self.group.history.as_ref();
+        let last = history.and_then(|history| history.rebalances.last());
+        let emptied_ms = last.filter(|last| last.outcome == "empty").map(|last| last.at_ms);
+        let used_ms = history.and_then(|history| history.committed_ms).max(emptied_ms).max(self.watch.committed_at_ms);
+        used_ms.map(|at_ms| now_ms.saturating_sub(at_ms)).or(lag_ms)
     }
 
     fn reason(&self, worst: &GroupOffset, standing: PartitionStanding, now_ms: i64) -> LagReason {
@@ -477,8 +511,12 @@ impl GroupLag {
                 format!("the timestamps of {topic}:{partition} are {} ahead", span(ahead_ms))
             }
             DoubtCause::Undated => format!("the next record of {topic}:{partition} has no known time"),
+            DoubtCause::BeyondEnd { committed, log_end } => {
+                format!("its offset {committed} lies beyond the end of {topic}:{partition}, which is {log_end}")
+            }
         });
-        let is_told = self.reason == LagReason::Lost || self.reason == LagReason::Uncommitted && doubt.is_some();
+        let is_told = matches!(self.reason, LagReason::Lost | LagReason::BeyondEnd)
+            || self.reason == LagReason::Uncommitted && doubt.is_some();
         let reason = (!is_told).then(|| self.reason_text(clock));
         let delayed = self.delayed.map(|records| format!("{} not due yet", counted(records as usize, "record")));
         [loss, doubt, reason, delayed].into_iter().flatten().collect::<Vec<_>>().join("; ")
@@ -499,6 +537,7 @@ impl GroupLag {
             LagReason::Unavailable { partition, error } => format!("{topic}:{partition} cannot be read ({error})"),
             LagReason::NoMembers { since_ms } => format!("no members{}", clock.since(*since_ms)),
             LagReason::Lost => "the unread records were deleted".to_owned(),
+            LagReason::BeyondEnd => "an offset lies beyond its log's end".to_owned(),
             LagReason::Uncommitted => format!("a partition of {topic} has no commit"),
             LagReason::Standalone { committed_at_ms: Some(at_ms), .. } => {
                 format!("commits without members, as with assign(); the last at {}", clock.at(*at_ms))

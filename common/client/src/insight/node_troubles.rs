@@ -1,11 +1,11 @@
-//! Judges the problems that nodes report of their security settings, the object store, queues and mirrors.
+//! Judges the problems that nodes report of their security settings, disks, twins, the object store, queues and mirrors.
 //!
 //! A node words the problem and the remedy itself, so a later version's conditions are shown too. One cause often strikes several
 //! parts of a node, such as a store that two listeners use; those are one trouble.
 
 use std::collections::BTreeMap;
 
-use odradek_common::security::NodeName;
+use odradek_common::security::{NodeKind, NodeName};
 use odradek_proto::admin::NodeCondition;
 
 use crate::text::some_of;
@@ -31,9 +31,24 @@ pub enum TroubleArea {
     Store,
     Queue,
     Mirror,
+    /// Partitions of a broker refuse writes, or wait for a disk or for memory.
+    Writes,
+    /// A second process wants a broker's id.
+    Twin,
 }
 
 impl TroubleArea {
+    fn of(event: &str) -> Self {
+        match event.split('.').next() {
+            Some("remote") => Self::Store,
+            Some("queue") => Self::Queue,
+            Some("mirror") => Self::Mirror,
+            Some("disk" | "memory" | "replica") => Self::Writes,
+            Some("broker") => Self::Twin,
+            _ => Self::Security,
+        }
+    }
+
     /// The kind of the finding, and of the console's alarm.
     pub fn name(self) -> &'static str {
         match self {
@@ -41,6 +56,8 @@ impl TroubleArea {
             Self::Store => "store",
             Self::Queue => "queue",
             Self::Mirror => "mirror",
+            Self::Writes => "writes",
+            Self::Twin => "twin",
         }
     }
 }
@@ -58,6 +75,13 @@ impl NodeTrouble {
                 continue;
             }
             let Ok(node) = node.parse::<NodeName>() else { continue };
+            // Nodes in one process share their conditions.
+            if matches!(
+                (TroubleArea::of(event), node.kind),
+                (TroubleArea::Writes, NodeKind::Controller) | (TroubleArea::Twin, NodeKind::Broker)
+            ) {
+                continue;
+            }
             let mirror = Some(subject).filter(|name| event.starts_with("mirror.") && !name.is_empty());
             // A broker in the controller's process reports the conditions of mirrors too.
             let owner = mirror.is_none().then_some(node);
@@ -79,12 +103,7 @@ impl NodeTrouble {
     }
 
     pub fn area(&self) -> TroubleArea {
-        match self.event.split('.').next() {
-            Some("remote") => TroubleArea::Store,
-            Some("queue") => TroubleArea::Queue,
-            Some("mirror") => TroubleArea::Mirror,
-            _ => TroubleArea::Security,
-        }
+        TroubleArea::of(&self.event)
     }
 
     /// The problem without its node.

@@ -30,7 +30,7 @@ use crate::retries::Retries;
 const CLIENT_ID: &str = "odradek-admin";
 /// The first version of ApiVersions with tagged fields.
 const TAGGED_API_VERSIONS: i16 = 3;
-/// The longest wait for a broker's response. A new connection may take half of it.
+/// The longest wait for a broker's response. A new connection may take half of it, and the time for its handshakes.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// The items of one call that are in flight together. Each needs a connection.
 const ITEMS_AT_ONCE: usize = 16;
@@ -202,7 +202,9 @@ impl Relay {
         };
         // A broker that has failed before gets only the remaining time, and keeps its first reason when that time ends.
         let silence = self.peers.lock().get(&peer.id).and_then(|state| state.silence.clone());
-        let limit = if silence.is_some() { self.answer_timeout.min(self.retries.left()) } else { self.answer_timeout };
+        let is_connected = self.peers.lock().get(&peer.id).is_some_and(|state| !state.idle.is_empty());
+        let whole = if is_connected { self.answer_timeout } else { self.world.with_handshake(self.answer_timeout) };
+        let limit = if silence.is_some() { whole.min(self.retries.left()) } else { whole };
         let result = match (self.world.timeout(limit, exchange).await, silence) {
             (Err(_), Some(silence)) => return Err(silence),
             (result, _) => result.map_err(io::Error::from).flatten(),

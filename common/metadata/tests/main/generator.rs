@@ -47,6 +47,7 @@ pub fn broker(number: i32, epoch: i64) -> Record {
         fenced_by_operator: number % 6 == 0,
         log_dirs: vec![id(2), id(1)],
         has_remote_storage: number == 4,
+        ..Default::default()
     }))
 }
 
@@ -108,6 +109,16 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
         }
         (6 | 7, Some(topic)) if small(2) == 0 => deletion_record(image, &topic, number >> 10),
         (7, Some(topic)) => config(2, &topic.name, "retention.ms", (small(3) > 0).then_some("5")),
+        (8, Some(topic)) if small(4) == 0 => record(Kind::Loss(Box::new(proto::LossRecord {
+            id: image.losses().next_id().min(i64::from(small(5)) + 1),
+            cause: proto::LossCause::Cut.into(),
+            topic_id: topic.id.0.to_vec(),
+            topic: topic.name.to_string(),
+            from_offset: (small(3) == 0).then_some(number.into()),
+            count: small(7),
+            is_acknowledged: small(8) == 0,
+            ..Default::default()
+        }))),
         (8, _) => config(4, if small(2) == 0 { "" } else { "1" }, "num.io.threads", (small(3) > 0).then_some("9")),
         (9, _) => record(Kind::FeatureLevel(proto::FeatureLevelRecord {
             name: format!("feature-{}", small(4)),
@@ -143,6 +154,7 @@ fn deletion_record(image: &Image, topic: &odradek_metadata::Topic, number: u32) 
             topic_id,
             broker_id: (number % 5) as i32,
             is_unclean: number.is_multiple_of(3),
+            is_doubtful: number.is_multiple_of(6),
             lost_partitions: vec![(number % 7) as i32; number as usize % 2],
         }),
     })
@@ -169,7 +181,7 @@ fn broker_record(image: &Image, number: i32, arbitrary: i64) -> Record {
             in_controlled_shutdown: Some(arbitrary % 2 == 0),
             decommissioning: (arbitrary % 3 == 0).then_some(arbitrary % 2 == 0),
             fenced_by_operator: (arbitrary % 5 == 0).then_some(arbitrary % 2 == 0),
-            log_dirs: None,
+            ..Default::default()
         })),
     }
 }

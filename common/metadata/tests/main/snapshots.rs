@@ -73,6 +73,7 @@ fn records_of_level_2_stay_readable_in_a_batch_and_in_a_snapshot() {
     let kinds = [
         keep(1),
         Kind::KeptReplicas(proto::KeptReplicasRecord {
+            is_doubtful: false,
             topic_id: id(1),
             broker_id: 2,
             is_unclean: true,

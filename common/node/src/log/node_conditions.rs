@@ -1,4 +1,5 @@
-//! The lasting conditions of security, the object store, queues and mirrors in this process, which its node reports for `odradek status`.
+//! The lasting conditions in this process that its node reports for `odradek status`: of security, disks, twins, the object store, queues
+//! and mirrors.
 //!
 //! Such a condition is an event at WARN or ERROR with `ongoing` or `recurring`, whose name begins with one of [`AREAS`]. It counts whatever the
 //! levels of the loggers are. Its `reason`, `cause` or `error` is shown to all who may describe the cluster.
@@ -17,7 +18,20 @@ use super::clock::LogTime;
 use super::conditions::QUIET;
 use super::line::LogLine;
 
-const AREAS: [&str; 7] = ["audit.", "mirror.", "queue.", "remote.", "sasl.", "security.", "tls."];
+const AREAS: &[&str] = &[
+    "audit.",
+    "broker.twin",
+    "disk.full",
+    "disk.stalled",
+    "memory.full",
+    "mirror.",
+    "queue.",
+    "remote.",
+    "replica.offline",
+    "sasl.",
+    "security.",
+    "tls.",
+];
 /// The conditions that a node reports. Each heartbeat of a broker carries them.
 pub const NODE_CONDITIONS_MAX: usize = 16;
 
@@ -129,7 +143,7 @@ mod tests {
     #[test]
     fn only_conditions_of_some_areas_are_listed_and_only_after_their_grace() {
         let mut open = OpenNodeConditions(BTreeMap::new());
-        for (event, grace_s) in [("disk.full", 0), ("tls.store_unusable", 0), ("sasl.jwks_failed", 5)] {
+        for (event, grace_s) in [("broker.down", 0), ("tls.store_unusable", 0), ("sasl.jwks_failed", 5)] {
             let mut line = LogLine::new(Level::WARN, event, "it fails");
             line.add_text("reason", "no file");
             let grace = Duration::from_secs(grace_s);

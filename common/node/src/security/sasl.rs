@@ -26,7 +26,7 @@ use std::sync::Arc;
 use odradek_metadata::Image;
 
 pub use self::counters::{AuthenticationCounters, authentication_metrics};
-pub use self::dialer::{Dialed, Dialer, Dialers};
+pub use self::dialer::{Dialed, Dialer, Dialers, ROUND_TRIP_MAX};
 pub use self::leases::{Revocation, SessionLease};
 pub(crate) use self::passwords::decode_basic;
 pub use self::passwords::{PasswordChecker, PasswordLogin, PasswordRefusal};

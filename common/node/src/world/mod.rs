@@ -165,6 +165,11 @@ impl From<Elapsed> for io::Error {
 }
 
 impl World {
+    /// A short limit for work that may open a connection, with the time for TLS and a login at a far node.
+    pub fn with_handshake(&self, limit: Duration) -> Duration {
+        limit + self.dialers.brokers.handshake_time().max(self.dialers.controllers.handshake_time())
+    }
+
     /// The operating system's world. Call this inside a tokio runtime, whose workers then run the tasks.
     pub fn real() -> Self {
         Self::real_with(DiskThreads::default(), None)

@@ -28,7 +28,7 @@ pub(super) fn socket(stream: TcpStream) -> io::Result<Socket> {
     let thread = ThreadMark::current();
     let shared = Arc::new(Mutex::new(RegisteredStream { stream, thread, waiting: [None, None] }));
     let reader = StreamHalf { shared: shared.clone(), thread, side: 0 };
-    let writer = RealWriter(StreamHalf { shared, thread, side: 1 });
+    let writer = RealWriter(StreamHalf { shared, thread, side: 1 }, false);
     Ok(Socket { reader: Box::new(reader), writer: Box::new(writer), peer, local })
 }
 
@@ -90,7 +90,27 @@ impl AsyncRead for StreamHalf {
     }
 }
 
-struct RealWriter(StreamHalf);
+/// The flag: the last write had to wait.
+struct RealWriter(StreamHalf, bool);
+
+impl RealWriter {
+    /// The kernel announces room only when a third of its buffer is free, which takes a slow reader many seconds. A write that
+    /// is polled again therefore uses whatever room there is, so that its timeout sees the progress.
+    fn or_unannounced(
+        &mut self,
+        mut written: Poll<io::Result<usize>>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        if written.is_pending()
+            && self.1
+            && let Ok(bytes @ 1..) = rustix::io::writev(&self.0.shared.lock().stream, buffers)
+        {
+            written = Poll::Ready(Ok(bytes));
+        }
+        self.1 = written.is_pending();
+        written
+    }
+}
 
 impl Drop for RealWriter {
     fn drop(&mut self) {
@@ -101,7 +121,8 @@ impl Drop for RealWriter {
 
 impl AsyncWrite for RealWriter {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &[u8]) -> Poll<io::Result<usize>> {
-        self.0.poll(cx, |stream, cx| stream.poll_write(cx, buffer))
+        let written = self.0.poll(cx, |stream, cx| stream.poll_write(cx, buffer));
+        self.or_unannounced(written, &[IoSlice::new(buffer)])
     }
 
     fn poll_write_vectored(
@@ -109,7 +130,8 @@ impl AsyncWrite for RealWriter {
         cx: &mut Context<'_>,
         buffers: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.0.poll(cx, |stream, cx| stream.poll_write_vectored(cx, buffers))
+        let written = self.0.poll(cx, |stream, cx| stream.poll_write_vectored(cx, buffers));
+        self.or_unannounced(written, buffers)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{ErrorCode, TopicPartition};
-use odradek_wire::Str;
 use odradek_wire::elect_leaders_request::ElectLeadersRequest;
 use odradek_wire::elect_leaders_response::{ElectLeadersResponse, PartitionResult, ReplicaElectionResult};
+use odradek_wire::{Str, own};
 
 use super::error_fields;
 use crate::decider::{Context, Decider, Decision};
@@ -37,6 +37,9 @@ impl Decider {
         }
         let election = match request.election_type {
             0 => ElectionType::Preferred,
+            1 if own::field(&request.unknown_tagged_fields, own::CONFIRMS_LOSS).is_some() => {
+                ElectionType::ConfirmedUnclean
+            }
             1 => ElectionType::Unclean,
             unknown => {
                 let error = ApiError::new(ErrorCode::InvalidRequest, format!("Unknown election type {unknown}"));

@@ -7,8 +7,9 @@ use std::ops::Range;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::time::Timestamp;
-use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Topic;
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStop, MirrorStopKind, MirroredState, MirroredTopic};
 
 use super::topics::epoch_above;
@@ -72,7 +73,7 @@ impl Decider {
         for finding in findings {
             by_topic.entry(finding.topic_id).or_default().push(finding);
         }
-        self.decide_on_mirror(context, id, |decider, draft, context, _| {
+        self.decide_on_mirror(context, id, |decider, draft, context, mirror| {
             for (topic_id, findings) in by_topic {
                 let Some(topic) = decider.overlay.topic(topic_id) else { continue };
                 let Some(mut mirrored) = written_by(topic, id).filter(|it| it.stop().is_none()) else { continue };
@@ -84,6 +85,9 @@ impl Decider {
                         }
                         MirrorFindingKind::Gap(index, gap) if topic.partition(*index).is_some() && !gap.is_empty() => {
                             add_gap(&mut mirrored.partitions.entry(*index).or_default().gaps, gap.clone());
+                            let at = TopicIdPartition { topic_id, partition: *index };
+                            let loss = Loss::of_range(LossCause::Uncopied, at, gap.clone());
+                            draft.note_loss(Loss { reader: mirror.name.to_string(), ..loss });
                         }
                         MirrorFindingKind::CutDone(index) => withdraw_cut(&mut mirrored, *index),
                         MirrorFindingKind::SourceEpoch(source) => epoch = epoch.max(epoch_above(*source).ok()),

@@ -5,8 +5,9 @@
 
 use odradek_common::api_error::ApiError;
 use odradek_common::time::Timestamp;
-use odradek_common::{Offset, TopicId};
+use odradek_common::{Offset, TopicId, TopicIdPartition};
 use odradek_metadata::Topic;
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::mirrors::{Mirror, MirrorEntry, MirrorId, MirroredState, MirroredTopic, TopicPromotion};
 
 use super::{epoch_after, existing_topic, not_of_mirror, refused, unpromoted_topics};
@@ -93,6 +94,9 @@ impl Draft {
 
     fn promote(&mut self, topic: &Topic, mirror_id: MirrorId, promotion: TopicPromotion) {
         let Some(mirrored) = topic.mirrored() else { return };
+        if promotion.is_failover {
+            self.note_failover(topic, mirror_id, &promotion.ends);
+        }
         let epoch = promotion.leader_epoch;
         let state = MirroredState::Promoted(promotion);
         let mut promoted = MirroredTopic { mirror_id, state, ..MirroredTopic::clone(mirrored) };
@@ -102,6 +106,16 @@ impl Draft {
             !partition.gaps.is_empty()
         });
         self.push(promoted.record(topic.id, Some(epoch)));
+    }
+
+    /// Only an operator asks for a failover, and its preview says that records may be missing.
+    fn note_failover(&mut self, topic: &Topic, mirror_id: MirrorId, ends: &[Offset]) {
+        let reader = self.image.mirror(mirror_id).map(|mirror| mirror.name.to_string()).unwrap_or_default();
+        for (partition, _) in topic.partitions() {
+            let from = ends.get(partition.0 as usize).copied().filter(|end| *end >= Offset::ZERO);
+            let loss = Loss::new(LossCause::Failover, TopicIdPartition { topic_id: topic.id, partition });
+            self.note_loss(Loss { from, reader: reader.clone(), is_acknowledged: true, ..loss });
+        }
     }
 
     /// A restored topic returns to its mirror under its former name. Otherwise it becomes writable, and belongs to no mirror.

@@ -40,14 +40,17 @@ pub(super) fn has_log(kept: &KeptTopic, index: PartitionIndex, id: BrokerId, ima
 
 impl Draft {
     /// The broker may have lost its last records, in deleted topics too.
-    pub(crate) fn note_unclean_kept_replicas(&mut self, broker: BrokerId) {
+    pub(crate) fn note_unclean_kept_replicas(&mut self, broker: BrokerId, has_its_files: bool) {
         let image = self.image.clone();
-        for kept in image.kept_topics().filter(|kept| !kept.is_unclean(broker)) {
+        let is_doubtful = !has_its_files && image.records_losses();
+        let is_news = |kept: &KeptTopic| !kept.is_unclean(broker) || is_doubtful && !kept.is_doubtful(broker);
+        for kept in image.kept_topics().filter(|kept| is_news(kept)) {
             if kept.topic.partitions().any(|(_, partition)| was_complete(partition, broker)) {
                 self.push(Kind::KeptReplicas(KeptReplicasRecord {
                     topic_id: kept.topic.id.0.to_vec(),
                     broker_id: broker.0,
                     is_unclean: true,
+                    is_doubtful,
                     lost_partitions: Vec::new(),
                 }));
             }
@@ -71,6 +74,7 @@ impl Draft {
                 topic_id,
                 broker_id,
                 is_unclean: false,
+                is_doubtful: false,
                 lost_partitions,
             }));
         }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use odradek_common::api_error::ApiError;
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, LeaderEpoch, PartitionEpoch, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_metadata::proto::{RestoreTopicRecord, record::Kind};
 use odradek_metadata::{BrokerRegistration, Image, KeptTopic, PartitionRegistration, Replicas, partition_record};
 
@@ -80,9 +81,18 @@ impl Decider {
                 ..PartitionRegistration::clone(former)
             };
             replace_unregistered(&mut partition, index, &self.overlay)?;
+            forget_replaced_directories(&mut partition, &self.overlay);
             assign_roles(&mut partition, &kept, index, &self.overlay, settings);
             leaderless.extend((!partition.has_leader()).then_some(TopicIdPartition { topic_id, partition: index }));
             draft.push(Kind::Partition(partition_record(topic_id, index, &partition)));
+        }
+        for (index, _) in kept.topic.partitions() {
+            let complete = complete_replicas(&kept, index, &self.overlay);
+            if complete.iter().all(|id| kept.is_doubtful(*id)) {
+                let loss = Loss::new(LossCause::LostReplicas, TopicIdPartition { topic_id, partition: index });
+                // Only `force` gets here without any replica, after a refusal that has named these partitions.
+                draft.note_loss(Loss { leader_epoch: epoch, is_acknowledged: complete.is_empty(), ..loss });
+            }
         }
         draft.note_restoration_for_mirror(&kept.topic, context.now.wall);
         draft.update(leaderless, IsrDeparture::None, &self.settings);
@@ -104,6 +114,15 @@ impl Decider {
             request.name
         );
         Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message))
+    }
+}
+
+/// A replica without its disk does not count as complete, and must not wait for that disk.
+fn forget_replaced_directories(partition: &mut PartitionRegistration, image: &Image) {
+    for (id, dir) in partition.replicas.iter().zip(&mut partition.directories) {
+        if image.broker(*id).is_some_and(|broker| !broker.has_online_directory(*dir)) {
+            *dir = default_directory(image, *id);
+        }
     }
 }
 
@@ -226,17 +245,11 @@ fn assign_roles(
 
 /// The leader of a partition that has lost its records: an active replica, with a part of them if possible.
 fn choose_incomplete(
-    partition: &mut PartitionRegistration,
+    partition: &PartitionRegistration,
     kept: &KeptTopic,
     index: PartitionIndex,
     image: &Image,
 ) -> BrokerId {
     let rank = |id: &BrokerId| (!image.is_active(*id), !has_log(kept, index, *id, image));
-    let chosen = partition.replicas.iter().copied().min_by_key(rank).unwrap_or(BrokerId::NONE);
-    for (id, directory) in partition.replicas.iter().zip(&mut partition.directories) {
-        if image.broker(*id).is_some_and(|broker| !broker.has_online_directory(*directory)) {
-            *directory = default_directory(image, *id);
-        }
-    }
-    chosen
+    partition.replicas.iter().copied().min_by_key(rank).unwrap_or(BrokerId::NONE)
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 use odradek_common::config::SecurityProtocol;
 use odradek_common::rng::SplitMix64;
 use odradek_common::time::{Instant, Now, Timestamp};
-use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionIndex, Uuid};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::heartbeat::{Heartbeat, HeartbeatReply};
+use odradek_controller_core::losses::{LogEnd, LogReport, ReportLogs};
 use odradek_controller_core::request_outcomes::RequestOutcomes;
 use odradek_controller_core::topics::{CreatedTopic, NewTopic};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, Event, Settings};
@@ -122,6 +123,7 @@ impl Cluster {
             log_dirs: vec![Uuid([100 + id as u8; 16])],
             previous_broker_epoch: BrokerEpoch::NONE,
             has_remote_storage: self.has_remote_storage,
+            ..Default::default()
         }
     }
 
@@ -140,6 +142,23 @@ impl Cluster {
         let reply = self.beat(&mut broker).expect("registered");
         assert!(!reply.is_fenced);
         broker
+    }
+
+    /// All registered replicas of the partitions without a leader report equal logs.
+    pub fn report_equal_logs(&mut self) {
+        let image = self.image.clone();
+        for (topic, partition, registration) in image.partitions().filter(|(_, _, found)| !found.has_leader()) {
+            for broker in registration.replicas.iter().filter_map(|id| image.broker(*id)) {
+                let end = LogEnd { last_epoch: LeaderEpoch(0), log_end: Offset(1) };
+                let logs = vec![LogReport {
+                    partition: TopicIdPartition { topic_id: topic.id, partition },
+                    has_lost: false,
+                    end,
+                }];
+                let request = ReportLogs { broker_id: broker.id, broker_epoch: broker.epoch, logs };
+                self.run(|decider, context| decider.report_logs(context, &request)).expect("registered");
+            }
+        }
     }
 
     /// Registers a new process, which is fenced until it has caught up.
@@ -316,6 +335,7 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::MirrorEntry(_) => "mirror entry",
         Kind::MirroredTopic(_) => "mirrored topic",
         Kind::ProducerIdFloor(_) => "producer id floor",
+        Kind::Loss(_) => "loss",
     }
 }
 

@@ -72,13 +72,15 @@ fn a_cluster_whose_brokers_were_all_killed_comes_back_by_itself() {
     for (id, expected) in [
         (1, "leader -1 isr [] elr [2,3] last 3"),
         (2, "leader -1 isr [] elr [3] last 3"),
-        (3, "leader 3 isr [3] recovering"),
+        (3, "leader -1 isr [] last 3"),
     ] {
         cluster.start(id);
         assert_eq!(cluster.state("t"), expected);
     }
+    cluster.report_equal_logs();
+    assert_eq!(cluster.state("t"), "leader 1 isr [1] recovering");
     assert!(
-        cluster.events.iter().any(|event| matches!(event, Event::LastKnownLeaderElected { leader: BrokerId(3), .. }))
+        cluster.events.iter().any(|event| matches!(event, Event::LastKnownLeaderElected { leader: BrokerId(1), .. }))
     );
     assert!(!cluster.events.iter().any(|event| matches!(event, Event::UncleanElection { .. })));
 }
@@ -90,13 +92,12 @@ fn controllers_and_brokers_killed_together_come_back() {
     cluster.create_on("t", &[1, 2, 3]);
     cluster.create_on("single", &[2]);
     cluster.change_leader(crate::cluster::settings(&["min.insync.replicas=2"]));
-    let mut last = String::new();
     for id in [2, 3, 1] {
         cluster.start(id);
-        last = cluster.state("t");
     }
-    assert_eq!(last, "leader 1 isr [1] recovering");
     assert_eq!(cluster.state("single"), "leader 2 isr [2] recovering");
+    cluster.report_equal_logs();
+    assert_eq!(cluster.state("t"), "leader 1 isr [1] recovering");
 }
 
 #[test]

@@ -145,10 +145,10 @@ fn eligible_leader_replicas_depend_on_a_metadata_version() {
 
 #[test]
 fn a_new_cluster_starts_at_the_levels_of_its_oldest_controller() {
-    assert_eq!(levels(&Cluster::new(settings(&[]))), [3, 1, 33, 2, 1]);
+    assert_eq!(levels(&Cluster::new(settings(&[]))), [4, 1, 33, 2, 1]);
     assert_eq!(levels(&Cluster::beside_old_controller(None)), [0, 0, 30, 0, 0]);
     let adopted = Cluster::beside_old_controller(None).image;
-    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [3, 1, 30, 0, 0]);
+    assert_eq!(levels(&Cluster::born_of(settings(&[]), Some(&adopted))), [4, 1, 30, 0, 0]);
 }
 
 #[test]

@@ -219,6 +219,8 @@ proptest! {
             model.follow(&cluster);
             prop_assert!(!refused);
         }
+        cluster.report_equal_logs();
+        model.follow(&cluster);
         let shutting_down: Vec<i32> = cluster
             .image
             .brokers()

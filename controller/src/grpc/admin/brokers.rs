@@ -146,6 +146,7 @@ fn decommission_status(
         partition: left.partition.partition.0,
         moving: left.is_moving,
         waits_for: ids(&left.waits_for),
+        offline: left.is_offline,
     });
     Ok(proto::DecommissionStatus {
         broker_id: id.0,

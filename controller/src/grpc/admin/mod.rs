@@ -20,6 +20,7 @@ mod deleted_topics;
 mod features;
 mod fields;
 pub(super) mod lists;
+mod losses;
 mod mirrors;
 mod once;
 mod partitions;
@@ -190,6 +191,8 @@ const METHODS: &[(&str, MethodHandler)] = methods! {
         PlanReassignmentRequest => partitions::plan_reassignment;
         AlterReassignmentsRequest => partitions::alter_reassignments;
         ListReassignmentsRequest => partitions::list_reassignments;
+        ListLossesRequest => losses::list;
+        AcknowledgeLossesRequest => losses::acknowledge;
         ListConfigsRequest => configs::list;
         AlterConfigsRequest => configs::alter;
         BatchAlterConfigsRequest => configs::alter_all;

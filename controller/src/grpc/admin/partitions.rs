@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{self, status};
 use odradek_common::{BrokerId, TopicPartition};
 use odradek_controller_core::ApiError;
@@ -27,14 +28,19 @@ pub async fn elect_leaders(
 ) -> Result<proto::ElectLeadersResponse, Status> {
     let election = match request.election_type() {
         proto::ElectionType::Preferred => ElectionType::Preferred,
+        proto::ElectionType::Unclean if request.confirms_loss => ElectionType::ConfirmedUnclean,
         proto::ElectionType::Unclean => ElectionType::Unclean,
     };
     let named = request.partitions.iter().map(|one| TopicPartition::new(one.topic.as_str(), one.partition()));
     let partitions: Option<Vec<TopicPartition>> = (!request.all).then(|| named.collect());
     let decided = call.decide(request, move |decider, context, _| {
-        decider.elect_leaders(context, election, partitions.as_deref()).map(|outcomes| {
+        let before = decider.image().clone();
+        let decision = decider.elect_leaders(context, election, partitions.as_deref());
+        let entered = decider.image().losses().all().filter(|loss| before.losses().get(loss.id) != Some(loss));
+        let losses = entered.map(listing).collect();
+        decision.map(|outcomes| {
             let partitions = outcomes.into_iter().map(|one| outcome(one.partition, one.result)).collect();
-            Ok(proto::ElectLeadersResponse { partitions, ..Default::default() })
+            Ok(proto::ElectLeadersResponse { partitions, losses, ..Default::default() })
         })
     });
     decided.await

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use odradek_client::cluster::losses;
 use odradek_common::remote::keys::hex;
 use odradek_common::security::{Operation, Resource};
 use odradek_proto::admin as proto;
@@ -89,6 +90,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         node_conditions: quorum::node_conditions(world, node),
         remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
         remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),
+        open_losses: losses::open(&node.view.image()),
         metadata_offset: known.committed,
     }
 }

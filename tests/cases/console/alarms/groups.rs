@@ -130,6 +130,9 @@ fn records_are_deleted_unread(observers: &Observers<'_>) -> Result<()> {
     hooks.wait_for("/json", "Group billing has lost 9,900 records unread")?;
     observers.says("group why billing", "9,900 records of orders were deleted unread")?;
     observers
+        .says("status", "orders:0 lost offsets 100 to 9999: they were deleted before group billing had read them")?;
+    observers.says("loss ack 1", "exit 0")?;
+    observers
         .says("status", "billing: 9,900 records of orders were deleted unread  odradek group why billing\nexit 1")?;
     observers.page("billing", "billing has lost 9,900 records that it had not read")?;
     console.wait_for("/", "1 group has lost records")?;

@@ -277,8 +277,20 @@ fn unclean(pair: &mut Pair) -> anyhow::Result<()> {
     pair.same("from nobody, all", list(None), level_ongoing)?;
     pair.same("preferred", elect(PREFERRED, &[("offline", 0), ("offline", 1)]), level_elected)?;
     pair.same("unclean", elect(UNCLEAN, &[("offline", 0), ("offline", 1)]), level_elected)?;
-    seen(pair, "unclean")?;
-    pair.same("unclean, all", list(None), level_ongoing)
+    pair.same_soon("unclean, seen", |_| describe(), level_unclean)?;
+    let (theirs, ours) = pair.both(0, &list(None)(0))?;
+    anyhow::ensure!((theirs.topics.len(), ours.topics.len()) == (1, 0), "the moves: {theirs:?}, {ours:?}");
+    Ok(())
+}
+
+/// The unclean election completes the move here. Apache Kafka's goes on, and keeps the stopped broker as a replica.
+fn level_unclean(answer: &mut DescribeTopicPartitionsResponse) {
+    level_described(answer);
+    let offline = answer.topics.iter_mut().filter(|topic| topic.name.as_deref() == Some("offline"));
+    for moved in offline.flat_map(|topic| &mut topic.partitions).filter(|partition| partition.partition_index == 1) {
+        moved.replica_nodes.retain(|id| *id != 3);
+        moved.offline_replicas.clear();
+    }
 }
 
 fn unregister(pair: &mut Pair) -> anyhow::Result<()> {
@@ -295,7 +307,7 @@ fn unregister(pair: &mut Pair) -> anyhow::Result<()> {
     pair.same_soon("without it", all, level)?;
     // Here it is eligible to lead no more, as what comes back under its number is another broker.
     let level = |answer: &mut DescribeTopicPartitionsResponse| {
-        level_described(answer);
+        level_unclean(answer);
         for partition in answer.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
             partition.eligible_leader_replicas = None;
             partition.last_known_elr = None;

@@ -129,6 +129,8 @@ fn checks(log_dir: &str) -> Vec<MethodCheck> {
         check(&[(Describe, CLUSTER)], OK, PlanReassignmentRequest::default()),
         check(&[(Alter, CLUSTER)], NO_ERROR, message!(AlterReassignmentsRequest { reassignments: vec![staying] })),
         check(&[(Describe, CLUSTER)], OK, ListReassignmentsRequest::default()),
+        check(&[(Describe, CLUSTER)], OK, ListLossesRequest::default()),
+        check(&[(Alter, CLUSTER)], "RESOURCE_NOT_FOUND", message!(AcknowledgeLossesRequest { ids: [1] })),
         check(&[(Describe, CLUSTER)], OK, WatchReassignmentsRequest::default()),
         list::<ListConfigsRequest>(&[(DescribeConfigs, ORDERS)], "orders"),
         check(&[(DescribeConfigs, ORDERS)], "retention.ms", message!(DescribeConfigsRequest { resources: vec![configs_of("orders")] })),

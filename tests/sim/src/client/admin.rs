@@ -30,7 +30,7 @@ const GROUP: i8 = 32;
 const TIMEOUT_MS: i32 = 4_000;
 
 /// A connection to one controller.
-pub(super) type Admin = AdminServiceClient<tonic::transport::Channel>;
+pub(crate) type Admin = AdminServiceClient<tonic::transport::Channel>;
 
 /// Whether the request has to go to another controller.
 fn is_elsewhere(status: &tonic::Status) -> bool {
@@ -188,7 +188,7 @@ impl Client {
     }
 
     /// Sends a request to the active controller: asks up to `controllers` in turn, until one does not point to another.
-    pub(super) async fn ask_controller<T, F: Future<Output = Result<T, tonic::Status>>>(
+    pub(crate) async fn ask_controller<T, F: Future<Output = Result<T, tonic::Status>>>(
         &mut self,
         controllers: usize,
         request: impl Fn(Admin) -> F,

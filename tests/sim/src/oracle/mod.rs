@@ -10,11 +10,13 @@
 //! - `replicas`: the replicas on the brokers' disks agree.
 //! - `mirrored`: a mirror has its source's batches.
 //! - `erasures`: no log is erased unless a client has asked for that.
+//! - `conservation`: a record that an operator's mistake destroys is in the ledger, and no other one is lost.
 //! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
 //! - `liveness`: full service within a bound after the last fault.
 
 pub mod committed;
+pub(crate) mod conservation;
 pub mod deliveries;
 pub(crate) mod erasures;
 pub mod linear;

@@ -211,6 +211,8 @@ pub struct RebalanceHistory {
     pub dropped: u64,
     /// The oldest first.
     pub entries: Vec<RebalanceEntry>,
+    /// The time of the group's last commit.
+    pub committed_ms: Option<i64>,
 }
 
 /// The text, cut to the length that the journal keeps.

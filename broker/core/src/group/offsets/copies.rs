@@ -120,6 +120,18 @@ impl Offsets {
         displaced.flat_map(|id| self.missing_copies(&key.parked(id), id)).collect()
     }
 
+    /// The records that keep the committed offsets without a topic id, under the ids that these names have had.
+    pub fn to_park_by_name(&self, ids: &BTreeMap<&str, TopicId>) -> Vec<ParkedOffset> {
+        let without_id = self.committed.iter().filter(|(_, (_, offset))| offset.topic_id.is_zero());
+        let parked = without_id.filter_map(|(key, stored)| {
+            let topic_id = *ids.get(&*key.topic)?;
+            let copied_from = Some(committed_at(stored));
+            let offset = CommittedOffset { topic_id, copied_from, expire_timestamp: -1, ..stored.1.clone() };
+            Some(ParkedOffset { key: key.parked(topic_id), offset, transaction: None })
+        });
+        parked.collect()
+    }
+
     /// The offsets of one topic and partition that its parked key lacks.
     fn missing_copies(&self, parked: &OffsetKey, topic_id: TopicId) -> Vec<ParkedOffset> {
         let copy = |stored: &StoredOffset, transaction| ParkedOffset {

@@ -211,7 +211,8 @@ impl GroupShard {
     }
 
     fn history(&self, id: &str) -> Option<Box<RebalanceHistory>> {
-        Some(Box::new(self.journals.history(id, self.standing(id)?)))
+        let committed_ms = self.offsets.of_group(&id.into()).map(|(_, offset)| offset.commit_timestamp).max();
+        Some(Box::new(RebalanceHistory { committed_ms, ..self.journals.history(id, self.standing(id)?) }))
     }
 }
 

@@ -273,6 +273,7 @@ impl GroupShard {
     /// Writes tombstones for the offsets in deleted topics. As in Kafka since 4.4, the topic's id decides; offsets from before
     /// topic ids go by the name.
     pub(super) fn topics_deleted(&mut self, ticket: Ticket, topics: &[(TopicId, Arc<str>)], turn: &mut GroupTurn<'_>) {
+        self.park_offsets_without_id(topics, turn);
         turn.divisible();
         let ids: BTreeSet<TopicId> = topics.iter().map(|(id, _)| *id).collect();
         let names: BTreeSet<&str> = topics.iter().map(|(_, name)| &**name).collect();
@@ -284,6 +285,19 @@ impl GroupShard {
         }
         self.forget_share_topics(|id| ids.contains(&id), turn);
         turn.reply(ticket, GroupResponse::Done);
+    }
+
+    /// Gives the offsets that go by a name the id of the topic that had it, if that topic can be restored.
+    fn park_offsets_without_id(&self, topics: &[(TopicId, Arc<str>)], turn: &mut GroupTurn<'_>) {
+        let image = self.topics.image();
+        let names = BTreeSet::from_iter(topics.iter().filter(|(id, _)| id.is_zero()).map(|(_, name)| name));
+        if names.is_empty() || image.record_level() <= UNDELETE_RECORD_LEVEL {
+            return;
+        }
+        let mut kept = Vec::from_iter(image.kept_topics().filter(|kept| names.contains(&kept.topic.name)));
+        kept.sort_by_key(|kept| kept.deleted_offset);
+        let latest = kept.iter().map(|kept| (&*kept.topic.name, kept.topic.id)).collect();
+        Self::write_parked(self.offsets.to_park_by_name(&latest), turn);
     }
 
     /// Writes tombstones for the offsets in deleted topics that can be restored, after it has parked them. Monitors that read the

@@ -238,7 +238,7 @@ impl Bench {
             GroupResponse::Committed(offsets) => {
                 let offsets = offsets
                     .iter()
-                    .map(|(key, offset)| format!("{} {}-{}:{offset}", key.group, key.topic, key.partition));
+                    .map(|(key, offset)| format!("{} {}-{}:{}", key.group, key.topic, key.partition, offset.offset));
                 offsets.collect::<Vec<_>>().join(", ")
             }
             GroupResponse::Assigned(keys) => partitions_text(keys.iter().map(|key| (&key.topic, [key.partition]))),

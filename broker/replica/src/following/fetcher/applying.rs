@@ -76,7 +76,7 @@ impl FetcherTask {
                 cuts.push((partition, following, cut));
             }
         }
-        for (partition, following, result) in cut_logs(&self.context.world, &self.context.checkpoints, cuts).await {
+        for (partition, following, result) in cut_logs(&self.context, cuts).await {
             let result = result.map(|position| (position, PartitionEffects::default()));
             match self.continue_after(&partition, following, result) {
                 FollowUp::Superseded(partition, following) => self.supersede(&partition, following),

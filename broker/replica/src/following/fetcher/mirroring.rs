@@ -93,7 +93,7 @@ impl FetcherTask {
                 Err(trouble) => self.hold(source, &partition, target, CopyFailure::Source(trouble)),
             }
         }
-        for (partition, following, result) in cut_logs(&self.context.world, &self.context.checkpoints, cuts).await {
+        for (partition, following, result) in cut_logs(&self.context, cuts).await {
             let target = self.fetcher.followed.lock().target(partition.id).filter(|it| it.following == following);
             match (result, target) {
                 (Err(error), Some(target)) => self.hold(source, &partition, target, CopyFailure::Log(error)),

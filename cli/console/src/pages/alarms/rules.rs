@@ -235,7 +235,7 @@ async fn forecast(v: &Visit, rule: &AlarmRule) -> (Tone, Markup) {
     if breached.is_empty() {
         return (Tone::Plain, html! { (v.t("This rule would not fire now.", "此规则现在不会触发。")) });
     }
-    let count = language(v).subjects(rule.kind, breached.len());
+    let count = language(v).counted(rule.kind, breached.len());
     let text = html! {
         b { (tr!(v, "This rule would fire now for {count}", "此规则现在会对 {count}触发")) }
         @for (name, value) in breached.iter().take(SUBJECTS_SHOWN) {
@@ -271,7 +271,7 @@ impl Action for DeleteRule {
         let view = visibility::view(v);
         let firing = view.state.engine.alarms().filter(|(of, alarm)| of.id == rule.id && alarm.is_firing()).count();
         if firing > 0 {
-            let count = language(v).subjects(rule.kind, firing);
+            let count = language(v).counted(rule.kind, firing);
             let text = tr!(v, "It fires for {count}. These alarms end.", "它正对 {count}触发，这些告警将结束。");
             preview = preview.effect(Tone::Bad, v.t("firing", "触发中"), text);
         }

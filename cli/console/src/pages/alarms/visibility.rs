@@ -48,13 +48,13 @@ fn restrict(view: &mut AlarmsView, topics: &[&str]) {
     let state = &mut view.state;
     state.engine.rules.retain(|_, known| is_shown(&known.rule));
     for known in state.engine.rules.values_mut() {
-        let kind = known.rule.kind.subject();
-        known.alarms.retain(|_, alarm| is_visible(kind, &alarm.name));
+        let kind = known.rule.kind;
+        known.alarms.retain(|_, alarm| is_visible(kind.subject_named(&alarm.name), &alarm.name));
     }
     state.history.retain_mut(|event| {
-        let kind = event.rule.kind.subject();
-        if matches!(kind, SubjectKind::Topic | SubjectKind::Group) {
-            event.subjects.retain(|subject| is_visible(kind, &subject.name));
+        let kind = event.rule.kind;
+        if matches!(kind.subject(), SubjectKind::Topic | SubjectKind::Group) {
+            event.subjects.retain(|subject| is_visible(kind.subject_named(&subject.name), &subject.name));
             event.count = event.subjects.len();
         }
         event.count > 0 && is_shown(&event.rule)

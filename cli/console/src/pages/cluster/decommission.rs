@@ -40,7 +40,17 @@ impl Action for Decommission {
         let bytes = brokers::bytes_left(&client, &status)
             .await
             .or_else(|| status.partitions.iter().map(|one| held(&one.topic, one.partition)).sum());
+        let offline = brokers::offline_partitions(&status);
+        let names = ui::some_of(v, offline.iter().map(ui::name));
+        let stuck = say!(v, { "It does not end while these partitions have no leader: "(names) }, {
+            "以下分区没有 Leader，下线在此期间无法完成："(names)
+        });
+        let remedy = v.t(
+            "Start a broker that has their records, or give the records up with an unclean election.",
+            "请启动持有其记录的 Broker，或通过 Unclean 选举放弃这些记录。",
+        );
         Ok(preview
+            .effects((!offline.is_empty()).then(|| ActionEffect::bad(v.t("offline", "离线"), stuck).note(remedy)))
             .effects(effects(v, &broker, bytes, &snapshot))
             .undo(v.t(
                 "Stop it while it runs; moved replicas do not return. After its end, start the broker again.",

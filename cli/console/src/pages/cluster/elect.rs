@@ -208,8 +208,8 @@ impl Action for ElectUnclean {
         Ok(preview
             .detail(unclean_table(v, &candidates))
             .undo(v.t(
-                "The loss is final: returning replicas discard the records that the new leader lacks.",
-                "损失不可挽回：恢复的副本会丢弃新 Leader 没有的记录。",
+                "The loss is final: returning replicas take the records that the new leader lacks out of their logs.",
+                "损失不可挽回：恢复的副本会从日志中移除新 Leader 没有的记录。",
             ))
             .destructive(if topics.len() == 1 { first.to_string() } else { format!("{} topics", topics.len()) }))
     }
@@ -289,7 +289,9 @@ fn unclean_table(v: &Visit, candidates: &[UncleanCandidate]) -> Markup {
 }
 
 async fn elect(v: &Visit, election: ElectionType, partitions: Vec<PartitionName>) -> PageResult<Done> {
-    let outcomes = elections::elect(&mut v.cluster().await?.admin()?, election, Some(&partitions)).await?;
+    let confirms_loss = election == ElectionType::Unclean;
+    let outcomes =
+        elections::elect(&mut v.cluster().await?.admin()?, election, Some(&partitions), confirms_loss).await?;
     v.console.watcher.refresh().await;
     done(&outcomes, elections::NOT_NEEDED, |count| {
         let count = v.counted(count, "leader", "个 Leader");

@@ -27,6 +27,7 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
             v.t(", and reads without members", "，它在没有成员的情况下读取")
         }
         LagReason::Standalone { .. } => v.t(", and no commit was seen", "，且未观察到提交"),
+        LagReason::BeyondEnd => return v.t("has an offset beyond its log's end", "的位移超出了日志末尾").to_owned(),
         LagReason::CaughtUp => return v.t("has read everything", "已读完所有记录").to_owned(),
         LagReason::NoCommits => return v.t("has not committed any offset", "尚未提交任何位移").to_owned(),
         LagReason::Reading => return v.t("keeps up", "没有落后").to_owned(),
@@ -105,6 +106,11 @@ fn doubt(v: &Reader, doubt: &LagDoubt) -> String {
                 "{topic} 分区 {partition} 的下一条记录的时间戳超前 {span}，无法得知它等待了多久，请检查生产者的时钟。"
             )
         }
+        DoubtCause::BeyondEnd { committed, log_end } => tr!(
+            v,
+            "Its offset {committed} in partition {partition} of {topic} lies beyond the log's end, {log_end}.",
+            "它在 {topic} 分区 {partition} 的位移 {committed} 超出了日志末尾 {log_end}。"
+        ),
         DoubtCause::Undated => tr!(
             v,
             "The next record in partition {partition} of {topic} has no known time.",
@@ -151,6 +157,7 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
             )
             .to_owned(),
         LagReason::CaughtUp => v.t("No record is unread.", "没有未读记录。").to_owned(),
+        LagReason::BeyondEnd => v.t("The group may skip the next records.", "该组可能会跳过接下来的记录。").to_owned(),
         LagReason::Lost => v.t("No other record is unread.", "没有其他未读记录。").to_owned(),
         LagReason::Standalone { committed_at_ms, observed_ms } => standalone(v, *committed_at_ms, *observed_ms),
         LagReason::NoCommits => v.t("Without a commit, the lag is unknown.", "尚无提交，无法得知积压。").to_owned(),
@@ -307,7 +314,7 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
             ("恢复该分区所在的 broker", "分区有了 leader 之后，该组会自行继续。"),
         ),
         // The loss has an entry of its own.
-        LagReason::Lost => return None,
+        LagReason::Lost | LagReason::BeyondEnd => return None,
         LagReason::Uncommitted => v.t(
             (
                 "Check the member of that partition",

@@ -6,6 +6,7 @@ use odradek_client::insight::node_troubles::{NodeTrouble, TroubleArea};
 use odradek_client::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 use odradek_common::security::NodeKind;
 
+use crate::pages::cluster::losses;
 use crate::pages::groups;
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, ReadingGap};
@@ -24,6 +25,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut has_store_trouble = false;
     let mut has_queue_trouble = false;
     let mut has_mirror_trouble = false;
+    let mut refuses_writes = false;
+    let mut has_twin = false;
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
         (0, _) => None,
         (_, count) if v.is_chinese() => Some(format!("{count} {chinese}")),
@@ -67,6 +70,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
                 TroubleArea::Store => has_store_trouble = true,
                 TroubleArea::Queue => has_queue_trouble = true,
                 TroubleArea::Mirror => has_mirror_trouble = true,
+                TroubleArea::Writes => refuses_writes = true,
+                TroubleArea::Twin => has_twin = true,
             },
             _ => {}
         }
@@ -80,6 +85,8 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses.extend(has_store_trouble.then(|| v.t("the object store needs you", "对象存储需要处理").to_owned()));
     clauses.extend(has_queue_trouble.then(|| v.t("a queue needs you", "队列需要处理").to_owned()));
     clauses.extend(has_mirror_trouble.then(|| v.t("a mirror needs you", "镜像需要处理").to_owned()));
+    clauses.extend(has_twin.then(|| v.t("a broker has a twin", "有 Broker 存在重复进程").to_owned()));
+    clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(filling, "disk fills up", "disks fill up", "块磁盘即将写满"));
     clauses.extend(groups::findings::clauses(v, snapshot));
@@ -112,6 +119,8 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
         FindingSubject::Partitions { count, topics } => of_partitions(v, snapshot, finding.kind, *count, topics),
         FindingSubject::Directory { broker, path, trouble } => of_directory(v, snapshot, *broker, path, trouble),
         FindingSubject::Node(trouble) => of_node(v, trouble),
+        FindingSubject::Loss(loss) => losses::concern(v, loss),
+        FindingSubject::MoreLosses(count) => losses::more_concern(v, *count),
         FindingSubject::Group(name, trouble) => groups::findings::concern(v, snapshot, name, *trouble)?,
         FindingSubject::MoreGroups(count, trouble) => groups::findings::more_concern(v, snapshot, *count, *trouble),
         FindingSubject::Gap => return None,
@@ -178,6 +187,8 @@ fn of_node(v: &Reader, trouble: &NodeTrouble) -> Markup {
             (v.t("mirror", "镜像"), v.t("a problem with a mirror", "镜像问题"))
         }
         TroubleArea::Mirror => (v.t("mirror", "镜像"), v.t("a problem", "问题")),
+        TroubleArea::Writes => (v.t("writes", "写入"), v.t("a problem with writes", "写入问题")),
+        TroubleArea::Twin => (v.t("twin", "重复进程"), v.t("refused a twin of a broker", "重复的 Broker 进程")),
         TroubleArea::Security => (v.t("security", "安全"), v.t("a security problem", "安全问题")),
     };
     let headline =

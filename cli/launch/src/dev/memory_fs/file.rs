@@ -30,7 +30,8 @@ impl MemoryBudget {
     }
 
     pub fn space(&self) -> DiskSpace {
-        DiskSpace { total: self.capacity, available: self.capacity.saturating_sub(self.used.load(Ordering::Relaxed)) }
+        let available = self.capacity.saturating_sub(self.used.load(Ordering::Relaxed));
+        DiskSpace { total: self.capacity, available, ..DiskSpace::default() }
     }
 }
 

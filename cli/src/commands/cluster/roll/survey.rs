@@ -223,7 +223,7 @@ impl ClusterSurveyor {
         }
         let this = &*self;
         let asked = this.members.iter().map(|(id, (address, _))| async move {
-            (*id, this.ask(address, QuorumStatusRequest { local: true }, STATUS_MAX).await)
+            (*id, this.ask(address, QuorumStatusRequest { local: true }, this.world.with_handshake(STATUS_MAX)).await)
         });
         let mut statuses = BTreeMap::new();
         let mut refusal = None;

@@ -25,6 +25,7 @@ const LEVELS: &[(&str, i16, &str)] = &[
     (RECORDS, features::SECURITY_RECORD_LEVEL, "users, ACLs, delegation tokens and quotas"),
     (RECORDS, features::UNDELETE_RECORD_LEVEL, "deleted topics can be restored"),
     (RECORDS, features::REMOTE_RECORD_LEVEL, "tiered storage and mirrors"),
+    (RECORDS, features::LOSS_RECORD_LEVEL, "the ledger of losses; the longest log leads after a crash"),
     (KRAFT_VERSION, 1, "controllers can be added, removed and moved"),
     (METADATA_VERSION, 33, "the level of Kafka 4.4; ranges of addresses in ACLs"),
     (SHARE_VERSION, 1, "share groups"),
@@ -98,7 +99,7 @@ async fn old_active_controller(context: &Context, entry: &FeatureUpgradeEntry) -
     let status = quorum::read(context).await.ok()?;
     let active = status.controllers.into_iter().find(|one| one.controller_id == status.leader_id)?;
     let address = HostPort { host: active.host, port: active.port.try_into().ok()? };
-    let mut admin = Admin::new(&context.world, vec![address], context.options.timeout.min(PROBE_MAX));
+    let mut admin = Admin::new(&context.world, vec![address], context.within(PROBE_MAX).options.timeout);
     let supported = admin.call("features", DescribeFeaturesRequest::default()).await.ok()?.features;
     let has_level = supported.iter().any(|one| one.name == entry.feature && one.max_level >= entry.to_level);
     (!has_level).then_some(status.leader_id)

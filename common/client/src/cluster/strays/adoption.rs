@@ -116,6 +116,11 @@ fn obstacle(BrokerStray { broker_id, log }: &BrokerStray) -> ClientError {
             "these logs are copies of a deleted topic; `odradek topic undelete {topic}` restores it, and `odradek topic delete \
              {topic} --deleted` frees its id for them"
         )),
+        StrayStanding::Tail => ClientError::failed(format!(
+            "{} on broker {broker_id} is only the end of a log of topic {topic}; `odradek log dump PATH --records` prints its \
+             records",
+            log.path
+        )),
         StrayStanding::Unknown | StrayStanding::Purged => ClientError::failed(format!(
             "{} on broker {broker_id} has no topic id; restore its partition.metadata",
             log.path

@@ -23,6 +23,8 @@ use crate::world::{Socket, World};
 
 /// The time for the TLS handshake, and also for the login.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+/// The round trip that fixed timeouts allow for: 300 ms between nodes, and some time for their work.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_millis(350);
 
 /// The credentials of a process for other nodes.
 #[derive(Clone, Default)]
@@ -111,6 +113,11 @@ impl Dialer {
 
     pub fn has_login(&self) -> bool {
         self.login.is_some()
+    }
+
+    /// The time that TLS and a login take with a far node. A short limit that covers a new connection adds it.
+    pub fn handshake_time(&self) -> Duration {
+        ROUND_TRIP_MAX * (if self.has_tls() { 2 } else { 0 } + if self.has_login() { 4 } else { 0 })
     }
 
     pub fn tls(&self) -> Option<&TlsConnector> {

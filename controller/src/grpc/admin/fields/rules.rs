@@ -79,6 +79,9 @@ rules! { |m, f|
     DescribeLogDirsRequest, WatchReassignmentsRequest => f.each("topics", &m.topics);
     AlterReplicaLogDirsRequest => f.number("broker_id", m.broker_id).name("path", &m.path).list("partitions", &m.partitions);
 
+    ListLossesRequest => f.number("limit", Some(m.limit));
+    AcknowledgeLossesRequest => f.required("ids", !m.ids.is_empty()).ensure("ids", m.ids.len() <= 10_000, "has more than 10,000 items");
+
     PartitionName => f.name("topic", &m.topic).number("partition", m.partition);
     ElectLeadersRequest => {
         f.required("election_type", m.election_type.is_some());

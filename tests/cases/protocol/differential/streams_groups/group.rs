@@ -74,7 +74,9 @@ impl<'a> StreamsGroup<'a> {
     pub fn add_store(&mut self) -> anyhow::Result<()> {
         let changelog = format!("{}-changelog", self.id);
         self.subtopologies[0].state_changelog_topics = vec![internal(&changelog, 0)];
-        prepare(self.pair, vec![topic(&changelog, 4, 1)])
+        prepare(self.pair, vec![topic(&changelog, 4, 1)])?;
+        // Apache Kafka tells its coordinator of a topic after it leads it, and before it leads the next one.
+        prepare(self.pair, vec![topic(&format!("after-{changelog}"), 1, 1)])
     }
 
     /// A heartbeat without changes.

@@ -1,0 +1,128 @@
+//! Tells the ledger of losses what only this broker can see: where a new leader's log ended, the tails that cuts have kept, the
+//! segments and objects that readers cannot get, and the records that groups have missed.
+//!
+//! The first two are compared with the metadata and the disks, so a crash forgets nothing of them. The others are found again by
+//! the next reader or the next round. The controller ignores what it knows.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_storage::{LogDirs, StrayLog};
+use odradek_common::{LeaderEpoch, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy};
+use odradek_node::World;
+use odradek_node::world::DiskWork;
+use parking_lot::Mutex;
+
+use crate::controller::ControllerChannel;
+use crate::inspection::absolute;
+use crate::registry::PartitionRegistry;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Losses in one request: a decision of the controller stays small.
+const REPORTED_AT_ONCE: usize = 1_000;
+
+/// Findings that wait for their report. More than the ledger holds would only be counted there.
+#[derive(Debug, Default)]
+pub struct PendingLosses(Mutex<Vec<Loss>>);
+
+impl PendingLosses {
+    pub fn add(&self, loss: Loss) {
+        let mut pending = self.0.lock();
+        if pending.len() < LOSSES_MAX && !pending.contains(&loss) {
+            pending.push(loss);
+        }
+    }
+}
+
+pub struct LedgerReporter {
+    pub world: World,
+    pub dirs: Arc<LogDirs>,
+    pub registry: Arc<PartitionRegistry>,
+    pub controller: Arc<dyn ControllerChannel>,
+}
+
+impl LedgerReporter {
+    /// Runs for as long as the broker.
+    pub async fn run(self) {
+        let mut reported = BTreeSet::<PathBuf>::new();
+        let mut may_have_tails = true;
+        loop {
+            self.world.sleep_aligned(INTERVAL).await;
+            let image = self.registry.image();
+            if !image.records_losses() {
+                continue;
+            }
+            if self.dirs.online().filter(|dir| dir.findings.take_new_tail()).count() > 0 {
+                let dirs = self.dirs.clone();
+                self.world.on_lane(DiskWork::Upkeep, move || dirs.find_strays()).await;
+                may_have_tails = true;
+            }
+            let mut tails = if may_have_tails { self.dirs.strays() } else { Vec::new() };
+            tails.retain(|stray| stray.tail.is_some() && !reported.contains(&stray.place.path));
+            may_have_tails = !tails.is_empty();
+            let (paths, of_tails): (Vec<_>, Vec<_>) =
+                tails.iter().filter_map(|stray| Some((stray.place.path.clone(), self.of_tail(stray)?))).unzip();
+            let found = self.take_found(&image);
+            if self.send(&[self.of_elections(&image), of_tails, found.clone()].concat()).await {
+                reported.extend(paths);
+            } else {
+                found.into_iter().for_each(|loss| self.registry.losses.add(loss));
+            }
+        }
+    }
+
+    /// Returns whether the controller has them all.
+    async fn send(&self, losses: &[Loss]) -> bool {
+        for some in losses.chunks(REPORTED_AT_ONCE) {
+            if let Err(error) = self.controller.report_losses(some.to_vec()).await {
+                tracing::warn!(
+                    event = "replica.report_failed", recurring = "ledger", %error,
+                    "a loss of records was not reported; trying again"
+                );
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The first lost offsets of the partitions that this broker leads, where the ledger lacks them.
+    fn of_elections(&self, image: &Image) -> Vec<Loss> {
+        let waiting = image.losses().all().filter(|loss| loss.is_of_election() && loss.from.is_none());
+        let located = waiting.filter_map(|loss| {
+            let (last_epoch, end) = self.registry.get(loss.partition)?.end_as_leader_before(loss.leader_epoch)?;
+            let from = image.losses().first_lost(loss.partition, last_epoch, end);
+            Some(Loss { from: Some(from), leader_epoch: loss.leader_epoch, ..Loss::new(loss.cause, loss.partition) })
+        });
+        located.collect()
+    }
+
+    /// `None` until the partition's log is open: the controller is to know of its loss first.
+    fn of_tail(&self, stray: &StrayLog) -> Option<Loss> {
+        let tail = stray.tail.as_ref()?;
+        let at = TopicIdPartition { topic_id: tail.topic_id, partition: stray.place.id.partition };
+        if self.registry.get(at).is_some_and(|partition| partition.reach().is_none()) {
+            return None;
+        }
+        // Damage is a loss only if no other replica was complete, and then the ledger has an entry.
+        let cause = if tail.is_damaged { LossCause::LostReplicas } else { LossCause::Cut };
+        Some(Loss {
+            leader_epoch: LeaderEpoch(tail.last_epoch.0.saturating_add(1)),
+            copies: vec![LossCopy { broker_id: self.registry.local().0, path: absolute(&stray.place.path) }],
+            ..Loss::of_range(cause, at, tail.offsets.clone())
+        })
+    }
+
+    fn take_found(&self, image: &Image) -> Vec<Loss> {
+        let skipped = self.dirs.dirs().flat_map(|dir| dir.findings.take_skipped());
+        let skipped = skipped.filter_map(|(name, offsets)| {
+            let at = TopicIdPartition { topic_id: image.topic_id(&name.topic)?, partition: name.partition };
+            Some(Loss::of_range(LossCause::DamagedSegment, at, offsets))
+        });
+        let pending = std::mem::take(&mut *self.registry.losses.0.lock());
+        skipped.chain(pending).collect()
+    }
+}

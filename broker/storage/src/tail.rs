@@ -1,0 +1,166 @@
+//! The tail of a log: records that a cut takes out of it, although they may be committed.
+//!
+//! A tail is a stray directory, `<topic>-<partition>.<topic id>-tail-<offset>-<epoch>-stray`, with the segments from the cut on. It has
+//! no `partition.metadata`, so no version takes it for a log of the partition. Its own file says what it is:
+//!
+//! ```text
+//! tail:
+//!     0                      version
+//!     5                      number of lines that follow
+//!     topic-id 3Fv0Zq1kQ0a8c2vGk9m2xw
+//!     from 100
+//!     to 1100
+//!     last-epoch 4
+//!     damaged 0              1: recovery has cut the log at a damaged batch
+//! ```
+//!
+//! A repeated cut finds the same name. So a crash in the middle leaves each record in the log or in the tail, or in both.
+
+use std::io::{self, ErrorKind, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use odradek_common::fs::{Fs, OpenMode, read_file, write_file_atomically};
+use odradek_common::{LeaderEpoch, Offset, TopicId, TopicPartition};
+
+use crate::checkpoints::parse_lines;
+use crate::error::StorageError;
+use crate::names::{NAME_BYTES_ENCRYPTED, STRAY_SUFFIX, departed_name};
+use crate::partition_dir::PartitionDir;
+use crate::segment::LOG_SUFFIX;
+
+const FILE: &str = "tail";
+const FILE_BYTES_MAX: u64 = 1024;
+const COPIED_BYTES: u64 = 1 << 20;
+
+/// What a tail has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TailFacts {
+    pub topic_id: TopicId,
+    pub offsets: Range<Offset>,
+    /// Of the log's last record before the cut; behind damage, of the last one that was read.
+    pub last_epoch: LeaderEpoch,
+    pub is_damaged: bool,
+}
+
+impl TailFacts {
+    fn encode(&self) -> String {
+        let Self { topic_id, offsets: Range { start, end }, last_epoch, is_damaged } = self;
+        let damaged = u8::from(*is_damaged);
+        format!("0\n5\ntopic-id {topic_id}\nfrom {start}\nto {end}\nlast-epoch {last_epoch}\ndamaged {damaged}\n")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let lines = parse_lines(bytes).ok()?;
+        let value = |name: &str| lines.iter().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        Some(Self {
+            topic_id: value("topic-id ")?.parse().ok()?,
+            offsets: Offset(value("from ")?.parse().ok()?)..Offset(value("to ")?.parse().ok()?),
+            last_epoch: LeaderEpoch(value("last-epoch ")?.parse().ok()?),
+            is_damaged: value("damaged ")? == "1",
+        })
+    }
+
+    /// `None` for a stray that is no tail.
+    pub(crate) fn read(fs: &dyn Fs, stray: &Path) -> Option<Self> {
+        Self::decode(&read_file(fs, &stray.join(FILE), FILE_BYTES_MAX).ok()?)
+    }
+}
+
+/// A tail that is being filled. Each of its files is durable before the log gives it up.
+pub(crate) struct KeptTail {
+    path: PathBuf,
+}
+
+impl KeptTail {
+    /// `first_epoch` is that of the first record.
+    pub fn begin(
+        dir: &PartitionDir,
+        partition: &TopicPartition,
+        facts: &TailFacts,
+        first_epoch: LeaderEpoch,
+    ) -> Result<Self, StorageError> {
+        let unique = format!("{}-tail-{}-{first_epoch}", facts.topic_id, facts.offsets.start);
+        let path = dir.log_dir.path.join(departed_name(partition, &unique, STRAY_SUFFIX, NAME_BYTES_ENCRYPTED));
+        let make = || {
+            dir.fs.create_dir_all(&path)?;
+            // After a crash the log may be shorter than the tail is.
+            if TailFacts::read(&*dir.fs, &path).is_none_or(|known| known.offsets.end < facts.offsets.end) {
+                write_file_atomically(&*dir.fs, &path.join(FILE), facts.encode().as_bytes())?;
+            }
+            dir.fs.sync_dir(&dir.log_dir.path)
+        };
+        dir.log_dir.guard("writing", || path.clone(), make())?;
+        dir.log_dir.findings.note_tail();
+        tracing::warn!(
+            event = "log.tail_kept", %partition, from = %facts.offsets.start, to = %facts.offsets.end,
+            remedy = "`odradek log dump PATH --records` prints them, and `odradek broker strays` removes them",
+            "records that may be committed are cut from the log, and kept in {}", path.display()
+        );
+        Ok(Self { path })
+    }
+
+    /// Copies these bytes of a segment, whose first batch has the offset `first`.
+    pub fn copy(&self, dir: &PartitionDir, base: i64, bytes: Range<u64>, first: Offset) -> Result<(), StorageError> {
+        let to = self.file(first.0);
+        let copied =
+            copy_range(&*dir.fs, &dir.file(base, LOG_SUFFIX), bytes, &to).and_then(|()| dir.fs.sync_dir(&self.path));
+        dir.log_dir.guard("writing", || to, unless_missing(copied))
+    }
+
+    /// Moves a whole segment here. The caller removes its other files, and syncs the log's directory.
+    pub fn take(&self, dir: &PartitionDir, base: i64) -> Result<(), StorageError> {
+        let from = dir.file(base, LOG_SUFFIX);
+        let to = self.file(base);
+        let fs = &*dir.fs;
+        let moved = || {
+            fs.open(&from, OpenMode::ReadWrite)?.sync_data()?;
+            match fs.rename(&from, &to) {
+                // The partition's directory is a link to another disk.
+                Err(error) if error.kind() == ErrorKind::CrossesDevices => copy_range(fs, &from, 0..u64::MAX, &to)?,
+                result => result?,
+            }
+            fs.sync_dir(&self.path)
+        };
+        dir.log_dir.guard("renaming", || from.clone(), unless_missing(moved()))
+    }
+
+    fn file(&self, base: i64) -> PathBuf {
+        self.path.join(format!("{base:020}{LOG_SUFFIX}"))
+    }
+}
+
+/// A segment without its file has nothing to keep.
+fn unless_missing(result: io::Result<()>) -> io::Result<()> {
+    result.or_else(|error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+}
+
+/// A longer copy from an earlier attempt keeps its end.
+fn copy_range(fs: &dyn Fs, from: &Path, bytes: Range<u64>, to: &Path) -> io::Result<()> {
+    let source = fs.open(from, OpenMode::Read)?;
+    let end = bytes.end.min(source.len()?);
+    let target = fs.open(to, OpenMode::Create)?;
+    let mut buffer = Vec::new();
+    for position in (bytes.start..end).step_by(COPIED_BYTES as usize) {
+        buffer.resize(COPIED_BYTES.min(end - position) as usize, 0);
+        source.read_exact_at(&mut buffer, position)?;
+        target.write_all_at(&[IoSlice::new(&buffer)], position - bytes.start)?;
+    }
+    target.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn version_0_of_the_file_is_read_and_written_unchanged() {
+        const GOLDEN: &str = "0\n5\ntopic-id BwcHBwcHBwcHBwcHBwcHBw\nfrom 100\nto 1100\nlast-epoch 4\ndamaged 0\n";
+        let offsets = Offset(100)..Offset(1100);
+        let facts = TailFacts { topic_id: Uuid([7; 16]), offsets, last_epoch: LeaderEpoch(4), is_damaged: false };
+        assert_eq!((facts.encode().as_str(), TailFacts::decode(GOLDEN.as_bytes())), (GOLDEN, Some(facts.clone())));
+        assert_eq!(TailFacts::decode(&GOLDEN.as_bytes()[..40]), None);
+    }
+}

@@ -1,0 +1,102 @@
+//! The ledger of losses: what enters it, what merges, and its bound.
+
+use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
+use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause};
+
+use crate::cluster::{Broker, Cluster, code};
+
+fn with_topic() -> (Cluster, Broker) {
+    let (mut cluster, mut brokers) = Cluster::with_brokers(1);
+    cluster.create_on("t", &[1]);
+    (cluster, brokers.remove(0))
+}
+
+fn report_unread(cluster: &mut Cluster, broker: &Broker, groups: impl IntoIterator<Item = (String, i64, i64)>) {
+    let at = TopicIdPartition { topic_id: cluster.image.topic_id("t").expect("a topic"), partition: PartitionIndex(0) };
+    let unread =
+        |(reader, from, to)| Loss { reader, ..Loss::of_range(LossCause::Unread, at, Offset(from)..Offset(to)) };
+    let losses = groups.into_iter().map(unread).collect();
+    cluster
+        .run(|decider, context| decider.report_losses(context, broker.id, broker.epoch, losses))
+        .expect("registered");
+}
+
+/// Each entry as `ID FROM-TO xCOUNT`, with `!` while it is open.
+fn entries(cluster: &Cluster) -> Vec<String> {
+    let entry = |loss: &Loss| {
+        let [from, to] = [loss.from, loss.to].map(|offset| offset.map_or(-1, |offset| offset.0));
+        format!("{} {from}-{to} x{}{}", loss.id, loss.count, if loss.is_acknowledged { "" } else { "!" })
+    };
+    cluster.image.losses().all().map(entry).collect()
+}
+
+#[test]
+fn repeats_merge_until_the_loss_is_acknowledged() {
+    let (mut cluster, broker) = with_topic();
+    let missed = |from, to| [("g".to_owned(), from, to)];
+    for (from, to) in [(10, 20), (10, 20), (10, 30)] {
+        report_unread(&mut cluster, &broker, missed(from, to));
+    }
+    assert_eq!(entries(&cluster), ["1 10-30 x2!"]);
+    let unknown = cluster.run(|decider, context| decider.acknowledge_losses(context, &[1, 2]));
+    assert_eq!((code(unknown), cluster.image.losses().open_count()), (ErrorCode::ResourceNotFound, 1));
+    assert_eq!(cluster.run(|decider, context| decider.acknowledge_losses(context, &[1])).ok(), Some(vec![1]));
+    report_unread(&mut cluster, &broker, missed(10, 30));
+    assert_eq!(entries(&cluster), ["1 10-30 x2"]);
+    report_unread(&mut cluster, &broker, missed(10, 45));
+    assert_eq!(entries(&cluster), ["1 10-45 x3"], "the group has not moved");
+    report_unread(&mut cluster, &broker, missed(40, 60));
+    assert_eq!(entries(&cluster), ["1 10-45 x3", "2 45-60 x1!"]);
+}
+
+#[test]
+fn a_full_ledger_counts_further_losses_and_only_an_acknowledged_one_gives_way() {
+    let (mut cluster, broker) = with_topic();
+    report_unread(&mut cluster, &broker, (0..LOSSES_MAX + 9).map(|group| (group.to_string(), 0, 1)));
+    let ledger = cluster.image.losses();
+    assert_eq!((ledger.all().count(), ledger.overflow().map(|loss| loss.count)), (LOSSES_MAX, Some(10)));
+    cluster.run(|decider, context| decider.acknowledge_losses(context, &[7, 9])).expect("they exist");
+    report_unread(&mut cluster, &broker, [("new".to_owned(), 0, 1)]);
+    let ledger = cluster.image.losses();
+    assert_eq!([1, 7, 9].map(|id| ledger.get(id).is_some()), [true, false, true]);
+    assert_eq!(ledger.all().next_back().map(|loss| &*loss.reader), Some("new"));
+}
+
+#[test]
+fn a_killed_process_loses_nothing_and_other_files_may_have() {
+    let (mut cluster, mut broker) = with_topic();
+    cluster.has_losses = true;
+    // The first process has told no id of its files.
+    for (files_id, open) in [(5, 1), (5, 0), (6, 1)] {
+        cluster.kill(&broker);
+        cluster.pass(std::time::Duration::from_secs(30), &mut []);
+        let mut request = cluster.registration(1);
+        request.files_id = files_id;
+        broker.epoch = cluster.register(&request).expect("registered");
+        broker.incarnation = request.incarnation;
+        cluster.reconnect(&mut broker);
+        assert_eq!(
+            (cluster.image.losses().open_count(), cluster.partition("t").leader.0),
+            (open, 1),
+            "files {files_id}"
+        );
+        let located = cluster.image.losses().all().map(|loss| Loss { from: Some(Offset(0)), ..loss.clone() }).collect();
+        cluster
+            .run(|decider, context| decider.report_losses(context, broker.id, broker.epoch, located))
+            .expect("registered");
+        let ids = Vec::from_iter(cluster.image.losses().all().map(|loss| loss.id));
+        cluster.run(|decider, context| decider.acknowledge_losses(context, &ids)).expect("they exist");
+    }
+}
+
+#[test]
+fn a_second_loss_before_the_first_has_its_offset_is_an_entry_of_its_own() {
+    let (mut cluster, mut broker) = with_topic();
+    cluster.has_losses = true;
+    for _ in 0..2 {
+        cluster.kill(&broker);
+        cluster.pass(std::time::Duration::from_secs(30), &mut []);
+        broker = cluster.start(1);
+    }
+    assert_eq!(entries(&cluster), ["1 -1--1 x1!", "2 -1--1 x1!"]);
+}

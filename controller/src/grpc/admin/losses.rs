@@ -1,0 +1,30 @@
+//! The ledger of losses for operators.
+
+use odradek_client::cluster::losses::listing;
+use odradek_client::relay::status::{status, status_of_state};
+use odradek_controller_core::ledger::check_level;
+use odradek_proto::admin as proto;
+use tonic::Status;
+
+use super::Call;
+use super::lists::page;
+
+pub async fn list(call: Call, request: proto::ListLossesRequest) -> Result<proto::ListLossesResponse, Status> {
+    check_level(&call.image).map_err(|error| status_of_state(&error))?;
+    let older = call.image.losses().all().rev().filter(|loss| request.before_id == 0 || loss.id < request.before_id);
+    let wanted = older.filter(|loss| request.include_acknowledged || !loss.is_acknowledged);
+    let (losses, more) = page(wanted.map(listing), request.limit);
+    Ok(proto::ListLossesResponse { losses, more, ..Default::default() })
+}
+
+pub async fn acknowledge(
+    call: Call,
+    request: proto::AcknowledgeLossesRequest,
+) -> Result<proto::AcknowledgeLossesResponse, Status> {
+    let decided = call.decide(request, move |decider, context, request| {
+        decider.acknowledge_losses(context, &request.ids).map(|ids| {
+            Ok(proto::AcknowledgeLossesResponse { ids: ids.map_err(|error| status(&error))?, ..Default::default() })
+        })
+    });
+    decided.await
+}

@@ -1,0 +1,195 @@
+//! Rule 18, for runs in which an operator destroys records.
+//!
+//! 1. Each acknowledged record is readable in the end, or was deleted on request, or is named in the ledger of losses.
+//! 2. A record that any disk has after one of the operator's acts is on a disk until the next act, and in the end.
+//! 3. A record that was always in a replica's log stays readable, unless the operator has given it up. The ledger is no excuse.
+//!
+//! The disks are searched for the records' values, so that no metadata and no reader of the product is believed.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use odradek_proto::admin::{ListLossesRequest, Loss};
+
+use crate::client::{Admin, Client, FetchPosition};
+use crate::cluster::Cluster;
+use crate::scripts::ask;
+use crate::workload::{AcknowledgedRecord, History};
+
+const MARK: &str = "conserved#";
+
+#[derive(Default)]
+pub(crate) struct Conservation {
+    sent: Cell<u64>,
+    /// The acknowledged records that nobody has asked to delete, by number.
+    records: RefCell<BTreeMap<u64, ConservedRecord>>,
+    /// The offset below which a deletion was requested. It may take effect at any later time.
+    released: RefCell<BTreeMap<&'static str, i64>>,
+    always_given_up: RefCell<BTreeSet<&'static str>>,
+    /// The disks do not tell which logs of these topics are replicas.
+    moved: RefCell<BTreeSet<&'static str>>,
+    /// The numbers that were sent until the last act, and those of them that a disk and a replica's log had then.
+    after_act: RefCell<(u64, StoredNumbers)>,
+    counts: RefCell<BTreeMap<&'static str, usize>>,
+}
+
+struct ConservedRecord {
+    topic: &'static str,
+    offset: i64,
+    sent_ms: i64,
+    /// The operator has destroyed it in all replicas' logs, or has chosen another log.
+    is_given_up: bool,
+}
+
+#[derive(Default)]
+struct StoredNumbers {
+    anywhere: BTreeSet<u64>,
+    /// Those outside tails and strays.
+    in_logs: BTreeSet<u64>,
+}
+
+fn numbers_in(bytes: &[u8]) -> Vec<u64> {
+    let text = String::from_utf8_lossy(bytes);
+    text.split(MARK).skip(1).filter_map(|rest| rest.split_once(';')?.0.parse().ok()).collect()
+}
+
+fn search_disks(cluster: &Cluster<'_>, except: &[String]) -> StoredNumbers {
+    let mut found = StoredNumbers::default();
+    for disk in cluster
+        .original_node_names("broker-")
+        .iter()
+        .filter(|name| !except.contains(name))
+        .map(|name| cluster.disk(name))
+    {
+        for path in disk.files() {
+            let name = path.to_string_lossy();
+            if name.ends_with(".log") && !name.contains("-delete/") {
+                let numbers = numbers_in(&disk.content(&path).unwrap_or_default());
+                found.in_logs.extend(numbers.iter().filter(|_| !name.contains("-stray/")));
+                found.anywhere.extend(numbers);
+            }
+        }
+    }
+    found
+}
+
+impl Conservation {
+    pub fn next_value(&self) -> (u64, String) {
+        let number = self.sent.replace(self.sent.get() + 1);
+        (number, format!("{MARK}{number};"))
+    }
+
+    pub fn acknowledge(&self, history: &History, topic: &'static str, offset: i64, (number, sent_ms): (u64, i64)) {
+        history.acknowledged.lock().push(AcknowledgedRecord { producer: 0, number, partition: 0, offset });
+        *self.counts.borrow_mut().entry(topic).or_default() += 1;
+        if self.released.borrow().get(topic).is_some_and(|below| offset < *below) {
+            return;
+        }
+        // The acknowledgement may have been on its way during an act.
+        let (sent, stored) = &*self.after_act.borrow();
+        let is_destroyed = number < *sent && (!stored.in_logs.contains(&number) || self.moved.borrow().contains(topic));
+        let is_given_up = is_destroyed || self.always_given_up.borrow().contains(topic);
+        self.records.borrow_mut().insert(number, ConservedRecord { topic, offset, sent_ms, is_given_up });
+    }
+
+    pub fn count_of(&self, topic: &str) -> usize {
+        self.counts.borrow().get(topic).copied().unwrap_or_default()
+    }
+
+    /// The operator requests the deletion of the records below this offset.
+    pub fn release(&self, topic: &'static str, below: i64) {
+        self.released.borrow_mut().entry(topic).and_modify(|old| *old = below.max(*old)).or_insert(below);
+        self.records.borrow_mut().retain(|_, record| record.topic != topic || record.offset >= below);
+    }
+
+    /// The operator accepts a log that may lack the records so far.
+    pub fn give_up(&self, topic: &str) {
+        self.records.borrow_mut().values_mut().for_each(|record| record.is_given_up |= record.topic == topic);
+    }
+
+    pub fn give_up_always(&self, topic: &'static str) {
+        self.always_given_up.borrow_mut().insert(topic);
+        self.give_up(topic);
+    }
+
+    pub fn note_move(&self, topic: &'static str) {
+        self.moved.borrow_mut().insert(topic);
+    }
+
+    /// Checks part 2. Call it right before an act that destroys records.
+    pub fn check_disks(&self, cluster: &Cluster<'_>) {
+        let now = search_disks(cluster, &[]).anywhere;
+        let (sent, stored) = &*self.after_act.borrow();
+        for (number, ConservedRecord { topic, offset, .. }) in &*self.records.borrow() {
+            if (number >= sent || stored.anywhere.contains(number)) && !now.contains(number) {
+                cluster.fail(&format!("rule 18: the last copy of record {number} at {topic}/{offset} is destroyed"));
+            }
+        }
+    }
+
+    /// Call it right after such an act. The disks of `torn` have lost power: what lies behind a hole in a log is destroyed too.
+    pub fn note_destruction(&self, cluster: &Cluster<'_>, torn: &[String]) {
+        let stored = search_disks(cluster, torn);
+        for (number, record) in &mut *self.records.borrow_mut() {
+            record.is_given_up |= !stored.in_logs.contains(number) || self.moved.borrow().contains(record.topic);
+        }
+        self.after_act.replace((self.sent.get(), stored));
+    }
+
+    pub fn judge<const N: usize>(&self, cluster: &mut Cluster<'_>, topics: [&'static str; N]) {
+        self.check_disks(cluster);
+        let readable = BTreeSet::from_iter(topics.into_iter().flat_map(|topic| read(cluster, topic)));
+        let ledger = ledger(cluster);
+        for loss in &ledger {
+            cluster.note(format_args!("loss {}: {}", loss.id, loss.summary));
+            cluster.history.count_work(&format!("losses by {}", loss.cause));
+        }
+        for (number, ConservedRecord { topic, offset, sent_ms, is_given_up }) in &*self.records.borrow() {
+            cluster.history.count_checked(1);
+            if readable.contains(&(*number, *offset)) {
+                continue;
+            }
+            let names_it = |loss: &Loss| {
+                loss.topic == *topic
+                    && loss.from_offset.is_some_and(|from| from <= *offset)
+                    && (loss.to_offset.is_some_and(|to| *offset < to)
+                        || is_open_ended(loss) && *sent_ms <= loss.last_timestamp_ms)
+            };
+            if !ledger.iter().any(names_it) {
+                cluster.fail(&format!("rule 18: record {number} at {topic}/{offset} is lost, and not in the ledger"));
+            }
+            if !is_given_up {
+                cluster.fail(&format!("rule 18: record {number} at {topic}/{offset} is lost, though a replica had it"));
+            }
+            cluster.history.count_work("lost records in the ledger");
+        }
+    }
+}
+
+/// Such an entry names all later offsets of its time.
+fn is_open_ended(loss: &Loss) -> bool {
+    matches!(loss.cause.as_str(), "unclean_election" | "lost_replicas")
+}
+
+/// The number and the offset of each record.
+fn read(cluster: &mut Cluster<'_>, topic: &'static str) -> Vec<(u64, i64)> {
+    let bootstrap = cluster.bootstrap();
+    let records = ask(cluster, "a topic is read", move |world| async move {
+        Client::new(world, bootstrap).read_to_end(topic, 0, FetchPosition::offset(0), Duration::from_secs(60)).await
+    });
+    let records = records.unwrap_or_else(|| cluster.fail(&format!("liveness: {topic} cannot be read in the end")));
+    let numbered =
+        records.iter().filter_map(|record| Some((*numbers_in(record.value.as_ref()?).first()?, record.offset)));
+    numbered.collect()
+}
+
+fn ledger(cluster: &mut Cluster<'_>) -> Vec<Loss> {
+    let bootstrap = cluster.bootstrap();
+    let listed = ask(cluster, "the ledger is read", move |world| async move {
+        let request = ListLossesRequest { include_acknowledged: true, ..Default::default() };
+        let list = |mut admin: Admin| async move { admin.list_losses(request).await };
+        Client::new(world, bootstrap).ask_controller(usize::MAX, list).await
+    });
+    listed.unwrap_or_else(|status| cluster.fail(&format!("liveness: no ledger: {status}"))).into_inner().losses
+}
