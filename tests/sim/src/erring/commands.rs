@@ -87,7 +87,8 @@ pub(super) fn create_topics(cluster: &mut Cluster<'_>) {
 
 /// Whether the broker's present process is registered and serves.
 pub(super) fn settle_as_serving(cluster: &mut Cluster<'_>, broker: &str) -> bool {
-    cluster.run_for(Duration::from_secs(5));
+    // A process with new disks registers only after the session of the last one.
+    cluster.run_for(Duration::from_secs(15));
     let id = id_of(broker);
     let listed = with_client(cluster, async |client| {
         let list = |mut admin: Admin| async move { admin.list_brokers(ListBrokersRequest::default()).await };
