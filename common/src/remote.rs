@@ -10,6 +10,9 @@ use std::future::Future;
 use std::ops::Range;
 use std::path::PathBuf;
 use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 
@@ -22,10 +25,38 @@ pub const PART_BYTES: usize = 8 << 20;
 /// The result of a request to a store. Any executor may poll it. Dropping it gives the request up, but a write may still land.
 pub type StoreFuture<T> = Pin<Box<dyn Future<Output = Result<T, StoreError>> + Send>>;
 
+/// A write on its way. Its progress tells a slow link from a stalled one.
+pub struct StoreWrite {
+    pub result: StoreFuture<()>,
+    pub progress: WriteProgress,
+}
+
+impl Future for StoreWrite {
+    type Output = Result<(), StoreError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.result.as_mut().poll(context)
+    }
+}
+
+/// The bytes of a write that have left the process.
+#[derive(Clone, Debug, Default)]
+pub struct WriteProgress(Arc<AtomicU64>);
+
+impl WriteProgress {
+    pub fn add(&self, bytes: usize) {
+        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// An object store. Callers set the timeouts and repeat failed requests.
 pub trait RemoteStore: Send + Sync + Debug {
     /// Writes a whole object. It is durable and readable when this succeeds.
-    fn put(&self, key: &str, body: Bytes) -> StoreFuture<()>;
+    fn put(&self, key: &str, body: Bytes) -> StoreWrite;
     /// Starts an object that is written in parts.
     fn begin_upload(&self, key: &str) -> StoreFuture<Box<dyn StoreUpload>>;
     /// Reads an object, or a range of it that is not empty. A range that ends behind the object yields fewer bytes.
@@ -39,7 +70,7 @@ pub trait RemoteStore: Send + Sync + Debug {
 /// An object that is being written. Dropping it before `complete` has succeeded discards the parts, if the store can be reached.
 pub trait StoreUpload: Send {
     /// Adds the next part. Several parts may be on their way at once.
-    fn put_part(&mut self, part: Bytes) -> StoreFuture<()>;
+    fn put_part(&mut self, part: Bytes) -> StoreWrite;
     /// Makes the object appear, after all parts have succeeded.
     fn complete(self: Box<Self>) -> StoreFuture<()>;
 }
@@ -68,6 +99,8 @@ pub enum StoreErrorKind {
     NotFound,
     /// The credentials are missing, wrong or expired, or lack the permission.
     Denied,
+    /// A lifecycle rule has moved the object to a class that cannot be read.
+    Archived,
     /// The store asks for fewer requests.
     Throttled,
     /// The store cannot be reached, has failed, or has not answered in time.

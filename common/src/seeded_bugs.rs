@@ -123,6 +123,8 @@ bugs! {
     UnfencedRemoteCommit = "unfenced-remote-commit", noticed by "late-upload";
     /// Local retention deletes segments whose upload is not committed.
     EarlyLocalDeletion = "early-local-deletion", noticed by "store-outage";
+    /// Local retention believes that the store has what the head says.
+    HeadProvesObjects = "head-proves-objects", noticed by "erring-store";
     /// A new leader takes the start of its local log for the start of a tiered partition (KAFKA-15351).
     RemoteStartReset = "remote-start-reset", noticed by "tiered-failover";
     /// A tiered segment lacks the aborted transactions whose markers are in later segments (KAFKA-17801).

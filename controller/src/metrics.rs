@@ -41,6 +41,7 @@ pub fn register(
         let image = view.image();
         let mut metrics = quorum.metrics(&image, now);
         metrics.extend(metadata::of_image(&image));
+        metrics.extend(metadata::of_backups(&image, now.wall));
         metrics.extend(metadata::of_loading(view.activity(), now.instant));
         metrics.extend(of_decider(view.activity(), now.instant));
         metrics

@@ -251,6 +251,26 @@ groups:
           action: >-
             Run `odradek loss list`. Produce the records again if they are needed, and run `odradek loss ack`.
 
+      - alert: OdradekUploadsStalled
+        expr: odradek_remote_upload_wait_seconds > 1800
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            A segment of {{ $labels.instance }} has not reached the object store for {{ $value }} s. The disks fill up.
+          action: >-
+            Run `odradek status`, and `odradek doctor --config FILE` with the broker's file.
+
+      # The threshold is the default of odradek.remote.max.loss.ms.
+      - alert: OdradekBackupOld
+        expr: min by (job) (odradek_remote_backup_age_seconds) > 3600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: The newest backup in the object store is {{ $value }} s old. A restore would lose all that came later.
+          action: >-
+            Run `odradek status`, which names the cause.
+
       - alert: OdradekRebalanceLoop
         expr: >-
           rate(kafka_server_group_coordinator_metrics_group_completed_rebalance_count[5m])

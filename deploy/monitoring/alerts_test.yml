@@ -348,6 +348,30 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekUploadsStalled
+    interval: 1m
+    input_series:
+      - series: odradek_remote_upload_wait_seconds{job="odradek-sick"}
+        values: 3600+60x20
+      - series: odradek_remote_upload_wait_seconds{job="odradek-well"}
+        values: 0+60x20
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekUploadsStalled", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
+  - name: OdradekBackupOld
+    interval: 1m
+    input_series:
+      - series: odradek_remote_backup_age_seconds{job="odradek-sick"}
+        values: 3600+60x20
+      - series: odradek_remote_backup_age_seconds{job="odradek-well"}
+        values: 0+60x20
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekBackupOld", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekRebalanceLoop
     interval: 1m
     input_series:

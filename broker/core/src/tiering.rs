@@ -3,6 +3,8 @@
 //! **Invariant:** the head decides where a tiered partition starts, and the records below its end are final. So no restart, election
 //! or lost disk moves the start, and a replica that contradicts the head gives up its log.
 
+pub mod evidence;
+
 use odradek_common::remote::RemoteHead;
 use odradek_common::{LeaderEpoch, Offset, time::Timestamp};
 

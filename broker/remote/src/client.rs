@@ -55,6 +55,11 @@ impl ReadFailure {
     }
 }
 
+/// `None`: the object is missing or damaged.
+pub(crate) fn if_sound<T>(result: Result<T, ReadFailure>) -> Result<Option<T>, StoreError> {
+    result.map(Some).or_else(|failure| failure.problem().map(|_| None))
+}
+
 impl From<StoreError> for ReadFailure {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
@@ -87,10 +92,16 @@ impl StoreClient {
         self.keys(&inherited_prefix(heir), |key| inherited_incarnation(heir, key)).await
     }
 
-    /// Reads the backups of a cluster.
-    pub async fn claim(&self, incarnation: Uuid) -> Result<StoreClaim, ClientError> {
+    /// The oldest first.
+    pub async fn backup_keys(&self, incarnation: Uuid) -> Result<Vec<BackupKey>, ClientError> {
         let mut keys = self.keys(&backups_prefix(incarnation), BackupKey::parse).await?;
         keys.sort();
+        Ok(keys)
+    }
+
+    /// Reads the backups of a cluster.
+    pub async fn claim(&self, incarnation: Uuid) -> Result<StoreClaim, ClientError> {
+        let mut keys = self.backup_keys(incarnation).await?;
         let mut claim = StoreClaim { incarnation, backups: Vec::new(), problems: Vec::new() };
         // A store that refuses deletions has many.
         while claim.backups.len() < 2
@@ -120,10 +131,18 @@ impl StoreClient {
         prefix: &str,
         select: impl Fn(&str) -> Option<T>,
     ) -> Result<Vec<(T, u64)>, ClientError> {
+        self.objects(prefix, select).await.map_err(|error| self.failed(&error))
+    }
+
+    pub(crate) async fn objects<T>(
+        &self,
+        prefix: &str,
+        select: impl Fn(&str) -> Option<T>,
+    ) -> Result<Vec<(T, u64)>, StoreError> {
         let mut listing = self.store.list(prefix);
         let mut selected = Vec::new();
         loop {
-            let objects = self.timed(listing.next()).await.map_err(|error| self.failed(&error))?;
+            let objects = self.timed(listing.next()).await?;
             if objects.is_empty() {
                 return Ok(selected);
             }
@@ -135,11 +154,11 @@ impl StoreClient {
         Ok(self.list(prefix, select).await?.into_iter().map(|(key, _)| key).collect())
     }
 
-    pub(crate) async fn put(&self, key: &str, body: &'static str) -> Result<(), ClientError> {
+    pub(crate) async fn put(&self, key: &str, body: Vec<u8>) -> Result<(), ClientError> {
         self.timed(self.store.put(key, body.into())).await.map_err(|error| self.failed(&error))
     }
 
-    pub(crate) async fn delete(&self, keys: &[String]) -> Result<(), ClientError> {
+    pub async fn delete(&self, keys: &[String]) -> Result<(), ClientError> {
         for some in keys.chunks(DELETED_AT_ONCE) {
             self.timed(self.store.delete(some.to_vec())).await.map_err(|error| self.failed(&error))?;
         }

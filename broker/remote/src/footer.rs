@@ -15,7 +15,7 @@ use odradek_common::{Offset, ProducerId, time::Timestamp};
 
 use crate::frame::{self, FormatError, get_list, put_list};
 
-const MAGIC: [u8; 4] = *b"ODRS";
+pub(crate) const MAGIC: [u8; 4] = *b"ODRS";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SegmentFooter {

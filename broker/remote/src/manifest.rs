@@ -39,6 +39,10 @@ pub struct SegmentEntry {
 }
 
 impl SegmentEntry {
+    pub fn offsets(&self) -> Range<Offset> {
+        self.start..self.end
+    }
+
     pub fn snapshot_range(&self) -> Range<u64> {
         self.record_bytes..self.record_bytes.saturating_add(self.snapshot_bytes.into())
     }
@@ -74,6 +78,21 @@ pub struct ManifestPage {
 }
 
 impl Manifest {
+    /// The manifest of these segments, and the pages that have to be stored with it.
+    pub fn of(
+        start: Offset,
+        segments: &[SegmentEntry],
+        mut new_id: impl FnMut() -> RemoteObjectId,
+    ) -> (Self, Vec<(RemoteObjectId, ManifestPage)>) {
+        let mut manifest = Self { start, ..Self::default() };
+        let mut pages = Vec::new();
+        for segment in segments {
+            let id = new_id();
+            pages.extend(manifest.push(*segment, id).map(|page| (id, page)));
+        }
+        (manifest, pages)
+    }
+
     /// Adds the next segment. If the manifest was full, returns the page that has to be stored as `page_id`.
     pub fn push(&mut self, segment: SegmentEntry, page_id: RemoteObjectId) -> Option<ManifestPage> {
         let is_full = self.segments.len() >= PAGE_SEGMENTS;

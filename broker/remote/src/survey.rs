@@ -1,24 +1,24 @@
-//! Prepares a backup from the store for its restore, and finds out what it lacks. It reads manifests and producer snapshots, and no
-//! records.
+//! Prepares a backup from the store for its restore, and finds out what it lacks. It lists the objects, reads manifests, footers and
+//! producer snapshots, and no records.
 //!
 //! **Invariant:** each partition of the restored cluster has exactly the offsets of its [`PartitionLoss`], and in a tiered one then a marker
 //! for each transaction that was open there.
 
-use std::collections::BTreeMap;
+mod outcome;
+mod partition;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt, TryStreamExt};
-use odradek_broker_storage::ActiveProducer;
-use odradek_client::cluster::backup::contents::{ClusterContents, TopicEntry};
-use odradek_client::cluster::backup::logs::{HeadEntry, LogEntry, ProducerEntry};
-use odradek_client::cluster::topics::tiers;
+use odradek_client::cluster::backup::contents::ClusterContents;
+use odradek_client::cluster::backup::logs::ProducerEntry;
 use odradek_client::error::ClientError;
 use odradek_client::text::{counted, some_of};
-use odradek_common::Uuid;
-use odradek_common::remote::StoreError;
+use odradek_common::{TopicId, Uuid};
 use serde::Serialize;
 
-use crate::client::{ReadFailure, StoreClaim, StoreClient};
-use crate::{Manifest, ObjectKey, ObjectKind, SegmentEntry, SegmentFooter, hex};
+use crate::client::{StoreClaim, StoreClient};
+use crate::{ObjectKey, hex, uuid};
 
 const PARTITIONS_AT_ONCE: usize = 64;
 
@@ -29,7 +29,21 @@ pub struct RestoreSurvey {
     /// All of them, by topic and index.
     pub partitions: Vec<PartitionLoss>,
     pub producers: Vec<InterruptedProducer>,
+    /// By group.
+    pub rewinds: Vec<GroupRewind>,
     pub notes: Vec<String>,
+    /// The pages and manifests that stand in for lost ones. [`StoreClient::write_rebuilt`] stores them.
+    rebuilt: Vec<(ObjectKey, Vec<u8>)>,
+}
+
+/// A committed offset that may be ahead of what its group has written: the outputs for the records in between may be lost.
+#[derive(Serialize, Clone, Debug)]
+pub struct GroupRewind {
+    pub group: String,
+    pub topic: String,
+    pub partition: i32,
+    pub offset: i64,
+    pub safe_offset: i64,
 }
 
 #[derive(Serialize, Clone, Debug)]
@@ -43,8 +57,19 @@ pub struct PartitionLoss {
     pub lost_offsets: Option<i64>,
     /// The largest timestamp in the last segment that comes back.
     pub last_timestamp_ms: Option<i64>,
-    /// An object that is missing or damaged.
+    /// Offsets between the start and the end whose objects are missing. They count as lost. The ends are exclusive.
+    pub missing: Vec<(i64, i64)>,
+    /// What is missing or damaged, and what follows from it.
     pub problem: Option<String>,
+    /// The start and the end are those that the restored partition's leader reports.
+    pub is_served: bool,
+    /// The start and the high watermark at the time of the backup.
+    #[serde(skip)]
+    former: Option<(i64, i64)>,
+    #[serde(skip)]
+    topic_id: TopicId,
+    #[serde(skip)]
+    is_compacted: bool,
 }
 
 /// A producer whose last transactions lack records in some partitions. Their other records and their offsets may come back.
@@ -56,34 +81,66 @@ pub struct InterruptedProducer {
     pub partitions: Vec<String>,
 }
 
-struct PartitionSurvey {
-    loss: PartitionLoss,
-    head: Option<HeadEntry>,
-    interrupted: Vec<ProducerEntry>,
+impl PartitionLoss {
+    fn count_lost(&mut self) {
+        let lost = |(start, end): (i64, i64)| {
+            let within = |(from, to): (i64, i64)| (to.min(end) - from.max(start)).max(0);
+            let kept = |(from, to): (i64, i64)| within((from.max(self.start_offset), to.min(self.end_offset)));
+            within((start, end)) - kept((start, end)) + self.missing.iter().copied().map(kept).sum::<i64>()
+        };
+        self.lost_offsets = self.former.map(lost);
+    }
+
+    fn name(&self) -> String {
+        format!("{}-{}", self.topic, self.partition)
+    }
 }
 
 impl StoreClient {
     /// Surveys the newest backup of `wanted`, or of the only cluster with backups besides `own`, the one that is restored.
     pub async fn survey(&self, wanted: Option<Uuid>, own: Option<Uuid>) -> Result<RestoreSurvey, ClientError> {
         let (StoreClaim { incarnation, problems: mut notes, .. }, mut contents) = self.choose(wanted, own).await?;
+        let mut lineage = BTreeSet::from_iter(self.inherited(incarnation).await?);
+        lineage.extend(contents.header.ancestor.as_deref().and_then(uuid));
+        let lineage = &lineage;
         let logs = contents.topics.iter().flat_map(|topic| (0..).zip(&topic.logs).map(move |log| (topic, log)));
-        let surveys = futures::stream::iter(logs).map(|(topic, (index, log))| self.partition(topic, index, log));
+        let surveys =
+            futures::stream::iter(logs).map(|(topic, (index, log))| self.partition(topic, index, log, lineage));
         let surveys: Result<Vec<_>, _> = surveys.buffered(PARTITIONS_AT_ONCE).try_collect().await;
         let surveys = surveys.map_err(|error| self.failed(&error))?;
         let mut producers = BTreeMap::new();
         let mut partitions = Vec::new();
+        let mut rebuilt = Vec::new();
+        let mut is_behind = false;
+        let mut is_damaged = false;
         for (log, survey) in contents.topics.iter_mut().flat_map(|topic| &mut topic.logs).zip(surveys) {
+            is_behind |= survey.head.is_some() && survey.loss.lost_offsets != Some(0);
+            is_damaged |= survey.is_damaged;
+            log.leader_epoch = log.leader_epoch.max(survey.head.as_ref().map_or(0, |head| head.last_epoch));
             log.head = survey.head;
             for ProducerEntry { id: producer_id, transactional_id, .. } in survey.interrupted {
                 let first = InterruptedProducer { producer_id, transactional_id, partitions: Vec::new() };
-                let name = format!("{}-{}", survey.loss.topic, survey.loss.partition);
-                producers.entry(producer_id).or_insert(first).partitions.push(name);
+                producers.entry(producer_id).or_insert(first).partitions.push(survey.loss.name());
             }
+            rebuilt.extend(survey.rebuilt);
             partitions.push(survey.loss);
         }
         notes.extend(clamp_offsets(&mut contents, &partitions));
+        let rewinds = settle_safe_offsets(&mut contents, &partitions, is_behind, is_damaged);
         notes.extend(loss_notes(&contents, &partitions));
-        Ok(RestoreSurvey { incarnation, contents, partitions, producers: producers.into_values().collect(), notes })
+        notes.push(left_out_note(&contents));
+        let producers = producers.into_values().collect();
+        Ok(RestoreSurvey { incarnation, contents, partitions, producers, rewinds, notes, rebuilt })
+    }
+
+    /// Comes before the restore. The keys follow from the contents, so a repetition writes the same objects.
+    pub async fn write_rebuilt(&self, survey: &RestoreSurvey) -> Result<(), ClientError> {
+        for (key, body) in &survey.rebuilt {
+            let written = self.put(&key.to_string(), body.clone()).await;
+            written
+                .map_err(|error| error.with_remedy("a restore must write to the store to replace a lost manifest"))?;
+        }
+        Ok(())
     }
 
     async fn choose(
@@ -118,92 +175,6 @@ impl StoreClient {
             }
         }))
     }
-
-    async fn partition(&self, topic: &TopicEntry, index: i32, log: &LogEntry) -> Result<PartitionSurvey, StoreError> {
-        let mut loss = PartitionLoss {
-            topic: topic.name.clone(),
-            partition: index,
-            start_offset: 0,
-            end_offset: 0,
-            lost_offsets: None,
-            last_timestamp_ms: None,
-            problem: None,
-        };
-        let mut head = log.head.clone();
-        let mut restored = Vec::new();
-        if let Some(head) = &mut head {
-            // The records of a topic whose tiering has ended were about to be deleted.
-            let key = ObjectKey::parse(&head.manifest).filter(|_| head.is_backup || tiers::is_enabled(&topic.configs));
-            match key {
-                Some(key) => restored = self.read_end(key, log, head, &mut loss).await?,
-                None => *head = head.emptied(),
-            }
-            loss.start_offset = head.start;
-            loss.end_offset = head.end;
-        }
-        let lost = |(start, end): (i64, i64)| {
-            (end - start).max(0) - (end.min(loss.end_offset) - start.max(loss.start_offset)).max(0)
-        };
-        loss.lost_offsets = log.offsets.map(lost);
-        if let Some(head) = head.as_mut().filter(|head| head.is_backup) {
-            // The leader writes these markers while it copies the backup.
-            head.end += restored.iter().filter(|producer| producer.txn_start_offset.is_some()).count() as i64;
-            loss.end_offset = head.end;
-        }
-        let is_whole = |then: &ProducerEntry| {
-            let state = (then.id, then.epoch, then.last_sequence, None);
-            let same = |now: &ActiveProducer| {
-                (now.producer_id.0, now.epoch.0.into(), now.last_sequence, now.txn_start_offset) == state
-            };
-            loss.lost_offsets == Some(0) || restored.iter().any(same)
-        };
-        let interrupted = log.producers.iter().filter(|producer| !is_whole(producer)).cloned().collect();
-        Ok(PartitionSurvey { loss, head, interrupted })
-    }
-
-    /// Corrects the end of `head` to that of its records. Returns the producers there, unless they do not matter.
-    async fn read_end(
-        &self,
-        key: ObjectKey,
-        log: &LogEntry,
-        head: &mut HeadEntry,
-        loss: &mut PartitionLoss,
-    ) -> Result<Vec<ActiveProducer>, StoreError> {
-        let manifest = self.decoded(key, None, Manifest::decode).await;
-        let segments = loss.note(key, manifest)?.unwrap_or_default().segments;
-        let key_of = |segment: &SegmentEntry| ObjectKind::Segment.key(key.partition, segment.id);
-        let newest = segments.iter().rfind(|segment| segment.record_bytes > 0 || !head.is_backup);
-        let end = match newest {
-            // A log that is filled from a backup ends with the last batch that compaction has left.
-            Some(newest) if head.is_backup => {
-                let footer = self.decoded(key_of(newest), Some(newest.footer_range()), SegmentFooter::decode).await;
-                loss.note(key_of(newest), footer)?.and_then(|footer| footer.chunks.last().map(|chunk| chunk.end.0))
-            }
-            _ => Some(head.end),
-        };
-        let (Some(newest), Some(last), Some(end)) = (newest, segments.last(), end.filter(|end| *end > head.start))
-        else {
-            *head = head.emptied();
-            return Ok(Vec::new());
-        };
-        head.end = end;
-        loss.last_timestamp_ms = Some(newest.max_timestamp.0).filter(|time| *time >= 0);
-        if !head.is_backup && (log.producers.is_empty() || log.offsets.is_some_and(|(_, then)| then <= end)) {
-            return Ok(Vec::new());
-        }
-        Ok(loss.note(key_of(last), self.producers(key_of(last), last).await)?.unwrap_or_default())
-    }
-}
-
-impl PartitionLoss {
-    /// `None`: the object is missing or damaged.
-    fn note<T>(&mut self, key: ObjectKey, result: Result<T, ReadFailure>) -> Result<Option<T>, StoreError> {
-        match result {
-            Ok(value) => return Ok(Some(value)),
-            Err(failure) => self.problem = Some(format!("{key} is {}", failure.problem()?)),
-        }
-        Ok(None)
-    }
 }
 
 /// A group behind the end would skip the records that are written next.
@@ -223,6 +194,49 @@ fn clamp_offsets(contents: &mut ClusterContents, partitions: &[PartitionLoss]) -
         .then(|| format!("Offsets of {count} are lowered to the ends of their partitions: {}.", some_of(groups)))
 }
 
+/// Leaves a safe offset only where it is lower than the committed one, and returns those. `is_behind`: a partition with records in
+/// the store lacks its last ones. `is_damaged`: it also lacks some that the backup counted on.
+fn settle_safe_offsets(
+    contents: &mut ClusterContents,
+    partitions: &[PartitionLoss],
+    is_behind: bool,
+    is_damaged: bool,
+) -> Vec<GroupRewind> {
+    let starts = partitions.iter().map(|one| ((one.topic.as_str(), one.partition), one.start_offset));
+    let starts = BTreeMap::from_iter(starts);
+    let is_known = contents.header.safe_at.is_some() && !is_damaged;
+    let mut rewinds = Vec::new();
+    for entry in &mut contents.offsets {
+        for committed in &mut entry.partitions {
+            let start = starts.get(&(entry.topic.as_str(), committed.partition)).copied().unwrap_or(0);
+            let safe = if is_known { committed.safe_offset.unwrap_or(committed.offset).max(start) } else { start };
+            committed.safe_offset = (is_behind && safe < committed.offset).then_some(safe);
+            rewinds.extend(committed.safe_offset.map(|safe_offset| GroupRewind {
+                group: entry.group.clone(),
+                topic: entry.topic.clone(),
+                partition: committed.partition,
+                offset: committed.offset,
+                safe_offset,
+            }));
+        }
+    }
+    rewinds
+}
+
+fn left_out_note(contents: &ClusterContents) -> String {
+    let header = &contents.header;
+    let mut note =
+        "No backup has mirrors, delegation tokens, deleted topics, the ledger of losses, or the nodes' own files."
+            .to_owned();
+    if !header.mirrors.is_empty() {
+        note += &format!(" The cluster had the mirror {}, whose topics come back writable.", some_of(&header.mirrors));
+    }
+    if header.delegation_tokens > 0 {
+        note += &format!(" The owners of {} need new ones.", counted(header.delegation_tokens, "token"));
+    }
+    note
+}
+
 fn loss_notes(contents: &ClusterContents, partitions: &[PartitionLoss]) -> impl Iterator<Item = String> + use<> {
     let unsaved = contents.topics.iter().filter(|topic| {
         topic.logs.iter().all(|log| log.head.is_none())
@@ -237,7 +251,7 @@ fn loss_notes(contents: &ClusterContents, partitions: &[PartitionLoss]) -> impl 
         )
     });
     let unknown = partitions.iter().filter(|one| one.lost_offsets.is_none());
-    let unknown = Vec::from_iter(unknown.map(|one| format!("{}-{}", one.topic, one.partition)));
+    let unknown = Vec::from_iter(unknown.map(PartitionLoss::name));
     let unknown = (!unknown.is_empty()).then(|| {
         format!(
             "The backup found no leader of {}, so any producer may have lost records there: {}.",

@@ -1,21 +1,50 @@
 //! Gives a restored cluster the objects of all other clusters in its store, so that its retention deletes them.
 //!
 //! **Invariant:** a claim is deleted last, so the same command completes a take-over that was interrupted. A former cluster that starts
-//! again then misses its claim, and leaves the store alone.
+//! again, or was only cut off, then misses its claim, and leaves the store alone.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use futures::{StreamExt, TryStreamExt};
+use odradek_broker_core::tiering::evidence;
+use odradek_client::cluster::backup::contents::ClusterContents;
 use odradek_client::error::ClientError;
-use odradek_client::text::time;
-use odradek_common::{TopicId, Uuid};
+use odradek_client::text::{counted, time};
+use odradek_common::remote::StoreError;
+use odradek_common::{TopicId, TopicIdPartition, Uuid};
+use serde::Serialize;
 
 use crate::client::{StoreClaim, StoreClient};
-use crate::{BackupKey, ObjectKey, incarnation_prefix, inherited_key, owner_key};
+use crate::{
+    BackupKey, ObjectKey, PartitionObjects, RestoredOffsets, hex, incarnation_prefix, inherited_key, owner_key,
+};
 
+const PARTITIONS_AT_ONCE: usize = 16;
 /// A cluster that has missed this many backups counts as stopped.
 const MISSED_BACKUPS: u64 = 2;
 /// For a backup that is being written, and for clocks that differ.
 const MARGIN_MS: u64 = 5_000;
+
+/// What the restored cluster says of itself.
+#[derive(Default)]
+pub struct HeirFacts {
+    pub incarnation: Uuid,
+    pub ancestor: Uuid,
+    /// Those that it has or can undelete.
+    pub topics: BTreeSet<TopicId>,
+    pub restored: BTreeMap<TopicIdPartition, RestoredOffsets>,
+}
+
+/// Records in the store that the heir has never had. A take-over deletes them.
+#[derive(Serialize)]
+pub struct AbandonedRecords {
+    /// The id, if no backup has its name.
+    pub topic: String,
+    pub partition: i32,
+    /// The ends are exclusive.
+    pub offsets: Vec<(i64, i64)>,
+    pub bytes: u64,
+}
 
 pub struct TakeOver {
     heir: Uuid,
@@ -28,11 +57,15 @@ pub struct TakeOver {
     /// The backups, and the objects of other topics.
     pub deleted: Vec<String>,
     pub deleted_bytes: u64,
+    /// They are among the deleted objects, or the heir's sweep finds them among the kept ones.
+    pub abandoned: Vec<AbandonedRecords>,
 }
 
 impl StoreClient {
-    /// `topics` are those that the heir has or can undelete. Changes nothing.
-    pub async fn plan_take_over(&self, heir: Uuid, mut topics: BTreeSet<TopicId>) -> Result<TakeOver, ClientError> {
+    /// Changes nothing.
+    pub async fn plan_take_over(&self, facts: HeirFacts) -> Result<TakeOver, ClientError> {
+        let heir = facts.incarnation;
+        let mut topics = facts.topics.clone();
         let mut former = Vec::new();
         let mut incarnations = BTreeSet::from_iter(self.inherited(heir).await?);
         for incarnation in self.incarnations(Some(heir)).await?.into_iter().filter(|one| *one != heir) {
@@ -66,24 +99,80 @@ impl StoreClient {
             kept_bytes: 0,
             deleted: Vec::new(),
             deleted_bytes: 0,
+            abandoned: Vec::new(),
         };
+        let mut stored = BTreeMap::<TopicIdPartition, BTreeMap<ObjectKey, u64>>::new();
         for incarnation in &plan.incarnations {
-            let deleted = |key: &str| match ObjectKey::parse(key) {
-                Some(object) => Some((!topics.contains(&object.partition.topic_id)).then(|| key.to_owned())),
-                None => BackupKey::parse(key).map(|_| Some(key.to_owned())),
-            };
-            for (deleted, bytes) in self.list(&incarnation_prefix(*incarnation), deleted).await? {
-                plan.kept_objects += usize::from(deleted.is_none());
-                *(if deleted.is_some() { &mut plan.deleted_bytes } else { &mut plan.kept_bytes }) += bytes;
-                plan.deleted.extend(deleted);
+            for (key, bytes) in self.list(&incarnation_prefix(*incarnation), |key| Some(key.to_owned())).await? {
+                let object = ObjectKey::parse(&key);
+                if let Some(object) = object {
+                    stored.entry(object.partition).or_default().insert(object, bytes);
+                }
+                if object.is_some_and(|object| topics.contains(&object.partition.topic_id)) {
+                    plan.kept_objects += 1;
+                    plan.kept_bytes += bytes;
+                } else if object.is_some() || BackupKey::parse(&key).is_some() {
+                    plan.deleted_bytes += bytes;
+                    plan.deleted.push(key);
+                }
             }
         }
+        let backups = own.iter().chain(plan.former.iter().flat_map(|claim| &claim.backups));
+        let names =
+            backups.flat_map(|backup| &backup.topics).filter_map(|one| Some((one.id.parse().ok()?, &*one.name)));
+        let survey = HeirSurvey { facts: &facts, manifests: manifests_of(own.first()), names: names.collect() };
+        let found = futures::stream::iter(stored)
+            .map(|(partition, sizes)| self.abandoned(&survey, PartitionObjects { partition, sizes }));
+        let found: Vec<_> =
+            found.buffered(PARTITIONS_AT_ONCE).try_collect().await.map_err(|error| self.failed(&error))?;
+        plan.abandoned = found.into_iter().flatten().collect();
+        plan.abandoned.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         Ok(plan)
     }
 
-    pub async fn take_over(&self, plan: &TakeOver) -> Result<(), ClientError> {
+    async fn abandoned(
+        &self,
+        heir: &HeirSurvey<'_>,
+        objects: PartitionObjects,
+    ) -> Result<Option<AbandonedRecords>, StoreError> {
+        let at = objects.partition;
+        let reached = match heir.manifests.get(&at) {
+            Some(root) => self.listed_segments(*root).await?.unwrap_or_default().segments,
+            None => Vec::new(),
+        };
+        let mut others = self.other_segments(&objects, &reached).await?;
+        let restored = heir.facts.restored.get(&at).cloned().unwrap_or_default();
+        // Other clusters may have other records at the same offsets, or records that the ancestor never got.
+        others.retain(|one| !restored.has_all(&one.offsets()) || one.id.incarnation != heir.facts.ancestor);
+        others.retain(|segment| segment.record_bytes > 0);
+        others.sort_by_key(|segment| segment.start);
+        let Some(all) = others.first().zip(others.iter().map(|segment| segment.end).max()) else { return Ok(None) };
+        let all = all.0.start..all.1;
+        let gaps = evidence::missing(all.clone(), others.iter().map(|segment| segment.offsets()));
+        Ok(Some(AbandonedRecords {
+            topic: heir.names.get(&at.topic_id).map_or_else(|| hex(at.topic_id), |name| (*name).to_owned()),
+            partition: at.partition.0,
+            offsets: evidence::missing(all, gaps).iter().map(|range| (range.start.0, range.end.0)).collect(),
+            bytes: others.iter().map(|segment| segment.record_bytes).sum(),
+        }))
+    }
+
+    /// # Errors
+    /// The plan has abandoned records, and the operator has not confirmed their loss.
+    pub async fn take_over(&self, plan: &TakeOver, deletes_records: bool) -> Result<(), ClientError> {
+        if !plan.abandoned.is_empty() && !deletes_records {
+            return Err(ClientError::failed(format!(
+                "the store has records of {} that this cluster has never had, and a take-over deletes them; the command lists \
+                 them without --execute, and --delete-records confirms their loss",
+                counted(plan.abandoned.len(), "partition")
+            )));
+        }
+        self.carry_out(plan).await.map_err(|error| error.with_remedy("the same command completes the take-over"))
+    }
+
+    async fn carry_out(&self, plan: &TakeOver) -> Result<(), ClientError> {
         for former in &plan.incarnations {
-            self.put(&inherited_key(plan.heir, *former), "version=1\n").await?;
+            self.put(&inherited_key(plan.heir, *former), b"version=1\n".to_vec()).await?;
         }
         self.delete(&plan.deleted).await?;
         for StoreClaim { incarnation, .. } in &plan.former {
@@ -103,4 +192,16 @@ impl StoreClient {
             until.is_none_or(|until| self.world.timestamp().0 < until)
         })
     }
+}
+
+struct HeirSurvey<'a> {
+    facts: &'a HeirFacts,
+    /// As of the heir's newest backup.
+    manifests: BTreeMap<TopicIdPartition, ObjectKey>,
+    names: BTreeMap<TopicId, &'a str>,
+}
+
+fn manifests_of(backup: Option<&ClusterContents>) -> BTreeMap<TopicIdPartition, ObjectKey> {
+    let logs = backup.into_iter().flat_map(|backup| &backup.topics).flat_map(|topic| &topic.logs);
+    logs.filter_map(|log| ObjectKey::parse(&log.head.as_ref()?.manifest)).map(|key| (key.partition, key)).collect()
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::tiering::TotalRetention;
 use odradek_broker_storage::{LogConfig, ProducerStateConfig, Recompression};
 use odradek_common::BrokerId;
 use odradek_common::config::{
@@ -72,6 +73,7 @@ impl ReplicaConfigs {
             follower_throttled: Throttled::of(topic, ReplicationSide::Follower, self.local, image),
             tiering: tiering_config(&resolved),
             is_backed_up: is_backed_up(&resolved, &live) && !Topic::is_internal_name(topic),
+            local_retention: local_retention(&resolved),
         })
     }
 
@@ -90,6 +92,7 @@ impl ReplicaConfigs {
             follower_throttled: Throttled::None,
             tiering: None,
             is_backed_up: is_backed_up(resolved, live),
+            local_retention: local_retention(resolved),
         });
         *known = Some((live.clone(), config.clone()));
         config
@@ -127,6 +130,12 @@ fn tiering_config(topic: &TopicConfig) -> Option<TieringConfig> {
         copy_lag_ms: topic.effective_remote_copy_lag_ms(),
         copy_lag_bytes: topic.effective_remote_copy_lag_bytes(),
     })
+}
+
+fn local_retention(topic: &TopicConfig) -> Option<TotalRetention> {
+    let local =
+        TotalRetention { ms: topic.effective_local_retention_ms(), bytes: topic.effective_local_retention_bytes() };
+    (local != TotalRetention { ms: topic.retention_ms, bytes: topic.retention_bytes }).then_some(local)
 }
 
 fn is_backed_up(topic: &TopicConfig, broker: &BrokerConfig) -> bool {

@@ -56,6 +56,9 @@ pub struct RemoteCommit {
     pub purged: Vec<TopicId>,
     /// The metadata offset of the oldest backup in the store; 0: no news.
     pub oldest_backup_offset: i64,
+    /// The sequence of a backup that is about to be written, and the time of one that was; 0: no news.
+    pub backup_sequence: u32,
+    pub backup_timestamp_ms: i64,
 }
 
 /// The requests that replicas send to the active controller.

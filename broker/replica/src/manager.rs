@@ -171,8 +171,7 @@ impl ReplicaManager {
             moves.clone(),
             opener.clone(),
         ));
-        let retention =
-            Arc::new(Retention { world: world.clone(), registry: registry.clone(), flusher: flusher.clone() });
+        let retention = Arc::new(Retention::new(world.clone(), registry.clone(), flusher.clone()));
         let cleaner = Arc::new(LogCleaner::new(
             world.clone(),
             registry.clone(),
@@ -196,6 +195,7 @@ impl ReplicaManager {
             configs: configs.clone(),
             fetchers: fetchers.clone(),
             flusher: flusher.clone(),
+            retention: retention.clone(),
             checkpoints: checkpoints.clone(),
             applied: applied.subscribe(),
         };

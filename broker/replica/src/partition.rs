@@ -97,7 +97,7 @@ pub(super) use moving::{CopyError, SwapOutcome};
 pub(super) use reaching::{log_reach, reach};
 pub(super) use reading::PartitionRead;
 pub(super) use sampling::{LeaderSample, ReplicaSample};
-pub(super) use tiering::{HeadCut, LedTiers, RemoteRestart, TieringConfig};
+pub(super) use tiering::{HeadCut, LedTiers, RefusedFetch, RemoteRestart, RestartPoint, TieringConfig};
 pub use unread::OldestUnread;
 
 /// The facts about the broker and the cluster that operations on a partition need.
@@ -155,6 +155,8 @@ struct PartitionState {
     /// Set while a new leader of a restored or promoted topic has not yet aborted the transactions from before this epoch, and
     /// those of the source. Nothing else is appended meanwhile.
     restored_epoch: Option<LeaderEpoch>,
+    /// Set while the log of a new leader has open transactions whose outcomes the store has told.
+    stored_outcomes: Option<Box<restored::StoredOutcomes>>,
     mirror: Option<Box<PartitionMirror>>,
     /// A change of the log's end without the lock.
     end: LogEnd,
@@ -237,6 +239,7 @@ impl Partition {
             commits: None,
             checkpoint_owed: false,
             restored_epoch: None,
+            stored_outcomes: None,
             mirror: PartitionMirror::of(id.topic_id, image),
             end: LogEnd::Free,
         };

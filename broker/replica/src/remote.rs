@@ -5,11 +5,13 @@
 //! - `commits` sends heads to the controller.
 //! - `leader` expires the segments of one partition and has `upload` write new ones; `compacted` keeps the backup of a compacted one.
 //! - `garbage` has the objects that a leader has replaced, and `sweep` finds others that no head reaches.
-//! - `schedule` gives that work to the partitions, and `restarts` starts replicas at the end of their head.
+//! - `repair` replaces the objects that a sweep misses, and `eviction` deletes local segments whose objects it has just read.
+//! - `schedule` gives that work to the partitions, and `waits` notices work that does not end.
+//! - `restarts` starts replicas behind the records that only the store has.
 //! - `backups` writes the heads and all other metadata to the store.
 //!
-//! **Invariant:** only the readers of remote records wait for the store, and a new leader whose log contradicts the head. Producers,
-//! followers that their leader can serve, and DeleteRecords do not.
+//! **Invariant:** only the readers of remote records wait for the store, and a new leader whose log does not continue the head.
+//! Producers, followers and DeleteRecords do not.
 
 mod backups;
 mod bucket;
@@ -17,13 +19,16 @@ mod cache;
 mod claim;
 mod commits;
 mod compacted;
+mod eviction;
 mod garbage;
 mod leader;
 mod reader;
+mod repair;
 mod restarts;
 mod schedule;
 mod sweep;
 mod upload;
+mod waits;
 
 use std::sync::Arc;
 
@@ -36,7 +41,6 @@ use tokio::sync::watch;
 
 use self::bucket::Bucket;
 pub(super) use self::bucket::{RemoteCounters, RemoteError};
-use self::claim::StoreClaim;
 use self::commits::HeadCommits;
 pub(super) use self::reader::{RemotePlace, RemoteReader};
 pub(super) use self::restarts::RemoteRestarts;
@@ -50,6 +54,7 @@ use super::following::Fetchers;
 use super::logs::{DirectoryCheckpoints, LogFlusher};
 use super::partition::Partition;
 use super::registry::PartitionRegistry;
+use super::upkeep::retention::Retention;
 
 /// What tiered storage uses of the broker's other parts.
 #[derive(Clone)]
@@ -60,6 +65,7 @@ pub(super) struct RemoteContext {
     pub configs: Arc<ReplicaConfigs>,
     pub fetchers: Arc<Fetchers>,
     pub flusher: Arc<LogFlusher>,
+    pub retention: Arc<Retention>,
     pub checkpoints: Arc<DirectoryCheckpoints>,
     /// The last metadata that the partitions have received.
     pub applied: watch::Receiver<Option<Arc<Image>>>,
@@ -72,20 +78,20 @@ pub(super) struct RemoteTier {
     pub reader: Arc<RemoteReader>,
     commits: HeadCommits,
     uploads: Uploads,
-    claim: StoreClaim,
-    schedule: TierSchedule,
+    schedule: Arc<TierSchedule>,
 }
 
 impl RemoteTier {
     pub fn new(context: RemoteContext, store: Arc<dyn RemoteStore>) -> Self {
         let RemoteContext { world, dirs, configs, .. } = &context;
         let bucket = Arc::new(Bucket::new(world.clone(), store, configs.clone()));
+        let schedule = Arc::<TierSchedule>::default();
+        let losses = context.registry.losses.clone();
         Self {
-            reader: Arc::new(RemoteReader::new(bucket.clone(), dirs.clone(), context.registry.losses.clone())),
+            reader: Arc::new(RemoteReader::new(bucket.clone(), dirs.clone(), schedule.clone(), losses)),
             commits: HeadCommits::default(),
             uploads: Uploads::new(&configs.live()),
-            claim: StoreClaim::default(),
-            schedule: TierSchedule::default(),
+            schedule,
             bucket,
             context,
         }
@@ -95,6 +101,7 @@ impl RemoteTier {
         tasks.spawn("remote downloads", self.reader.clone().run());
         tasks.spawn("remote heads", self.clone().send_commits(controller.clone()));
         tasks.spawn("remote uploads", self.clone().run_schedule());
+        tasks.spawn("remote evictions", self.clone().run_evictions());
         tasks.spawn("remote purges", TopicPurges(self.clone()).run(controller.clone()));
         tasks.spawn("remote backups", self.clone().write_backups(controller.clone()));
         tasks.spawn("remote claim", self.clone().keep_claim(controller.clone()));

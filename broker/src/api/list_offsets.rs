@@ -97,7 +97,9 @@ impl Api {
                 let results = futures::future::join_all(lookups).await;
                 for (partition, listed) in some.iter().zip(results) {
                     let mut answer = response(version, partition.partition_index, listed);
-                    if let (Ok(topic), true) = (topic, listed.is_ok()) {
+                    if let (Ok(topic), Ok(listed)) = (topic, listed) {
+                        let producers = self.start_producers(&context, topic, partition, listed).await;
+                        answer.unknown_tagged_fields.extend(producers);
                         let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
                         let delays = self.share_delays(&context, topic, partition, &mut unread_left).await;
@@ -113,6 +115,24 @@ impl Api {
             });
         }
         ListOffsetsResponse { topics, ..ListOffsetsResponse::default() }
+    }
+
+    /// The field for a follower that starts at the first local offset.
+    async fn start_producers(
+        &self,
+        context: &RequestContext,
+        topic: &Topic,
+        asked: &ListOffsetsPartition,
+        start: ListedOffset,
+    ) -> Option<RawTaggedField> {
+        own::field(&asked.unknown_tagged_fields, own::START_PRODUCERS)?;
+        if asked.timestamp != timestamp::EARLIEST_LOCAL
+            || !self.allows(context, Operation::ClusterAction, Resource::Cluster)
+        {
+            return None;
+        }
+        let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        Some(RawTaggedField { tag: own::START_PRODUCERS, data: self.replicas.start_producers(id, start.offset).await? })
     }
 
     /// The field for nodes that compute lag in seconds.

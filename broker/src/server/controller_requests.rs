@@ -131,6 +131,8 @@ impl ControllerChannel for ControllerRequests {
             heads: commit.heads.iter().map(head_change).collect(),
             purged_topics: commit.purged.iter().map(|id| id.0.to_vec()).collect(),
             oldest_backup_offset: commit.oldest_backup_offset,
+            backup_sequence: commit.backup_sequence,
+            backup_timestamp_ms: commit.backup_timestamp_ms,
         };
         let client = self.client.clone();
         Box::pin(async move {

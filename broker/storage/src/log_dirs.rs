@@ -213,8 +213,8 @@ impl LogDirs {
         &self.cluster_id
     }
 
-    /// Whether a copy was put back into the directories. Their high watermarks, and the file of this name, are replaced all the
-    /// time. Call it before the first of them is.
+    /// Whether a copy was put back into the directories. It looks at their high watermarks and at the file of this name. Call it
+    /// before either is written.
     pub fn has_copied_files(&self, name: &str) -> bool {
         let mut files =
             self.online().flat_map(|dir| [crate::checkpoints::HIGH_WATERMARKS, name].map(|name| dir.path.join(name)));

@@ -115,6 +115,9 @@ pub struct RestoreArgs {
     /// Commit 0 in place of each offset, so that the groups read the new logs from their start.
     #[arg(long)]
     pub zero_offsets: bool,
+    /// Give these groups their safe offsets, so that jobs skip no input whose outputs are lost. Names, or patterns with * and ?.
+    #[arg(long, value_name = "GROUP,...", value_delimiter = ',', conflicts_with = "file")]
+    pub rewind: Vec<String>,
     /// Give a topic fewer replicas if the cluster has too few brokers.
     #[arg(long)]
     pub reduce_replicas: bool,

@@ -22,8 +22,18 @@ Examples:
   odradek remote take-over --config broker.properties --execute
 
 Until then, a restored cluster reads the objects of the former one and deletes none of them. Afterwards the other clusters can neither
-use the store nor be restored from it. A cluster that still writes backups is not taken over.")]
+use the store nor be restored from it. A cluster that still writes backups is not taken over. Records that this cluster has never had
+are listed, and need --delete-records.")]
     TakeOver(RemoteTakeOverArgs),
+    /// After the cluster was put back to an earlier state: delete the backups of its later one, so that it uses its store again.
+    #[command(after_help = "\
+Examples:
+  odradek remote discard-newer --config broker.properties              shows the backups
+  odradek remote discard-newer --config broker.properties --execute
+
+It also deletes the records that were uploaded after the state of this cluster. To keep those, start an empty cluster instead,
+and run `odradek cluster restore --from-bucket`.")]
+    DiscardNewer(RemoteDiscardNewerArgs),
 }
 
 #[derive(Debug, Args)]
@@ -43,6 +53,18 @@ pub struct RemoteTakeOverArgs {
     #[command(flatten)]
     pub store: StoreConfigArgs,
     /// Take the objects over. Without it, nothing changes.
+    #[arg(long)]
+    pub execute: bool,
+    /// Confirm the loss of the records that this cluster has never had.
+    #[arg(long)]
+    pub delete_records: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct RemoteDiscardNewerArgs {
+    #[command(flatten)]
+    pub store: StoreConfigArgs,
+    /// Delete them. Without it, nothing changes.
     #[arg(long)]
     pub execute: bool,
 }

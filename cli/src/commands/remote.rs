@@ -1,9 +1,10 @@
 //! `odradek remote`, and the access to the object store for other commands.
 
+mod discard_newer;
 mod take_over;
 mod verify;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use odradek_client::cluster::ClusterAdmin;
@@ -12,7 +13,7 @@ use odradek_client::cluster::topics::deleted;
 use odradek_client::error::ClientError;
 use odradek_common::remote::StoreSettings;
 use odradek_common::{TopicId, Uuid};
-use odradek_proto::admin::QuorumStatusRequest;
+use odradek_proto::admin::{DescribeTopicRequest, QuorumStatusRequest, RemoteRecords, TopicListing};
 use odradek_remote::{StoreClient, uuid};
 
 use super::Context;
@@ -23,6 +24,7 @@ pub async fn execute(context: &Context, command: RemoteCommand) -> Result<(), Cl
     match command {
         RemoteCommand::Verify(command) => verify::execute(context, command).await,
         RemoteCommand::TakeOver(command) => take_over::execute(context, command).await,
+        RemoteCommand::DiscardNewer(command) => discard_newer::execute(context, command).await,
     }
 }
 
@@ -62,6 +64,22 @@ impl ClusterClaims {
 /// Brokers do not report heads. Each step has a client of its own, because the store may take longer than `--timeout`.
 async fn controllers(context: &Context, command: &str) -> Result<ClusterAdmin, ClientError> {
     Ok(ClusterAdmin::Controllers(Box::new(context.controllers(command).await?)))
+}
+
+/// By partition. Empty if the name is no longer that of this topic.
+async fn heads(
+    context: &Context,
+    command: &str,
+    topic: &TopicListing,
+) -> Result<BTreeMap<i32, RemoteRecords>, ClientError> {
+    let request = DescribeTopicRequest { name: topic.name.clone(), ..Default::default() };
+    let described = match context.controllers(command).await?.call(&topic.name, request).await {
+        Err(error) if error.missing.is_some() => return Ok(BTreeMap::new()),
+        result => result?,
+    };
+    let is_same = described.topic_id == topic.topic_id;
+    let partitions = described.partitions.into_iter().filter(|_| is_same);
+    Ok(partitions.filter_map(|one| Some((one.partition, one.remote?))).collect())
 }
 
 /// The topics that exist or can be undeleted.

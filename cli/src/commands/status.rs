@@ -43,6 +43,8 @@ struct StatusReport {
     topics: Option<usize>,
     bytes_in_per_second: Option<u64>,
     bytes_out_per_second: Option<u64>,
+    /// The age of the newest backup in the object store.
+    backup_age_ms: Option<i64>,
     findings: Vec<HealthFinding>,
     /// They do not make the cluster unhealthy.
     notes: Vec<HealthNote>,
@@ -56,6 +58,8 @@ struct ControllerReading {
     report: ControllerReport,
     node_troubles: Vec<NodeTrouble>,
     open_losses: Option<OpenLosses>,
+    /// 0: the object store has no backup.
+    backup_timestamp_ms: i64,
     time: ReadingTime,
 }
 
@@ -95,7 +99,9 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     facts.gaps.dedup();
     let findings = facts.findings(i64::try_from(command.late.as_millis()).unwrap_or(i64::MAX), context.clock());
     let target = context.target()?;
+    let backed_up_ms = controllers.as_ref().ok().map(|reading| reading.backup_timestamp_ms).filter(|time| *time > 0);
     let report = StatusReport {
+        backup_age_ms: backed_up_ms.map(|time| context.clock().now_ms.saturating_sub(time).max(0)),
         cluster: target.profile.clone().unwrap_or_else(|| target.label()),
         cluster_id: controllers.ok().map(|reading| reading.cluster_id),
         healthy: findings.is_empty(),
@@ -156,6 +162,7 @@ async fn from_controllers(context: &Context) -> Result<ControllerReading, Client
         report,
         node_troubles,
         open_losses: status.open_losses,
+        backup_timestamp_ms: status.remote_backup_timestamp_ms,
         time: just_read(context),
     })
 }
@@ -228,6 +235,9 @@ fn page(report: &StatusReport, format: OutputFormat) -> Page {
         1 => "1 thing needs you".to_owned(),
         count => format!("{count} things need you"),
     };
+    let backup =
+        report.backup_age_ms.map(|age| format!("; the last backup is {} old", odradek_client::insight::span(age)));
+    let summary = summary + &backup.unwrap_or_default();
     // A node's own sentences are too long for columns.
     let is_apart = |one: &&HealthFinding| one.remedy.is_some() && format != OutputFormat::Tsv;
     let (apart, listed): (Vec<_>, Vec<_>) = report.findings.iter().partition(is_apart);

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use odradek_common::remote::keys::BackupHorizon;
 use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
@@ -40,7 +41,7 @@ pub enum RemoteHeadError {
 pub(crate) struct RemoteTables {
     incarnation: Option<Uuid>,
     ancestor: Option<Uuid>,
-    oldest_backup_offset: i64,
+    backups: proto::RemoteBackupsRecord,
     /// Invariant: no id of a topic that exists or is kept.
     purges: OrdSet<TopicId>,
 }
@@ -58,7 +59,16 @@ impl Image {
 
     /// No backup in the store has older metadata, so none names an object that was replaced up to this offset.
     pub fn oldest_backup_offset(&self) -> i64 {
-        self.remote.oldest_backup_offset
+        self.remote.backups.oldest_offset
+    }
+
+    pub fn backup_horizon(&self) -> BackupHorizon {
+        BackupHorizon { sequence: self.remote.backups.sequence, metadata_offset: self.offset() }
+    }
+
+    /// The time of the newest backup in the store.
+    pub fn last_backup_at(&self) -> Option<Timestamp> {
+        Some(Timestamp(self.remote.backups.timestamp_ms)).filter(|time| time.0 > 0)
     }
 
     /// The topics that had a head when they were deleted for good, and whose objects no broker has reported as deleted. Ascending.
@@ -89,7 +99,12 @@ impl Image {
     }
 
     pub(crate) fn replay_remote_backups(&mut self, record: &proto::RemoteBackupsRecord) {
-        self.remote.oldest_backup_offset = self.remote.oldest_backup_offset.max(record.oldest_offset);
+        let known = &mut self.remote.backups;
+        known.oldest_offset = known.oldest_offset.max(record.oldest_offset);
+        known.sequence = known.sequence.max(record.sequence);
+        if record.timestamp_ms > 0 {
+            known.timestamp_ms = record.timestamp_ms;
+        }
     }
 
     pub(crate) fn replay_remote_purge(&mut self, record: &proto::RemotePurgeRecord) -> Result<(), ReplayError> {
@@ -131,8 +146,7 @@ impl RemoteTables {
     pub fn to_records(&self) -> impl Iterator<Item = Kind> + Send {
         let claims = [(self.incarnation, false), (self.ancestor, true)].into_iter();
         let claims = claims.filter_map(|(id, is_ancestor)| Some(claim_record(id?, is_ancestor)));
-        let oldest_offset = self.oldest_backup_offset;
-        let backups = (oldest_offset > 0).then_some(Kind::RemoteBackups(proto::RemoteBackupsRecord { oldest_offset }));
+        let backups = (self.backups != Default::default()).then_some(Kind::RemoteBackups(self.backups));
         let purges =
             self.purges.iter().map(|id| proto::RemotePurgeRecord { topic_id: id.0.to_vec(), is_pending: true });
         claims.chain(backups).chain(purges.map(Kind::RemotePurge))

@@ -323,14 +323,8 @@ fn parse(json: &'static str, mut more: Vec<ConfigDefinition>) -> Vec<ConfigDefin
     definitions
 }
 
-static BROKER: LazyLock<Vec<ConfigDefinition>> = LazyLock::new(|| {
-    let mut definitions = parse(include_str!("../../schema/broker-configs-4.4.0.json"), own::CONFIGS.to_vec());
-    for definition in &mut definitions {
-        let own = own::DEFAULTS.iter().find(|(name, _)| *name == definition.name);
-        definition.default = own.map(|(_, default)| *default).or(definition.default);
-    }
-    definitions
-});
+static BROKER: LazyLock<Vec<ConfigDefinition>> =
+    LazyLock::new(|| parse(include_str!("../../schema/broker-configs-4.4.0.json"), own::CONFIGS.to_vec()));
 static TOPIC: LazyLock<Vec<ConfigDefinition>> =
     LazyLock::new(|| parse(include_str!("../../schema/topic-configs-4.4.0.json"), vec![INTERNAL_SEGMENT_BYTES]));
 static GROUP: LazyLock<Vec<ConfigDefinition>> =

@@ -87,7 +87,7 @@ pub use support::{ConfigOwner, Support, broker_support, documentation, topic_sup
 pub use tiering::check_remote_change;
 pub use topic::{
     CleanupPolicy, CompressionType, EffectiveTopicConfig, MessageTimestampType, TopicConfig, TopicDefaults,
-    broker_synonym, validate_topic_config,
+    broker_synonym, topic_default, validate_topic_config,
 };
 pub use update_mode::{UpdateMode, dynamic_definition, listener_config, unit_synonyms, update_mode};
 pub use values::ConfigValues;

@@ -4,9 +4,6 @@
 
 use super::definition::{ConfigDefinition, ConfigType};
 
-/// Kafka's configs that have another default here. `docs/COMPATIBILITY.md` gives the reasons.
-pub(super) const DEFAULTS: &[(&str, &str)] = &[("follower.fetch.last.tiered.offset.enable", "true")];
-
 /// By name.
 pub(super) const CONFIGS: &[ConfigDefinition] = &[
     own(
@@ -412,7 +409,7 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         ConfigType::Long,
         "30000",
         "[1,...]",
-        "The time limit of one request to the store.",
+        "The longest time without progress in a request to the store.",
     ),
     own(
         "odradek.remote.secret.key",

@@ -37,7 +37,7 @@ settings! {
         cache_bytes: u64 = "odradek.remote.cache.bytes",
         /// Memory for the parts of all uploads.
         upload_buffer_bytes: u64 = "odradek.remote.upload.buffer.bytes",
-        /// For one request to the store.
+        /// The longest time without progress in a request to the store.
         request_timeout: Duration = "odradek.remote.request.timeout.ms",
         /// How long replaced objects stay for readers.
         delete_delay: Duration = "odradek.remote.delete.delay.ms",
@@ -47,6 +47,11 @@ settings! {
 }
 
 impl RemoteConfig {
+    /// An upload that works and waits for longer than this is too slow.
+    pub fn upload_wait_max(&self) -> Duration {
+        self.loss_max.unwrap_or(UPLOAD_WAIT_WITHOUT_BACKUPS).max(UPLOAD_WAIT_MIN)
+    }
+
     /// The time between two backups of the cluster, and the longest time for which records wait in an active segment. The other half
     /// of `loss_max` is left for the uploads, and for a change of leader.
     pub fn backup_interval(&self) -> Option<Duration> {
@@ -68,6 +73,8 @@ impl StoreSettings {
 }
 
 const BACKUP_INTERVAL_MIN: Duration = Duration::from_millis(250);
+const UPLOAD_WAIT_MIN: Duration = Duration::from_secs(10 * 60);
+const UPLOAD_WAIT_WITHOUT_BACKUPS: Duration = Duration::from_secs(60 * 60);
 
 const SYSTEM: &str = "remote.log.storage.system.enable";
 const URL: &str = "odradek.remote.url";

@@ -66,6 +66,20 @@ pub fn broker_synonym(topic_config: &str) -> impl Iterator<Item = &'static str> 
     synonyms(topic_config).iter().map(|(name, _)| *name)
 }
 
+/// The default that a broker gives a topic's config, in the topic's unit, with the synonym that it comes from. `of_broker` has the
+/// broker's values.
+pub fn topic_default<'a>(
+    topic_config: &str,
+    mut of_broker: impl FnMut(&'static str) -> Option<&'a str>,
+) -> Option<(&'static str, String)> {
+    let (name, unit, text) =
+        synonyms(topic_config).iter().find_map(|(name, unit)| Some((*name, *unit, of_broker(name)?.trim())))?;
+    match text.parse::<i64>() {
+        Ok(number) if unit > 1 && number > 0 => Some((name, number.saturating_mul(unit).to_string())),
+        _ => Some((name, text.to_owned())),
+    }
+}
+
 fn synonyms(topic_config: &str) -> &'static [(&'static str, i64)] {
     SYNONYMS.iter().find(|(name, _)| *name == topic_config).map_or(&[], |(_, synonyms)| synonyms)
 }
@@ -224,19 +238,16 @@ impl TopicDefaults {
             }
         }
         let mut set = BTreeMap::new();
-        for (topic_config, synonyms) in SYNONYMS {
-            let strongest =
-                synonyms.iter().find_map(|(name, unit)| Some((*name, *unit, reader.get(name)?.value.trim())));
-            let Some((name, unit, text)) = strongest else { continue };
-            let value = match text.parse::<i64>() {
-                Ok(number) if unit > 1 && number > 0 => number.saturating_mul(unit).to_string(),
-                _ => text.to_owned(),
+        for (topic_config, _) in SYNONYMS {
+            let Some((name, value)) = topic_default(topic_config, |name| Some(reader.get(name)?.value.as_str())) else {
+                continue;
             };
             match validate_topic_config(topic_config, &value) {
                 Ok(()) => {
                     set.insert(*topic_config, (name, value));
                 }
                 Err(problem) => {
+                    let text = reader.get(name).map_or("", |entry| entry.value.trim());
                     let known = super::definition::broker_definition(name).is_some_and(|d| d.check(text).is_err());
                     if !known {
                         reader.refuse(name, format!("stands for the topics' {topic_config}: {problem}"));

@@ -79,7 +79,20 @@ pub struct BackupKey {
     pub random: u64,
 }
 
+/// How far a cluster's metadata has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BackupHorizon {
+    /// No backup is written before the metadata has its sequence. 0: the cluster does not reserve them yet.
+    pub sequence: u32,
+    pub metadata_offset: i64,
+}
+
 impl BackupKey {
+    /// Whether the backup is of a later state than this metadata. The cluster was then put back to an earlier one.
+    pub fn is_beyond(&self, horizon: BackupHorizon) -> bool {
+        self.metadata_offset > horizon.metadata_offset || (horizon.sequence > 0 && self.sequence > horizon.sequence)
+    }
+
     /// `None`: no broker writes such a key.
     pub fn parse(text: &str) -> Option<Self> {
         let mut parts = text.split(['/', '-', '.']);

@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Debug};
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use object_store::multipart::{MultipartStore, PartId};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, MultipartId, ObjectMeta, ObjectStore, PutOptions};
 use odradek_common::remote::{
-    RemoteStore, StoreDownload, StoreError, StoreFuture, StoreListing, StoreUpload, StoredObject,
+    RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreFuture, StoreListing, StoreUpload, StoreWrite,
+    StoredObject, WriteProgress,
 };
 
 use crate::PAGE_OBJECTS;
 use crate::failure::{self, misconfigured, of_request};
 use crate::keys::{check_key, check_range, directory_key};
+use crate::progress::PROGRESS;
 use crate::runtime::StoreRuntime;
 
 /// For discarding the parts of a dropped upload. No caller limits that request.
@@ -26,8 +29,95 @@ pub trait BucketClient: ObjectStore + MultipartStore {}
 
 impl<T: ObjectStore + MultipartStore> BucketClient for T {}
 
+/// Servers with S3's protocol differ in what they demand and in what they refuse. A variant is used from the first such response on.
+pub struct BucketClients {
+    plain: Arc<dyn BucketClient>,
+    with_checksums: Option<Arc<dyn BucketClient>>,
+    without_bulk_deletion: Option<Arc<dyn BucketClient>>,
+    needs_checksums: AtomicBool,
+    lacks_bulk_deletion: AtomicBool,
+}
+
+impl BucketClients {
+    pub fn new(plain: Arc<dyn BucketClient>) -> Self {
+        Self {
+            plain,
+            with_checksums: None,
+            without_bulk_deletion: None,
+            needs_checksums: AtomicBool::new(false),
+            lacks_bulk_deletion: AtomicBool::new(false),
+        }
+    }
+
+    pub fn with_variants(
+        plain: Arc<dyn BucketClient>,
+        with_checksums: Arc<dyn BucketClient>,
+        without_bulk_deletion: Arc<dyn BucketClient>,
+    ) -> Self {
+        Self {
+            with_checksums: Some(with_checksums),
+            without_bulk_deletion: Some(without_bulk_deletion),
+            ..Self::new(plain)
+        }
+    }
+
+    fn for_writes(&self) -> &Arc<dyn BucketClient> {
+        match &self.with_checksums {
+            Some(client) if self.needs_checksums.load(Ordering::Relaxed) => client,
+            _ => &self.plain,
+        }
+    }
+
+    fn note_failed_write(&self, error: &object_store::Error) {
+        self.needs_checksums.fetch_or(failure::wants_checksum(error), Ordering::Relaxed);
+    }
+
+    async fn put(&self, path: &Path, body: Bytes) -> object_store::Result<()> {
+        loop {
+            let client = self.for_writes();
+            let Err(error) = client.put_opts(path, body.clone().into(), PutOptions::default()).await else {
+                return Ok(());
+            };
+            self.note_failed_write(&error);
+            if Arc::ptr_eq(client, self.for_writes()) {
+                return Err(error);
+            }
+        }
+    }
+
+    async fn delete(&self, paths: Vec<Path>, action: &str) -> Result<(), StoreError> {
+        let Some(one_by_one) = &self.without_bulk_deletion else { return delete(&*self.plain, paths, action).await };
+        if !self.lacks_bulk_deletion.load(Ordering::Relaxed) {
+            match delete(&*self.plain, paths.clone(), action).await {
+                Err(StoreError { kind: StoreErrorKind::Misconfigured, .. }) => {}
+                result => return result,
+            }
+        }
+        delete(&**one_by_one, paths, action).await?;
+        self.lacks_bulk_deletion.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+async fn delete(client: &dyn BucketClient, paths: Vec<Path>, action: &str) -> Result<(), StoreError> {
+    let mut results = client.delete_stream(stream::iter(paths).map(Ok).boxed());
+    while let Some(result) = results.next().await {
+        if let Err(error) = result
+            && !failure::is_missing_object(&error)
+        {
+            return Err(of_request(action, &error));
+        }
+    }
+    Ok(())
+}
+
+fn write(runtime: &StoreRuntime, work: impl Future<Output = Result<(), StoreError>> + Send + 'static) -> StoreWrite {
+    let progress = WriteProgress::default();
+    StoreWrite { result: runtime.run(PROGRESS.scope(progress.clone(), work)), progress }
+}
+
 pub struct BucketStore {
-    client: Arc<dyn BucketClient>,
+    clients: Arc<BucketClients>,
     runtime: StoreRuntime,
     /// Invariant: empty, or a key and a `/`.
     prefix: String,
@@ -35,9 +125,9 @@ pub struct BucketStore {
 }
 
 impl BucketStore {
-    pub fn new(client: Arc<dyn BucketClient>, prefix: &str, url: String) -> Result<Self, StoreError> {
+    pub fn new(clients: BucketClients, prefix: &str, url: String) -> Result<Self, StoreError> {
         let prefix = directory_key(prefix)?.map(|key| format!("{key}/")).unwrap_or_default();
-        Ok(Self { client, runtime: StoreRuntime::default(), prefix, url })
+        Ok(Self { clients: Arc::new(clients), runtime: StoreRuntime::default(), prefix, url })
     }
 
     fn path(&self, key: &str) -> Result<Path, StoreError> {
@@ -58,18 +148,19 @@ impl Debug for BucketStore {
 }
 
 impl RemoteStore for BucketStore {
-    fn put(&self, key: &str, body: Bytes) -> StoreFuture<()> {
-        let client = self.client.clone();
+    fn put(&self, key: &str, body: Bytes) -> StoreWrite {
+        let clients = self.clients.clone();
         let path = self.path(key);
         let action = format!("put {key}");
-        self.runtime.run(async move {
-            let result = client.put_opts(&path?, body.into(), PutOptions::default()).await;
-            result.map(drop).map_err(|error| of_request(&action, &error))
-        })
+        write(
+            &self.runtime,
+            async move { clients.put(&path?, body).await.map_err(|error| of_request(&action, &error)) },
+        )
     }
 
     fn begin_upload(&self, key: &str) -> StoreFuture<Box<dyn StoreUpload>> {
-        let client = self.client.clone();
+        let clients = self.clients.clone();
+        let client = clients.for_writes().clone();
         let runtime = self.runtime.clone();
         let path = self.path(key);
         let key = key.to_owned();
@@ -77,14 +168,14 @@ impl RemoteStore for BucketStore {
             let path = path?;
             let id = client.create_multipart(&path).await;
             let id = id.map_err(|error| of_request(&format!("begin the upload of {key}"), &error))?;
-            let target = Arc::new(UploadTarget { client, key, path, id });
+            let target = Arc::new(UploadTarget { clients, client, key, path, id });
             Ok(Box::new(BucketUpload { runtime, target, parts: Vec::new(), is_complete: false })
                 as Box<dyn StoreUpload>)
         })
     }
 
     fn get(&self, key: &str, range: Option<Range<u64>>) -> StoreFuture<Box<dyn StoreDownload>> {
-        let client = self.client.clone();
+        let client = self.clients.plain.clone();
         let runtime = self.runtime.clone();
         let path = self.path(key);
         let action = format!("get {key}");
@@ -102,7 +193,7 @@ impl RemoteStore for BucketStore {
     }
 
     fn list(&self, prefix: &str) -> Box<dyn StoreListing> {
-        let client = self.client.clone();
+        let client = self.clients.plain.clone();
         let directory =
             directory_key(prefix).and_then(|key| key.map_or_else(|| parse(&self.prefix), |key| self.path(key)));
         let root = self.prefix.clone();
@@ -123,27 +214,19 @@ impl RemoteStore for BucketStore {
     }
 
     fn delete(&self, keys: Vec<String>) -> StoreFuture<()> {
-        let client = self.client.clone();
+        let clients = self.clients.clone();
         let paths: Result<Vec<Path>, StoreError> = keys.iter().map(|key| self.path(key)).collect();
         let action = match keys.as_slice() {
             [key] => format!("delete {key}"),
             keys => format!("delete {} objects", keys.len()),
         };
-        self.runtime.run(async move {
-            let mut results = client.delete_stream(stream::iter(paths?).map(Ok).boxed());
-            while let Some(result) = results.next().await {
-                if let Err(error) = result
-                    && !failure::is_missing_object(&error)
-                {
-                    return Err(of_request(&action, &error));
-                }
-            }
-            Ok(())
-        })
+        self.runtime.run(async move { clients.delete(paths?, &action).await })
     }
 }
 
 struct UploadTarget {
+    clients: Arc<BucketClients>,
+    /// The one that has begun the upload.
     client: Arc<dyn BucketClient>,
     key: String,
     path: Path,
@@ -159,13 +242,14 @@ struct BucketUpload {
 }
 
 impl StoreUpload for BucketUpload {
-    fn put_part(&mut self, part: Bytes) -> StoreFuture<()> {
+    fn put_part(&mut self, part: Bytes) -> StoreWrite {
         let target = self.target.clone();
         let index = self.parts.len();
         let receipt = Arc::new(OnceLock::new());
         self.parts.push(receipt.clone());
-        self.runtime.run(async move {
+        write(&self.runtime, async move {
             let id = target.client.put_part(&target.path, &target.id, index, part.into()).await;
+            let id = id.inspect_err(|error| target.clients.note_failed_write(error));
             let id = id.map_err(|error| of_request(&format!("put part {} of {}", index + 1, target.key), &error))?;
             receipt.get_or_init(|| id);
             Ok(())
@@ -174,7 +258,7 @@ impl StoreUpload for BucketUpload {
 
     fn complete(mut self: Box<Self>) -> StoreFuture<()> {
         self.runtime.clone().run(async move {
-            let UploadTarget { client, key, path, id } = &*self.target;
+            let UploadTarget { client, key, path, id, .. } = &*self.target;
             let parts: Option<Vec<PartId>> = self.parts.iter().map(|part| part.get().cloned()).collect();
             let parts = parts.ok_or_else(|| failure::unfinished_parts(key))?;
             let result = client.complete_multipart(path, id, parts).await;

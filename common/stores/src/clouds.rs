@@ -6,14 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum};
 use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 use object_store::{BackoffConfig, RetryConfig};
 use odradek_common::remote::{StoreCredentials, StoreEncryption, StoreError, StoreSettings};
 
 use crate::StoreSurroundings;
-use crate::bucket::BucketClient;
+use crate::bucket::BucketClients;
 use crate::credentials::{GoogleRoleProvider, NamedProvider};
 use crate::failure::{misconfigured, root_cause};
 use crate::transport::StoreTransport;
@@ -32,7 +32,7 @@ const RETRIES: RetryConfig = RetryConfig {
     },
 };
 
-type BuiltClient = Result<Arc<dyn BucketClient>, StoreError>;
+type BuiltClient = Result<BucketClients, StoreError>;
 
 pub fn s3(bucket: &str, settings: &StoreSettings, surroundings: StoreSurroundings<'_>) -> BuiltClient {
     let source = source(settings)?;
@@ -59,7 +59,12 @@ pub fn s3(bucket: &str, settings: &StoreSettings, surroundings: StoreSurrounding
     };
     let provider =
         with_s3_source(builder.clone(), source, surroundings)?.build().map_err(refused)?.credentials().clone();
-    Ok(Arc::new(builder.with_credentials(NamedProvider::wrap(source, provider)).build().map_err(refused)?))
+    let builder = builder.with_credentials(NamedProvider::wrap(source, provider));
+    Ok(BucketClients::with_variants(
+        Arc::new(builder.clone().build().map_err(refused)?),
+        Arc::new(builder.clone().with_checksum_algorithm(Checksum::SHA256).build().map_err(refused)?),
+        Arc::new(builder.with_disable_bulk_delete(true).build().map_err(refused)?),
+    ))
 }
 
 fn with_s3_source(
@@ -147,7 +152,9 @@ pub fn google(bucket: &str, settings: &StoreSettings, surroundings: StoreSurroun
             Arc::new(GoogleRoleProvider::new(transport, endpoint)?)
         }
     };
-    Ok(Arc::new(builder.with_credentials(NamedProvider::wrap(source, provider)).build().map_err(refused)?))
+    Ok(BucketClients::new(Arc::new(
+        builder.with_credentials(NamedProvider::wrap(source, provider)).build().map_err(refused)?,
+    )))
 }
 
 pub fn azure(
@@ -167,7 +174,7 @@ pub fn azure(
     }
     let provider = with_azure_source(builder.clone(), source, surroundings)?.build().map_err(refused)?;
     let provider = NamedProvider::wrap(source, provider.credentials().clone());
-    Ok(Arc::new(builder.with_credentials(provider).build().map_err(refused)?))
+    Ok(BucketClients::new(Arc::new(builder.with_credentials(provider).build().map_err(refused)?)))
 }
 
 fn with_azure_source(

@@ -15,7 +15,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use futures::Stream;
 use odradek_common::remote::{
-    RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreFuture, StoreListing, StoreUpload, StoredObject,
+    RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreFuture, StoreListing, StoreUpload, StoreWrite,
+    StoredObject, WriteProgress,
 };
 
 use self::staging::{StagedFile, StoreRoot};
@@ -59,12 +60,15 @@ impl Debug for DirectoryStore {
 }
 
 impl RemoteStore for DirectoryStore {
-    fn put(&self, key: &str, body: Bytes) -> StoreFuture<()> {
-        self.run("put", key, move |root, key| {
+    fn put(&self, key: &str, body: Bytes) -> StoreWrite {
+        let progress = WriteProgress::default();
+        let written = progress.clone();
+        let result = self.run("put", key, move |root, key| {
             let staged = StagedFile::create(root, key)?;
-            staged.write_at(&body, 0)?;
+            staged.write_at(&body, 0, &written)?;
             staged.publish()
-        })
+        });
+        StoreWrite { result, progress }
     }
 
     fn begin_upload(&self, key: &str) -> StoreFuture<Box<dyn StoreUpload>> {
@@ -216,16 +220,19 @@ impl DirectoryUpload {
 }
 
 impl StoreUpload for DirectoryUpload {
-    fn put_part(&mut self, part: Bytes) -> StoreFuture<()> {
+    fn put_part(&mut self, part: Bytes) -> StoreWrite {
         let position = self.bytes;
         self.bytes += part.len() as u64;
         let missing = self.parts_missing.clone();
         missing.fetch_add(1, Ordering::SeqCst);
-        self.run(move |staged| {
-            staged.write_at(&part, position).map_err(|error| of_file("put", &staged.target, &error))?;
+        let progress = WriteProgress::default();
+        let written = progress.clone();
+        let result = self.run(move |staged| {
+            staged.write_at(&part, position, &written).map_err(|error| of_file("put", &staged.target, &error))?;
             missing.fetch_sub(1, Ordering::SeqCst);
             Ok(())
-        })
+        });
+        StoreWrite { result, progress }
     }
 
     fn complete(self: Box<Self>) -> StoreFuture<()> {

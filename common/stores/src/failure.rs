@@ -7,7 +7,7 @@ use std::error::Error;
 use http::StatusCode;
 use object_store::RetryError;
 use object_store::client::{HttpError, HttpErrorKind};
-use odradek_common::remote::StoreErrorKind::{Denied, Misconfigured, NotFound, Throttled, Unavailable};
+use odradek_common::remote::StoreErrorKind::{Archived, Denied, Misconfigured, NotFound, Throttled, Unavailable};
 use odradek_common::remote::{StoreError, StoreErrorKind};
 
 const CODE_BYTES_MAX: usize = 64;
@@ -42,6 +42,14 @@ pub fn of_credentials(source: &str, error: &(dyn Error + 'static)) -> StoreError
 pub fn is_missing_object(error: &object_store::Error) -> bool {
     let code = find::<RetryError>(error).and_then(RetryError::body).and_then(code_in);
     matches!(error, object_store::Error::NotFound { .. }) && !matches!(code, Some("NoSuchBucket" | "ContainerNotFound"))
+}
+
+/// A bucket with Object Lock refuses a write without a checksum. All servers name MD5 as one that they would take.
+pub fn wants_checksum(error: &object_store::Error) -> bool {
+    find::<RetryError>(error).is_some_and(|response| {
+        response.status() == Some(StatusCode::BAD_REQUEST)
+            && response.body().is_some_and(|body| body.to_ascii_uppercase().contains("MD5"))
+    })
 }
 
 pub fn is_range_behind_object(error: &object_store::Error) -> bool {
@@ -97,6 +105,9 @@ pub fn of_status(status: StatusCode, code: Option<&str>) -> StoreError {
 fn meaning(status: u16, code: &str) -> (StoreErrorKind, &'static str) {
     match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (NotFound, "the bucket does not exist"),
+        (_, "InvalidObjectState" | "BlobArchived" | "BlobBeingRehydrated") => {
+            (Archived, "the object is archived; restore it, and remove the bucket's lifecycle rule")
+        }
         (_, "NoSuchUpload") => (Unavailable, "the store has discarded the upload"),
         (_, "InvalidAccessKeyId" | "SignatureDoesNotMatch" | "AuthenticationFailed" | "InvalidToken")
         | (_, "InvalidIdentityToken")

@@ -14,7 +14,9 @@ mod credentials;
 mod directory;
 mod failure;
 mod keys;
+mod listing;
 mod probe;
+mod progress;
 mod runtime;
 mod transport;
 

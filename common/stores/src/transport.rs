@@ -1,6 +1,6 @@
 //! The HTTP client below `object_store`: pooled HTTP/1.1 connections, streamed bodies, and TLS by rustls.
 //!
-//! It follows no redirection and uses no proxy. Only connecting has a timeout, because callers limit whole requests.
+//! It follows no redirection and uses no proxy. Only connecting has a timeout, because callers time the rest.
 
 use std::error::Error;
 use std::io;
@@ -20,8 +20,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector a
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use object_store::ClientOptions;
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse, HttpResponseBody,
-    HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use odradek_common::remote::StoreError;
 use rustls::pki_types::pem::PemObject;
@@ -32,6 +31,8 @@ use tokio_rustls::TlsConnector;
 use tower::{Service, ServiceExt};
 
 use crate::failure::{find, misconfigured, root_cause, unavailable};
+use crate::listing::{is_listing, without_foreign_keys};
+use crate::progress::CountedBody;
 
 /// For the lookup, the connection and the handshake together.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,10 +41,13 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 const IDLE_CONNECTIONS_MAX: usize = 32;
 /// A download holds up to four such buffers: one being filled, two in hyper's channel, and one in its feed.
 const READ_BUFFER_BYTES: usize = 128 << 10;
+/// The kernel would take megabytes of a write at once, and hide its progress on a slow link. Bytes in flight do not count.
+#[cfg(target_os = "linux")]
+const UNSENT_BYTES_MAX: u32 = 256 << 10;
 
 #[derive(Clone, Debug)]
 pub struct StoreTransport {
-    client: Client<StoreDialer, HttpRequestBody>,
+    client: Client<StoreDialer, CountedBody>,
     is_loopback_only: bool,
 }
 
@@ -86,7 +90,13 @@ impl HttpService for StoreTransport {
         }
         let agent = HeaderValue::from_static(concat!("odradek/", env!("CARGO_PKG_VERSION")));
         request.headers_mut().entry(USER_AGENT).or_insert(agent);
-        match self.client.request(request).await {
+        let is_listing = is_listing(request.uri());
+        match self.client.request(request.map(CountedBody::new)).await {
+            Ok(response) if is_listing && response.status().is_success() => {
+                let (parts, body) = response.into_parts();
+                let xml = body.collect().await.map_err(|error| broken(&peer, &error))?.to_bytes();
+                Ok(HttpResponse::from_parts(parts, without_foreign_keys(&String::from_utf8_lossy(&xml)).into()))
+            }
             Ok(response) => {
                 Ok(response.map(|body| HttpResponseBody::new(body.map_err(move |error| broken(&peer, &error)))))
             }
@@ -149,6 +159,8 @@ type DialError = Box<dyn Error + Send + Sync>;
 impl StoreDialer {
     async fn dial(self, uri: Uri) -> Result<Box<dyn StoreSocket>, DialError> {
         let socket = self.tcp.oneshot(uri.clone()).await?.into_inner();
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&socket).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
         if uri.scheme_str() == Some("http") {
             return Ok(Box::new(socket));
         }

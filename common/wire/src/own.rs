@@ -52,8 +52,8 @@ pub const REMOVE_STRAYS: u32 = 10_022;
 pub const OFFSET_COPIED_FROM: u32 = 10_011;
 /// In DescribeQuorum. The response has the ids of the brokers whose metadata belongs to another history than the controllers'.
 pub const DIVERGED_BROKERS: u32 = 10_030;
-/// In DescribeQuorum. The response has an `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions` and
-/// `open_losses`.
+/// In DescribeQuorum. The response has an `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions`,
+/// `open_losses` and `remote_backup_timestamp_ms`.
 pub const NODE_CONDITIONS: u32 = 10_031;
 /// In a partition of ListOffsets: share groups with their start offsets, as [`share_delays_field`] writes them. The response has two
 /// numbers for each: the records that are known not to be due yet, or -1 for a group without delays; and the due time of its first
@@ -74,6 +74,9 @@ pub const MIRROR_REPORTS: u32 = 10_050;
 pub const MIRROR_COMMIT: u32 = 10_051;
 /// In an offset's record of `__consumer_offsets`, without content: a mirror has committed it, and not a client.
 pub const OFFSET_MIRRORED: u32 = 10_052;
+/// In a partition of ListOffsets for the first local offset, from a follower. The response has the producer state at that offset, as
+/// a snapshot file has it, unless the leader lacks that.
+pub const START_PRODUCERS: u32 = 10_080;
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
 

@@ -5,6 +5,7 @@
 //! records that groups have missed. They repeat their reports, so a known one changes nothing.
 
 use odradek_common::api_error::ApiError;
+use odradek_common::remote::RemoteHeadKind;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicIdPartition};
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy};
 use odradek_metadata::{Image, PartitionRegistration};
@@ -99,6 +100,17 @@ impl Draft {
                 if loss.cause != LossCause::Cut {
                     return;
                 }
+                // A follower keeps uploaded records that it could not find in the store. Only the leader tells whether they are lost.
+                if partition
+                    .remote
+                    .as_ref()
+                    .is_some_and(|head| head.kind == RemoteHeadKind::Tier && loss.to <= Some(head.end))
+                {
+                    let overlaps =
+                        |one: &&Loss| one.cause == LossCause::LostObject && one.from < loss.to && loss.from < one.to;
+                    let Some(known) = self.image.losses().of_partition(at).rfind(overlaps).cloned() else { return };
+                    return self.write_loss(completed(known, &Loss { from: None, to: None, ..loss }));
+                }
                 // A mirrored log is cut with an operator's permission, or is copied again from its source.
                 loss.is_acknowledged = topic.mirrored().is_some();
             }
@@ -167,7 +179,7 @@ impl Draft {
         self.add_loss(loss);
     }
 
-    fn add_loss(&mut self, mut loss: Loss) {
+    pub(crate) fn add_loss(&mut self, mut loss: Loss) {
         let ledger = self.image.losses();
         let event = Event::LossRecorded { topic: loss.topic.clone(), partition: loss.partition.partition };
         let is_open = !loss.is_acknowledged;

@@ -29,6 +29,9 @@ pub struct CommitRemote {
     pub purged_topics: Vec<TopicId>,
     /// The metadata offset of the oldest backup in the store. Ignored unless it is later than the known one.
     pub oldest_backup_offset: i64,
+    /// The sequence of a backup that is about to be written, and the time of one that was. 0: no news. Both need record level 4.
+    pub backup_sequence: u32,
+    pub backup_timestamp_ms: i64,
 }
 
 /// The next head of one partition.
@@ -61,9 +64,8 @@ impl Decider {
         if let Some(incarnation) = request.claimed_incarnation.filter(|_| draft.image.remote_incarnation().is_none()) {
             draft.push(claim_record(incarnation, false));
         }
-        let oldest_offset = request.oldest_backup_offset;
-        if (draft.image.oldest_backup_offset() + 1..=self.overlay.offset()).contains(&oldest_offset) {
-            draft.push(Kind::RemoteBackups(proto::RemoteBackupsRecord { oldest_offset }));
+        if let Some(news) = backup_news(&self.overlay, request) {
+            draft.push(Kind::RemoteBackups(news));
         }
         let results = request.heads.iter().map(|change| swap_head(&mut draft, request.broker_id, change)).collect();
         for id in &request.purged_topics {
@@ -88,6 +90,20 @@ impl Decider {
         }
         Ok(())
     }
+}
+
+fn backup_news(image: &Image, request: &CommitRemote) -> Option<proto::RemoteBackupsRecord> {
+    let mut news = proto::RemoteBackupsRecord::default();
+    if (image.oldest_backup_offset() + 1..=image.offset()).contains(&request.oldest_backup_offset) {
+        news.oldest_offset = request.oldest_backup_offset;
+    }
+    if image.records_losses() {
+        news.timestamp_ms = request.backup_timestamp_ms.max(0);
+        if request.backup_sequence > image.backup_horizon().sequence {
+            news.sequence = request.backup_sequence;
+        }
+    }
+    (news != proto::RemoteBackupsRecord::default()).then_some(news)
 }
 
 fn swap_head(draft: &mut Draft, broker: BrokerId, change: &RemoteHeadChange) -> Result<(), ErrorCode> {

@@ -62,6 +62,8 @@ pub struct StoredTopic {
     /// The highest leader epoch of its partitions.
     pub last_epoch: LeaderEpoch,
     pub heads: BTreeMap<PartitionIndex, RemoteHead>,
+    /// The offsets before the end of a head whose objects are missing.
+    pub lost: BTreeMap<PartitionIndex, std::ops::Range<Offset>>,
 }
 
 /// A credential of a backup.
@@ -155,9 +157,16 @@ impl Decider {
         if let (Some(stored), None) = (&topic.stored, topic.stray_epoch) {
             // The preview of the restore has shown where each partition ends.
             for partition in (first..topic.partitions).map(|index| PartitionIndex(index as i32)) {
+                let at = TopicIdPartition { topic_id: topic.id, partition };
                 let from = Some(stored.heads.get(&partition).map_or(Offset::ZERO, |head| head.end));
-                let loss = Loss::new(LossCause::Restore, TopicIdPartition { topic_id: topic.id, partition });
-                draft.note_loss(Loss { from, is_acknowledged: true, ..loss });
+                draft.note_loss(Loss { from, is_acknowledged: true, ..Loss::new(LossCause::Restore, at) });
+                // An entry of an earlier restore of this topic must not take it in.
+                if let Some(lost) = stored.lost.get(&partition).filter(|lost| !lost.is_empty())
+                    && draft.image.records_losses()
+                {
+                    let loss = Loss::of_range(LossCause::LostObject, at, lost.clone());
+                    draft.add_loss(Loss { topic: topic.name.clone(), ..loss });
+                }
             }
         }
         Ok(count)

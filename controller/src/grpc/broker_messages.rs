@@ -162,6 +162,8 @@ pub(super) fn remote_commit(request: proto::CommitRemoteRequest) -> Result<Commi
         claimed_incarnation: claim.map(|bytes| uuid(bytes, "claimed_incarnation")).transpose()?,
         purged_topics: uuids(&request.purged_topics, "purged_topics")?,
         oldest_backup_offset: request.oldest_backup_offset,
+        backup_sequence: request.backup_sequence,
+        backup_timestamp_ms: request.backup_timestamp_ms,
         heads: request.heads.into_iter().map(head_change).collect::<Result<_, _>>()?,
     })
 }

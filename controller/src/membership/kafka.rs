@@ -49,10 +49,14 @@ impl QuorumCall<'_> {
             let response = request.map(|request| {
                 let mut response = quorum::answer(&known, self.listener, self.version, &request);
                 if own::field(&request.unknown_tagged_fields, own::NODE_CONDITIONS).is_some() {
-                    let node_conditions = crate::quorum::node_conditions(&steward.world, &steward.node);
-                    let open_losses = odradek_client::cluster::losses::open(&steward.node.view.image());
-                    let data =
-                        QuorumStatusResponse { node_conditions, open_losses, ..Default::default() }.encode_to_vec();
+                    let image = steward.node.view.image();
+                    let status = QuorumStatusResponse {
+                        node_conditions: crate::quorum::node_conditions(&steward.world, &steward.node),
+                        open_losses: odradek_client::cluster::losses::open(&image),
+                        remote_backup_timestamp_ms: image.last_backup_at().map_or(0, |time| time.0),
+                        ..Default::default()
+                    };
+                    let data = status.encode_to_vec();
                     response
                         .unknown_tagged_fields
                         .push(RawTaggedField { tag: own::NODE_CONDITIONS, data: data.into() });

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use odradek_common::time::Instant;
+use odradek_common::time::{Instant, Timestamp};
 use odradek_metadata::features::METADATA_VERSION;
 use odradek_metadata::{BrokerRegistration, Image};
 use odradek_node::metrics::Metric;
@@ -60,6 +60,12 @@ pub(super) fn of_image(image: &Image) -> Vec<Metric> {
         .into_iter()
         .chain([losses, states, levels, version.of(image.feature_level(METADATA_VERSION).into())])
         .collect()
+}
+
+pub(super) fn of_backups(image: &Image, now: Timestamp) -> Option<Metric> {
+    let age_ms = now.0.saturating_sub(image.last_backup_at()?.0).max(0);
+    let age = Metric::gauge("odradek_remote_backup_age_seconds", "The age of the newest backup in the object store.");
+    Some(age.of(age_ms as f64 / 1_000.0))
 }
 
 pub(super) fn of_loading(activity: &ControllerActivity, now: Instant) -> Vec<Metric> {

@@ -1,7 +1,10 @@
 //! Tiered storage with real processes: one topic's life in a directory, a restore, and a large segment in a real S3 server.
 
 pub mod disasters;
+mod evidence;
+mod outages;
 mod restore;
+mod restore_truth;
 mod s3;
 mod tools;
 
@@ -103,7 +106,11 @@ fn local_segments(cluster: &Cluster, broker: i32) -> anyhow::Result<Vec<i64>> {
 fn check_metrics(broker: &Node) -> anyhow::Result<()> {
     let page = fs::read_to_string(repository().join("docs/METRICS.md"))?;
     let section = page.split("\n## ").find(|section| section.starts_with("Tiered storage")).context("a section")?;
-    let rows = section.lines().filter_map(|line| line.strip_prefix("| `")?.split_once("` | ")).skip(1);
+    let rows = section
+        .lines()
+        .take_while(|line| !line.starts_with("| `odradek_"))
+        .filter_map(|line| line.strip_prefix("| `")?.split_once("` | "))
+        .skip(1);
     let documented: BTreeSet<_> =
         rows.filter_map(|(name, rest)| Some((name.trim_end_matches("_total"), rest.split_once(' ')?.0))).collect();
     let scrape = scraped(broker)?;
@@ -260,7 +267,8 @@ fn a_tiered_topic_keeps_its_records_through_failures_and_leaves_no_objects() -> 
     let store = tempfile::tempdir()?;
     let spec = tiered(3, &format!("file://{}", store.path().display()))
         .set("transaction.state.log.num.partitions", 1)
-        .set("transaction.state.log.min.isr", 1);
+        .set("transaction.state.log.min.isr", 1)
+        .set("follower.fetch.last.tiered.offset.enable", true);
     spec.run(|cluster| {
         let new = NewTopic::assigned(TOPIC, &[&[1, 2, 3]]).config("segment.bytes", SEGMENT_BYTES);
         cluster.client().create_topic(&new)?;

@@ -91,7 +91,17 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-terminal", &["odradek-client"]),
         ("odradek-broker-core", &["odradek-common", "odradek-records", "odradek-wire", "odradek-metadata"]),
         ("odradek-broker-storage", &["odradek-common", "odradek-records"]),
-        ("odradek-remote", &["odradek-common", "odradek-broker-storage", "odradek-node", "odradek-client"]),
+        (
+            "odradek-remote",
+            &[
+                "odradek-common",
+                "odradek-proto",
+                "odradek-broker-core",
+                "odradek-broker-storage",
+                "odradek-node",
+                "odradek-client",
+            ],
+        ),
         ("odradek-stores", &["odradek-common"]),
         (
             "odradek-controller",

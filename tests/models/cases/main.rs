@@ -4,4 +4,5 @@ mod quorum;
 mod reconciliation;
 mod replication;
 mod share_partitions;
+mod tiering;
 mod transactions;

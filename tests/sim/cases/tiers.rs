@@ -76,3 +76,8 @@ fn a_download_outlives_its_fetch() {
 fn a_moved_log_knows_the_producers_of_its_tiered_records() {
     play("tiered-move");
 }
+
+#[test]
+fn a_replica_is_rebuilt_without_the_store() {
+    play("rebuild-in-outage");
+}

@@ -4,6 +4,7 @@
 //! [`Conservation`] judges the records, and `commands` compares each preview with its command.
 
 mod commands;
+mod store;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -13,7 +14,7 @@ use odradek_common::rng::Rng;
 use odradek_test_disks::{Crash, MemFs};
 
 use crate::client::{BatchOptions, RecordToSend};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Shape};
 use crate::faults::{self, Fault, HEALING_MAX};
 use crate::oracle::conservation::Conservation;
 use crate::workload::JobContext;
@@ -62,6 +63,15 @@ const REPERTOIRE: &[(u64, &str, Mistake)] = &[
     (4, "fault", ErringOperator::meet_faults),
 ];
 
+/// Added for tiered topics.
+const STORE_REPERTOIRE: &[(u64, &str, Mistake)] = &[
+    (4, "store unmounted or mounted", store::toggle_mount),
+    (5, "objects expired", store::expire_objects),
+    (2, "store copied", store::copy),
+    (2, "store taken over", store::take_over),
+];
+const TIERED: &[(&str, &str)] = &[("remote.storage.enable", "true"), ("local.retention.ms", "4000")];
+
 struct ErringOperator {
     records: Rc<Conservation>,
     snapshots: BTreeMap<String, MemFs>,
@@ -70,8 +80,21 @@ struct ErringOperator {
 }
 
 pub fn run(cluster: &mut Cluster<'_>) {
+    play(cluster, REPERTOIRE, &[]);
+}
+
+/// Its deleted topics can be restored until the end.
+pub fn tiered_cluster(seed: u64, shape: Shape, settings: &[&str]) -> Cluster<'static> {
+    Cluster::tiered(seed, shape, &[settings, &["odradek.topic.undelete.ms=86400000"]].concat())
+}
+
+pub fn run_with_store(cluster: &mut Cluster<'_>) {
+    play(cluster, &[REPERTOIRE, STORE_REPERTOIRE].concat(), TIERED);
+}
+
+fn play(cluster: &mut Cluster<'_>, repertoire: &[(u64, &str, Mistake)], configs: &'static [(&str, &str)]) {
     let mut operator = ErringOperator { records: Rc::default(), snapshots: BTreeMap::new(), clones: BTreeMap::new() };
-    commands::create_topics(cluster);
+    commands::create_topics(cluster, configs);
     for (topic, ..) in TOPICS {
         let bootstrap = cluster.bootstrap();
         let history = cluster.history.clone();
@@ -80,7 +103,7 @@ pub fn run(cluster: &mut Cluster<'_>) {
     }
     cluster.run_for(Duration::from_secs(2));
     for _ in 0..6 + cluster.rng.below(12) {
-        let mistakes = REPERTOIRE.iter().flat_map(|entry| std::iter::repeat_n(entry, entry.0 as usize));
+        let mistakes = repertoire.iter().flat_map(|entry| std::iter::repeat_n(entry, entry.0 as usize));
         let (_, name, mistake) = *draw(cluster, &Vec::from_iter(mistakes));
         cluster.note(format_args!("the operator's turn: {name}"));
         cluster.count_fault(name);
@@ -233,6 +256,7 @@ impl ErringOperator {
     /// Starts everything and takes back what can be taken back. The cluster has to do the rest.
     fn repair(&mut self, cluster: &mut Cluster<'_>) {
         cluster.note("the operator stops erring");
+        cluster.store.set_mounted(true);
         brokers(cluster).iter().for_each(|name| self.end_clone_of(cluster, name));
         commands::recommission_all(cluster);
         cluster.run_for(Duration::from_secs(5));

@@ -141,6 +141,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: crate::erring::run,
     },
     Scenario {
+        name: "erring-store",
+        about: "the same with tiered topics, whose store is also unmounted, expired, copied and taken over",
+        brokers: 4,
+        start: crate::erring::tiered_cluster,
+        run: crate::erring::run_with_store,
+    },
+    Scenario {
         name: "mirror",
         about: "two clusters: a mirror is promoted or fails over, is reversed, and takes the clients back",
         brokers: 3,

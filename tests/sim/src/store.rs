@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_common::remote::{
-    RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreFuture, StoreListing, StoreUpload, StoredObject,
+    RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreFuture, StoreListing, StoreUpload, StoreWrite,
+    StoredObject, WriteProgress,
 };
 use odradek_common::rng::{Rng, SplitMix64};
 use parking_lot::Mutex;
@@ -78,6 +79,8 @@ impl StoreFault {
 
 struct StoreState {
     objects: BTreeMap<String, Bytes>,
+    /// The store's own objects, while `objects` is the empty mount point.
+    unmounted: Option<BTreeMap<String, Bytes>>,
     rng: SplitMix64,
     now: Duration,
     fault: Option<StoreFault>,
@@ -133,6 +136,7 @@ impl SimStore {
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StoreState {
             objects: BTreeMap::new(),
+            unmounted: None,
             rng: SplitMix64::new(seed ^ 0x6275_636b_6574),
             now: Duration::ZERO,
             fault: None,
@@ -162,6 +166,27 @@ impl SimStore {
 
     pub fn set_fault(&self, fault: Option<StoreFault>) {
         self.0.lock().fault = fault;
+    }
+
+    /// Requests go to an empty mount point, whose objects vanish when the store is back.
+    pub fn set_mounted(&self, is_mounted: bool) {
+        let state = &mut *self.0.lock();
+        let own = state.unmounted.take().unwrap_or_else(|| std::mem::take(&mut state.objects));
+        if is_mounted {
+            state.objects = own;
+        } else {
+            state.unmounted = Some(own);
+        }
+    }
+
+    pub fn is_mounted(&self) -> bool {
+        self.0.lock().unmounted.is_none()
+    }
+
+    /// Those of the store itself, mounted or not.
+    pub fn own_objects(&self) -> BTreeMap<String, Bytes> {
+        let state = self.0.lock();
+        state.unmounted.as_ref().unwrap_or(&state.objects).clone()
     }
 
     /// Makes writes of keys with this suffix wait. `None` lets them go on, whatever fault has begun meanwhile.
@@ -261,8 +286,8 @@ impl SimStore {
 }
 
 impl RemoteStore for SimStore {
-    fn put(&self, key: &str, body: Bytes) -> StoreFuture<()> {
-        Box::pin(self.clone().write(key.to_owned(), body))
+    fn put(&self, key: &str, body: Bytes) -> StoreWrite {
+        StoreWrite { result: Box::pin(self.clone().write(key.to_owned(), body)), progress: WriteProgress::default() }
     }
 
     fn begin_upload(&self, key: &str) -> StoreFuture<Box<dyn StoreUpload>> {
@@ -317,10 +342,10 @@ struct SimUpload {
 }
 
 impl StoreUpload for SimUpload {
-    fn put_part(&mut self, part: Bytes) -> StoreFuture<()> {
+    fn put_part(&mut self, part: Bytes) -> StoreWrite {
         self.body.extend_from_slice(&part);
         let store = self.store.clone();
-        Box::pin(async move { store.arrive().await })
+        StoreWrite { result: Box::pin(async move { store.arrive().await }), progress: WriteProgress::default() }
     }
 
     fn complete(self: Box<Self>) -> StoreFuture<()> {

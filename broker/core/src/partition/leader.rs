@@ -388,6 +388,11 @@ impl LeaderState {
         active.map(|follower| follower.log_start).fold(own, Offset::min)
     }
 
+    /// The first local offset of each follower. `None`: it has not fetched in this leadership.
+    pub fn follower_starts(&self) -> impl Iterator<Item = (BrokerId, Option<Offset>)> {
+        self.followers.iter().map(|follower| (follower.id, follower.log_end.and(Some(follower.log_start))))
+    }
+
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
     }

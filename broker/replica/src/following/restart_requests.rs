@@ -6,24 +6,24 @@ use odradek_common::TopicIdPartition;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::partition::FetchedFrom;
+use crate::partition::RefusedFetch;
 
 /// Each partition is listed once, with the fetch that its leader has refused, if there is one.
 #[derive(Debug, Default)]
 pub struct RestartRequests {
-    waiting: Mutex<BTreeMap<TopicIdPartition, Option<FetchedFrom>>>,
+    waiting: Mutex<BTreeMap<TopicIdPartition, Option<RefusedFetch>>>,
     notify: Notify,
 }
 
 impl RestartRequests {
-    pub fn push(&self, partition: TopicIdPartition, refused: Option<FetchedFrom>) {
+    pub fn push(&self, partition: TopicIdPartition, refused: Option<RefusedFetch>) {
         let mut waiting = self.waiting.lock();
         let known = waiting.entry(partition).or_default();
-        *known = refused.or(*known);
+        *known = refused.or(known.take());
         self.notify.notify_one();
     }
 
-    pub fn take(&self) -> Option<(TopicIdPartition, Option<FetchedFrom>)> {
+    pub fn take(&self) -> Option<(TopicIdPartition, Option<RefusedFetch>)> {
         self.waiting.lock().pop_first()
     }
 

@@ -13,6 +13,8 @@ pub(crate) struct PartitionConfig {
     pub tiering: Option<TieringConfig>,
     /// The topic is compacted, and the store gets backups of its logs.
     pub is_backed_up: bool,
+    /// Set if the disks keep less than the topic, or did so while it was tiered.
+    pub local_retention: Option<odradek_broker_core::tiering::TotalRetention>,
 }
 
 impl PartitionConfig {

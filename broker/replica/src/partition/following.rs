@@ -87,7 +87,7 @@ pub(crate) enum Cut {
     To(Offset),
     /// Completely, as the leader has deleted all of these records.
     StartAt(Offset),
-    /// Completely, as the records up to the head's end are in tiered storage.
+    /// Completely, as its records are in tiered storage.
     AtHead(Box<HeadCut>),
 }
 
@@ -274,12 +274,15 @@ impl Partition {
             }
             Cut::AtHead(cut) if !cut.applies_to(log) => return Ok(false),
             Cut::AtHead(cut) => {
-                let to = cut.head.end;
+                let to = cut.at.offset;
                 tracing::info!(
                     event = "log.truncated", partition = %self.name, %from, %to,
-                    "starting at the end of the records in the store"
+                    "starting behind records that are in the store"
                 );
-                log.restart_with_producers(to, &cut.producers, now)?;
+                if let Some(unstored) = cut.unstored {
+                    log.truncate_keeping_tail(unstored, now)?;
+                }
+                log.restart_with_producers(to, &cut.at.producers, now)?;
             }
         }
         self.save(log);

@@ -106,10 +106,11 @@ impl PartitionState {
             log.set_first_own_epoch(mirror.first_own_epoch());
         }
         let is_mirrored = self.is_mirrored();
-        let is_behind_head = !self.continues_head();
-        if !is_behind_head {
+        let continues_head = self.continues_head();
+        if continues_head {
             self.follow_head_start();
         }
+        let is_behind_head = !continues_head || (registration.leader == context.local && self.lacks_outcomes());
         // A new leader that is behind its head counts as a follower of itself until it has started there.
         if registration.leader != context.local || is_behind_head {
             let leader = registration.leader;

@@ -1,25 +1,58 @@
 //! Ends the transactions that were open in a restored topic when it was deleted, and those at the end of remote records whose markers
-//! were lost with the disks. Readers get the outcome of remote records from the store, whatever the marker says. It also ends
+//! were lost with the disks. The latter keep the outcome that the store has for them. It also ends
 //! those that were open at the source when a mirrored topic was promoted.
 //!
 //! Their coordinators may have completed them since, without a marker for this partition. They would hold the last stable offset for
-//! ever, or the commit of the producer's next transaction would make their records visible. So a leader aborts them before it
+//! ever, or the commit of the producer's next transaction would make their records visible. So a leader ends them before it
 //! appends anything else.
 
 use odradek_broker_storage::AppendInfo;
+use odradek_common::ProducerId;
 use odradek_records::EndTxnMarker;
 
 use super::*;
 
+/// The producers whose transactions cross the end of the head, and were aborted. The others were committed.
+#[derive(Debug)]
+pub(super) struct StoredOutcomes {
+    epoch: LeaderEpoch,
+    /// `None`: the object is lost, and all count as aborted.
+    aborted: Option<Vec<ProducerId>>,
+}
+
+impl Partition {
+    /// Whether this replica is to lead, and has to ask the store for outcomes before.
+    pub fn outcome_request(&self, local: BrokerId) -> Option<RemoteRestart> {
+        let inner = self.inner.lock();
+        let Role::Follower { leader, epoch } = inner.role else { return None };
+        let head = *inner.head()?;
+        (leader == local && inner.lacks_outcomes())
+            .then_some(RemoteRestart { following: Following { leader, epoch }, head })
+    }
+
+    pub fn set_stored_outcomes(&self, epoch: LeaderEpoch, aborted: Option<Vec<ProducerId>>) {
+        self.inner.lock().stored_outcomes = Some(Box::new(StoredOutcomes { epoch, aborted }));
+    }
+}
+
 impl PartitionState {
-    /// Aborts the transactions from before `restored_epoch`. After a failure the next tick tries again.
+    /// Whether the log lacks the marker of a transaction with uploaded records. Only those of decided transactions are uploaded.
+    pub(super) fn lacks_outcomes(&self) -> bool {
+        let epoch = self.registration.leader_epoch;
+        let leads = matches!(&self.role, Role::Leader(leader) if leader.leader_epoch() == epoch);
+        let is_told = self.stored_outcomes.as_ref().is_some_and(|outcomes| outcomes.epoch == epoch);
+        let (Some(head), Some(log)) = (self.head(), &self.log) else { return false };
+        !(leads || is_told || head.is_empty() || self.is_mirrored())
+            && log.active_producers().any(|producer| producer.txn_start_offset.is_some_and(|first| first < head.end))
+    }
+
+    /// Ends the transactions from before `restored_epoch`. After a failure the next tick tries again.
     pub(super) fn abort_interrupted(&mut self, context: PartitionContext<'_>, effects: &mut PartitionEffects) {
         let (Some(restored_epoch), Role::Leader(leader), LogEnd::Free) = (self.restored_epoch, &self.role, &self.end)
         else {
             return;
         };
         let epoch = leader.leader_epoch();
-        // Only the records of decided transactions are uploaded.
         let uploaded_end = self.binding_head().filter(|head| !head.is_empty()).map_or(Offset::ZERO, |head| head.end);
         let Some(log) = &mut self.log else { return };
         let is_interrupted = |producer: &ActiveProducer| {
@@ -29,17 +62,20 @@ impl PartitionState {
             producer.txn_start_offset.is_some_and(|first| is_copied || first < uploaded_end || is_old(first))
         };
         let interrupted: Vec<_> = log.active_producers().filter(is_interrupted).collect();
+        let aborted = self.stored_outcomes.as_ref().and_then(|outcomes| outcomes.aborted.as_ref());
         let mut appended = None;
         let mut bytes = 0;
         let outcome = interrupted.iter().try_for_each(|producer| {
             check_room(log, self.checkpoint_owed, Room::None).ok()?;
-            let marker = EndTxnMarker { is_commit: false, coordinator_epoch: producer.coordinator_epoch.max(0) };
+            let is_commit = producer.txn_start_offset.is_some_and(|first| first < uploaded_end)
+                && aborted.is_some_and(|aborted| !aborted.contains(&producer.producer_id));
+            let marker = EndTxnMarker { is_commit, coordinator_epoch: producer.coordinator_epoch.max(0) };
             let batch = marker.batch(producer.producer_id, producer.epoch, context.now.wall);
             let origin = AppendOrigin::Marker { bumped: false, decision: None };
             let info = log.append_as_leader(&batch, epoch, origin, context.now.wall).ok()?;
             tracing::warn!(
                 event = "transaction.interrupted", partition = %log.partition(), producer = %producer.producer_id,
-                "a transaction whose end this partition has missed is aborted in it"
+                is_commit, "a transaction whose end this partition has missed is ended in it"
             );
             bytes += info.bytes;
             appended = Some(info);
@@ -47,6 +83,7 @@ impl PartitionState {
         });
         if outcome.is_some() {
             self.restored_epoch = None;
+            self.stored_outcomes = None;
         }
         if let Some(info) = appended {
             let more = self.on_appended(&AppendInfo { bytes, ..info }, context);

@@ -1,7 +1,10 @@
 //! Retention of a partition's log, beside its readers and its writer: files are looked at and renamed without the partition's
 //! lock, on the disk pool.
 
+use std::ops::Range;
+
 use odradek_broker_storage::{DeferredDelete, LogView};
+use odradek_common::remote::RemoteHead;
 
 use super::*;
 
@@ -9,12 +12,13 @@ use super::*;
 const SEGMENTS_AT_ONCE: usize = 32;
 
 impl Partition {
-    /// Makes damaged indexes anew, then drops some of the segments that retention no longer keeps. `None`: there are none.
-    pub fn delete_old_segments(&self, now: Timestamp) -> Option<DeferredDelete> {
+    /// Makes damaged indexes anew, then drops some of the segments that retention no longer keeps. `None`: there are none. The local
+    /// retention of a tiered partition stops at `stored_end`.
+    pub fn delete_old_segments(&self, now: Timestamp, stored_end: Offset) -> Option<DeferredDelete> {
         self.rebuild_damaged_indexes()?;
         let (view, limits) = {
             let inner = self.inner.lock();
-            (inner.log.as_ref()?.view(), inner.retention_limits())
+            (inner.log.as_ref()?.view(), inner.retention_limits(stored_end))
         };
         let count = self.settle(&view, view.count_old(limits, now, SEGMENTS_AT_ONCE))?;
         if count == 0 {
@@ -23,12 +27,27 @@ impl Partition {
         // Tiering may have been switched on or off meanwhile, and then other segments are the only copies.
         let begin =
             |log: &mut Log, current| if current == limits { log.begin_removal(&view, count, now) } else { Ok(None) };
-        let mut removal = self.with_log_and(PartitionState::retention_limits, begin).flatten()?;
+        let mut removal = self.with_log_and(|inner| inner.retention_limits(stored_end), begin).flatten()?;
         let result = removal.run();
         self.with_log(|log| {
             let deferred = log.complete_removal(removal);
             Ok(result.map(|()| deferred)?)
         })
+    }
+
+    /// The next records that local retention would drop if the store has what the head says.
+    pub fn evictable(&self, now: Timestamp) -> Option<(RemoteHead, Range<Offset>)> {
+        let (view, limits, head) = {
+            let inner = self.inner.lock();
+            let head = *inner.head()?;
+            if head.is_empty() || !inner.config.tiering?.copies {
+                return None;
+            }
+            (inner.log.as_ref()?.view(), inner.retention_limits(head.end), head)
+        };
+        let offsets = view.offsets_of_first(view.count_old(limits, now, SEGMENTS_AT_ONCE).ok()?);
+        let offsets = offsets.start.max(head.start)..offsets.end;
+        (!offsets.is_empty()).then_some((head, offsets))
     }
 
     /// `None`: the log is not open, or has failed.

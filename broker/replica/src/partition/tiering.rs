@@ -36,6 +36,7 @@ pub(crate) struct LedTiers {
     /// `delete.retention.ms`, if the store gets backups of the log.
     pub backup_tombstone_ms: Option<i64>,
     pub retention: TotalRetention,
+    pub has_local_retention: bool,
     /// `false`: the head is a backup with records that the log has lost.
     pub continues_head: bool,
     pub local_start: Offset,
@@ -70,10 +71,14 @@ impl LedTiers {
         if self.backup_tombstone_ms.is_some() { RemoteHeadKind::Backup } else { RemoteHeadKind::Tier }
     }
 
+    /// Whether no `remote.copy.lag.*` lets a closed segment wait.
+    pub fn copies_at_once(&self) -> bool {
+        self.copies() && self.config.is_none_or(TieringConfig::copies_at_once)
+    }
+
     /// Whether the active segment has committed records that would be uploaded if it were closed.
     pub fn has_unsaved_records(&self) -> bool {
-        let is_prompt = self.copies() && self.config.is_none_or(TieringConfig::copies_at_once);
-        is_prompt && self.high_watermark > self.active_base.max(self.upload_start())
+        self.copies_at_once() && self.high_watermark > self.active_base.max(self.upload_start())
     }
 
     /// Whether a closed segment without open transactions waits for its upload.
@@ -89,13 +94,29 @@ pub(crate) struct RemoteRestart {
     pub head: RemoteHead,
 }
 
-/// Replaces a log by an empty one at the end of a head.
+/// An offset at which a log can start, with the producer snapshot of that offset.
+#[derive(Clone, Debug)]
+pub(crate) struct RestartPoint {
+    pub offset: Offset,
+    pub producers: Bytes,
+}
+
+/// A fetch that got OFFSET_MOVED_TO_TIERED_STORAGE.
+#[derive(Clone, Debug)]
+pub(crate) struct RefusedFetch {
+    pub from: FetchedFrom,
+    /// The start of the leader's local log. `None`: the leader is of an earlier release, or lacks the producer state there.
+    pub leader_start: Option<RestartPoint>,
+}
+
+/// Replaces a log by an empty one, at the end of a head or before it.
 #[derive(Clone, Debug)]
 pub(crate) struct HeadCut {
     pub head: RemoteHead,
-    /// The producer snapshot of that offset.
-    pub producers: Bytes,
+    pub at: RestartPoint,
     pub refused: Option<FetchedFrom>,
+    /// The store may lack the log's record at this offset. The log is kept as a tail from there on.
+    pub unstored: Option<Offset>,
 }
 
 impl HeadCut {
@@ -145,6 +166,30 @@ impl Partition {
         Some(FetchedFrom { fetch_offset: position.log_end, last_epoch: position.last_epoch })
     }
 
+    /// The offsets of the local log.
+    pub fn local_offsets(&self) -> Option<std::ops::Range<Offset>> {
+        self.inner.lock().log.as_ref().map(|log| log.log_start()..log.log_end())
+    }
+
+    /// The first local offset of each follower, as far as this leader knows it.
+    pub fn follower_starts(&self) -> Vec<(BrokerId, Option<Offset>)> {
+        match &self.inner.lock().role {
+            Role::Leader(leader) => leader.follower_starts().collect(),
+            _ => Vec::new(),
+        }
+    }
+
+    /// The producer state at `start`, the first local offset. `None`: it is unknown. Call it on the disk pool.
+    pub fn start_producers(&self, start: Offset) -> Option<Bytes> {
+        let (view, first) = {
+            let inner = self.inner.lock();
+            let log = inner.log.as_ref()?;
+            (log.view(), inner.log_start(log))
+        };
+        // Producers that have written only before the partition's start are forgotten without tiering too.
+        view.producers_at_start(start).ok().filter(|snapshot| !snapshot.is_empty() || start == first).map(Bytes::from)
+    }
+
     /// The leader epoch of a local record.
     pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         self.inner.lock().log.as_ref()?.epoch_at(offset)
@@ -164,7 +209,8 @@ impl Partition {
         let log = inner.log.as_ref()?;
         let is_there = log.log_start() == head.end && log.log_end() == head.end;
         let is_refused = refused.is_some_and(|fetched_from| fetched_from.is_current(log));
-        let may_skip = skips_uploaded && !head.is_empty() && head.kind == RemoteHeadKind::Tier;
+        let may_skip =
+            skips_uploaded && inner.config.tiering.is_some() && !head.is_empty() && head.kind == RemoteHeadKind::Tier;
         let is_wanted = !inner.continues_head() && (leader == local || may_skip);
         (is_wanted || (is_refused && !is_there))
             .then_some(RemoteRestart { following: Following { leader, epoch }, head })
@@ -177,7 +223,7 @@ impl Partition {
             let inner = self.inner.lock();
             let copies = inner.config.tiering.is_some_and(|config| config.copies);
             let Some(log) = inner.log.as_ref().filter(|_| copies) else { return false };
-            (log.view(), inner.retention_limits())
+            (log.view(), inner.retention_limits(Offset::ZERO))
         };
         view.is_active_segment_old(limits, now).unwrap_or(false) && self.close_segment(now)
     }
@@ -251,15 +297,15 @@ impl PartitionState {
         Ok((!is_local).then(|| RemoteRead { head: *head, entry: entry.clone() }))
     }
 
-    /// What retention keeps on this broker's disk.
-    pub(super) fn retention_limits(&self) -> RetentionLimits {
+    /// What retention keeps on this broker's disk. The store was seen to have the records up to `stored_end`.
+    pub(super) fn retention_limits(&self, stored_end: Offset) -> RetentionLimits {
         let total = RetentionLimits::of(&self.config.log);
         let uploaded_end = self.head().filter(|head| !head.is_empty()).map(|head| head.end);
         match self.config.tiering.filter(|config| config.copies) {
             Some(config) => RetentionLimits {
                 ms: config.local_retention_ms,
                 bytes: config.local_retention_bytes,
-                uploaded_end: uploaded_end.or(Some(Offset::ZERO)),
+                uploaded_end: Some(uploaded_end.map_or(Offset::ZERO, |end| end.min(stored_end))),
             },
             // Without uploads, local records expire once the older ones in the store have.
             None => RetentionLimits { uploaded_end, ..total },
@@ -282,12 +328,14 @@ impl PartitionState {
             head,
             config: self.config.tiering,
             backup_tombstone_ms: is_backed_up.then_some(self.config.log.delete_retention_ms),
-            // A backup follows the start of its log.
-            retention: if self.head().is_some() {
-                TotalRetention { ms, bytes }
-            } else {
-                TotalRetention { ms: -1, bytes: -1 }
+            retention: match (self.head(), self.config.tiering, self.config.local_retention) {
+                // A backup follows the start of its log.
+                (None, ..) => TotalRetention { ms: -1, bytes: -1 },
+                // After a switch-off the store stands in for the disks.
+                (Some(_), None, Some(local)) => local,
+                _ => TotalRetention { ms, bytes },
             },
+            has_local_retention: self.config.local_retention.is_some(),
             continues_head: head.is_none_or(|head| continues(&head, log)),
             local_start: log.log_start(),
             active_base: log.active_segment_base(),

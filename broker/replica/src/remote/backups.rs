@@ -4,14 +4,20 @@
 //! **Invariant:** every object that a backup in the store names exists. The store keeps the last two backups, so that a restore has
 //! time to read one while the cluster goes on. The metadata has the offset of the older one, and leaders delete only what was given up
 //! before it.
+//!
+//! **Invariant:** the metadata has a backup's sequence before the store has the backup. So a cluster that was put back finds backups
+//! beyond its metadata, however far the offset of that has grown since.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use odradek_broker_core::tiering::evidence::{self, ClaimStanding};
 use odradek_client::cluster::backup::contents::ClusterContents;
 use odradek_client::cluster::backup::file;
+use odradek_client::cluster::backup::safe_offsets::SafeOffsets;
 use odradek_client::relay::{BrokerRoute, Relay};
 use odradek_common::ApiError;
+use odradek_common::config::{TopicConfig, broker_synonym};
 use odradek_common::remote::StoreError;
 use odradek_metadata::Image;
 use odradek_metadata::features::REMOTE_RECORD_LEVEL;
@@ -19,19 +25,24 @@ use odradek_node::log;
 use odradek_node::world::Backoff;
 use odradek_remote::{BackupKey, backups_prefix};
 
-use super::RemoteTier;
 use super::bucket::StoreAccess;
+use super::{RemoteError, RemoteTier};
 use crate::controller::{ControllerChannel, RemoteCommit};
 
 /// The longest time until a broker notices that the backups are its task.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// The wait for coordinators and leaders that do not answer.
 const READ_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 enum BackupError {
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Claim(#[from] RemoteError),
+    #[error("the controllers have not reserved its number")]
+    Unreserved,
     #[error("{}", .0.message)]
     Cluster(ApiError),
     #[error(transparent)]
@@ -48,13 +59,15 @@ impl RemoteTier {
         let check_interval = interval.min(CHECK_INTERVAL_MAX);
         let mut backoff = Backoff::new(check_interval / 8, check_interval);
         let mut pause = check_interval;
+        let mut safe_offsets = None;
         loop {
             world.sleep(pause).await;
             let began = world.instant();
             if !self.is_to_back_up(&self.context.registry.image()) {
                 log::ended("remote.no_backup", "", "the backups are no longer the task of this broker");
                 pause = check_interval;
-            } else if let Err(error) = self.back_up(interval, &*controller).await {
+                safe_offsets = None;
+            } else if let Err(error) = self.back_up(interval, &mut safe_offsets, &*controller).await {
                 report(&error, interval);
                 pause = backoff.next_pause();
             } else {
@@ -70,36 +83,86 @@ impl RemoteTier {
         self.is_steward(image) && (image.remote_incarnation().is_some() || image.topics().any(|one| !one.is_internal()))
     }
 
-    async fn back_up(&self, interval: Duration, controller: &dyn ControllerChannel) -> Result<(), BackupError> {
+    async fn back_up(
+        &self,
+        interval: Duration,
+        safe_offsets: &mut Option<SafeOffsets>,
+        controller: &dyn ControllerChannel,
+    ) -> Result<(), BackupError> {
         if self.context.registry.image().record_level() < REMOTE_RECORD_LEVEL {
             return Err(BackupError::RecordLevel);
         }
         let world = &self.context.world;
-        let incarnation = self.claim.incarnation().await;
+        let incarnation = self.bucket.claim.incarnation().await;
         // Before the metadata is read: a broker that stands still in between cannot put old metadata behind newer.
         let mut stored = self.bucket.list(&backups_prefix(incarnation), BackupKey::parse).await?;
         stored.sort();
+        let horizon = self.context.registry.image().backup_horizon();
+        if evidence::claim_standing(true, &stored, horizon) != ClaimStanding::Held {
+            self.bucket.claim.suspend();
+        }
+        self.bucket.renew_claim().await?;
+        let previous = stored.pop();
+        let sequence = previous.map_or(1, |key| key.sequence.saturating_add(1)).max(horizon.sequence);
+        self.reserve(sequence, controller).await?;
+        let safe_offsets = match safe_offsets {
+            Some(known) => known,
+            None => safe_offsets.insert(self.safe_offsets_after(previous).await),
+        };
         let relay = self.relay(interval.min(READ_TIMEOUT_MAX));
+        let backup_timestamp_ms = world.timestamp().0;
         let mut contents = ClusterContents::read_with_logs(&relay).await.map_err(BackupError::Cluster)?;
         contents.header.interval_ms = u64::try_from(interval.as_millis()).ok();
-        let previous = stored.pop();
-        let key = BackupKey {
-            incarnation,
-            sequence: previous.map_or(1, |key| key.sequence.saturating_add(1)),
-            metadata_offset: contents.header.metadata_offset,
-            random: world.entropy.next_u64(),
-        };
-        let text = world.on_disk(move || file::encode(&contents)).await?;
-        self.bucket.put(&key.to_string(), text.into_bytes()).await?;
-        if !stored.is_empty() {
-            let request = self.bucket.store.delete(stored.iter().map(BackupKey::to_string).collect());
-            // The failure has an alarm of its own, and more backups would not mend it.
-            let Ok(()) = self.bucket.ask(StoreAccess::Delete, request).await else { return Ok(()) };
+        let config = self.bucket.config();
+        let inherited = TopicConfig::NAMES.iter().filter(|name| broker_synonym(name).next().is_some());
+        let defaults = inherited.filter_map(|name| Some(((*name).to_owned(), config.topics.get(name)?.0.to_owned())));
+        contents.header.topic_defaults = defaults.collect();
+        let metadata_offset = contents.header.metadata_offset;
+        let key = BackupKey { incarnation, sequence, metadata_offset, random: world.entropy.next_u64() };
+        let mut memory = std::mem::take(safe_offsets);
+        let encoding = world.on_disk(move || {
+            memory.annotate(&mut contents);
+            (memory, file::encode(&contents))
+        });
+        let text;
+        (*safe_offsets, text) = encoding.await;
+        self.bucket.put(&key.to_string(), text?.into_bytes()).await?;
+        self.bucket.renew_claim().await?;
+        let mut news = RemoteCommit { backup_timestamp_ms, ..RemoteCommit::default() };
+        // A failure has an alarm of its own, and more backups would not mend it.
+        if self.bucket.delete(&stored).await.is_ok() {
+            news.oldest_backup_offset = metadata_offset.min(previous.unwrap_or(key).metadata_offset);
         }
-        let oldest_backup_offset = key.metadata_offset.min(previous.unwrap_or(key).metadata_offset);
         // The next backup makes up for a report that is lost.
-        let _ = controller.commit_remote(RemoteCommit { oldest_backup_offset, ..RemoteCommit::default() }).await;
+        let _ = controller.commit_remote(news).await;
         Ok(())
+    }
+
+    /// Waits until this broker's metadata has the sequence.
+    async fn reserve(&self, sequence: u32, controller: &dyn ControllerChannel) -> Result<(), BackupError> {
+        let is_reserved = || {
+            let image = self.context.registry.image();
+            !image.records_losses() || image.backup_horizon().sequence >= sequence
+        };
+        let mut applied = self.context.applied.clone();
+        if !is_reserved() {
+            let request = RemoteCommit { backup_sequence: sequence, ..RemoteCommit::default() };
+            controller.commit_remote(request).await.map_err(|_| BackupError::Unreserved)?;
+        }
+        let reserved = async { while !is_reserved() && applied.changed().await.is_ok() {} };
+        let _ = self.context.world.timeout(RESERVATION_TIMEOUT, reserved).await;
+        if is_reserved() { Ok(()) } else { Err(BackupError::Unreserved) }
+    }
+
+    /// A backup that cannot be read only delays the first safe offsets.
+    async fn safe_offsets_after(&self, previous: Option<BackupKey>) -> SafeOffsets {
+        let read = async {
+            let request = self.bucket.store.get(&previous?.to_string(), None);
+            let bytes = self.bucket.receive_all(self.bucket.ask(StoreAccess::Read, request).await.ok()?).await.ok()?;
+            let decode = move || Some(SafeOffsets::after(&file::decode(str::from_utf8(&bytes).ok()?, false).ok()?));
+            self.context.world.on_disk(decode).await
+        };
+        read.await.unwrap_or_default()
     }
 
     /// It fails unless this broker has the metadata of the active controller.
@@ -119,7 +182,10 @@ fn report(error: &BackupError, interval: Duration) {
         BackupError::Cluster(_) => {
             "all coordinators of groups must serve; with ACLs, brokers need node certificates or a place in super.users"
         }
-        BackupError::Store(_) | BackupError::Encoding(_) => "`odradek doctor --config FILE` tries the store",
+        BackupError::Unreserved => "see `odradek quorum status`",
+        BackupError::Store(_) | BackupError::Claim(_) | BackupError::Encoding(_) => {
+            "`odradek doctor --config FILE` tries the store"
+        }
     };
     let grace_ms = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX).max(5_000);
     tracing::error!(

@@ -1,6 +1,6 @@
 //! The store as this broker uses it: each request has a timeout, and each failure is counted and raises an alarm with its remedy.
 //!
-//! A timeout is a time without progress, so a large download on a slow link completes.
+//! A timeout is a time without progress, so a large upload or download on a slow link completes.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,19 +9,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_common::config::BrokerConfig;
-use odradek_common::remote::{RemoteStore, StoreDownload, StoreError, StoreErrorKind};
+use odradek_common::remote::{RemoteStore, StoreDownload, StoreError, StoreErrorKind, StoreLocation, StoreWrite};
 use odradek_common::time::Instant;
 use odradek_node::metrics::Counter;
 use odradek_node::{World, log};
-use odradek_remote::{FormatError, ObjectKey};
+use odradek_remote::{FormatError, ObjectKey, StoreClient};
 use parking_lot::Mutex;
 
+use super::claim::StoreClaim;
 use crate::config::ReplicaConfigs;
 
 /// The most keys in one request, as S3 limits them.
 const DELETED_AT_ONCE: usize = 1_000;
 /// No manifest, footer or producer snapshot is larger. A larger object is somebody else's.
 const LOADED_BYTES_MAX: usize = 1 << 30;
+/// The looks at the progress of a write within its timeout.
+const PROGRESS_CHECKS: u32 = 8;
+const ARCHIVE_REMEDY: &str = "restore the archived objects, and remove the lifecycle rule from the bucket";
 
 /// Work that has failed is repeated within this time.
 pub(super) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -33,6 +37,9 @@ pub(crate) enum RemoteError {
     Store(#[from] StoreError),
     #[error("the object {key} is missing or damaged: {reason}")]
     Object { key: Box<ObjectKey>, reason: String },
+    /// The claim has an alarm of its own.
+    #[error("the store is not known to be this cluster's")]
+    Unclaimed,
     /// A local disk has failed, or the local log is damaged.
     #[error("{0}")]
     Local(String),
@@ -76,6 +83,7 @@ pub(crate) struct RemoteCounters {
     pub restarts: WorkCounters,
     /// As of the last scan of the partitions.
     pub deletion_lag: Mutex<DeletionLag>,
+    pub upload_wait: Mutex<Duration>,
 }
 
 /// Segments that have expired and are still in the store.
@@ -98,6 +106,8 @@ impl std::iter::Sum for DeletionLag {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum StoreAccess {
     Read,
+    /// A store may serve the claim and refuse the segments.
+    Claim,
     Write,
     List,
     Delete,
@@ -107,6 +117,7 @@ impl StoreAccess {
     fn name(self) -> &'static str {
         match self {
             Self::Read => "read",
+            Self::Claim => "read the claim",
             Self::Write => "write",
             Self::List => "list",
             Self::Delete => "delete",
@@ -116,7 +127,7 @@ impl StoreAccess {
     fn effect(self) -> &'static str {
         match self {
             Self::Read => "readers of remote records wait",
-            Self::Write => "segments stay on the local disks, which fill up",
+            Self::Claim | Self::Write => "segments stay on the local disks, which fill up",
             Self::List | Self::Delete => "expired objects stay in the store",
         }
     }
@@ -126,6 +137,7 @@ pub(super) struct Bucket {
     pub world: World,
     pub store: Arc<dyn RemoteStore>,
     pub counters: RemoteCounters,
+    pub claim: StoreClaim,
     configs: Arc<ReplicaConfigs>,
     /// The last failure of each kind of request.
     failures: Mutex<BTreeMap<StoreAccess, Instant>>,
@@ -133,7 +145,14 @@ pub(super) struct Bucket {
 
 impl Bucket {
     pub fn new(world: World, store: Arc<dyn RemoteStore>, configs: Arc<ReplicaConfigs>) -> Self {
-        Self { world, store, counters: RemoteCounters::default(), configs, failures: Mutex::default() }
+        Self {
+            world,
+            store,
+            counters: RemoteCounters::default(),
+            claim: StoreClaim::default(),
+            configs,
+            failures: Mutex::default(),
+        }
     }
 
     pub fn config(&self) -> Arc<BrokerConfig> {
@@ -151,13 +170,66 @@ impl Bucket {
         access: StoreAccess,
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        let result = self.timed(request).await;
+        self.note(access, self.timed(request).await)
+    }
+
+    /// Waits for a write. Buffers on its way have taken its last bytes early, so a slow one gets up to one more timeout for them.
+    pub async fn write(&self, mut write: StoreWrite) -> Result<(), StoreError> {
+        let timeout = self.config().remote.request_timeout;
+        let began = self.world.instant();
+        let mut moved_at = began;
+        let mut bytes = 0;
+        let result = loop {
+            if let Ok(result) = self.world.timeout(timeout / PROGRESS_CHECKS, &mut write).await {
+                break result;
+            }
+            let now = self.world.instant();
+            if write.progress.bytes() > bytes {
+                bytes = write.progress.bytes();
+                moved_at = now;
+            } else if now.saturating_since(moved_at) >= timeout + moved_at.saturating_since(began).min(timeout) {
+                let message =
+                    format!("a write has made no progress for {} ms", now.saturating_since(moved_at).as_millis());
+                break Err(StoreError::new(StoreErrorKind::Unavailable, message));
+            }
+        };
+        self.note(StoreAccess::Write, result)
+    }
+
+    /// For reads that bypass the caches. Pass its results through [`Bucket::note`].
+    pub fn client(&self) -> StoreClient {
+        let config = self.config();
+        let location = config.remote_store().map_or(StoreLocation::Directory("".into()), |store| store.location);
+        StoreClient {
+            world: self.world.clone(),
+            store: self.store.clone(),
+            location,
+            timeout: config.remote.request_timeout,
+        }
+    }
+
+    /// Whether the last request of this kind has failed.
+    pub fn is_failing(&self, access: StoreAccess) -> bool {
+        self.failures.lock().contains_key(&access)
+    }
+
+    /// Raises or ends the alarm of these requests.
+    pub fn note<T>(&self, access: StoreAccess, result: Result<T, StoreError>) -> Result<T, StoreError> {
         let name = access.name();
         match &result {
             // The caller knows whether that object should exist.
-            Err(StoreError { kind: StoreErrorKind::NotFound, .. }) if matches!(access, StoreAccess::Read) => {}
+            Err(StoreError { kind: StoreErrorKind::NotFound, .. })
+                if matches!(access, StoreAccess::Read | StoreAccess::Claim) => {}
+            // Reads of other objects succeed meanwhile.
+            Err(error @ StoreError { kind: StoreErrorKind::Archived, .. }) => tracing::error!(
+                event = "remote.object_archived", recurring = "", %error, remedy = ARCHIVE_REMEDY,
+                "an object in the store is archived: its readers wait"
+            ),
             Err(error) => self.fail(access, error),
-            Ok(_) => log::ended("remote.unavailable", name, format_args!("the store answers requests to {name} again")),
+            Ok(_) => {
+                self.failures.lock().remove(&access);
+                log::ended("remote.unavailable", name, format_args!("the store answers requests to {name} again"));
+            }
         }
         result
     }
@@ -183,7 +255,7 @@ impl Bucket {
     }
 
     pub async fn put(&self, key: &str, body: Vec<u8>) -> Result<(), StoreError> {
-        self.ask(StoreAccess::Write, self.store.put(key, body.into())).await
+        self.write(self.store.put(key, body.into())).await
     }
 
     /// Starts to read an object that a head reaches.
@@ -240,9 +312,11 @@ impl Bucket {
         }
     }
 
-    pub async fn delete(&self, keys: &[ObjectKey]) -> Result<(), RemoteError> {
+    /// Reads the claim again before each request.
+    pub async fn delete(&self, keys: &[impl ToString]) -> Result<(), RemoteError> {
         for some in keys.chunks(DELETED_AT_ONCE) {
-            let request = self.store.delete(some.iter().map(ObjectKey::to_string).collect());
+            self.renew_claim().await?;
+            let request = self.store.delete(some.iter().map(ToString::to_string).collect());
             let result = self.ask(StoreAccess::Delete, request).await.map_err(RemoteError::from);
             self.counters.deletions.count(&result);
             result?;
@@ -256,6 +330,7 @@ fn alarm(access: StoreAccess, error: &StoreError) {
         StoreErrorKind::Denied => {
             "renew the credentials, or grant the permission that `odradek doctor --config FILE` names"
         }
+        StoreErrorKind::Archived => ARCHIVE_REMEDY,
         StoreErrorKind::Throttled => "raise the store's limits, or set remote.log.manager.*.max.bytes.per.second",
         StoreErrorKind::NotFound | StoreErrorKind::Misconfigured => {
             "correct odradek.remote.*; `odradek doctor --config FILE` tries them"
@@ -277,7 +352,7 @@ pub(super) fn report(error: &RemoteError) {
         RemoteError::Object { key, reason } => tracing::error!(
             event = "remote.object_lost", recurring = "", grace_ms = 3_000, %key, reason,
             remedy = "put the object back from a version or a backup of the bucket; `odradek remote verify` names its topic and offsets",
-            "an object in the store is missing or damaged: its readers wait, and for a manifest also the uploads"
+            "an object in the store is missing or damaged: its readers wait"
         ),
         RemoteError::Local(reason) => tracing::error!(
             event = "remote.local_failure",
@@ -287,6 +362,6 @@ pub(super) fn report(error: &RemoteError) {
             remedy = "check the log directories; if the log is damaged, move its leadership to another replica",
             "an upload or a remote read fails on this broker's disk"
         ),
-        RemoteError::Store(_) | RemoteError::Superseded => {}
+        RemoteError::Store(_) | RemoteError::Unclaimed | RemoteError::Superseded => {}
     }
 }

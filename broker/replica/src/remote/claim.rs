@@ -1,29 +1,50 @@
-//! Ties the store to this cluster. Nothing is written to it or deleted from it before the claim is confirmed.
+//! Ties the store to this cluster. Nothing is written to it or deleted from it while the claim is not confirmed.
 //!
 //! The first broker with tiered work picks a random *incarnation*, writes `owners/INCARNATION`, and commits the incarnation to the
 //! metadata. All keys of the cluster start with it, so not even a cluster with the same id can touch them. Every broker then looks
 //! for that object: a store without it is the wrong one.
 //!
+//! The claim is a lease. A store may lose its mount or be taken over at any time, so a broker reads the object again before each commit
+//! and each deletion. It also renews the claim on a timer, and then looks for backups that are newer than its metadata.
+//!
 //! A restored cluster shares the store with its ancestor, and reads the objects of that one in place. It deletes none of them before
 //! `odradek remote take-over` has said so by an object below `inherited/`.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
+use odradek_broker_core::tiering::evidence::{self, ClaimStanding};
 use odradek_common::Uuid;
 use odradek_common::remote::{StoreError, StoreErrorKind};
+use odradek_common::time::Instant;
 use odradek_node::log;
 use odradek_node::world::Backoff;
-use odradek_remote::{OWNERS, inherited_incarnation, inherited_prefix, owner_key, owner_text};
-use tokio::sync::{Notify, watch};
+use odradek_remote::{
+    BackupKey, OWNERS, backups_prefix, inherited_incarnation, inherited_prefix, owner_key, owner_text,
+};
+use tokio::sync::{Mutex, Notify, watch};
 
-use super::RemoteTier;
-use super::bucket::StoreAccess;
+use super::bucket::{Bucket, StoreAccess};
+use super::{RemoteError, RemoteTier};
 use crate::controller::{ControllerChannel, RemoteCommit};
+
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct StoreClaim {
     confirmed: watch::Sender<Option<Uuid>>,
     wanted: Notify,
+    /// The number of calls of [`Bucket::renew_claim`]. One read serves all that came before it began.
+    calls: AtomicU64,
+    last_read: Mutex<Option<ClaimReading>>,
+}
+
+#[derive(Debug)]
+struct ClaimReading {
+    calls: u64,
+    began: Instant,
+    is_there: Result<bool, StoreError>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -34,6 +55,10 @@ enum ClaimError {
     Missing(String),
     #[error("another cluster has claimed it by the object {0}")]
     Foreign(String),
+    #[error("the backup {0} is newer than this broker's metadata")]
+    Outdated(BackupKey),
+    #[error("it lacks the latest backups of this cluster, so the brokers have different stores")]
+    StaleCopy,
 }
 
 impl StoreClaim {
@@ -44,50 +69,105 @@ impl StoreClaim {
             if let Some(incarnation) = *confirmed.borrow_and_update() {
                 return incarnation;
             }
-            self.wanted.notify_one();
+            self.check_soon();
             // The sender is a field of `self`.
             let _ = confirmed.changed().await;
+        }
+    }
+
+    pub fn is_confirmed(&self) -> bool {
+        self.confirmed.borrow().is_some()
+    }
+
+    pub fn check_soon(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// Stops all changes until the next check has passed.
+    pub fn suspend(&self) {
+        self.confirmed.send_replace(None);
+        self.check_soon();
+    }
+}
+
+impl Bucket {
+    /// Succeeds if a read that began after this call has found the claim.
+    pub async fn renew_claim(&self) -> Result<(), RemoteError> {
+        let claim = &self.claim;
+        let Some(incarnation) = *claim.confirmed.borrow() else {
+            claim.check_soon();
+            return Err(RemoteError::Unclaimed);
+        };
+        let number = claim.calls.fetch_add(1, Ordering::Relaxed);
+        let mut last = claim.last_read.lock().await;
+        let reading = match last.take_if(|last| last.calls > number) {
+            Some(reading) => reading,
+            None => ClaimReading {
+                calls: claim.calls.load(Ordering::Relaxed),
+                began: self.world.instant(),
+                is_there: self.read_claim(&owner_key(incarnation)).await.map(|text| text.is_some()),
+            },
+        };
+        let reading = last.insert(reading);
+        if !reading.is_there.clone()? {
+            claim.suspend();
+        }
+        // The process may have stood still since.
+        let is_fresh = self.world.instant().saturating_since(reading.began) <= self.landing_time();
+        if is_fresh && claim.is_confirmed() { Ok(()) } else { Err(RemoteError::Unclaimed) }
+    }
+
+    async fn read_claim(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
+        match self.ask(StoreAccess::Claim, self.store.get(key, None)).await {
+            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
+            download => self.receive_all(download?).await.map(Some),
         }
     }
 }
 
 impl RemoteTier {
-    /// Confirms the claim when it is needed for the first time.
+    /// Confirms the claim when it is needed for the first time, and renews it for as long as the broker runs.
     pub(super) async fn keep_claim(self: Arc<Self>, controller: Arc<dyn ControllerChannel>) {
-        self.claim.wanted.notified().await;
+        let world = &self.context.world;
+        let claim = &self.bucket.claim;
+        claim.wanted.notified().await;
         // The same for all attempts, so that failed ones leave one object at most.
-        let proposed = self.context.world.random_uuid();
+        let proposed = world.random_uuid();
         let mut is_proposed = false;
         let mut backoff = Backoff::PEER;
-        let incarnation = loop {
+        loop {
             let result = match self.context.registry.image().remote_incarnation() {
                 Some(incarnation) => self.confirm(incarnation).await.map(|()| Some(incarnation)),
                 None => self.propose(proposed, &mut is_proposed, &*controller).await.map(|()| None),
             };
             match result {
-                Ok(Some(incarnation)) => break incarnation,
+                Ok(Some(incarnation)) => {
+                    log::ended("remote.wrong_store", "", "the store is that of this cluster");
+                    log::ended("remote.newer_backup", "", "the store has no backup that is newer than the metadata");
+                    claim.confirmed.send_if_modified(|known| known.replace(incarnation).is_none());
+                    if is_proposed && incarnation != proposed {
+                        let request = self.bucket.store.delete(vec![owner_key(proposed)]);
+                        is_proposed = self.bucket.ask(StoreAccess::Delete, request).await.is_err();
+                    }
+                    backoff.reset();
+                }
                 Ok(None) | Err(ClaimError::Store(_)) => {}
-                Err(error) => tracing::error!(
-                    event = "remote.wrong_store", ongoing = "", %error,
-                    remedy = "give all brokers the same odradek.remote.url, with a prefix that no other cluster uses; \
-                              `odradek cluster restore --from-bucket` continues that other cluster",
-                    "this broker does not use its store: segments stay on the local disks"
-                ),
+                Err(error) => {
+                    claim.confirmed.send_replace(None);
+                    report(&error);
+                }
             }
-            self.context.world.back_off(&mut backoff).await;
-        };
-        log::ended("remote.wrong_store", "", "the store is that of this cluster");
-        self.claim.confirmed.send_replace(Some(incarnation));
-        while is_proposed && incarnation != proposed {
-            let request = self.bucket.store.delete(vec![owner_key(proposed)]);
-            is_proposed = self.bucket.ask(StoreAccess::Delete, request).await.is_err();
-            self.context.world.back_off(&mut backoff).await;
+            world.back_off(&mut backoff).await;
+            if claim.is_confirmed() {
+                let interval = self.bucket.config().remote.task_interval.max(RENEWAL_INTERVAL_MIN);
+                let _ = world.timeout(interval, claim.wanted.notified()).await;
+            }
         }
     }
 
     /// The incarnations whose objects this cluster may delete, its own first.
     pub(super) async fn owned_incarnations(&self) -> Result<Vec<Uuid>, StoreError> {
-        let own = self.claim.incarnation().await;
+        let own = self.bucket.claim.incarnation().await;
         let mut owned = vec![own];
         if self.context.registry.image().remote_ancestor().is_some() {
             owned.extend(self.bucket.list(&inherited_prefix(own), |key| inherited_incarnation(own, key)).await?);
@@ -95,9 +175,26 @@ impl RemoteTier {
         Ok(owned)
     }
 
+    /// Reads the metadata last: it has reserved each backup before that was written.
     async fn confirm(&self, incarnation: Uuid) -> Result<(), ClaimError> {
         let key = owner_key(incarnation);
-        self.read_claim(&key).await?.map(drop).ok_or(ClaimError::Missing(key))
+        let before = self.context.registry.image();
+        let has_claim = self.bucket.read_claim(&key).await?.is_some();
+        let backups = self.bucket.list(&backups_prefix(incarnation), BackupKey::parse).await?;
+        match evidence::claim_standing(has_claim, &backups, self.context.registry.image().backup_horizon()) {
+            // The steward replaces backups that are gone.
+            ClaimStanding::Held
+                if self.is_steward(&before) || self.bucket.config().remote.backup_interval().is_none() =>
+            {
+                Ok(())
+            }
+            ClaimStanding::Held if evidence::is_stale_copy(&backups, before.backup_horizon()) => {
+                Err(ClaimError::StaleCopy)
+            }
+            ClaimStanding::Held => Ok(()),
+            ClaimStanding::Missing => Err(ClaimError::Missing(key)),
+            ClaimStanding::Outdated(backup) => Err(ClaimError::Outdated(backup)),
+        }
     }
 
     async fn propose(
@@ -108,10 +205,11 @@ impl RemoteTier {
     ) -> Result<(), ClaimError> {
         let own = owner_text(self.context.dirs.cluster_id());
         if let Some(ancestor) = self.context.registry.image().remote_ancestor() {
-            self.confirm(ancestor).await?;
+            let key = owner_key(ancestor);
+            self.bucket.read_claim(&key).await?.ok_or(ClaimError::Missing(key))?;
         } else {
             for key in self.bucket.list(OWNERS, |key| Some(key.to_owned())).await? {
-                if self.read_claim(&key).await?.is_some_and(|text| text != own.as_bytes()) {
+                if self.bucket.read_claim(&key).await?.is_some_and(|text| text != own.as_bytes()) {
                     return Err(ClaimError::Foreign(key));
                 }
             }
@@ -122,11 +220,21 @@ impl RemoteTier {
         let _ = controller.commit_remote(RemoteCommit { claim: Some(incarnation), ..RemoteCommit::default() }).await;
         Ok(())
     }
+}
 
-    async fn read_claim(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        match self.bucket.ask(StoreAccess::Read, self.bucket.store.get(key, None)).await {
-            Err(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
-            download => self.bucket.receive_all(download?).await.map(Some),
-        }
+fn report(error: &ClaimError) {
+    if let ClaimError::Outdated(_) = error {
+        return tracing::error!(
+            event = "remote.newer_backup", ongoing = "", grace_ms = 5_000, %error,
+            remedy = "if the cluster was put back from snapshots, stop it, and run `odradek cluster restore --from-bucket` in an \
+                      empty one; `odradek remote discard-newer` gives the newer records up instead",
+            "the store has a later state of this cluster: this broker uploads and deletes nothing"
+        );
     }
+    tracing::error!(
+        event = "remote.wrong_store", ongoing = "", %error,
+        remedy = "mount the store, or give all brokers the same odradek.remote.url, with a prefix that no other cluster uses; \
+                  `odradek cluster restore --from-bucket` continues that other cluster; a cluster that was taken over must stop",
+        "this broker does not use its store: segments stay on the local disks"
+    );
 }

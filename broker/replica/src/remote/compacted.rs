@@ -15,7 +15,7 @@ impl LeaderTurn<'_> {
         let (tiers, head) = self.head()?;
         let tombstone_ms = tiers.backup_tombstone_ms.ok_or(RemoteError::Superseded)?;
         let now = self.tier.context.world.timestamp();
-        if !tiers.continues_head || self.is_inherited(&head) {
+        if !tiers.continues_head || self.is_inherited(&head) || self.memory.is_backup_broken {
             // The new backup must have all that the log has of the old one.
             if tiers.active_base < head.end.min(tiers.high_watermark) {
                 return self.close_segment().await.map(|()| true);
@@ -62,6 +62,7 @@ impl LeaderTurn<'_> {
         } else {
             self.replace(&head, RemoteHead { oldest_timestamp: now, ..next }, manifest).await?;
         }
+        self.memory.is_backup_broken = false;
         if !head.is_empty() {
             self.sweep_soon();
         }

@@ -3,10 +3,13 @@
 //! Each change writes its objects first and then commits the next head. The controller accepts that only from the current leader, and
 //! only as the successor of the current head, so a replaced leader changes nothing.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::tiering;
+use odradek_broker_core::tiering::evidence::{self, SwitchOff, SwitchOffFacts};
 use odradek_broker_storage::{LogError, LogView, SegmentExport};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::seeded_bugs::{Bug, active};
@@ -37,6 +40,14 @@ pub(super) struct LeaderMemory {
     pub closing: Option<(Offset, Instant)>,
     /// The number of clusters that were taken over, as far as `sweep_at` allows for them.
     pub inherited: usize,
+    /// Segments whose footers a replica could not read. The next sweep takes them for missing.
+    pub damaged: BTreeSet<RemoteObjectId>,
+    /// A sweep has missed an object of a compacted log's backup.
+    pub is_backup_broken: bool,
+    /// Why the last attempt to upload has failed.
+    pub upload_failure: Option<String>,
+    /// The topic has given up the store, and a replica lacks records of it.
+    pub awaits_replicas: bool,
     pub backoff: Backoff,
 }
 
@@ -64,7 +75,7 @@ impl LeaderMemory {
         let is_inherited = head.manifest.is_some_and(|id| Some(id.incarnation) != scan.incarnation);
         let is_outdated = head.kind == RemoteHeadKind::Backup
             && !head.is_empty()
-            && (head.start < tiers.local_start || !tiers.continues_head);
+            && (head.start < tiers.local_start || !tiers.continues_head || self.is_backup_broken);
         is_unwanted(tiers, head)
             || is_inherited
             || is_outdated
@@ -112,8 +123,12 @@ impl LeaderTurn<'_> {
         if active(Bug::RemoteStartReset) && is_of_former_leader && head.start < tiers.local_start {
             return self.commit(tiering::with_start(&head, tiers.local_start)).await.map(|()| true);
         }
+        self.memory.awaits_replicas = false;
         if is_unwanted(&tiers, &head) {
-            return self.change_kind(&tiers, head).await.map(|()| true);
+            self.change_kind(&tiers, head).await?;
+            if !self.memory.awaits_replicas {
+                return Ok(true);
+            }
         }
         let now = self.tier.context.world.instant();
         if self.memory.closing.take_if(|(_, at)| *at <= now).is_some_and(|(base, _)| base == tiers.active_base) {
@@ -124,6 +139,14 @@ impl LeaderTurn<'_> {
             RemoteHeadKind::Tier => self.upload_next().await,
             RemoteHeadKind::Backup | RemoteHeadKind::Refill => self.back_up().await,
         };
+        match &uploaded {
+            Ok(_) => self.memory.upload_failure = None,
+            Err(RemoteError::Superseded) => {}
+            Err(error) => self.memory.upload_failure = Some(error.to_string()),
+        }
+        if let Err(RemoteError::Object { .. }) = uploaded {
+            self.sweep_soon();
+        }
         // A store that refuses deletions, or has lost an old object, must not stop the uploads, nor the other way round.
         let uploaded = uploaded.inspect_err(|_| self.expect_orphans());
         let tidied = self.tidy().await.inspect_err(|_| self.expect_orphans());
@@ -138,12 +161,32 @@ impl LeaderTurn<'_> {
             RemoteHeadKind::Refill => {
                 return self.commit(RemoteHead { kind: RemoteHeadKind::Backup, generation, ..head }).await;
             }
-            RemoteHeadKind::Tier => head.start.max(tiers.local_start),
+            RemoteHeadKind::Tier => match self.switch_off(tiers, &head) {
+                SwitchOff::Complete(start) => start,
+                SwitchOff::Wait(start) if start > head.start => {
+                    self.sweep_soon();
+                    return self.commit(tiering::with_start(&head, start)).await;
+                }
+                SwitchOff::Wait(_) => {
+                    self.memory.awaits_replicas = true;
+                    return Ok(());
+                }
+            },
             RemoteHeadKind::Backup => tiers.local_start,
         };
         self.commit(RemoteHead { kind: tiers.wanted_kind(), ..RemoteHead::empty(generation, start) }).await?;
         self.sweep_soon();
         Ok(())
+    }
+
+    fn switch_off(&self, tiers: &LedTiers, head: &RemoteHead) -> SwitchOff {
+        let facts = SwitchOffFacts {
+            leader_start: tiers.local_start,
+            follower_starts: &Vec::from_iter(self.partition.follower_starts().into_iter().map(|(_, start)| start)),
+            has_local_retention: tiers.has_local_retention,
+            skips_uploaded: self.tier.bucket.config().remote.follower_last_tiered_offset_enable,
+        };
+        evidence::switch_off(head, facts)
     }
 
     /// Whether the manifest is that of the cluster from which this one was restored.
@@ -164,6 +207,8 @@ impl LeaderTurn<'_> {
         }
         self.replace(head, *head, manifest).await?;
         self.discard(replaced);
+        // It notes the inherited segments.
+        self.sweep_soon();
         Ok(())
     }
 
@@ -192,10 +237,22 @@ impl LeaderTurn<'_> {
 
     async fn tidy(&mut self) -> Result<bool, RemoteError> {
         let now = self.tier.context.world.instant();
-        let is_sweep_due = self.memory.sweep_at <= now;
         let (tiers, head) = self.head()?;
         let may_expire = self.memory.may_expire(&tiers, &head, self.tier.context.registry.deletion_time());
-        let has_expired = (is_sweep_due || may_expire) && self.expire().await?;
+        let mut has_expired = false;
+        if may_expire || self.memory.sweep_at <= now {
+            match self.expire().await {
+                Err(RemoteError::Object { .. }) => self.memory.sweep_at = now,
+                expired => has_expired = expired?,
+            }
+        }
+        // A store that refuses deletions must not stop a repair.
+        let deleted = self.delete_garbage(now).await;
+        let has_more = has_expired || (self.memory.sweep_at <= now && self.sweep().await?);
+        deleted.map(|()| has_more)
+    }
+
+    async fn delete_garbage(&mut self, now: Instant) -> Result<(), RemoteError> {
         let (lots, mut due) = self.memory.garbage.due(now, self.tier.released_offset());
         if due.iter().any(|key| key.id.incarnation != self.incarnation) {
             // A sweep finds the others when this cluster has taken them over.
@@ -204,10 +261,7 @@ impl LeaderTurn<'_> {
         }
         self.tier.bucket.delete(&due).await?;
         self.memory.garbage.forget(lots);
-        if is_sweep_due && !has_expired {
-            self.sweep().await?;
-        }
-        Ok(has_expired)
+        Ok(())
     }
 
     // ---- uploads ----
@@ -233,12 +287,31 @@ impl LeaderTurn<'_> {
         head: &RemoteHead,
         start: Offset,
     ) -> Result<Option<(SegmentEntry, LeaderEpoch)>, RemoteError> {
-        let (tiers, view) = self.partition.led_tiers_with_view().ok_or(RemoteError::Superseded)?;
-        let lane = self.partition.lane(DiskWork::Upkeep);
         let now = self.tier.context.world.timestamp();
+        let Some(export) = self.export(start, move |view, tiers| export_if_due(view, tiers, start, now)).await? else {
+            return Ok(None);
+        };
+        let last_epoch = self.partition.epoch_at(export.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        Ok(Some((self.upload(head, start, export).await?, last_epoch)))
+    }
+
+    /// Uploads the first of these offsets below the head's end, as far as one closed segment has them.
+    pub async fn upload_again(&self, head: &RemoteHead, offsets: Range<Offset>) -> Result<SegmentEntry, RemoteError> {
+        let start = offsets.start;
+        let export = self.export(start, move |view, _| view.export_part(offsets)).await?;
+        self.upload(head, start, export.ok_or(RemoteError::Superseded)?).await
+    }
+
+    /// Runs `begin` on the disk pool.
+    async fn export(
+        &self,
+        start: Offset,
+        begin: impl FnOnce(&LogView, &LedTiers) -> Result<Option<SegmentExport>, LogError> + Send + 'static,
+    ) -> Result<Option<SegmentExport>, RemoteError> {
+        let (tiers, view) = self.partition.led_tiers_with_view().ok_or(RemoteError::Superseded)?;
         let partition = self.partition.clone();
-        let export = self.tier.context.world.on_lane(lane, move || {
-            let export = export_if_due(&view, &tiers, start, now).map_err(RemoteError::local);
+        let export = self.tier.context.world.on_lane(partition.lane(DiskWork::Upkeep), move || {
+            let export = begin(&view, &tiers).map_err(RemoteError::local);
             // The cleaner may have replaced the files before they were opened.
             if partition.is_as_viewed(&view) && start >= tiers.local_start {
                 export
@@ -246,13 +319,21 @@ impl LeaderTurn<'_> {
                 Err(RemoteError::Superseded)
             }
         });
-        let Some(export) = export.await? else { return Ok(None) };
-        let last_epoch = self.partition.epoch_at(export.end.plus(-1)).unwrap_or(LeaderEpoch::NONE);
+        export.await
+    }
+
+    async fn upload(
+        &self,
+        head: &RemoteHead,
+        start: Offset,
+        export: SegmentExport,
+    ) -> Result<SegmentEntry, RemoteError> {
+        let lane = self.partition.lane(DiskWork::Upkeep);
         let key = ObjectKind::Segment.key(self.partition.id, self.new_id(head));
         let is_wanted = || self.tiers().is_ok_and(|tiers| tiers.copies());
         let result = self.tier.upload(key, start, export, lane, is_wanted).await;
         self.tier.bucket.counters.copies.count(&result);
-        Ok(Some((result?, last_epoch)))
+        result
     }
 
     /// Adds a segment to the manifest for the successor of `head`, and stores a page that is full.
@@ -351,6 +432,8 @@ impl LeaderTurn<'_> {
     ) -> Result<(), RemoteError> {
         let key = ObjectKind::Manifest.key(self.partition.id, self.new_id(head));
         self.tier.bucket.put(&key.to_string(), manifest.encode()).await?;
+        // The objects may have gone into an empty mount point.
+        self.tier.bucket.renew_claim().await?;
         self.tier.reader.remember(key.partition, key.id, manifest);
         self.commit(RemoteHead { generation: key.id.generation, manifest: Some(key.id), ..next }).await?;
         self.discard(head.manifest.map(|id| ObjectKey { id, ..key }));
@@ -377,7 +460,7 @@ impl LeaderTurn<'_> {
     }
 
     /// The id of an object for the successor of `head`.
-    fn new_id(&self, head: &RemoteHead) -> RemoteObjectId {
+    pub fn new_id(&self, head: &RemoteHead) -> RemoteObjectId {
         RemoteObjectId {
             incarnation: self.incarnation,
             generation: head.generation + 1,

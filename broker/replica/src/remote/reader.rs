@@ -24,6 +24,7 @@ use self::download::ChunkDownloads;
 use super::RemoteError;
 use super::bucket::Bucket;
 use super::cache::{CacheLimits, CacheUse, DownloadCache, Downloads};
+use super::schedule::TierSchedule;
 use crate::types::{AnswerRoom, FileRange};
 use crate::upkeep::ledger::PendingLosses;
 
@@ -68,13 +69,19 @@ pub(crate) struct RemoteReader {
     footers: Arc<DownloadCache<ObjectKey, SegmentFooter>>,
     /// By object and position.
     chunks: Arc<DownloadCache<(ObjectKey, u64), CachedChunk>>,
-    /// The first failure of each segment that is missing or damaged, by its partition and its start.
+    /// The first failure of each segment that is missing or damaged, by its partition and its start. A manifest has no start.
     failing: Mutex<BTreeMap<(TopicIdPartition, Offset), Instant>>,
+    schedule: Arc<TierSchedule>,
     losses: Arc<PendingLosses>,
 }
 
 impl RemoteReader {
-    pub(super) fn new(bucket: Arc<Bucket>, dirs: Arc<LogDirs>, losses: Arc<PendingLosses>) -> Self {
+    pub(super) fn new(
+        bucket: Arc<Bucket>,
+        dirs: Arc<LogDirs>,
+        schedule: Arc<TierSchedule>,
+        losses: Arc<PendingLosses>,
+    ) -> Self {
         let world = &bucket.world;
         Self {
             downloads: Downloads::default(),
@@ -84,6 +91,7 @@ impl RemoteReader {
             chunks: DownloadCache::new(world.clone()),
             chunk_downloads: Arc::new(ChunkDownloads::new(bucket.clone(), dirs)),
             failing: Mutex::default(),
+            schedule,
             losses,
             bucket,
         }
@@ -117,9 +125,10 @@ impl RemoteReader {
         mut from: Offset,
     ) -> Result<Option<RemotePlace>, RemoteError> {
         while from < head.end {
-            let segments = self.segments_from(partition, &head, from).await?;
+            let note = |error: &RemoteError| self.note_failure(partition, None, error);
+            let segments = self.segments_from(partition, &head, from).await.inspect_err(note)?;
             let Some(segment) = segments.first() else { break };
-            let note = |error: &RemoteError| self.note_failure(partition, segment, error);
+            let note = |error: &RemoteError| self.note_failure(partition, Some(segment), error);
             let footer = self.footer(partition, segment).await.inspect_err(note)?;
             if let Some(entry) = footer.chunks_from(from).first().copied() {
                 let place = self.place(partition, segment, footer, entry).await.inspect_err(note)?;
@@ -133,16 +142,28 @@ impl RemoteReader {
         Ok(None)
     }
 
-    /// Reports a segment that stays missing or damaged. One that expires while it is read is missing once.
-    fn note_failure(&self, partition: TopicIdPartition, segment: &SegmentEntry, error: &RemoteError) {
+    /// Has the leader look at the objects, and reports a segment that stays missing or damaged. One that expires while it is read is
+    /// missing once, and a store without its mount has lost nothing.
+    fn note_failure(&self, partition: TopicIdPartition, segment: Option<&SegmentEntry>, error: &RemoteError) {
         if !matches!(error, RemoteError::Object { .. }) {
             return;
         }
         let now = self.bucket.world.instant();
         let mut failing = self.failing.lock();
         failing.retain(|_, since| now.saturating_since(*since) < IDLE);
-        if now.saturating_since(*failing.entry((partition, segment.start)).or_insert(now)) >= LOST_AFTER {
-            self.losses.add(Loss::of_range(LossCause::LostObject, partition, segment.start..segment.end));
+        let since =
+            *failing.entry((partition, segment.map_or(Offset::NONE, |segment| segment.start))).or_insert_with(|| {
+                self.bucket.claim.check_soon();
+                self.schedule.check_objects(partition, []);
+                now
+            });
+        if !self.bucket.claim.is_confirmed() {
+            // The time counts from the store's return.
+            failing.values_mut().for_each(|since| *since = now);
+        } else if let Some(segment) = segment
+            && now.saturating_since(since) >= LOST_AFTER
+        {
+            self.losses.add(Loss::of_range(LossCause::LostObject, partition, segment.offsets()));
         }
     }
 

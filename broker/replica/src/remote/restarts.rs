@@ -1,9 +1,9 @@
-//! Starts replicas at the end of their head, with the producer state from the store.
+//! Starts replicas behind the records that only the store has.
 //!
-//! A follower does so to copy only what the store lacks, and when its leader no longer has the records that it needs. Until then it
-//! fetches as before, so a store that is down stops no follower that its leader can serve. A new leader does so if its log is shorter
-//! than the head or contradicts it, and serves nobody before. The leader of a compacted partition that was restored copies its backup
-//! instead, and its followers fetch those records from it.
+//! A follower does so when its leader no longer has the records that it needs. It starts where the leader's log does, with the producer
+//! state from the leader, so it needs no store. With `follower.fetch.last.tiered.offset.enable` it starts at the end of the head, if the
+//! store answers. A new leader starts there if its log is shorter than the head or contradicts it, and serves nobody before. The leader
+//! of a compacted partition that was restored copies its backup instead, and its followers fetch those records from it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,19 +14,25 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use odradek_broker_storage::{LogDir, is_producer_snapshot, snapshot_producers};
 use odradek_common::remote::{RemoteHead, RemoteHeadKind};
-use odradek_common::{Offset, TopicIdPartition};
+use odradek_common::{Offset, ProducerId, TopicIdPartition};
 use odradek_node::world::{Backoff, DiskWork};
 use odradek_records::EndTxnMarker;
 use odradek_records::header::{BatchHeader, HEADER_BYTES};
 use odradek_remote::ObjectKind;
 
+use super::bucket::StoreAccess;
 use super::{RemoteContext, RemoteError, RemoteTier};
-use crate::partition::{Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RemoteRestart};
+use crate::partition::{
+    Cut, FetchedFrom, FollowError, HeadCut, LeaderBounds, MovedBack, Partition, RefusedFetch, RemoteRestart,
+    RestartPoint,
+};
 
 /// Replicas that restart at once.
 const AT_ONCE: usize = 32;
 /// A leader serves nobody before its restart, so the longest pause is short.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(5));
+/// A broker that has just started confirms its claim within this time, unless the store is down.
+const CLAIM_WAIT: Duration = Duration::from_secs(5);
 
 /// A broker without a store has one too, for the partitions that were tiered once: their heads still say where they start.
 pub(crate) struct RemoteRestarts {
@@ -39,7 +45,7 @@ impl RemoteRestarts {
     pub async fn run(self) {
         let requests = self.context.fetchers.restart_requests();
         // The replicas that restart. One that is requested meanwhile is looked at again afterwards.
-        let mut again: BTreeMap<TopicIdPartition, bool> = BTreeMap::new();
+        let mut again: BTreeMap<TopicIdPartition, Option<Option<RefusedFetch>>> = BTreeMap::new();
         // The next pauses of the replicas whose last attempt has failed.
         let mut pauses: BTreeMap<TopicIdPartition, Backoff> = BTreeMap::new();
         let mut running = FuturesUnordered::new();
@@ -47,13 +53,13 @@ impl RemoteRestarts {
             while running.len() < AT_ONCE
                 && let Some((id, refused)) = requests.take()
             {
-                if let Some(is_requested) = again.get_mut(&id) {
-                    *is_requested = true;
+                if let Some(request) = again.get_mut(&id) {
+                    *request = Some(refused.or(request.take().flatten()));
                     continue;
                 }
                 let backoff = pauses.remove(&id).unwrap_or(RETRY);
                 if let Some(partition) = self.context.registry.get(id) {
-                    again.insert(id, false);
+                    again.insert(id, None);
                     running.push(self.restart(partition, refused, backoff));
                 }
             }
@@ -62,9 +68,9 @@ impl RemoteRestarts {
                 Some((id, backoff)) = running.next() => {
                     let has_failed = backoff.is_some();
                     pauses.extend(backoff.map(|backoff| (id, backoff)));
-                    // A leader that refuses a follower does so again, so the reason need not be kept.
-                    if again.remove(&id) == Some(true) || has_failed {
-                        requests.push(id, None);
+                    let request = again.remove(&id).flatten();
+                    if request.is_some() || has_failed {
+                        requests.push(id, request.flatten());
                     }
                 }
                 () = requests.filled() => {}
@@ -76,14 +82,19 @@ impl RemoteRestarts {
     async fn restart(
         &self,
         partition: Arc<Partition>,
-        refused: Option<FetchedFrom>,
+        refused: Option<RefusedFetch>,
         mut backoff: Backoff,
     ) -> (TopicIdPartition, Option<Backoff>) {
-        let Some(restart) = self.needed(&partition, refused) else { return (partition.id, None) };
-        let result = match (&self.tier, restart.head.kind) {
-            (Some(tier), RemoteHeadKind::Refill) => self.refill(tier, &partition, restart).await,
-            (None, RemoteHeadKind::Refill) => Err(RemoteError::local("this broker has no store")),
-            _ => self.restart_at(&partition, restart, refused).await,
+        let result = match (self.needed(&partition, refused.as_ref().map(|refused| refused.from)), &self.tier) {
+            (Some(restart), _) if restart.head.kind != RemoteHeadKind::Refill => {
+                self.restart_at(&partition, restart, refused).await
+            }
+            (Some(restart), Some(tier)) => self.refill(tier, &partition, restart).await,
+            (Some(_), None) => Err(RemoteError::local("this broker has no store")),
+            (None, _) => match partition.outcome_request(self.context.registry.local()) {
+                Some(request) => self.tell_outcomes(&partition, request).await,
+                None => return (partition.id, None),
+            },
         };
         if let Some(tier) = &self.tier {
             tier.counters().restarts.count(&result);
@@ -96,26 +107,24 @@ impl RemoteRestarts {
     }
 
     fn needed(&self, partition: &Partition, refused: Option<FetchedFrom>) -> Option<RemoteRestart> {
-        let skips_uploaded = self.context.configs.live().remote.follower_last_tiered_offset_enable;
-        partition.remote_restart(self.context.registry.local(), refused, skips_uploaded)
+        partition.remote_restart(self.context.registry.local(), refused, self.skips_uploaded())
     }
 
-    async fn restart_at(
-        &self,
-        partition: &Arc<Partition>,
-        restart: RemoteRestart,
-        refused: Option<FetchedFrom>,
-    ) -> Result<(), RemoteError> {
-        let context = &self.context;
-        let RemoteRestart { following, head } = restart;
-        let producers = match self.producer_snapshot(partition.id, &head).await {
-            Err(RemoteError::Object { key, reason })
-                if self.needed(partition, refused).is_some_and(|now| now.head == head) =>
-            {
-                // If the store is the right one, waiting would leave the partition without this replica for ever.
-                if let Some(tier) = &self.tier {
-                    tier.claim.incarnation().await;
-                }
+    fn skips_uploaded(&self) -> bool {
+        self.context.configs.live().remote.follower_last_tiered_offset_enable
+    }
+
+    /// Whether an object that a read has missed is lost. If so, waiting would leave the partition without this replica for ever.
+    async fn is_lost(&self, partition: &Partition, head: &RemoteHead) -> Result<bool, RemoteError> {
+        if let Some(tier) = &self.tier {
+            tier.bucket.renew_claim().await?;
+        }
+        Ok(partition.remote_records().is_some_and(|now| now == *head))
+    }
+
+    async fn head_end(&self, partition: &Partition, head: &RemoteHead) -> Result<RestartPoint, RemoteError> {
+        let producers = match self.producer_snapshot(partition.id, head).await {
+            Err(RemoteError::Object { key, reason }) if self.is_lost(partition, head).await? => {
                 tracing::error!(
                     event = "remote.producers_lost", partition = %partition.name, %key, reason,
                     "a replica starts without the state of earlier producers: it cannot recognise their duplicates"
@@ -123,6 +132,60 @@ impl RemoteRestarts {
                 Bytes::new()
             }
             result => result?,
+        };
+        Ok(RestartPoint { offset: head.end, producers })
+    }
+
+    /// The first offset of the log before `end` that the store lacks. The stored high watermark lags, so all offsets count.
+    async fn first_unstored(
+        &self,
+        partition: &Partition,
+        head: &RemoteHead,
+        end: Offset,
+    ) -> Result<Option<Offset>, RemoteError> {
+        let (Some(tier), Some(offsets)) = (&self.tier, partition.local_offsets()) else { return Ok(None) };
+        let offsets = offsets.start.max(head.start)..offsets.end.min(end);
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let _ = self.context.world.timeout(CLAIM_WAIT, tier.bucket.claim.incarnation()).await;
+        let stored_end = tier.stored_end(partition.id, head, offsets.clone()).await?;
+        if stored_end == offsets.end {
+            return Ok(None);
+        }
+        if self.is_lost(partition, head).await? { Ok(Some(stored_end)) } else { Err(RemoteError::Superseded) }
+    }
+
+    async fn restart_at(
+        &self,
+        partition: &Arc<Partition>,
+        restart: RemoteRestart,
+        refused: Option<RefusedFetch>,
+    ) -> Result<(), RemoteError> {
+        let context = &self.context;
+        let RemoteRestart { following, head } = restart;
+        let (refused, leader_start) = refused.map(|refused| (refused.from, refused.leader_start)).unzip();
+        let leader_start = leader_start.flatten();
+        let is_down = self.tier.as_ref().is_some_and(|tier| tier.bucket.is_failing(StoreAccess::Claim));
+        let by_store = async {
+            let at = match &leader_start {
+                Some(start) if !self.skips_uploaded() => start.clone(),
+                _ => self.head_end(partition, &head).await?,
+            };
+            Ok((self.first_unstored(partition, &head, at.offset).await?, at))
+        };
+        // Without evidence, all of the log is kept.
+        let without_store = |start: &RestartPoint| {
+            let offsets = partition.local_offsets().map(|local| local.start.max(head.start)..local.end);
+            (offsets.filter(|offsets| !offsets.is_empty()).map(|offsets| offsets.start), start.clone())
+        };
+        let (unstored, at) = match &leader_start {
+            Some(start) if is_down => without_store(start),
+            Some(start) => match by_store.await {
+                Err(RemoteError::Store(_) | RemoteError::Unclaimed) => without_store(start),
+                found => found?,
+            },
+            None => by_store.await?,
         };
         if self.needed(partition, refused).is_none_or(|now| now.following != following) {
             return Err(RemoteError::Superseded);
@@ -133,11 +196,25 @@ impl RemoteRestarts {
         let now = context.world.timestamp();
         let cut = context.world.on_lane(partition.lane(DiskWork::Open), move || {
             let checkpoint = |dir: &LogDir, moved: MovedBack| checkpoints.write_truncated(dir, moved);
-            on.cut(following, Cut::AtHead(Box::new(HeadCut { head, producers, refused })), checkpoint, &image, now)
+            on.cut(following, Cut::AtHead(Box::new(HeadCut { head, at, refused, unstored })), checkpoint, &image, now)
         });
         let result = cut.await;
         context.fetchers.apply_metadata(partition);
         result.map(drop).map_err(remote_error)
+    }
+
+    /// Tells a new leader which of the transactions that cross the head's end were aborted.
+    async fn tell_outcomes(&self, partition: &Arc<Partition>, request: RemoteRestart) -> Result<(), RemoteError> {
+        let aborted = match &self.tier {
+            Some(tier) => match aborted_across_end(tier, partition.id, &request.head).await {
+                Err(RemoteError::Object { .. }) if self.is_lost(partition, &request.head).await? => None,
+                aborted => Some(aborted?),
+            },
+            None => None,
+        };
+        partition.set_stored_outcomes(request.following.epoch, aborted);
+        self.context.fetchers.apply_metadata(partition);
+        Ok(())
     }
 
     /// Appends the records of the head that the log lacks.
@@ -179,15 +256,12 @@ impl RemoteRestarts {
         head: &RemoteHead,
         from: Offset,
     ) -> Result<Vec<u8>, RemoteError> {
-        let manifest = tier.reader.manifest(id, head).await?;
-        let last = manifest.segments.last().ok_or(RemoteError::Superseded)?;
-        let footer = tier.reader.footer(id, last).await?;
+        let aborted = aborted_across_end(tier, id, head).await?;
         let mut open = snapshot_producers(&self.producer_snapshot(id, head).await?).unwrap_or_default();
         open.retain(|producer| producer.txn_start_offset.is_some());
         let mut batches = Vec::new();
         for (offset, producer) in (head.end.0 - open.len() as i64..).zip(open).filter(|(offset, _)| *offset >= from.0) {
-            let is_aborted =
-                footer.aborted.iter().any(|txn| txn.producer_id == producer.producer_id && txn.last_offset >= last.end);
+            let is_aborted = aborted.contains(&producer.producer_id);
             let marker = EndTxnMarker { is_commit: !is_aborted, coordinator_epoch: producer.coordinator_epoch.max(0) };
             let batch = marker.batch(producer.producer_id, producer.epoch, producer.last_timestamp);
             let header = BatchHeader::parse(&batch).map_err(RemoteError::local)?;
@@ -211,6 +285,18 @@ impl RemoteRestarts {
             Err(RemoteError::damaged(key, "its producer snapshot fails its checksum"))
         }
     }
+}
+
+/// The producers whose aborted transactions have their markers behind the last segment.
+async fn aborted_across_end(
+    tier: &RemoteTier,
+    id: TopicIdPartition,
+    head: &RemoteHead,
+) -> Result<Vec<ProducerId>, RemoteError> {
+    let manifest = tier.reader.manifest(id, head).await?;
+    let last = manifest.segments.last().ok_or(RemoteError::Superseded)?;
+    let footer = tier.reader.footer(id, last).await?;
+    Ok(footer.aborted.iter().filter(|txn| txn.last_offset >= last.end).map(|txn| txn.producer_id).collect())
 }
 
 fn remote_error(error: FollowError) -> RemoteError {

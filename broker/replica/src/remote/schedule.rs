@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use odradek_broker_core::tiering;
+use odradek_common::remote::RemoteObjectId;
 use odradek_common::time::Instant;
 use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::features::REMOTE_RECORD_LEVEL;
@@ -21,6 +22,7 @@ use tokio::sync::Notify;
 use super::bucket::{DeletionLag, RETRY_PAUSE_MAX, report};
 use super::garbage::PartitionGarbage;
 use super::leader::{LeaderMemory, LeaderTurn, ScanFacts};
+use super::waits::{PartitionWaits, WaitSurvey};
 use super::{RemoteError, RemoteTier};
 use crate::partition::Partition;
 
@@ -29,14 +31,21 @@ const SWEEP_DISTANCE: Duration = Duration::from_millis(100);
 const TAKE_OVER_CHECK_MIN: Duration = Duration::from_secs(1);
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), RETRY_PAUSE_MAX);
 
-/// The starts that DeleteRecords has asked for.
+/// The starts that DeleteRecords has asked for, and the partitions of which a read has missed an object.
 #[derive(Debug, Default)]
 pub(super) struct TierSchedule {
     starts: Mutex<BTreeMap<TopicIdPartition, (Arc<Partition>, Offset)>>,
+    suspects: Mutex<BTreeMap<TopicIdPartition, BTreeSet<RemoteObjectId>>>,
     notify: Notify,
 }
 
 impl TierSchedule {
+    /// Has the partition swept, if this broker leads it. The footers of the `damaged` segments cannot be read.
+    pub fn check_objects(&self, partition: TopicIdPartition, damaged: impl IntoIterator<Item = RemoteObjectId>) {
+        self.suspects.lock().entry(partition).or_default().extend(damaged);
+        self.notify.notify_one();
+    }
+
     pub fn delete_records(&self, partition: Arc<Partition>, start: Offset) {
         let mut starts = self.starts.lock();
         let (_, known) = starts.entry(partition.id).or_insert((partition, start));
@@ -55,8 +64,10 @@ struct ScheduledPartition {
     paused_until: Instant,
     /// Its entry in `timers`.
     timer: Option<Instant>,
-    /// DeleteRecords has left objects that are to be swept at this time.
+    /// DeleteRecords has left objects, or a read has missed one. They are to be swept at this time.
     sweep_at: Option<Instant>,
+    damaged: BTreeSet<RemoteObjectId>,
+    waits: PartitionWaits,
     /// As of its last turn.
     deletion_lag: DeletionLag,
 }
@@ -92,8 +103,14 @@ impl RemoteTier {
             loop {
                 let starts = std::mem::take(&mut *self.schedule.starts.lock());
                 deletions.extend(starts.into_values().map(|(partition, start)| self.move_start(partition, start)));
+                let suspects = std::mem::take(&mut *self.schedule.suspects.lock());
                 let next_timer = {
                     let mut queue = queue.lock();
+                    for (id, damaged) in suspects {
+                        if let Some(partition) = self.context.registry.get(id) {
+                            self.sweep_soon(&mut queue, &partition, damaged);
+                        }
+                    }
                     queue.fire_timers(world.instant());
                     while turns.len() < self.bucket.config().remote.uploads_max
                         && let Some((partition, memory)) = queue.begin_turn()
@@ -105,7 +122,7 @@ impl RemoteTier {
                 tokio::select! {
                     biased;
                     () = self.schedule.notify.notified() => {}
-                    Some(partition) = deletions.next() => self.sweep_soon(&mut queue.lock(), &partition),
+                    Some(partition) = deletions.next() => self.sweep_soon(&mut queue.lock(), &partition, BTreeSet::new()),
                     Some((id, memory, result)) = turns.next() => self.end_turn(&mut queue.lock(), id, memory, result),
                     () = changed.notified() => {}
                     Some(()) = futures::future::OptionFuture::from(next_timer) => {}
@@ -140,6 +157,8 @@ impl RemoteTier {
         };
         let count = registry.all().len();
         let inherited = queue.lock().inherited;
+        let wait_max = self.bucket.config().remote.upload_wait_max();
+        let survey = Mutex::new(WaitSurvey::default());
         let visit = |partition: &Arc<Partition>| {
             let mut queue = queue.lock();
             let Some(tiers) = partition.led_tiers() else { return queue.forget(partition.id) };
@@ -147,6 +166,7 @@ impl RemoteTier {
                 self.schedule.delete_records(partition.clone(), start);
             }
             let known = self.enter(&mut queue, partition, tiers.epoch, count);
+            survey.lock().add(&partition.name, &mut known.waits, &tiers, scan.now, wait_max);
             let Some(memory) = &mut known.memory else { return };
             if std::mem::replace(&mut memory.inherited, inherited) != inherited {
                 memory.sweep_at = memory.sweep_at.min(scan.now + self.sweep_delay(count));
@@ -157,6 +177,9 @@ impl RemoteTier {
             }
         };
         registry.visit_all(visit).await;
+        let survey = survey.into_inner();
+        survey.report();
+        *self.counters().upload_wait.lock() = survey.longest;
         let mut queue = queue.lock();
         let gone: Vec<_> = queue.partitions.keys().copied().filter(|id| registry.get(*id).is_none()).collect();
         gone.into_iter().for_each(|id| queue.forget(id));
@@ -188,6 +211,10 @@ impl RemoteTier {
                 landed_at,
                 oldest_bytes: 0,
                 inherited: 0,
+                damaged: BTreeSet::new(),
+                is_backup_broken: false,
+                upload_failure: None,
+                awaits_replicas: false,
                 backoff: RETRY,
             }
         };
@@ -198,6 +225,8 @@ impl RemoteTier {
             paused_until: Instant::default(),
             timer: None,
             sweep_at: None,
+            damaged: BTreeSet::new(),
+            waits: PartitionWaits::default(),
             deletion_lag: DeletionLag::default(),
         });
         known.partition = partition.clone();
@@ -212,7 +241,7 @@ impl RemoteTier {
         partition: Arc<Partition>,
         mut memory: LeaderMemory,
     ) -> (TopicIdPartition, LeaderMemory, Result<bool, RemoteError>) {
-        let incarnation = self.claim.incarnation().await;
+        let incarnation = self.bucket.claim.incarnation().await;
         let result = LeaderTurn { tier: self, partition: &partition, memory: &mut memory, incarnation }.run().await;
         (partition.id, memory, result)
     }
@@ -241,6 +270,8 @@ impl RemoteTier {
             }
         };
         known.deletion_lag = memory.garbage.deletion_lag();
+        known.waits.upload_failure.clone_from(&memory.upload_failure);
+        known.waits.awaits_replicas = memory.awaits_replicas;
         known.memory = Some(memory);
         let next = known.sweep_at.map_or(next, |at| next.min(at)).max(known.paused_until);
         // Otherwise the next scan finds its new epoch, or forgets it.
@@ -262,11 +293,12 @@ impl RemoteTier {
         partition
     }
 
-    fn sweep_soon(&self, queue: &mut TurnQueue, partition: &Arc<Partition>) {
+    fn sweep_soon(&self, queue: &mut TurnQueue, partition: &Arc<Partition>, damaged: BTreeSet<RemoteObjectId>) {
         let Some(tiers) = partition.led_tiers() else { return };
         let now = self.context.world.instant();
         let known = self.enter(queue, partition, tiers.epoch, 1);
         known.sweep_at = Some(now);
+        known.damaged.extend(damaged);
         let at = now.max(known.paused_until);
         queue.set_timer(partition.id, at);
     }
@@ -286,6 +318,7 @@ impl TurnQueue {
             known.is_queued = false;
             let Some(mut memory) = known.memory.take() else { continue };
             memory.sweep_at = known.sweep_at.take().map_or(memory.sweep_at, |at| at.min(memory.sweep_at));
+            memory.damaged.append(&mut known.damaged);
             return Some((known.partition.clone(), memory));
         }
         None

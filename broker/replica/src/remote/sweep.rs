@@ -1,19 +1,25 @@
-//! Deletes objects that nobody remembers: those of failed attempts and former leaders, and those of deleted topics.
+//! Compares a partition's objects with its head. It has the missing ones repaired, and deletes those that nobody remembers: the objects
+//! of failed attempts and former leaders, and those of deleted topics.
 //!
 //! **Invariant:** age is no proof. An object is deleted only if its key is one that brokers write, and if the metadata shows that no
 //! head can ever reach it. An object is written for the successor of one head. So it is garbage if a head of at least its generation
 //! does not reach it, unless this leader is about to commit it; and a leader does not upload while it sweeps.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_core::tiering;
-use odradek_common::TopicId;
-use odradek_common::remote::RemoteHead;
+use odradek_broker_core::tiering::evidence::{self, OrphanFacts};
+use odradek_common::remote::{RemoteHead, RemoteHeadKind, RemoteObjectId};
 use odradek_common::time::Instant;
+use odradek_common::{Offset, TopicId};
 use odradek_node::world::Backoff;
-use odradek_remote::{ObjectKey, ObjectKind, partition_prefix, topic_prefix};
+use odradek_remote::{
+    HERITAGE_GENERATION, ManifestPage, ObjectKey, ObjectKind, PartitionObjects, SegmentChoice, SegmentEntry,
+    SegmentList, is_heritage, topic_prefix,
+};
 
 use super::bucket::StoreAccess;
 use super::leader::LeaderTurn;
@@ -24,51 +30,134 @@ use crate::controller::{ControllerChannel, RemoteCommit};
 const SWEEP_INTERVAL: Duration = Duration::from_secs(24 * 60 * 60);
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// What a sweep has found of the records that the head promises.
+enum SweepFinding {
+    /// The store has all but these. The entries describe the partition's other segments.
+    Settled { lost: Vec<Range<Offset>>, others: Vec<SegmentEntry> },
+    /// Nothing is deleted before the next head.
+    UnderRepair,
+}
+
 impl LeaderTurn<'_> {
-    pub async fn sweep(&mut self) -> Result<(), RemoteError> {
+    /// Returns whether there is more to do at once.
+    pub async fn sweep(&mut self) -> Result<bool, RemoteError> {
+        let id = self.partition.id;
+        let bucket = &self.tier.bucket;
         let began = self.tier.context.world.instant();
-        let mut stored = BTreeSet::new();
-        for incarnation in self.tier.owned_incarnations().await? {
-            stored.extend(
-                self.tier.bucket.list(&partition_prefix(incarnation, self.partition.id), ObjectKey::parse).await?,
-            );
-        }
+        let owned = self.tier.owned_incarnations().await?;
+        bucket.renew_claim().await?;
         let (_, head) = self.head()?;
-        self.remove_reached(&head, &mut stored).await?;
-        for key in self.memory.garbage.keys() {
-            stored.remove(key);
+        let root = head.manifest.map(|manifest| ObjectKind::Manifest.key(id, manifest));
+        let listed = match root {
+            Some(root) => bucket.note(StoreAccess::Read, bucket.client().listed_segments(root).await)?,
+            None => Some(SegmentList::default()),
+        };
+        let mut incarnations = BTreeSet::from_iter(owned.iter().copied());
+        match &listed {
+            Some(list) => incarnations.extend(list.incarnations()),
+            None => incarnations.extend(self.tier.context.registry.image().remote_ancestor()),
         }
-        // Nobody commits the objects of a cluster that was taken over.
+        let mut objects = bucket.note(StoreAccess::List, bucket.client().partition_objects(id, incarnations).await)?;
+        let finding = self.compare(&head, listed.as_ref(), &mut objects).await?;
+        let is_settled = matches!(finding, SweepFinding::Settled { .. });
+        if is_settled || head.kind == RemoteHeadKind::Backup {
+            self.memory.sweep_at =
+                if began < self.memory.landed_at { self.memory.landed_at } else { began + SWEEP_INTERVAL };
+        }
+        let (SweepFinding::Settled { lost, others }, Some(list)) = (finding, listed) else { return Ok(true) };
+        let heritage = self.keep_heritage(&head, &list, &objects).await?;
+        let mut orphans =
+            BTreeSet::from_iter(objects.sizes.into_keys().filter(|key| owned.contains(&key.id.incarnation)));
+        let segments = list.segments.iter().map(|segment| ObjectKind::Segment.key(id, segment.id));
+        for key in segments.chain(list.pages).chain(root).chain(heritage).chain(self.memory.garbage.keys().copied()) {
+            orphans.remove(&key);
+        }
         let own = self.incarnation;
-        if stored.iter().any(|key| key.id.incarnation == own && key.id.generation > head.generation) {
+        if orphans.iter().any(|key| key.id.incarnation == own && key.id.generation > head.generation) {
             // Their commit may still be on its way. After this one it is refused.
             self.commit(tiering::with_start(&head, head.start)).await?;
         }
-        // Later generations are those of a successor, or of metadata that a recovery has given up.
-        self.discard(
-            stored.into_iter().filter(|key| key.id.incarnation != own || key.id.generation <= head.generation + 1),
-        );
-        self.memory.sweep_at =
-            if began < self.memory.landed_at { self.memory.landed_at } else { began + SWEEP_INTERVAL };
-        Ok(())
+        let offsets = BTreeMap::from_iter(others.iter().map(|segment| (segment.id, segment.offsets())));
+        let facts = |key: &ObjectKey| OrphanFacts {
+            generation: (key.id.incarnation == own).then_some(key.id.generation),
+            offsets: match key.kind {
+                // One that cannot be read may still be on its way into the store.
+                ObjectKind::Segment => offsets.get(&key.id).cloned().unwrap_or(head.start..head.end),
+                ObjectKind::Manifest | ObjectKind::Page => Offset::ZERO..Offset::ZERO,
+            },
+        };
+        self.discard(orphans.into_iter().filter(|key| evidence::is_garbage(&facts(key), &head, &lost)));
+        Ok(false)
     }
 
-    async fn remove_reached(&self, head: &RemoteHead, stored: &mut BTreeSet<ObjectKey>) -> Result<(), RemoteError> {
-        let id = self.partition.id;
-        let Some(manifest_id) = head.manifest else { return Ok(()) };
-        stored.remove(&ObjectKind::Manifest.key(id, manifest_id));
-        let manifest = self.tier.reader.manifest(id, head).await?;
-        for entry in &manifest.pages {
-            stored.remove(&ObjectKind::Page.key(id, entry.id));
-            let page = self.tier.reader.page(id, entry).await?;
-            for segment in page.segments.iter().filter(|segment| segment.end > manifest.start) {
-                stored.remove(&ObjectKind::Segment.key(id, segment.id));
+    /// Notes the inherited segments of a tier on a page, for as long as it has any. Returns that page.
+    async fn keep_heritage(
+        &self,
+        head: &RemoteHead,
+        list: &SegmentList,
+        objects: &PartitionObjects,
+    ) -> Result<Option<ObjectKey>, RemoteError> {
+        let segments =
+            Vec::from_iter(list.segments.iter().filter(|one| one.id.incarnation != self.incarnation).copied());
+        if segments.is_empty() || head.kind != RemoteHeadKind::Tier {
+            return Ok(None);
+        }
+        if let Some(key) = objects.sizes.keys().find(|key| is_heritage(key) && key.id.incarnation == self.incarnation) {
+            return Ok(Some(*key));
+        }
+        let key = ObjectKind::Page
+            .key(self.partition.id, RemoteObjectId { generation: HERITAGE_GENERATION, ..self.new_id(head) });
+        self.tier.bucket.put(&key.to_string(), ManifestPage { segments }.encode()).await?;
+        Ok(Some(key))
+    }
+
+    /// `listed` is `None` if the manifest or a page is lost.
+    async fn compare(
+        &mut self,
+        head: &RemoteHead,
+        listed: Option<&SegmentList>,
+        objects: &mut PartitionObjects,
+    ) -> Result<SweepFinding, RemoteError> {
+        let bucket = &self.tier.bucket;
+        let sound = SweepFinding::Settled { lost: Vec::new(), others: Vec::new() };
+        let Some(manifest) = head.manifest else { return Ok(sound) };
+        let heritage = match listed {
+            None => bucket.note(StoreAccess::Read, bucket.client().heritage(manifest.incarnation, objects).await)?,
+            Some(_) => None,
+        };
+        let damaged = std::mem::take(&mut self.memory.damaged);
+        let is_sound = |segment: &SegmentEntry| objects.has(segment) && !damaged.contains(&segment.id);
+        if head.kind != RemoteHeadKind::Tier {
+            if listed.is_some_and(|list| list.segments.iter().all(|one| one.end <= head.start || is_sound(one))) {
+                return Ok(sound);
             }
+            // The turn that follows a refill uploads the log anyway.
+            if head.kind == RemoteHeadKind::Refill {
+                return Err(RemoteError::Superseded);
+            }
+            bucket.renew_claim().await?;
+            tracing::warn!(
+                event = "remote.uploaded_again", partition = %self.partition.name,
+                "the store lacks an object of a compacted log's backup: uploading the log again"
+            );
+            self.memory.is_backup_broken = true;
+            return Ok(SweepFinding::UnderRepair);
         }
-        for segment in &manifest.segments {
-            stored.remove(&ObjectKind::Segment.key(id, segment.id));
+        let listed = listed.map(|list| list.segments.clone());
+        let mut choice = SegmentChoice::new(head.start..head.end, manifest, listed, is_sound);
+        choice.heritage = heritage;
+        if choice.missing().is_empty() {
+            return Ok(sound);
         }
-        Ok(())
+        let others = bucket.note(StoreAccess::Read, bucket.client().other_segments(objects, choice.listed()).await)?;
+        // Without its mount, a store seems to have lost everything.
+        bucket.renew_claim().await?;
+        let doomed = BTreeSet::from_iter(self.memory.garbage.keys().map(|key| key.id));
+        let usable = Vec::from_iter(others.iter().filter(|segment| !doomed.contains(&segment.id)).copied());
+        if self.repair(head, &mut choice, &usable).await? {
+            return Ok(SweepFinding::UnderRepair);
+        }
+        Ok(SweepFinding::Settled { lost: choice.missing(), others })
     }
 }
 

@@ -168,7 +168,7 @@ impl RemoteTier {
         let request = upload.put_part(part.into());
         let bucket = self.bucket.clone();
         async move {
-            let sent = bucket.ask(StoreAccess::Write, request).await;
+            let sent = bucket.write(request).await;
             drop(permit);
             sent
         }

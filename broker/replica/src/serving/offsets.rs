@@ -63,6 +63,12 @@ impl ReplicaManager {
         }
     }
 
+    /// The producer snapshot at the first local offset of a partition, for a follower that starts there.
+    pub async fn start_producers(&self, id: TopicIdPartition, start: Offset) -> Option<bytes::Bytes> {
+        let partition = self.registry.get(id)?;
+        self.world.on_lane(partition.lane(DiskWork::Request), move || partition.start_producers(start)).await
+    }
+
     /// The first record at or above an offset that a client may be given. It reads from disks. The time of a remote record is an
     /// estimate, and is not available before its segment's footer has arrived.
     pub fn oldest_unread(

@@ -1,14 +1,18 @@
 //! Deletes the segments that retention no longer keeps: every `log.retention.check.interval.ms` in each log directory. Compacted
-//! logs are looked at by the cleaner instead, between cleanings, as in Kafka.
+//! logs are looked at by the cleaner instead, between cleanings, as in Kafka. The uploaded segments of a tiered partition are
+//! left to tiered storage, which looks at their objects first.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::DeferredDelete;
-use odradek_common::Uuid;
 use odradek_common::time::Timestamp;
+use odradek_common::{Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
 use odradek_node::world::DiskWork;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
 use crate::logs::{FIRST_ROUND_AFTER, LogFlusher, remove_later};
 use crate::partition::Partition;
@@ -21,12 +25,30 @@ const PIECE: Duration = Duration::from_millis(500);
 const LOOKED_AT_ONCE: usize = 64;
 
 pub struct Retention {
-    pub world: World,
-    pub registry: Arc<PartitionRegistry>,
-    pub flusher: Arc<LogFlusher>,
+    world: World,
+    registry: Arc<PartitionRegistry>,
+    flusher: Arc<LogFlusher>,
+    /// The tiered partitions with segments beyond their local retention.
+    evictions: Mutex<BTreeSet<TopicIdPartition>>,
+    has_evictions: Notify,
 }
 
 impl Retention {
+    pub fn new(world: World, registry: Arc<PartitionRegistry>, flusher: Arc<LogFlusher>) -> Self {
+        Self { world, registry, flusher, evictions: Mutex::default(), has_evictions: Notify::new() }
+    }
+
+    pub fn request_eviction(&self, partition: TopicIdPartition) {
+        self.evictions.lock().insert(partition);
+        self.has_evictions.notify_one();
+    }
+
+    /// Waits for requests, and takes them all.
+    pub async fn next_evictions(&self) -> BTreeSet<TopicIdPartition> {
+        self.has_evictions.notified().await;
+        std::mem::take(&mut self.evictions.lock())
+    }
+
     /// Runs for as long as the broker.
     pub async fn run(self: Arc<Self>, dir: Uuid, interval: Duration) {
         let lane = DiskWork::Upkeep.on(dir);
@@ -70,7 +92,20 @@ impl Retention {
         if partition.close_old_segment(now) {
             self.flusher.flush_later(partition);
         }
-        let deferred = partition.delete_old_segments(now)?;
+        if partition.evictable(now).is_some() {
+            self.request_eviction(partition.id);
+        }
+        self.delete_stored_segments(partition, Offset::ZERO, now)
+    }
+
+    /// As [`Retention::delete_old_segments`], for a tiered partition whose objects up to `stored_end` were just read.
+    pub fn delete_stored_segments(
+        &self,
+        partition: &Arc<Partition>,
+        stored_end: Offset,
+        now: Timestamp,
+    ) -> Option<DeferredDelete> {
+        let deferred = partition.delete_old_segments(now, stored_end)?;
         // A flush that ended meanwhile may have been in vain.
         if partition.owes_flush() {
             self.flusher.flush_later(partition);

@@ -1,9 +1,10 @@
 //! Reads a closed segment for its upload to tiered storage, without the partition's lock.
 //!
 //! An export starts at any offset of a segment, because another leader's segments may have ended there. It ends with the segment,
-//! where the log has a producer snapshot. Every batch passes its CRC check before its bytes are returned: the replicas delete their
+//! where the log has a producer snapshot, unless it replaces a lost object. Every batch passes its CRC check before its bytes are returned: the replicas delete their
 //! copies after the upload, so damage must not become the only copy.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -54,7 +55,7 @@ impl Log {
 /// The records of one closed segment from an offset on, and what their readers and successors need.
 #[derive(Debug)]
 pub struct SegmentExport {
-    /// The base offset of the next segment.
+    /// The offset behind the records.
     pub end: Offset,
     /// The time from which retention counts: the largest timestamp, or without any the time of the file.
     pub retention_timestamp: Timestamp,
@@ -67,8 +68,9 @@ pub struct SegmentExport {
     dir: Arc<PartitionDir>,
     segment: Arc<Segment>,
     file: Arc<dyn File>,
-    /// Positions in the file: of the first batch, behind the bytes that were returned, and behind the checked batches.
+    /// Positions in the file: of the first batch, and behind the last one, the bytes that were returned, and the checked batches.
     first: u64,
+    last: u64,
     read: u64,
     checked: u64,
 }
@@ -89,9 +91,17 @@ impl LogView {
     /// Starts the export of the segment with `from`. `None`: that segment is active. The caller ensures that it ends at or below
     /// the last stable offset, because only then are all its aborted transactions known.
     pub fn export(&self, from: Offset) -> Result<Option<SegmentExport>, LogError> {
+        self.export_part(from..Offset(i64::MAX))
+    }
+
+    /// As [`LogView::export`], and no further than to the end of `offsets`.
+    pub fn export_part(&self, offsets: Range<Offset>) -> Result<Option<SegmentExport>, LogError> {
         self.dir.check()?;
-        let Some((index, segment, end)) = self.closed_at(from) else { return Ok(None) };
-        let first = segment.locate(&self.dir, ReadMode::Blocking, from.0)?.map_or(segment.size, |batch| batch.position);
+        let from = offsets.start;
+        let Some((index, segment, next_base)) = self.closed_at(from) else { return Ok(None) };
+        let end = next_base.min(offsets.end);
+        let first = self.position_in(segment, from)?;
+        let last = if end < next_base { self.position_in(segment, end)? } else { segment.size };
         let mut aborted = aborted_between(&self.dir, &self.segments, ReadMode::Blocking, index, from..end)?;
         if active(Bug::RemoteAbortMissing) {
             aborted.retain(|txn| txn.last_offset < end);
@@ -106,9 +116,14 @@ impl LogView {
             segment: segment.clone(),
             file: segment.file(&self.dir)?,
             first,
+            last,
             read: first,
             checked: first,
         }))
+    }
+
+    fn position_in(&self, segment: &Segment, offset: Offset) -> Result<u64, LogError> {
+        Ok(segment.locate(&self.dir, ReadMode::Blocking, offset.0)?.map_or(segment.size, |batch| batch.position))
     }
 
     /// The producer state at `start`, the start of the log, in the format of a snapshot file. Empty if no snapshot has it.
@@ -118,7 +133,7 @@ impl LogView {
         Ok(producers.map(|producers| producer_snapshot::encode(&producers)).unwrap_or_default())
     }
 
-    /// The producer state at the `end` of segment number `index`. Snapshots are not synced, so it may come from the batches.
+    /// The producer state at `end` in segment number `index`. Snapshots are not synced, so it may come from the batches.
     fn snapshot_behind(&self, index: usize, end: Offset) -> Result<Vec<u8>, LogError> {
         let offsets = snapshot_offsets(&self.dir)?;
         if offsets.contains(&end.0) {
@@ -127,7 +142,8 @@ impl LogView {
                 return Ok(producer_snapshot::encode(&producers));
             }
         }
-        let (state, _) = recovery::replay_through(&self.dir, &self.segments, index, &offsets.into_iter().collect())?;
+        let (state, _) =
+            recovery::replay_through(&self.dir, &self.segments, (index, end.0), &offsets.into_iter().collect())?;
         Ok(producer_snapshot::encode(&state.producers))
     }
 }
@@ -135,16 +151,16 @@ impl LogView {
 impl SegmentExport {
     /// The size of all records.
     pub fn bytes(&self) -> u64 {
-        self.segment.size - self.first
+        self.last - self.first
     }
 
     pub fn is_read(&self) -> bool {
-        self.read == self.segment.size
+        self.read == self.last
     }
 
     /// Returns the next bytes of the records, `bytes_max` unless they end before.
     pub fn read(&mut self, bytes_max: usize) -> Result<Vec<u8>, LogError> {
-        let to = self.segment.size.min(self.read + bytes_max as u64);
+        let to = self.last.min(self.read + bytes_max as u64);
         self.check_up_to(to)?;
         let mut bytes = vec![0; (to - self.read) as usize];
         let read = self.file.read_exact_at(&mut bytes, self.read);

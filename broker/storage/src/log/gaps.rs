@@ -47,6 +47,18 @@ impl Log {
         Err(error)
     }
 
+    /// A reader has found none of these offsets in segment number `index` or behind it. Only compaction leaves such a hole, here or
+    /// at a mirror's source. Otherwise somebody has removed a segment with all its files.
+    pub(super) fn note_hole(&self, index: usize, offsets: std::ops::Range<Offset>) {
+        let may_be_compacted =
+            self.config.cleanup_compact || self.cleaned_to.is_some() || self.first_own_epoch().is_some();
+        if let Some(segment) = self.segments.get(index)
+            && !may_be_compacted
+        {
+            report_gap(&self.dir, &self.partition, segment, offsets.start, offsets.end);
+        }
+    }
+
     pub(super) fn is_given_up(&self, index: usize, error: &LogError) -> Result<bool, LogError> {
         is_given_up(&self.dir, &self.partition, &self.segments, index, error)
     }

@@ -164,6 +164,9 @@ impl Log {
             };
             // After compaction the next batch may be in a later segment.
             let Some(located) = located else { continue };
+            if index > first {
+                self.note_hole(first, from..Offset(segment.base));
+            }
             if located.base_offset >= upper.0 {
                 return Ok(ReadSlice::empty(from, segment.base));
             }

@@ -111,6 +111,11 @@ impl LogView {
         Ok(count)
     }
 
+    /// The offsets of the first `count` segments that are still readable.
+    pub fn offsets_of_first(&self, count: usize) -> std::ops::Range<Offset> {
+        self.log_start..self.segments.get(count).map_or(self.log_end, |next| Offset(next.base))
+    }
+
     /// Whether the active segment alone is beyond the limits. A tiered partition then closes it, so that it is uploaded.
     pub fn is_active_segment_old(&self, limits: RetentionLimits, now: Timestamp) -> Result<bool, LogError> {
         self.dir.check()?;

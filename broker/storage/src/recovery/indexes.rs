@@ -84,15 +84,15 @@ pub(crate) fn aborted_in<S: Borrow<Segment>>(
     number: usize,
     snapshots: &BTreeSet<i64>,
 ) -> Result<Vec<AbortedTxn>, LogError> {
-    Ok(replay_through(dir, segments, number, snapshots)?.1)
+    Ok(replay_through(dir, segments, (number, i64::MAX), snapshots)?.1)
 }
 
-/// Returns the producer state behind segment `number`, and the aborted transactions that end in it. These may have started in
-/// earlier segments, so the replay starts at a producer snapshot, which has the open ones.
+/// Returns the producer state at `end` in segment `number`, and the aborted transactions that end in that segment. These may have
+/// started in earlier ones, so the replay starts at a producer snapshot, which has the open ones.
 pub(crate) fn replay_through<S: Borrow<Segment>>(
     dir: &PartitionDir,
     segments: &[S],
-    number: usize,
+    (number, end): (usize, i64),
     snapshots: &BTreeSet<i64>,
 ) -> Result<(ProducerStates, Vec<AbortedTxn>), LogError> {
     let segment_at = |number: usize| -> Option<&Segment> { segments.get(number).map(Borrow::borrow) };
@@ -116,11 +116,14 @@ pub(crate) fn replay_through<S: Borrow<Segment>>(
             continue;
         }
         let visited = segment.visit_from(dir, from.max(segment.base), |position, header| {
+            if header.base_offset.0 >= end {
+                return Ok(Some(()));
+            }
             let marker = marker_at(dir, segment, position, header)?;
             if let Some(completed) = producers.apply(header, marker) {
                 aborted.extend(producers.complete(completed).filter(|_| index == number));
             }
-            Ok(None::<()>)
+            Ok(None)
         });
         match visited {
             Err(LogError::Corrupt(damage)) => tracing::error!(event = "log.damaged", "{damage}"),

@@ -50,6 +50,7 @@ fn judge_failures(failures: &[ProbeFailure], location: &StoreLocation, out: &mut
         let (check, remedy) = match error.kind {
             StoreErrorKind::Denied => ("remote.permission", format!("grant the broker {permission} on {location}")),
             StoreErrorKind::NotFound => ("remote.failed", "create the bucket, or correct odradek.remote.url".into()),
+            StoreErrorKind::Archived => ("remote.failed", "give new objects a storage class that can be read".into()),
             StoreErrorKind::Misconfigured => ("remote.failed", "correct the configs odradek.remote.*".into()),
             StoreErrorKind::Throttled | StoreErrorKind::Unavailable => ("remote.failed", CHECK_THE_WAY.into()),
         };

@@ -4,9 +4,9 @@ use odradek_client::cluster::backup::contents::{ClusterContents, ContentCounts};
 use odradek_client::cluster::backup::file;
 use odradek_client::cluster::backup::restore::{RestoreOptions, RestoreOutcome, restore};
 use odradek_client::error::ClientError;
-use odradek_client::text::some_of;
+use odradek_client::text::{quote, some_of};
 use odradek_common::Uuid;
-use odradek_remote::{InterruptedProducer, PartitionLoss, RestoreSurvey, hex};
+use odradek_remote::{GroupRewind, InterruptedProducer, PartitionLoss, RestoreSurvey, hex};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
 
@@ -22,6 +22,8 @@ struct BucketRestoreReport {
     backup_created: String,
     logs: Vec<PartitionLoss>,
     interrupted_producers: Vec<InterruptedProducer>,
+    safe_offsets: Vec<GroupRewind>,
+    rewound_groups: Vec<String>,
 }
 
 pub async fn execute(context: &Context, args: RestoreArgs) -> Result<(), ClientError> {
@@ -38,19 +40,43 @@ async fn from_bucket(context: &Context, args: &RestoreArgs) -> Result<(), Client
     let store = remote::open(context, args.config.as_deref(), &sets)?;
     let ClusterClaims { own, ancestor } = ClusterClaims::read(context, "cluster restore").await?;
     // A restore that was interrupted goes on with its cluster.
-    let RestoreSurvey { incarnation, mut contents, partitions, producers, notes } =
-        store.survey(args.incarnation.or(ancestor), own).await?;
+    let mut survey = store.survey(args.incarnation.or(ancestor), own).await?;
+    let mut contents = std::mem::take(&mut survey.contents);
     contents.leave_out(&args.without);
+    if contents.offsets.is_empty() {
+        survey.rewinds.clear();
+    }
     let backup_created = contents.header.created.clone();
-    let mut outcome = write(context, args, contents, Some(incarnation)).await?;
+    if !args.dry_run {
+        store.write_rebuilt(&survey).await?;
+    }
+    let mut outcome = write(context, args, contents, Some(survey.incarnation)).await?;
+    survey.read_outcome(context, &outcome.absent_topics).await?;
+    let RestoreSurvey { incarnation, partitions, producers, rewinds, notes, .. } = survey;
     outcome.notes.extend(notes);
-    let incarnation = hex(incarnation);
+    let options = options(args, None);
+    let mut rewound_groups = Vec::from_iter(rewinds.iter().map(|one| one.group.clone()));
+    rewound_groups.dedup();
+    rewound_groups.retain(|group| options.rewinds(group));
+    if !args.rewind.is_empty() && rewound_groups.is_empty() {
+        outcome.notes.push("--rewind changes nothing: the store has all that was written before those offsets, in the topics that it has.".to_owned());
+    }
+    rewound_groups.retain(|group| !outcome.moved_groups.contains(group));
+    outcome.notes.extend(outcome.moved_groups.iter().map(|group| {
+        format!(
+            "Group {} is not rewound, because it has committed other offsets since the restore. `odradek group reset-offsets \
+             --to-offset` sets its safe ones.",
+            quote(group)
+        )
+    }));
     let report = BucketRestoreReport {
         outcome,
-        incarnation,
+        incarnation: hex(incarnation),
         backup_created,
         logs: partitions,
         interrupted_producers: producers,
+        safe_offsets: rewinds,
+        rewound_groups,
     };
     output::print(context.output, &report, |report| page(report, context.output))
 }
@@ -61,9 +87,33 @@ async fn write(
     saved: ClusterContents,
     source: Option<Uuid>,
 ) -> Result<RestoreOutcome, ClientError> {
+    restore(context, saved, &options(args, source), |doubt| output::note(&format!("warning: {doubt}"))).await
+}
+
+fn options(args: &RestoreArgs, source: Option<Uuid>) -> RestoreOptions {
     let RestoreArgs { dry_run, zero_offsets, reduce_replicas, merge, .. } = *args;
-    let options = RestoreOptions { source, dry_run, zero_offsets, reduce_replicas, merge };
-    restore(context, saved, &options, |doubt| output::note(&format!("warning: {doubt}"))).await
+    RestoreOptions { source, dry_run, zero_offsets, reduce_replicas, merge, rewind: args.rewind.clone() }
+}
+
+fn rewind_lines(report: &BucketRestoreReport) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut has_other = false;
+    for of_group in report.safe_offsets.chunk_by(|a, b| a.group == b.group) {
+        let group = &of_group[0].group;
+        let places = some_of(of_group.iter().map(|GroupRewind { topic, partition, offset, safe_offset, .. }| {
+            format!("{topic}-{partition} at {safe_offset} instead of {offset}")
+        }));
+        let is_rewound = report.rewound_groups.binary_search(group).is_ok();
+        has_other |= !is_rewound;
+        let verb = if is_rewound { "is rewound to" } else { "is safe from" };
+        lines.push(format!("Group {} {verb} {places}.", quote(group)));
+    }
+    lines.extend(has_other.then(|| {
+        "The offsets are newer than the records, so a job that writes to this cluster would skip inputs whose outputs are lost. \
+         Repeat this command with --rewind GROUP before you start it. It then writes some outputs twice."
+            .to_owned()
+    }));
+    lines
 }
 
 fn summary(RestoreOutcome { cluster_id, counts, dry_run, .. }: &RestoreOutcome, source: &str) -> String {
@@ -91,13 +141,10 @@ fn page(report: &BucketRestoreReport, format: OutputFormat) -> Page {
     let table =
         Table::new(&["TOPIC", "PARTITION", "EARLIEST", "LATEST", "LOST", "LAST RECORD"], report.logs.iter().map(row));
     let problems = report.logs.iter().filter_map(|PartitionLoss { topic, partition, problem, .. }| {
-        Some(format!("{topic}-{partition}: the object {}.", problem.as_ref()?))
+        Some(format!("{topic}-{partition}: {}.", problem.as_ref()?))
     });
     let producers = report.interrupted_producers.iter().map(|one| {
-        let name = one
-            .transactional_id
-            .as_deref()
-            .map_or(format!("producer {}", one.producer_id), odradek_client::text::quote);
+        let name = one.transactional_id.as_deref().map_or(format!("producer {}", one.producer_id), quote);
         format!(
             "The last transactions of {name} may come back in part: they lack records in {}.",
             some_of(&one.partitions)
@@ -106,5 +153,5 @@ fn page(report: &BucketRestoreReport, format: OutputFormat) -> Page {
     Page::from(table)
         .line(summary(&report.outcome, &format!("the backup of {}", report.backup_created)))
         .line("LOST counts the offsets up to that time. All that was written later is lost too.".to_owned())
-        .lines(problems.chain(producers).chain(report.outcome.notes.iter().cloned()))
+        .lines(problems.chain(producers).chain(rewind_lines(report)).chain(report.outcome.notes.iter().cloned()))
 }

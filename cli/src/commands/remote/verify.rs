@@ -9,12 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::cluster::selection::{TopicSelection, all_topics};
 use odradek_client::error::ClientError;
 use odradek_common::Uuid;
-use odradek_proto::admin::{DescribeTopicRequest, RemoteRecords, TopicListing};
-use odradek_remote::{ObjectFault, ObjectKey, PartitionCheck, StoreClient, incarnation_prefix, topic_prefix};
+use odradek_proto::admin::{RemoteRecords, TopicListing};
+use odradek_remote::{
+    ObjectFault, ObjectKey, PartitionCheck, StoreClient, incarnation_prefix, is_heritage, topic_prefix,
+};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
 use serde::Serialize;
 
-use super::{ClusterClaims, controllers, known_topics, open, topic_id};
+use super::{ClusterClaims, controllers, heads, known_topics, open, topic_id};
 use crate::args::remote::RemoteVerifyArgs;
 use crate::commands::Context;
 
@@ -124,20 +126,22 @@ struct StoreSurvey<'a> {
 impl StoreSurvey<'_> {
     async fn topic(&mut self, topic: &TopicListing) -> Result<(), ClientError> {
         // A head precedes the first object.
-        if self.heads(topic).await?.is_empty() {
+        if heads(self.context, COMMAND, topic).await?.is_empty() {
             return Ok(());
         }
         let mut unreached = BTreeMap::new();
         for incarnation in &self.incarnations {
             let prefix = topic_prefix(*incarnation, topic_id(&topic.topic_id)?);
-            unreached.extend(self.store.list(&prefix, ObjectKey::parse).await?);
+            unreached.extend(
+                self.store.list(&prefix, ObjectKey::parse).await?.into_iter().filter(|(key, _)| !is_heritage(key)),
+            );
         }
         let mut checks = BTreeMap::<i32, (RemoteRecords, PartitionCheck)>::new();
         for round in 0..CHECKS_MAX {
             if round > 0 && checks.values().all(|(_, check)| check.faults.is_empty()) {
                 break;
             }
-            let heads = self.heads(topic).await?;
+            let heads = heads(self.context, COMMAND, topic).await?;
             checks.retain(|partition, (head, check)| check.faults.is_empty() || heads.get(partition) == Some(head));
             for (partition, head) in heads {
                 if let Entry::Vacant(unchecked) = checks.entry(partition) {
@@ -173,18 +177,6 @@ impl StoreSurvey<'_> {
             ClientError::failed(format!("this program cannot read the manifest {}; use a newer one", head.manifest_key))
         })?;
         self.store.check(key, head.start_offset..head.end_offset, self.reads_records).await
-    }
-
-    /// By partition. Empty if the name is no longer that of this topic.
-    async fn heads(&self, topic: &TopicListing) -> Result<BTreeMap<i32, RemoteRecords>, ClientError> {
-        let request = DescribeTopicRequest { name: topic.name.clone(), ..Default::default() };
-        let described = match self.context.controllers(COMMAND).await?.call(&topic.name, request).await {
-            Err(error) if error.missing.is_some() => return Ok(BTreeMap::new()),
-            result => result?,
-        };
-        let is_same = described.topic_id == topic.topic_id;
-        let partitions = described.partitions.into_iter().filter(|_| is_same);
-        Ok(partitions.filter_map(|one| Some((one.partition, one.remote?))).collect())
     }
 
     /// Finds the objects of topics that neither exist nor can be restored.

@@ -9,6 +9,7 @@ pub mod export;
 pub mod file;
 pub mod logs;
 pub mod restore;
+pub mod safe_offsets;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};

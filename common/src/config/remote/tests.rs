@@ -155,12 +155,12 @@ fn a_node_that_uses_no_store_starts_without_its_keys() {
 #[test]
 fn limits_change_while_the_store_stays() {
     let file = load(&format!("{ON}{}", lines("url=gs://b secret.key=k")));
-    assert!(file.remote.follower_last_tiered_offset_enable);
+    assert!(!file.remote.follower_last_tiered_offset_enable);
     let set = |name: &str, value: &str| Overrides::from([(name.to_owned(), value.to_owned())]);
     let rate = set("remote.log.manager.copy.max.bytes.per.second", "7");
-    let (config, ignored_configs) = file.with_dynamic(&rate, &set("follower.fetch.last.tiered.offset.enable", "false"));
+    let (config, ignored_configs) = file.with_dynamic(&rate, &set("follower.fetch.last.tiered.offset.enable", "true"));
     assert_eq!(ignored_configs, []);
-    assert_eq!((config.remote.copy_bytes_per_second_max, config.remote.follower_last_tiered_offset_enable), (7, false));
+    assert_eq!((config.remote.copy_bytes_per_second_max, config.remote.follower_last_tiered_offset_enable), (7, true));
     assert_eq!(config.remote_store(), file.remote_store());
     let uploads = set("remote.log.manager.copier.thread.pool.size", "21");
     let error = file.check_change(&uploads, &DynamicConfigs::default(), true, &file).unwrap_err().to_string();

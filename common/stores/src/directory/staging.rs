@@ -4,11 +4,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+
+use odradek_common::remote::WriteProgress;
+use odradek_common::remote::keys::BackupKey;
 
 use super::is_absence;
 use crate::keys::STAGING_PREFIX;
@@ -17,6 +20,7 @@ use crate::keys::STAGING_PREFIX;
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// A deletion may remove a new directory before the object has arrived in it.
 const RENAME_ATTEMPTS: usize = 16;
+const WRITE_BYTES: usize = 1 << 20;
 
 pub struct StoreRoot {
     pub path: PathBuf,
@@ -83,11 +87,18 @@ impl StagedFile {
     pub fn create(root: &Arc<StoreRoot>, key: &str) -> io::Result<Self> {
         root.prepare()?;
         let path = root.path.join(format!("{STAGING_PREFIX}{:032x}", rand::random::<u128>()));
-        Ok(Self { file: File::create_new(&path)?, root: root.clone(), path, target: root.path.join(key) })
+        // A backup holds the users' keys.
+        let mode = if BackupKey::parse(key).is_some() { 0o600 } else { 0o666 };
+        let file = File::options().write(true).create_new(true).mode(mode).open(&path)?;
+        Ok(Self { file, root: root.clone(), path, target: root.path.join(key) })
     }
 
-    pub fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
-        self.file.write_all_at(bytes, position)
+    pub fn write_at(&self, bytes: &[u8], position: u64, progress: &WriteProgress) -> io::Result<()> {
+        for (piece, position) in bytes.chunks(WRITE_BYTES).zip((position..).step_by(WRITE_BYTES)) {
+            self.file.write_all_at(piece, position)?;
+            progress.add(piece.len());
+        }
+        Ok(())
     }
 
     pub fn publish(&self) -> io::Result<()> {

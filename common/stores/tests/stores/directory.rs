@@ -77,3 +77,12 @@ async fn deletions_take_no_directory_from_a_writer() {
     futures::future::join_all(["a/b/c/1", "a/b/c/2", "a/b/3"].map(churn)).await;
     assert_eq!(names(dir.path()), [""; 0]);
 }
+
+#[tokio::test]
+async fn only_its_owner_reads_a_backup() {
+    use std::os::unix::fs::PermissionsExt;
+    let dir = tempfile::tempdir().unwrap();
+    let key = format!("{:032x}/backups/0000000001-7-{:016x}.backup", 1, 2);
+    store_in(dir.path()).put(&key, Bytes::from_static(b"keys")).await.unwrap();
+    assert_eq!(fs::metadata(dir.path().join(key)).unwrap().permissions().mode() & 0o777, 0o600);
+}

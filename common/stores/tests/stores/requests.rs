@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
-use odradek_common::remote::StoreErrorKind::{Denied, Misconfigured, NotFound, Throttled, Unavailable};
+use odradek_common::remote::StoreErrorKind::{Archived, Denied, Misconfigured, NotFound, Throttled, Unavailable};
 use odradek_common::remote::{StoreEncryption, StoreSettings};
 use odradek_stores::{StoreSurroundings, open_in};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 
 use crate::mock::{MockServer, head};
-use crate::{keys, open, read, s3_at, settings, wait_until};
+use crate::{keys, list, open, read, s3_at, settings, wait_until};
 
 fn settings_of(server: &MockServer) -> StoreSettings {
     settings(s3_at("bucket", "prefix"), Some(&server.url), Some(keys(("id", "hidden"))))
@@ -23,6 +23,7 @@ async fn responses_have_their_kind_and_at_most_two_retries() {
         (404, "NoSuchKey", NotFound, 1),
         (401, "", Denied, 1),
         (403, "AccessDenied", Denied, 1),
+        (403, "InvalidObjectState", Archived, 1),
         (400, "ExpiredToken", Denied, 1),
         (429, "", Throttled, 3),
         (503, "SlowDown", Throttled, 3),
@@ -153,4 +154,62 @@ async fn a_private_authority_is_trusted_only_when_it_is_named() {
     assert_eq!(open_in(&settings, StoreSurroundings::LOOPBACK).unwrap_err().kind, Misconfigured);
     std::fs::write(file.path(), identity.cert.pem()).unwrap();
     assert_eq!(read(&*open(&settings), "a", None).await.unwrap(), b"ok");
+}
+
+#[tokio::test]
+async fn a_bucket_with_object_lock_gets_checksums() {
+    let server = MockServer::start(|request| {
+        if request.starts_with("POST") {
+            let begun = "<InitiateMultipartUploadResult><UploadId>1</UploadId></InitiateMultipartUploadResult>";
+            (200, begun.to_owned())
+        } else if request.contains("x-amz-checksum-sha256: ") {
+            (200, String::new())
+        } else {
+            let refusal =
+                "<Error><Code>InvalidRequest</Code><Message>Content-MD5 or a checksum is required</Message></Error>";
+            (400, refusal.to_owned())
+        }
+    });
+    let store = open(&settings_of(&server));
+    for _ in 0..2 {
+        store.put("a", Bytes::from_static(b"1")).await.unwrap();
+    }
+    assert_eq!(server.requests().len(), 3);
+    // The first write of a process may be a part.
+    let store = open(&settings_of(&server));
+    for is_taken in [false, true] {
+        let mut upload = store.begin_upload("b").await.unwrap();
+        assert_eq!(upload.put_part(Bytes::from_static(b"1")).await.is_ok(), is_taken);
+    }
+}
+
+#[tokio::test]
+async fn a_server_without_bulk_deletion_gets_one_request_for_each_key() {
+    for (status, code) in [(400, "MissingArgument"), (501, "NotImplemented"), (405, "MethodNotAllowed")] {
+        let server = MockServer::start(move |request| {
+            if request.starts_with("DELETE") {
+                (200, String::new())
+            } else {
+                (status, format!("<Error><Code>{code}</Code></Error>"))
+            }
+        });
+        let store = open(&settings_of(&server));
+        store.delete(vec!["a".to_owned(), "b".to_owned()]).await.unwrap();
+        let count = server.requests().len();
+        store.delete(vec!["c".to_owned()]).await.unwrap();
+        let requests = server.requests();
+        assert_eq!(requests.iter().filter(|request| request.starts_with("DELETE")).count(), 3, "{code}");
+        assert_eq!(requests.len(), count + 1, "{code}");
+    }
+}
+
+#[tokio::test]
+async fn a_listing_passes_the_keys_that_no_broker_writes() {
+    let entries = ["prefix/d/a", "prefix/d//b", "prefix/d/../c", "prefix/d/&#x1;", "prefix/d/z"].map(|key| {
+        format!("<Contents><Key>{key}</Key><Size>1</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
+    });
+    let server =
+        MockServer::start(move |_| (200, format!("<ListBucketResult>{}</ListBucketResult>", entries.concat())));
+    let listed = list(&*open(&settings_of(&server)), "d/").await.unwrap();
+    assert_eq!(listed, [("d/a".to_owned(), 1), ("d/z".to_owned(), 1)]);
 }

@@ -516,6 +516,7 @@ fn a_topic_from_the_store_has_its_heads_and_later_epochs() {
         partitions: 1,
         replication_factor: 1,
         stored: Some(StoredTopic {
+            lost: Default::default(),
             incarnation: INCARNATION,
             last_epoch: LeaderEpoch(last_epoch),
             heads: [(PartitionIndex(0), RemoteHead { last_epoch: LeaderEpoch(5), ..head(8, 3, 10) })].into(),

@@ -9,7 +9,7 @@ use odradek_client::cluster::backup::export::{self, acls, configs, credentials, 
 use odradek_client::relay::status::status;
 use odradek_common::remote::keys;
 use odradek_common::security::{Operation, Resource, ScramCredential, ScramMechanism};
-use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, Uuid};
+use odradek_common::{BrokerId, LeaderEpoch, Offset, PartitionIndex, Uuid};
 use odradek_controller_core::restore::{RestoredCredential, RestoredTopic, StoredTopic};
 use odradek_metadata::{Image, ResourceType, Topic};
 use odradek_proto::admin::{self as proto, ExportMetadataResponse};
@@ -106,6 +106,11 @@ fn restored_topic(
         incarnation,
         last_epoch: LeaderEpoch(topic.last_leader_epoch),
         heads: export::heads_of(&topic).unwrap_or_default(),
+        lost: (topic.remote.iter())
+            .filter_map(|(index, head)| {
+                Some((PartitionIndex(*index), Offset(head.lost_from_offset?)..Offset(head.lost_to_offset?)))
+            })
+            .collect(),
     });
     let assignments = topic.assignments.into_iter();
     RestoredTopic {

@@ -90,6 +90,8 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         node_conditions: quorum::node_conditions(world, node),
         remote_incarnation: node.view.image().remote_incarnation().map(hex).unwrap_or_default(),
         remote_ancestor: node.view.image().remote_ancestor().map(hex).unwrap_or_default(),
+        remote_backup_timestamp_ms: node.view.image().last_backup_at().map_or(0, |time| time.0),
+        remote_backup_sequence: node.view.image().backup_horizon().sequence,
         open_losses: losses::open(&node.view.image()),
         metadata_offset: known.committed,
     }

@@ -94,7 +94,7 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
         );
         ensure_eq!(
             json!(logs),
-            json!([["given-up", 5, 5, 5], ["local", 0, 0, 7], ["states", 0, 100, 0], ["trips", 0, 2500, 0]])
+            json!([["given-up", 0, 5, 0], ["local", 0, 0, 7], ["states", 0, 100, 0], ["trips", 0, 2500, 0]])
         );
         ensure!(!cli.ok("topic list")?.contains("trips"), "the preview has restored a topic");
         let said = cli.ok(&restore)?;

@@ -73,10 +73,10 @@ where
     outcome
 }
 
-pub(super) fn create_topics(cluster: &mut Cluster<'_>) {
-    with_client(cluster, async |client| {
+pub(super) fn create_topics(cluster: &mut Cluster<'_>, more: &'static [(&str, &str)]) {
+    with_client(cluster, async move |client| {
         for (topic, replicas, min_isr) in TOPICS {
-            let configs = [("min.insync.replicas", min_isr), ("internal.segment.bytes", "4000")];
+            let configs = [&[("min.insync.replicas", min_isr), ("internal.segment.bytes", "4000")], more].concat();
             while client.views(topic).await.is_err() {
                 let _ = client.create_assigned(topic, replicas, &configs).await;
                 client.world.sleep(Duration::from_millis(100)).await;

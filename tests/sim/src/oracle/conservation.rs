@@ -4,20 +4,26 @@
 //! 2. A record that any disk has after one of the operator's acts is on a disk until the next act, and in the end.
 //! 3. A record that was always in a replica's log stays readable, unless the operator has given it up. The ledger is no excuse.
 //!
-//! The disks are searched for the records' values, so that no metadata and no reader of the product is believed.
+//! An object in the store counts as a replica's log.
+//!
+//! The disks and the objects are searched for the records' values, so that no metadata and no reader of the product is believed.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
 use odradek_proto::admin::{ListLossesRequest, Loss};
+use odradek_remote::{BackupKey, Manifest, ObjectKey, ObjectKind};
 
-use crate::client::{Admin, Client, FetchPosition};
+use crate::client::{Admin, Client, EARLIEST, FetchPosition, LATEST};
 use crate::cluster::Cluster;
 use crate::scripts::ask;
 use crate::workload::{AcknowledgedRecord, History};
 
 const MARK: &str = "conserved#";
+const ATTEMPTS: u32 = 20;
+const READ_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(crate) struct Conservation {
@@ -29,6 +35,8 @@ pub(crate) struct Conservation {
     always_given_up: RefCell<BTreeSet<&'static str>>,
     /// The disks do not tell which logs of these topics are replicas.
     moved: RefCell<BTreeSet<&'static str>>,
+    /// The numbers in objects that the operator has removed.
+    expired: RefCell<BTreeSet<u64>>,
     /// The numbers that were sent until the last act, and those of them that a disk and a replica's log had then.
     after_act: RefCell<(u64, StoredNumbers)>,
     counts: RefCell<BTreeMap<&'static str, usize>>,
@@ -74,6 +82,26 @@ fn search_disks(cluster: &Cluster<'_>, except: &[String]) -> StoredNumbers {
     found
 }
 
+/// With `is_committed`, only the segments that the newest backup reaches. An upload without a commit is nobody's copy.
+fn search_store(cluster: &Cluster<'_>, is_committed: bool) -> BTreeSet<u64> {
+    let objects = cluster.store.own_objects();
+    let backup = objects.iter().rfind(|(key, _)| BackupKey::parse(key).is_some());
+    let backup = backup.map(|(_, body)| String::from_utf8_lossy(body)).unwrap_or_default();
+    let mut segments = Vec::new();
+    for (name, body) in &objects {
+        match ObjectKey::parse(name) {
+            Some(ObjectKey { kind: ObjectKind::Segment, .. }) if !is_committed => segments.push(name.clone()),
+            Some(ObjectKey { kind: ObjectKind::Manifest, partition, .. }) if is_committed && backup.contains(name) => {
+                let listed = Manifest::decode(body).unwrap_or_default().segments;
+                segments
+                    .extend(listed.iter().map(|segment| ObjectKind::Segment.key(partition, segment.id).to_string()));
+            }
+            _ => {}
+        }
+    }
+    segments.iter().filter_map(|key| objects.get(key)).flat_map(|body| numbers_in(body)).collect()
+}
+
 impl Conservation {
     pub fn next_value(&self) -> (u64, String) {
         let number = self.sent.replace(self.sent.get() + 1);
@@ -117,11 +145,24 @@ impl Conservation {
         self.moved.borrow_mut().insert(topic);
     }
 
+    /// The operator removes this object. Only a leader uploads its records again, so a follower's copy may stay unreadable.
+    pub fn note_expiry(&self, object: &[u8]) {
+        for number in numbers_in(object) {
+            self.expired.borrow_mut().insert(number);
+            self.records.borrow_mut().entry(number).and_modify(|record| record.is_given_up = true);
+        }
+    }
+
     /// Checks part 2. Call it right before an act that destroys records.
     pub fn check_disks(&self, cluster: &Cluster<'_>) {
-        let now = search_disks(cluster, &[]).anywhere;
+        let mut now = search_disks(cluster, &[]).anywhere;
+        now.extend(search_store(cluster, false));
         let (sent, stored) = &*self.after_act.borrow();
         for (number, ConservedRecord { topic, offset, .. }) in &*self.records.borrow() {
+            // A move copies the leader's log, and does not ask the store for the records before that.
+            if self.expired.borrow().contains(number) && self.moved.borrow().contains(topic) {
+                continue;
+            }
             if (number >= sent || stored.anywhere.contains(number)) && !now.contains(number) {
                 cluster.fail(&format!("rule 18: the last copy of record {number} at {topic}/{offset} is destroyed"));
             }
@@ -130,16 +171,27 @@ impl Conservation {
 
     /// Call it right after such an act. The disks of `torn` have lost power: what lies behind a hole in a log is destroyed too.
     pub fn note_destruction(&self, cluster: &Cluster<'_>, torn: &[String]) {
-        let stored = search_disks(cluster, torn);
+        let mut stored = search_disks(cluster, torn);
+        let uploaded = search_store(cluster, true);
+        stored.anywhere.extend(&uploaded);
+        stored.in_logs.extend(uploaded);
         for (number, record) in &mut *self.records.borrow_mut() {
             record.is_given_up |= !stored.in_logs.contains(number) || self.moved.borrow().contains(record.topic);
         }
         self.after_act.replace((self.sent.get(), stored));
     }
 
+    /// The offsets of the records that have to be readable.
+    fn owed(&self, topic: &str) -> BTreeSet<i64> {
+        let records = self.records.borrow();
+        let kept = records.iter().filter(|(_, one)| one.topic == topic && !one.is_given_up);
+        kept.map(|(_, record)| record.offset).collect()
+    }
+
     pub fn judge<const N: usize>(&self, cluster: &mut Cluster<'_>, topics: [&'static str; N]) {
         self.check_disks(cluster);
-        let readable = BTreeSet::from_iter(topics.into_iter().flat_map(|topic| read(cluster, topic)));
+        let readable =
+            BTreeSet::from_iter(topics.into_iter().flat_map(|topic| read(cluster, topic, &self.owed(topic))));
         let ledger = ledger(cluster);
         for loss in &ledger {
             cluster.note(format_args!("loss {}: {}", loss.id, loss.summary));
@@ -172,16 +224,72 @@ fn is_open_ended(loss: &Loss) -> bool {
     matches!(loss.cause.as_str(), "unclean_election" | "lost_replicas")
 }
 
-/// The number and the offset of each record.
-fn read(cluster: &mut Cluster<'_>, topic: &'static str) -> Vec<(u64, i64)> {
+/// The number and the offset of each record. It passes the offsets that stay unreadable and whose objects the ledger names as lost,
+/// up to the next `owed` one.
+fn read(cluster: &mut Cluster<'_>, topic: &'static str, owed: &BTreeSet<i64>) -> Vec<(u64, i64)> {
     let bootstrap = cluster.bootstrap();
-    let records = ask(cluster, "a topic is read", move |world| async move {
-        Client::new(world, bootstrap).read_to_end(topic, 0, FetchPosition::offset(0), Duration::from_secs(60)).await
+    let (start, end) = ask(cluster, "the offsets of a topic are listed", move |world| async move {
+        let mut client = Client::new(world.clone(), bootstrap);
+        loop {
+            let _ = client.refresh(topic).await;
+            let start = client.offset_of(topic, 0, EARLIEST).await;
+            if let (Ok(start), Ok(end)) = (start, client.offset_of(topic, 0, LATEST).await) {
+                return (start, end);
+            }
+            world.sleep(READ_PAUSE).await;
+        }
     });
-    let records = records.unwrap_or_else(|| cluster.fail(&format!("liveness: {topic} cannot be read in the end")));
-    let numbered =
-        records.iter().filter_map(|record| Some((*numbers_in(record.value.as_ref()?).first()?, record.offset)));
-    numbered.collect()
+    let mut found = Vec::new();
+    let mut next = start;
+    let mut progressed_at = cluster.elapsed();
+    while next < end {
+        let (records, reached) = read_on(cluster, topic, next..end);
+        found.extend(records);
+        let names_it = |loss: &&Loss| {
+            loss.topic == topic && loss.cause == "lost_object" && (loss.from_offset()..loss.to_offset()).contains(&next)
+        };
+        if reached > next {
+            next = reached;
+            progressed_at = cluster.elapsed();
+        } else if let Some(loss) = ledger(cluster).iter().find(names_it) {
+            next = owed.range(next + 1..).next().map_or(loss.to_offset(), |offset| loss.to_offset().min(*offset));
+            progressed_at = cluster.elapsed();
+        } else if cluster.elapsed() > progressed_at + Duration::from_secs(60) {
+            cluster.fail(&format!("liveness: {topic} cannot be read at {next} in the end"));
+        }
+    }
+    found
+}
+
+/// Reads until so many fetches in a row bring nothing. Also returns the next offset.
+fn read_on(cluster: &mut Cluster<'_>, topic: &'static str, offsets: Range<i64>) -> (Vec<(u64, i64)>, i64) {
+    let bootstrap = cluster.bootstrap();
+    ask(cluster, "a topic is read", move |world| async move {
+        let mut client = Client::new(world.clone(), bootstrap);
+        let mut found = Vec::new();
+        let mut next = offsets.start;
+        let mut left = ATTEMPTS;
+        let _ = client.refresh(topic).await;
+        while next < offsets.end && left > 0 {
+            match client.read(topic, 0, FetchPosition::offset(next)).await {
+                Ok(read) if read.next_offset > next => {
+                    let numbers = read
+                        .records
+                        .iter()
+                        .filter_map(|one| Some((*numbers_in(one.value.as_ref()?).first()?, one.offset)));
+                    found.extend(numbers);
+                    next = read.next_offset;
+                    left = ATTEMPTS;
+                }
+                _ => {
+                    left -= 1;
+                    world.sleep(READ_PAUSE).await;
+                    let _ = client.refresh(topic).await;
+                }
+            }
+        }
+        (found, next)
+    })
 }
 
 fn ledger(cluster: &mut Cluster<'_>) -> Vec<Loss> {

@@ -1,7 +1,6 @@
 //! Loses all disks of a cluster, and restores it from the store with the code of `odradek cluster restore --from-bucket`. The result
 //! must be that of the preview.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,7 @@ use odradek_client::{Client as OperatorClient, ClusterOptions};
 use odradek_common::remote::StoreLocation;
 use odradek_node::World;
 use odradek_proto::admin::QuorumStatusRequest;
-use odradek_remote::{PartitionLoss, RestoreSurvey, StoreClient, uuid};
+use odradek_remote::{HeirFacts, PartitionLoss, RestoreSurvey, StoreClient, uuid};
 use odradek_test_disks::Crash;
 
 use crate::client::{Client, EARLIEST, FetchPosition, FetchedRecord, LATEST};
@@ -58,6 +57,9 @@ async fn run(client: &OperatorClient, store: &StoreClient, dry_run: bool) -> Res
     let status = client.controllers("restore").await?.call("quorum", QuorumStatusRequest::default()).await?;
     let survey = store.survey(uuid(&status.remote_ancestor), uuid(&status.remote_incarnation)).await?;
     let options = RestoreOptions { source: Some(survey.incarnation), dry_run, ..Default::default() };
+    if !dry_run {
+        store.write_rebuilt(&survey).await?;
+    }
     restore(client, survey.contents.clone(), &options, |_| ()).await?;
     Ok(survey)
 }
@@ -67,7 +69,9 @@ pub fn take_over(cluster: &mut Cluster<'_>) {
     operate(cluster, "the former cluster is taken over", async |client, store| {
         let status = client.controllers("take-over").await?.call("quorum", QuorumStatusRequest::default()).await?;
         let own = uuid(&status.remote_incarnation).ok_or_else(|| ClientError::failed("no claim yet"))?;
-        store.take_over(&store.plan_take_over(own, BTreeSet::new()).await?).await
+        let ancestor = uuid(&status.remote_ancestor).ok_or_else(|| ClientError::failed("no ancestor"))?;
+        let facts = HeirFacts { incarnation: own, ancestor, ..Default::default() };
+        store.take_over(&store.plan_take_over(facts).await?, true).await
     });
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use odradek_remote::{BackupKey, Manifest, ManifestPage, OWNERS, ObjectKey, ObjectKind};
+use odradek_remote::{BackupKey, Manifest, ManifestPage, OWNERS, ObjectKey, ObjectKind, is_heritage};
 
 use crate::cluster::Cluster;
 use crate::store::SimStore;
@@ -47,6 +47,15 @@ fn disorder(store: &SimStore) -> Option<String> {
         let Some(keys) = reached_from(store, manifest) else {
             return Some(format!("{manifest} or one of its pages cannot be read"));
         };
+        if keys.iter().any(|key| key.id.incarnation != manifest.id.incarnation) {
+            let own = stored.iter().filter_map(|key| ObjectKey::parse(key));
+            let mut own =
+                own.filter(|key| (key.partition, key.id.incarnation) == (manifest.partition, manifest.id.incarnation));
+            let Some(page) = own.find(is_heritage) else {
+                return Some(format!("{manifest} has no page of its heritage"));
+            };
+            reached.insert(page.to_string());
+        }
         reached.extend(keys.iter().map(ToString::to_string));
     }
     let missing = reached.difference(&stored).next().map(|key| format!("{key} is missing"));

@@ -30,7 +30,15 @@ pub(super) const SCRIPTS: &[Script] = &[
     script("store-outage", "the store is down for longer than the local retention", store_outage),
     script("tiered-failover", "KAFKA-15351: leaders change while the first records are only in the store", failover),
     script("tiered-aborts", "KAFKA-17801: the marker of an abort is several segments behind its records", aborts),
-    script("tiered-new-disk", "a replica with an empty disk copies what the store lacks, and then leads", new_disk),
+    Script {
+        settings: &SKIPS_UPLOADED,
+        ..script(
+            "tiered-new-disk",
+            "a replica with an empty disk copies what the store lacks, and then leads",
+            new_disk,
+        )
+    },
+    script("rebuild-in-outage", "a replica with an empty disk is rebuilt while the store is down", rebuild_in_outage),
     Script {
         settings: &TWO_DIRS,
         ..script("tiered-move", "a log moves to another directory while all records are in the store", moved)
@@ -49,11 +57,14 @@ pub(super) const SCRIPTS: &[Script] = &[
     script("foreign-bucket", "the store has the claim of another cluster, and later lacks this one's", foreign_bucket),
 ];
 
-const TWO_DIRS: [&str; SETTINGS.len() + 1] = {
-    let mut settings = ["log.dirs=/data,/data-2"; SETTINGS.len() + 1];
+const fn settings_with(line: &'static str) -> [&'static str; SETTINGS.len() + 1] {
+    let mut settings = [line; SETTINGS.len() + 1];
     settings.split_at_mut(1).1.copy_from_slice(SETTINGS);
     settings
-};
+}
+
+const TWO_DIRS: [&str; SETTINGS.len() + 1] = settings_with("log.dirs=/data,/data-2");
+const SKIPS_UPLOADED: [&str; SETTINGS.len() + 1] = settings_with("follower.fetch.last.tiered.offset.enable=true");
 
 const TOPIC: &str = "story";
 const CONTROLLER: &str = "controller-1";
@@ -317,6 +328,28 @@ fn new_disk(cluster: &mut Cluster<'_>) {
     log.finish(cluster, 0);
 }
 
+/// The leader tells the new replica of a producer whose batches are all in the store. (Rule 1.)
+fn rebuild_in_outage(cluster: &mut Cluster<'_>) {
+    let (mut log, watcher) = TieredLog::create(cluster);
+    let early = new_producer(cluster);
+    let first = send(cluster, batch(early, 0));
+    log.written.insert(first, value(early, 0).into());
+    log.write_remote(cluster, RECORDS);
+    cluster.store.set_fault(Some(StoreFault::Silence));
+    cluster.shut_down(&broker(2), LONG);
+    cluster.replace_disk(&broker(2));
+    log.write(cluster, RECORDS);
+    cluster.restart(&broker(2));
+    watcher.until_in_sync(cluster, 3);
+    reorder(cluster, [2, 1, 3]);
+    elect(cluster, TOPIC, false);
+    watcher.until_led_by(cluster, 2);
+    assert_eq!(send(cluster, batch(early, 0)), first, "rule 1: a repeated batch is stored again");
+    cluster.store.set_fault(None);
+    log.write_remote(cluster, RECORDS);
+    log.finish(cluster, 0);
+}
+
 /// The copy knows a producer whose batches are all in the store. (Rule 1.)
 fn moved(cluster: &mut Cluster<'_>) {
     let (mut log, _) = TieredLog::create(cluster);
@@ -518,7 +551,8 @@ fn foreign_bucket(cluster: &mut Cluster<'_>) {
     log.write(cluster, RECORDS);
     cluster.run_for(ROUNDS);
     assert_eq!(cluster.store.keys(), [""; 0], "the objects in the wrong store");
-    assert_eq!(offset(cluster, EARLIEST_LOCAL), uploaded, "rule 1: records left the disk before their upload");
+    // A follower that had not deleted its segments yet may lead now, and keeps them too.
+    assert!(offset(cluster, EARLIEST_LOCAL) <= uploaded, "rule 1: records left the disk before their upload");
     own.into_iter().for_each(|(body, key)| cluster.store.set_object(&key, body));
     log.write_remote(cluster, RECORDS);
     log.finish(cluster, 0);

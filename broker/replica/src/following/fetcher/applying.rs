@@ -11,12 +11,12 @@ use odradek_node::world::DiskWork;
 use odradek_wire::fetch_response::{FetchResponse, PartitionData};
 
 use super::FetcherContext;
-use super::requests::list_offset;
+use super::requests::{list_offset, local_start};
 use super::task::{FetcherTask, log_refusal};
 use crate::following::catch_up::PIECE_BYTES;
 use crate::following::truncation::cut_logs;
 use crate::partition::{
-    Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects,
+    Cut, FetchPosition, FetchedFrom, FollowError, Following, LeaderBounds, Partition, PartitionEffects, RefusedFetch,
 };
 use crate::throttle::ReplicationSide;
 use crate::types::timestamp;
@@ -26,6 +26,8 @@ enum FollowUp {
     Done,
     /// Look up the leader's offsets.
     OutOfRange(Arc<Partition>, Following),
+    /// Look up the start of the leader's local log.
+    Tiered(Arc<Partition>, Following, FetchedFrom),
     /// Cut the log.
     Diverging(Arc<Partition>, Following, Cut),
     /// Apply the metadata, as the role has changed.
@@ -47,6 +49,7 @@ impl FetcherTask {
         let source = self.fetcher.source.clone();
         let mut bytes = 0;
         let mut out_of_range = Vec::new();
+        let mut tiered = Vec::new();
         let mut cuts = Vec::new();
         for topic in response.responses {
             for data in topic.partitions {
@@ -61,6 +64,7 @@ impl FetcherTask {
                 match self.apply_partition(id, &data).await {
                     FollowUp::Done => {}
                     FollowUp::OutOfRange(partition, following) => out_of_range.push((partition, following)),
+                    FollowUp::Tiered(partition, following, from) => tiered.push((partition, following, from)),
                     FollowUp::Diverging(partition, following, cut) => cuts.push((partition, following, cut)),
                     FollowUp::Superseded(partition, following) => self.supersede(&partition, following),
                 }
@@ -70,6 +74,9 @@ impl FetcherTask {
             let now = self.context.world.instant();
             source.on_received(bytes, now);
             link.on_applied(bytes, now);
+        }
+        for (partition, following, from) in tiered {
+            self.request_restart(&partition, following, from).await;
         }
         for (partition, following) in out_of_range {
             if let Some(cut) = self.find_offset(&partition, following).await {
@@ -147,11 +154,7 @@ impl FetcherTask {
                 return FollowUp::Diverging(partition, following, Cut::Diverging { fetched_from, leader });
             }
             FetchStep::AskOffsets => return FollowUp::OutOfRange(partition, following),
-            FetchStep::Restart => {
-                self.fetchers.restart_requests().push(id, Some(fetched_from));
-                self.pause_partition(id, following);
-                return FollowUp::Done;
-            }
+            FetchStep::Restart => return FollowUp::Tiered(partition, following, fetched_from),
             FetchStep::RetryLater => {
                 if error == ErrorCode::TopicAuthorizationFailed {
                     log_refusal(self.fetcher.id.leader, error);
@@ -279,6 +282,30 @@ impl FetcherTask {
         self.fetcher.followed.lock().pause(id, following, now);
     }
 
+    /// After OFFSET_MOVED_TO_TIERED_STORAGE. Tiered storage cuts the log.
+    async fn request_restart(&mut self, partition: &Partition, following: Following, from: FetchedFrom) {
+        self.pause_partition(partition.id, following);
+        let Some(connection) = &mut self.connection else { return };
+        match local_start(&self.context, connection, partition, following.epoch).await {
+            Ok(Ok(leader_start)) => {
+                self.fetchers.restart_requests().push(partition.id, Some(RefusedFetch { from, leader_start }));
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(partition = %partition.name, %error, "the leader refused to list its offsets");
+            }
+            Err(error) => self.on_lookup_failed(partition, &error),
+        }
+    }
+
+    fn on_lookup_failed(&mut self, partition: &Partition, error: &io::Error) {
+        tracing::info!(
+            event = "follower.lookup_failed", partition = %partition.name, %error,
+            "cannot look up the leader's offsets"
+        );
+        self.connection = None;
+        self.fetcher.followed.lock().session.on_disconnect();
+    }
+
     /// After OFFSET_OUT_OF_RANGE: looks up where the leader's log begins and ends, and returns how to cut the local
     /// one.
     async fn find_offset(&mut self, partition: &Arc<Partition>, following: Following) -> Option<Cut> {
@@ -300,12 +327,7 @@ impl FetcherTask {
                 return None;
             }
             Err(error) => {
-                tracing::info!(
-                    event = "follower.lookup_failed", partition = %partition.name, %error,
-                    "cannot look up the leader's offsets"
-                );
-                self.connection = None;
-                self.fetcher.followed.lock().session.on_disconnect();
+                self.on_lookup_failed(partition, &error);
                 self.pause_partition(partition.id, following);
                 return None;
             }

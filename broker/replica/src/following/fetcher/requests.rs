@@ -9,16 +9,19 @@ use odradek_common::{ErrorCode, LeaderEpoch, Offset, Uuid};
 use odradek_node::Connection;
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use odradek_wire::{ApiVersionsRequest, Str};
+use odradek_wire::list_offsets_response::ListOffsetsPartitionResponse;
+use odradek_wire::{ApiVersionsRequest, RawTaggedField, Str, own};
 
 use super::{FetcherContext, FetcherId};
 use crate::following::source::trouble::SourceTrouble;
-use crate::partition::Partition;
+use crate::partition::{Partition, RestartPoint};
+use crate::types::timestamp;
 
 /// This version has topic ids, the replica's broker epoch and its high watermark. Every release serves it; those up to 0.2.0
 /// ignore the high watermark.
 pub(super) const FETCH_VERSION: i16 = 18;
-const LIST_OFFSETS_VERSION: i16 = 7;
+/// The first version with the first local offset. Every release serves it.
+const LIST_OFFSETS_VERSION: i16 = 8;
 
 /// The time limit for connecting, and for requests that the leader answers at once.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,6 +119,32 @@ pub(super) async fn list_offset(
     epoch: LeaderEpoch,
     wanted: i64,
 ) -> io::Result<Result<Offset, ErrorCode>> {
+    let listed = ask_offset(context, connection, partition, (epoch, wanted), Vec::new()).await?;
+    Ok(listed.map(|listed| Offset(listed.offset)))
+}
+
+/// Looks up where the leader's local log starts. `None`: it does not tell the producer state there.
+pub(super) async fn local_start(
+    context: &FetcherContext,
+    connection: &mut Connection,
+    partition: &Partition,
+    epoch: LeaderEpoch,
+) -> io::Result<Result<Option<RestartPoint>, ErrorCode>> {
+    let fields = vec![own::numbers_field(own::START_PRODUCERS, [])];
+    let listed = ask_offset(context, connection, partition, (epoch, timestamp::EARLIEST_LOCAL), fields).await?;
+    Ok(listed.map(|listed| {
+        let producers = own::field(&listed.unknown_tagged_fields, own::START_PRODUCERS)?.clone();
+        Some(RestartPoint { offset: Offset(listed.offset), producers })
+    }))
+}
+
+async fn ask_offset(
+    context: &FetcherContext,
+    connection: &mut Connection,
+    partition: &Partition,
+    (epoch, wanted): (LeaderEpoch, i64),
+    fields: Vec<RawTaggedField>,
+) -> io::Result<Result<ListOffsetsPartitionResponse, ErrorCode>> {
     let request = ListOffsetsRequest {
         replica_id: context.registry.local().0,
         topics: vec![ListOffsetsTopic {
@@ -124,7 +153,7 @@ pub(super) async fn list_offset(
                 partition_index: partition.name.partition.0,
                 current_leader_epoch: epoch.0,
                 timestamp: wanted,
-                ..ListOffsetsPartition::default()
+                unknown_tagged_fields: fields.into_iter().collect(),
             }],
             ..ListOffsetsTopic::default()
         }],
@@ -133,7 +162,7 @@ pub(super) async fn list_offset(
     let response = context.world.timeout(REQUEST_TIMEOUT, connection.call(LIST_OFFSETS_VERSION, &request)).await??;
     let listed = response.topics.into_iter().flat_map(|topic| topic.partitions).next();
     Ok(match listed {
-        Some(listed) if listed.error_code == 0 => Ok(Offset(listed.offset)),
+        Some(listed) if listed.error_code == 0 => Ok(listed),
         Some(listed) => Err(ErrorCode::from_code(listed.error_code)),
         None => Err(ErrorCode::UnknownServerError),
     })

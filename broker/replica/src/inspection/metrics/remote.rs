@@ -77,6 +77,11 @@ impl ReplicaManager {
                 pending().map(|pending| pending.count as u64).sum(),
             ),
             gauge(
+                "odradek_remote_upload_wait_seconds",
+                "The time for which the oldest closed segment of partitions led here has waited for its upload.",
+                counters.upload_wait.lock().as_secs(),
+            ),
+            gauge(
                 "kafka_server_brokertopicmetrics_remotedeletelagbytes",
                 "The size of the expired segments of partitions led here that are still in the store.",
                 deletion_lag.bytes,

@@ -44,6 +44,24 @@ pub struct BackupHeader {
     /// Only in the object store: the time until the cluster writes its next backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_ms: Option<u64>,
+    /// Only in the object store, as all below: the incarnation from which the cluster was restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ancestor: Option<String>,
+    /// The values that the broker gave to the configs that a topic does not set.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub topic_defaults: BTreeMap<String, String>,
+    /// The time of the safe offsets. `None`: they are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safe_at: Option<String>,
+    /// What the backup lacks: the names of mirrors, and the number of tokens.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mirrors: Vec<String>,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub delegation_tokens: usize,
+}
+
+fn is_zero(count: &usize) -> bool {
+    *count == 0
 }
 
 #[derive(Serialize, Deserialize, Clone)]
@@ -132,6 +150,9 @@ pub struct OffsetEntry {
     pub offset: i64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
+    /// Only in the object store: the offset at the header's `safe_at`, if it was lower.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub safe_offset: Option<i64>,
 }
 
 /// The numbers of items, as commands report them.
@@ -222,8 +243,9 @@ impl ClusterContents {
         for TopicOffsets { group, is_share, topic_id, partitions, .. } in offsets {
             let Some(topic) = topics.get(topic_id.to_string().as_str()) else { continue };
             let partitions = partitions.into_iter().filter(|(partition, _)| topic.has_partition(*partition));
-            let partitions: Vec<_> =
-                partitions.map(|(partition, (offset, metadata))| OffsetEntry { partition, offset, metadata }).collect();
+            let partitions: Vec<_> = partitions
+                .map(|(partition, (offset, metadata))| OffsetEntry { partition, offset, metadata, safe_offset: None })
+                .collect();
             if !partitions.is_empty() {
                 self.offsets.push(OffsetsEntry {
                     group,

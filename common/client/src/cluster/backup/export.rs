@@ -93,6 +93,8 @@ pub fn remote_records(at: TopicIdPartition, head: &RemoteHead) -> proto::RemoteR
         last_leader_epoch: head.last_epoch.0,
         oldest_timestamp_ms: head.oldest_timestamp.0,
         is_backup: head.kind != RemoteHeadKind::Tier,
+        lost_from_offset: None,
+        lost_to_offset: None,
     }
 }
 

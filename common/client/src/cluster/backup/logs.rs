@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use odradek_common::remote::RemoteHead;
+use odradek_common::remote::keys::hex;
 use odradek_common::{ApiError, ErrorCode, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::{self as proto, OffsetPosition, TopicPartitions};
@@ -43,6 +44,9 @@ pub struct HeadEntry {
     pub oldest_timestamp: i64,
     pub manifest: String,
     pub is_backup: bool,
+    /// Set by the survey of a restore: the offsets from the first to the last missing object before `end`.
+    #[serde(skip)]
+    pub lost: Option<(i64, i64)>,
 }
 
 #[derive(Serialize, Deserialize, Clone)]
@@ -77,6 +81,7 @@ impl From<proto::RemoteRecords> for HeadEntry {
             oldest_timestamp: records.oldest_timestamp_ms,
             manifest: records.manifest_key,
             is_backup: records.is_backup,
+            lost: records.lost_from_offset.zip(records.lost_to_offset),
         }
     }
 }
@@ -93,6 +98,8 @@ impl From<HeadEntry> for proto::RemoteRecords {
             oldest_timestamp_ms: head.oldest_timestamp,
             manifest_key: head.manifest,
             is_backup: head.is_backup,
+            lost_from_offset: head.lost.map(|(from, _)| from),
+            lost_to_offset: head.lost.map(|(_, to)| to),
         }
     }
 }
@@ -110,7 +117,14 @@ impl ClusterContents {
         let offsets = read_offsets(relay).await?;
         // A topic that was deleted meanwhile has lost its offsets.
         let later = relay.image();
-        let mut contents = Self { header: BackupHeader { created, ..Default::default() }, ..Default::default() };
+        let header = BackupHeader {
+            created,
+            ancestor: image.remote_ancestor().map(hex),
+            mirrors: image.mirrors().map(|mirror| mirror.name.to_string()).collect(),
+            delegation_tokens: image.delegation_token_count(),
+            ..Default::default()
+        };
+        let mut contents = Self { header, ..Default::default() };
         let topics = Vec::from_iter(
             image.topics_by_name().filter(|topic| !topic.is_internal() && later.topic(topic.id).is_some()),
         );

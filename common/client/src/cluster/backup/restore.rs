@@ -3,13 +3,15 @@
 //! All changes are first made as dry runs, so that a refusal rarely leaves half of a restore. Quotas and ACLs come last, because
 //! they may slow or lock out the user who restores.
 
+mod defaults;
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_common::Uuid;
 use odradek_common::remote::keys::hex;
+use odradek_metadata::mirrors::matches_pattern;
 use odradek_node::unserved::StrayStanding;
 use odradek_proto::admin::{
     self as proto, AlterConfigsRequest, BatchAlterConfigsRequest, ConfigChange, ListBrokersRequest, ListOffsetsRequest,
@@ -29,6 +31,7 @@ use crate::error::ClientError;
 use crate::relay::groups::backup::{TopicOffsets, write_offsets};
 use crate::relay::records::list_offsets;
 use crate::relay::status::status;
+use crate::text::quote;
 
 /// The owners of configs in one call, and the entries of offsets within one `--timeout`.
 const ITEMS_AT_ONCE: usize = 500;
@@ -44,6 +47,14 @@ pub struct RestoreOptions {
     pub zero_offsets: bool,
     pub reduce_replicas: bool,
     pub merge: bool,
+    /// Names and patterns of the groups that get their safe offsets.
+    pub rewind: Vec<String>,
+}
+
+impl RestoreOptions {
+    pub fn rewinds(&self, group: &str) -> bool {
+        self.rewind.iter().any(|pattern| matches_pattern(pattern, group))
+    }
 }
 
 #[derive(Serialize)]
@@ -55,6 +66,12 @@ pub struct RestoreOutcome {
     #[serde(flatten)]
     pub counts: ContentCounts,
     pub notes: Vec<String>,
+    /// The topics of the backup that the cluster still lacks, as after a dry run.
+    #[serde(skip)]
+    pub absent_topics: BTreeSet<String>,
+    /// They have committed other offsets since their restore, and `rewind` leaves those.
+    #[serde(skip)]
+    pub moved_groups: BTreeSet<String>,
 }
 
 struct ClusterRestorer {
@@ -74,16 +91,26 @@ pub async fn restore(
     if options.zero_offsets {
         saved.offsets.iter_mut().flat_map(|entry| &mut entry.partitions).for_each(|one| one.offset = 0);
     }
+    let is_unknown = |pattern: &&String| !saved.offsets.iter().any(|entry| matches_pattern(pattern, &entry.group));
+    if let Some(pattern) = options.rewind.iter().filter(|pattern| *pattern != "*").find(is_unknown) {
+        let message = format!("--rewind: the backup has no group {}; --dry-run names those to rewind", quote(pattern));
+        return Err(ClientError::usage(message));
+    }
     let mut admin = client.controllers("cluster restore").await?;
     let mut brokers = client.brokers().await?;
     let present = saved.read_counterpart(client, &mut admin).await?;
     // From here on, no controller of another cluster accepts a call.
     admin.cluster_id = Some(present.header.cluster_id.clone());
+    admin.renew();
+    let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
+    let mut of_defaults = Vec::new();
+    if options.source.is_some() {
+        let defaults = defaults::read(&mut brokers, &registered).await?;
+        of_defaults = defaults::pin(&mut saved, &present, &defaults, options.merge, client.world.timestamp().0);
+    }
     if !options.merge {
         check_empty(&mut brokers, &saved, &present).await?;
     }
-    admin.renew();
-    let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
     let plan = RestorePlan::new(options, &saved, &present, &registered, &unknown_strays(client, warn).await?)?;
     let mut restorer = ClusterRestorer { admin, brokers, plan, source: options.source };
     restorer.write(true).await?;
@@ -93,12 +120,18 @@ pub async fn restore(
             .await
             .map_err(|error| error.with_remedy("the restore is incomplete, and the same command continues it"))?;
     }
-    let RestorePlan { missing, notes, .. } = restorer.plan;
+    let RestorePlan { missing, moved_groups, notes, .. } = restorer.plan;
+    let mut absent_topics = BTreeSet::new();
+    if options.dry_run {
+        absent_topics.extend(missing.topics.iter().map(|topic| topic.name.clone()));
+    }
     Ok(RestoreOutcome {
         cluster_id: present.header.cluster_id,
         dry_run: options.dry_run,
         counts: missing.counts(),
-        notes,
+        notes: [notes, of_defaults].concat(),
+        absent_topics,
+        moved_groups,
     })
 }
 

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 
-use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetsEntry, TopicEntry, UserEntry};
+use super::super::contents::{
+    ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry,
+};
 use super::{BackupPart, RestoreOptions};
 use crate::admin::PAGE;
 use crate::cluster::topics::tiers;
@@ -26,6 +28,8 @@ pub struct RestorePlan {
     pub batches: Vec<Vec<TopicPiece>>,
     /// The topics that get the logs which brokers have set aside, by id, each with the last leader epoch in those logs.
     pub stray_epochs: BTreeMap<String, i32>,
+    /// Those that were to be rewound, and have committed other offsets since their restore.
+    pub moved_groups: BTreeSet<String>,
     pub notes: Vec<String>,
 }
 
@@ -54,13 +58,16 @@ pub fn foreign_item(saved: &ClusterContents, present: &ClusterContents) -> Optio
         ));
     }
     let offsets = offsets_by_partition(saved);
-    let (key, _) = offsets_by_partition(present).into_iter().find(|(key, offset)| offsets.get(key) != Some(offset))?;
+    let is_restored =
+        |key, offset| offsets.get(key).is_some_and(|saved| saved.offset == offset || saved.safe_offset == Some(offset));
+    let present = offsets_by_partition(present);
+    let (key, _) = present.iter().find(|(key, one)| !is_restored(*key, one.offset))?;
     Some(format!("group {} has offsets that the file lacks", key.0))
 }
 
-fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), i64> {
+fn offsets_by_partition(contents: &ClusterContents) -> BTreeMap<(&str, &str, i32), &OffsetEntry> {
     let offsets = contents.offsets.iter().flat_map(|entry| {
-        entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one.offset))
+        entry.partitions.iter().map(|one| ((entry.group.as_str(), entry.topic_id.as_str(), one.partition), one))
     });
     offsets.collect()
 }
@@ -240,8 +247,20 @@ impl RestorePlan {
     fn add_offsets(&mut self, options: &RestoreOptions, saved: &ClusterContents, present: &ClusterContents) {
         let existing = offsets_by_partition(present);
         for entry in &saved.offsets {
-            let is_missing = |partition| !existing.contains_key(&(&entry.group, &entry.topic_id, partition));
-            let partitions: Vec<_> = entry.partitions.iter().filter(|one| is_missing(one.partition)).cloned().collect();
+            let rewinds = options.rewinds(&entry.group);
+            let partitions = entry.partitions.iter().filter_map(|one| {
+                let offset = if rewinds { one.safe_offset.unwrap_or(one.offset) } else { one.offset };
+                // A group that has moved since an earlier run of this restore keeps its place.
+                let present = existing.get(&(&entry.group, &entry.topic_id, one.partition));
+                if offset != one.offset
+                    && present.is_some_and(|present| ![offset, one.offset].contains(&present.offset))
+                {
+                    self.moved_groups.insert(entry.group.clone());
+                }
+                let is_due = present.is_none_or(|present| present.offset == one.offset && offset != one.offset);
+                is_due.then(|| OffsetEntry { offset, ..one.clone() })
+            });
+            let partitions = Vec::from_iter(partitions);
             if !partitions.is_empty() {
                 self.missing.offsets.push(OffsetsEntry { partitions, ..entry.clone() });
             }

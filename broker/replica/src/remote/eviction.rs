@@ -1,0 +1,98 @@
+//! Deletes the local segments of tiered partitions. Each replica first reads their manifest and their footers from the store, between
+//! two reads of the claim.
+//!
+//! **Invariant:** a replica keeps all records from the first one that the store lacks.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use odradek_broker_core::tiering::evidence;
+use odradek_common::remote::RemoteHead;
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{Offset, TopicIdPartition};
+use odradek_node::world::DiskWork;
+use odradek_remote::ObjectKind;
+
+use super::bucket::StoreAccess;
+use super::{RemoteError, RemoteTier};
+
+const PARTITIONS_AT_ONCE: usize = 32;
+/// For a partition whose check has failed. The next round of retention may be minutes away.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+impl RemoteTier {
+    /// Runs for as long as the broker.
+    pub(super) async fn run_evictions(self: Arc<Self>) {
+        let world = &self.context.world;
+        let retention = &self.context.retention;
+        let mut failed = BTreeSet::new();
+        loop {
+            let mut due = if failed.is_empty() {
+                retention.next_evictions().await
+            } else {
+                world.timeout(RETRY_PAUSE, retention.next_evictions()).await.unwrap_or_default()
+            };
+            due.append(&mut failed);
+            let evictions = futures::stream::iter(due).map(|id| self.evict(id));
+            let mut evictions = evictions.buffer_unordered(PARTITIONS_AT_ONCE);
+            while let Some(result) = evictions.next().await {
+                failed.extend(result.err());
+            }
+        }
+    }
+
+    /// The error is the partition, if it has to be tried again.
+    async fn evict(&self, id: TopicIdPartition) -> Result<(), TopicIdPartition> {
+        let context = &self.context;
+        let Some(partition) = context.registry.get(id) else { return Ok(()) };
+        let lane = partition.lane(DiskWork::Upkeep);
+        let now = context.registry.deletion_time();
+        let on = partition.clone();
+        let Some((head, offsets)) = context.world.on_lane(lane, move || on.evictable(now)).await else { return Ok(()) };
+        let stored_end = self.stored_end(id, &head, offsets.clone()).await.map_err(|_| id)?;
+        let on = partition.clone();
+        let retention = context.retention.clone();
+        let deletion = context.world.on_lane(lane, move || retention.delete_stored_segments(&on, stored_end, now));
+        if let Some(deferred) = deletion.await {
+            context.retention.remove_later(deferred);
+            context.retention.request_eviction(id);
+        }
+        if stored_end == offsets.end {
+            return Ok(());
+        }
+        tracing::error!(
+            event = "remote.only_copy", recurring = "", grace_ms = 20_000,
+            reason = %format_args!("{} from offset {stored_end} on", partition.name),
+            remedy = "make this broker the leader of the partition, so that it uploads them again; or put the objects back",
+            "the store lacks uploaded records, and this broker keeps them beyond the local retention"
+        );
+        Err(id)
+    }
+
+    /// Reads the objects of these offsets, and returns the end of those that are there. Has a leader repair the others.
+    pub(super) async fn stored_end(
+        &self,
+        id: TopicIdPartition,
+        head: &RemoteHead,
+        offsets: Range<Offset>,
+    ) -> Result<Offset, RemoteError> {
+        let Some(manifest) = head.manifest else { return Ok(offsets.start) };
+        if active(Bug::HeadProvesObjects) {
+            return Ok(offsets.end);
+        }
+        self.bucket.renew_claim().await?;
+        let probed = self.bucket.client().probe_segments(ObjectKind::Manifest.key(id, manifest), offsets.clone()).await;
+        let probed = self.bucket.note(StoreAccess::Read, probed)?;
+        self.bucket.renew_claim().await?;
+        let sound = probed.iter().filter(|(_, is_sound)| *is_sound).map(|(segment, _)| segment.offsets());
+        let end = evidence::stored_end(offsets.clone(), sound);
+        if end < offsets.end {
+            let damaged = probed.iter().filter(|(_, is_sound)| !is_sound).map(|(segment, _)| segment.id);
+            self.schedule.check_objects(id, damaged);
+        }
+        Ok(end)
+    }
+}

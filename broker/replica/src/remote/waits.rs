@@ -1,0 +1,86 @@
+//! The alarms for work of the leaders that does not end: uploads that wait, and a switch-off that waits for a replica.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use odradek_broker_core::tiering::evidence;
+use odradek_common::time::Instant;
+use odradek_common::{Offset, TopicPartition};
+use odradek_node::log;
+
+use crate::partition::LedTiers;
+
+/// Of one partition, as of its last turn.
+#[derive(Debug, Default)]
+pub(super) struct PartitionWaits {
+    /// The ends of the closed segments that the store lacks, each with the scan that has found it. The oldest first.
+    closed: VecDeque<(Offset, Instant)>,
+    pub upload_failure: Option<String>,
+    pub awaits_replicas: bool,
+}
+
+/// Of all partitions that a scan has seen.
+#[derive(Default)]
+pub(super) struct WaitSurvey {
+    /// Of the oldest segment that waits for its upload.
+    pub longest: Duration,
+    /// The longest wait that is an alarm, in words.
+    stalled: Option<(Duration, String)>,
+    unfinished: Option<TopicPartition>,
+}
+
+impl WaitSurvey {
+    pub fn add(
+        &mut self,
+        name: &TopicPartition,
+        waits: &mut PartitionWaits,
+        tiers: &LedTiers,
+        now: Instant,
+        limit: Duration,
+    ) {
+        if waits.awaits_replicas {
+            self.unfinished.get_or_insert_with(|| name.clone());
+        }
+        let is_waiting = tiers.copies_at_once() || (tiers.copies() && waits.upload_failure.is_some());
+        waits.closed.retain(|(end, _)| is_waiting && *end > tiers.upload_start());
+        if is_waiting && tiers.pending.count > 0 && waits.closed.back().is_none_or(|(end, _)| *end < tiers.active_base)
+        {
+            waits.closed.push_back((tiers.active_base, now));
+        }
+        let Some((_, since)) = waits.closed.front() else { return };
+        let waited = now.saturating_since(*since);
+        self.longest = self.longest.max(waited);
+        let is_stalled = evidence::is_stalled(waited, waits.upload_failure.is_some(), limit);
+        if is_stalled && self.stalled.as_ref().is_none_or(|(longest, _)| waited > *longest) {
+            let cause = match &waits.upload_failure {
+                Some(failure) => failure,
+                None if tiers.has_pending_upload() => "the uploads are too slow",
+                None => "a transaction is open in it",
+            };
+            self.stalled = Some((waited, format!("a segment of {name} waits for {} s: {cause}", waited.as_secs())));
+        }
+    }
+
+    pub fn report(&self) {
+        match &self.stalled {
+            Some((_, cause)) => tracing::error!(
+                event = "remote.uploads_stalled",
+                ongoing = "",
+                cause,
+                remedy = "`odradek doctor --config FILE` tries the store; also check the link to it, and \
+                          remote.log.manager.copy.max.bytes.per.second",
+                "segments do not reach the store: the local disks fill up, and a restore would lose more"
+            ),
+            None => log::ended("remote.uploads_stalled", "", "segments reach the store again"),
+        }
+        match &self.unfinished {
+            Some(name) => tracing::warn!(
+                event = "remote.still_needed", ongoing = "", grace_ms = 60_000, cause = %name,
+                remedy = "start the replicas that are down, and move away the one that lacks the records, or wait for the \
+                          retention; `odradek records delete` gives them up",
+                "tiering is switched off, and the store keeps records that a replica lacks"
+            ),
+            None => log::ended("remote.still_needed", "", "no partition without tiering needs the store any more"),
+        }
+    }
+}
