@@ -56,7 +56,9 @@ fn slow_producers(name: &str, address: &str, network: &Network, node: usize) -> 
 }
 
 fn slow() {
-    let tools = KafkaTools::new();
+    let mut tools = KafkaTools::new();
+    // As in Kafka's start script. It holds each request whole.
+    tools.iter_mut().for_each(|tools| tools.heap = Some("1G"));
     Spec::new(1, 1).proxied().run(|cluster| {
         let ours = slow_producers("Odradek", &cluster.broker(1).address, cluster.network(), 1)?;
         let Some(tools) = &tools else { return Ok(()) };

@@ -32,17 +32,19 @@ pub struct KafkaTools {
     class_path: String,
     /// Of the virtual machine.
     option: Option<String>,
+    /// As `1G`. `None`: a small one.
+    pub heap: Option<&'static str>,
 }
 
 impl KafkaTools {
     /// `None`, reported as skipped, on a machine without Java.
     pub fn new() -> Option<Self> {
-        class_path("kafka").map(|class_path| Self { class_path, option: None })
+        class_path("kafka").map(|class_path| Self { class_path, option: None, heap: None })
     }
 
     /// As [`Self::new`], of a release in `interop/kafka-old`.
     pub fn of_release(release: &str) -> Option<Self> {
-        class_path(&format!("kafka-old/{release}")).map(|class_path| Self { class_path, option: None })
+        class_path(&format!("kafka-old/{release}")).map(|class_path| Self { class_path, option: None, heap: None })
     }
 
     /// Adds an option of the virtual machine, as `KAFKA_OPTS` does for Kafka's scripts.
@@ -53,6 +55,8 @@ impl KafkaTools {
     /// The command behind one of Kafka's scripts, as `org.apache.kafka.tools.TopicCommand` is behind `kafka-topics.sh`.
     pub fn command(&self, class: &str, arguments: &[&str]) -> Command {
         let mut command = java(&self.class_path, class, arguments);
+        // Only this variable overrides the command line.
+        command.envs(self.heap.map(|heap| ("_JAVA_OPTIONS", format!("-Xmx{heap}"))));
         command.envs(self.option.iter().map(|option| ("JAVA_TOOL_OPTIONS", option)));
         command
     }
