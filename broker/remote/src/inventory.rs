@@ -25,8 +25,8 @@ pub struct PartitionObjects {
     pub sizes: BTreeMap<ObjectKey, u64>,
 }
 
-/// Whether this is the page on which a restored cluster has noted the segments that it inherited. No manifest names it, and nothing
-/// replaces it, so it tells them from those that an ancestor has gone on with, also when all manifests are lost.
+/// Whether this is the page on which a restored cluster has noted the segments that it inherited. No manifest names it, and no
+/// upload replaces it, so it tells them from those that an ancestor has gone on with, also when all manifests are lost.
 pub fn is_heritage(key: &ObjectKey) -> bool {
     key.kind == ObjectKind::Page && key.id.generation == HERITAGE_GENERATION
 }
@@ -82,13 +82,14 @@ impl StoreClient {
         heir: Uuid,
         objects: &mut PartitionObjects,
     ) -> Result<Option<BTreeSet<RemoteObjectId>>, StoreError> {
-        let Some(key) = objects.sizes.keys().find(|key| is_heritage(key) && key.id.incarnation == heir).copied() else {
-            return Ok(None);
-        };
-        let Some(page) = if_sound(self.decoded(key, None, ManifestPage::decode).await)? else { return Ok(None) };
-        let incarnations = page.segments.iter().map(|segment| segment.id.incarnation).collect();
+        let mut inherited = BTreeSet::new();
+        for key in objects.sizes.keys().filter(|key| is_heritage(key) && key.id.incarnation == heir) {
+            let page = if_sound(self.decoded(*key, None, ManifestPage::decode).await)?.unwrap_or_default();
+            inherited.extend(page.segments.iter().map(|segment| segment.id));
+        }
+        let incarnations = inherited.iter().map(|id| id.incarnation).collect();
         objects.sizes.extend(self.partition_objects(objects.partition, incarnations).await?.sizes);
-        Ok(Some(page.segments.iter().map(|segment| segment.id).collect()))
+        Ok((!inherited.is_empty()).then_some(inherited))
     }
 
     /// All that the manifest `root` lists. `None`: it is missing or damaged, or one of its pages is.

@@ -35,7 +35,7 @@ pub struct HeirFacts {
     pub restored: BTreeMap<TopicIdPartition, RestoredOffsets>,
 }
 
-/// Records in the store that the heir has never had. A take-over deletes them.
+/// Records in the store that the heir is not known to have had. A take-over deletes them.
 #[derive(Serialize)]
 pub struct AbandonedRecords {
     /// The id, if no backup has its name.
@@ -162,7 +162,7 @@ impl StoreClient {
     pub async fn take_over(&self, plan: &TakeOver, deletes_records: bool) -> Result<(), ClientError> {
         if !plan.abandoned.is_empty() && !deletes_records {
             return Err(ClientError::failed(format!(
-                "the store has records of {} that this cluster has never had, and a take-over deletes them; the command lists \
+                "the store has records of {} that this cluster may lack, and a take-over deletes them; the command lists \
                  them without --execute, and --delete-records confirms their loss",
                 counted(plan.abandoned.len(), "partition")
             )));

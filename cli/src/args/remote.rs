@@ -22,7 +22,7 @@ Examples:
   odradek remote take-over --config broker.properties --execute
 
 Until then, a restored cluster reads the objects of the former one and deletes none of them. Afterwards the other clusters can neither
-use the store nor be restored from it. A cluster that still writes backups is not taken over. Records that this cluster has never had
+use the store nor be restored from it. A cluster that still writes backups is not taken over. Records that this cluster may lack
 are listed, and need --delete-records.")]
     TakeOver(RemoteTakeOverArgs),
     /// After the cluster was put back to an earlier state: delete the backups of its later one, so that it uses its store again.
@@ -55,7 +55,7 @@ pub struct RemoteTakeOverArgs {
     /// Take the objects over. Without it, nothing changes.
     #[arg(long)]
     pub execute: bool,
-    /// Confirm the loss of the records that this cluster has never had.
+    /// Confirm the loss of the records that this cluster may lack.
     #[arg(long)]
     pub delete_records: bool,
 }

@@ -129,6 +129,15 @@ impl StoreClient {
             survey.rebuilt = rebuild(root, &segments, head);
             problem += "; the restore makes a new manifest of the other objects";
         }
+        if !has_manifest
+            && choice.heritage.is_none()
+            && survey.is_damaged
+            && let Some(key) = objects.sizes.keys().find(|key| key.id.incarnation != root.id.incarnation)
+        {
+            let earlier = crate::hex(key.id.incarnation);
+            problem +=
+                &format!("; an earlier cluster has records of it, which --incarnation {earlier} may restore instead");
+        }
         if !survey.loss.missing.is_empty() {
             let gaps = some_of(survey.loss.missing.iter().map(|(start, end)| format!("{start} to {}", end - 1)));
             problem += &if head.is_backup {

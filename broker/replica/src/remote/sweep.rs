@@ -102,8 +102,15 @@ impl LeaderTurn<'_> {
         if segments.is_empty() || head.kind != RemoteHeadKind::Tier {
             return Ok(None);
         }
-        if let Some(key) = objects.sizes.keys().find(|key| is_heritage(key) && key.id.incarnation == self.incarnation) {
-            return Ok(Some(*key));
+        // A segment that has arrived after the restore needs a new page.
+        for key in objects.sizes.keys().filter(|key| is_heritage(key) && key.id.incarnation == self.incarnation) {
+            let noted = match self.tier.bucket.load_decoded(*key, None, ManifestPage::decode).await {
+                Err(RemoteError::Object { .. }) => continue,
+                page => BTreeSet::from_iter(page?.segments.iter().map(|segment| segment.id)),
+            };
+            if segments.iter().all(|segment| noted.contains(&segment.id)) {
+                return Ok(Some(*key));
+            }
         }
         let key = ObjectKind::Page
             .key(self.partition.id, RemoteObjectId { generation: HERITAGE_GENERATION, ..self.new_id(head) });

@@ -63,13 +63,18 @@ pub async fn execute(context: &Context, args: RemoteTakeOverArgs) -> Result<(), 
             .lines(plan.abandoned.iter().map(|AbandonedRecords { topic, partition, offsets, bytes }| {
                 let offsets = some_of(offsets.iter().map(|(start, end)| format!("{start} to {}", end - 1)));
                 let bytes = output::bytes(*bytes);
-                format!("{delete} records of {topic}-{partition} that this cluster has never had: offsets {offsets} ({bytes})")
+                format!(
+                    "{delete} records of {topic}-{partition} that this cluster may lack: offsets {offsets} ({bytes})"
+                )
             }))
             .line(format!(
                 "{} then follow the retention of this cluster.",
                 objects(report.kept_objects, report.kept_bytes)
             ))
             .lines((!args.execute).then(|| output::preview_hint(false)))
-            .lines((!args.execute && !plan.abandoned.is_empty()).then(|| "Those records also need --delete-records.".to_owned()))
+            .lines(
+                (!args.execute && !plan.abandoned.is_empty())
+                    .then(|| "Those records also need --delete-records.".to_owned()),
+            )
     })
 }

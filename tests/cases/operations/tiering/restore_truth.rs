@@ -54,7 +54,15 @@ fn a_copy_without_manifests_is_restored_and_a_missing_segment_counts_as_lost() -
         ensure_eq!(row(cluster, &restore(store))?, json!([0, 400, 100]));
         // The copy is finished after the restore.
         fs::write(&second, &bytes)?;
-        check(cluster, &written)
+        check(cluster, &written)?;
+        let name = second.file_name().context("a name")?.to_string_lossy();
+        wait_for("the page of the inherited segments has the late one", LIMIT, || {
+            let dump = |page: &std::path::PathBuf| cluster.cli().ok(&format!("log dump {}", page.display()));
+            Ok(files(store, "page")?
+                .iter()
+                .any(|page| dump(page).is_ok_and(|text| text.contains(&*name)))
+                .then_some(()))
+        })
     });
     Ok(())
 }
@@ -77,7 +85,7 @@ fn a_repeated_restore_reads_the_cluster_and_a_take_over_asks_before_it_deletes_r
         ensure_eq!(row(cluster, &restore(&store))?, json!([400, 400, 400]));
         cli.says(&restore(&store), 0, "the store has offsets 0 to 399, and the partition lacks some")?;
         let take_over = format!("remote take-over --config {}", cluster.broker(1).config().display());
-        let listed = "would delete records of archive-0 that this cluster has never had: offsets 0 to 399";
+        let listed = "would delete records of archive-0 that this cluster may lack: offsets 0 to 399";
         wait_for("the preview of the take-over", LIMIT, || cli.says(&take_over, 0, listed).map(Some))?;
         cli.says(&format!("{take_over} --execute"), 1, "--delete-records")?;
 
@@ -240,7 +248,7 @@ fn a_compacted_topic_keeps_the_gap_of_its_restore_and_says_so() -> anyhow::Resul
         ensure_eq!(row(cluster, &restore(store))?, json!([0, 3, 1]));
         let take_over = format!("remote take-over --config {}", cluster.broker(1).config().display());
         wait_for("the preview of the take-over", LIMIT, || {
-            cluster.cli().says(&take_over, 0, "never had: offsets 1 to 1").map(Some)
+            cluster.cli().says(&take_over, 0, "may lack: offsets 1 to 1").map(Some)
         })
     });
     Ok(())
