@@ -48,9 +48,12 @@ fn tickets_are_renewed_and_outlast_the_kdc() -> anyhow::Result<()> {
         drop(console);
 
         // A server needs no KDC for a client that has its ticket, and open connections need none either.
+        // The broker must not get a ticket of an hour meanwhile.
+        broker.pause()?;
         site.kdc.admin(&["modprinc", "-maxlife", "1 hour", NODE])?;
         site.kdc.kinit("admin", &["-S", NODE])?;
         site.kdc.admin(&["modprinc", "-maxlife", "4 seconds", NODE])?;
+        broker.resume()?;
         site.kdc.kill();
         site.odradek(&site.by_keytab("admin")?, "topic list")?.expect(1, "start the KDC")?;
         logs(broker, &["sasl.kerberos_no_ticket", "no KDC responds", "start the KDC"])?;
