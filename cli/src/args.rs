@@ -11,6 +11,7 @@ pub mod log;
 mod loss;
 pub mod manual;
 pub mod mirror;
+mod overview;
 mod partitions;
 mod perf;
 mod profile;
@@ -39,8 +40,8 @@ pub use self::cert_revoke::CertRevokeArgs;
 pub use self::log::{DecoderFlags, LogCommand, LogDumpArgs, LogVerifyArgs};
 pub use self::loss::LossCommand;
 pub use self::partitions::{
-    DecommissionArgs, ElectCommand, ReassignCancelArgs, ReassignCommand, ReassignDiskArgs, ReassignPlanArgs,
-    ReassignRunArgs, RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
+    DecommissionArgs, ElectCommand, ElectUncleanArgs, ReassignCancelArgs, ReassignCommand, ReassignDiskArgs,
+    ReassignPlanArgs, ReassignRunArgs, RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
 };
 pub use self::perf::{PerfCommand, PerfConsumeArgs, PerfE2eArgs, PerfProduceArgs};
 pub use self::profile::ProfileCommand;
@@ -77,6 +78,8 @@ pub use undo::UndoArgs;
 #[command(
     name = "odradek",
     version = odradek_node::version::text(),
+    help_template = overview::HELP,
+    mut_subcommands = overview::with_both_modes,
     after_help = "\
 The first of these chooses the cluster: -b, --admin or --profile; ODRADEK_BOOTSTRAP, ODRADEK_ADMIN or ODRADEK_PROFILE in the
 environment; BOOTSTRAP or ADMIN there; `odradek profile use`; the file .odradek/env of `deploy/cluster up`, here or above; a

@@ -21,6 +21,16 @@ const PHRASES: &[(&str, &str)] = &[
     ("topic consume", "consume"),
     ("topic produce", "produce"),
     ("controllers", "quorum status"),
+    ("backup", "cluster backup"),
+    ("tier", "remote"),
+];
+
+/// Tasks that several commands serve.
+const TASKS: &[(&str, &str)] = &[
+    ("queue", "a queue is a share group: `odradek group` shows it, and `odradek dlq` its dead letters"),
+    ("restore", "`odradek cluster restore` restores a backup, and `odradek topic undelete` a deleted topic"),
+    ("rebalance", "`odradek reassign plan` spreads replicas, and `odradek elect preferred --all` leaders"),
+    ("upgrade", "`odradek cluster roll` restarts the nodes, and `odradek quorum features upgrade` ends an upgrade"),
 ];
 
 /// Parses a command line. The error comes with the command that it concerns, as `odradek topic create`.
@@ -121,6 +131,11 @@ pub fn one_line(error: &clap::Error, command: &Command) -> String {
 /// clap also suggests names that share only a few letters. It answers `trim-prefix` with `rm`, which deletes the whole topic.
 fn subcommand_tip(error: &clap::Error, command: &Command) -> Option<String> {
     let typed = error.get(ContextKind::InvalidSubcommand)?.to_string();
+    if let Some((_, tip)) = TASKS.iter().find(|(task, _)| *task == typed.strip_suffix('s').unwrap_or(&typed))
+        && command.get_name() == "odradek"
+    {
+        return Some((*tip).to_owned());
+    }
     let is_about_records = ["odradek", "topic", "records"].contains(&command.get_name());
     if is_about_records && ["trim-prefix", "trim", "truncate", "delete-records", "empty", "clear"].contains(&&*typed) {
         return Some("`odradek records delete TOPIC --before OFFSET` deletes the oldest records of a topic".to_owned());
@@ -194,6 +209,7 @@ mod tests {
             ("topics rm version", "topic delete version"),
             ("topic consume orders", "consume orders"),
             ("cluster health", "status"),
+            ("tier verify --config f", "remote verify --config f"),
             (
                 "topic create t --replicas 3 --dry-run -c retention.ms=1d",
                 "topic create t -r 3 --validate-only -c retention.ms=86400000",
@@ -241,6 +257,10 @@ mod tests {
             ),
             ("topic create", "not provided: <TOPIC>; `odradek topic create --help`"),
             ("topik list", "'topic'"),
+            ("queues", "`odradek dlq`"),
+            ("restore backup.json", "`odradek cluster restore`"),
+            ("rebalance", "`odradek reassign plan`"),
+            ("upgrade", "`odradek cluster roll`"),
             ("produce t --acks 2", "[possible values: all, 1, 0]; `odradek produce --help`"),
             ("topic describe t --wide", "'--wide' found; `odradek topic describe --help`"),
             ("topic create --topic t", "the topic needs no flag: `odradek topic create TOPIC`"),

@@ -11,6 +11,7 @@ use odradek_client::access::users;
 use odradek_client::error::ClientError;
 use odradek_client::text::input::read_stream;
 use odradek_common::security::Secret;
+use odradek_terminal::output;
 use rustix::termios::{self, LocalModes, OptionalActions};
 
 const PASSWORD_BYTES_MAX: u64 = users::PASSWORD_BYTES_MAX as u64;
@@ -27,7 +28,11 @@ pub fn read_password(path: &Path) -> Result<Secret, ClientError> {
     if path == Path::new("-") && io::stdin().is_terminal() {
         return ask_for_password();
     }
-    password_of(&read_stream(path, PASSWORD_BYTES_MAX)?)
+    let password = password_of(&read_stream(path, PASSWORD_BYTES_MAX)?)?;
+    if password.expose().trim() != password.expose() {
+        output::note("warning: the password begins or ends with a blank, which is part of it");
+    }
+    Ok(password)
 }
 
 /// Asks twice at the terminal, without echo.

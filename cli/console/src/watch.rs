@@ -7,6 +7,7 @@
 mod assemble;
 mod configs;
 mod coordinators;
+mod group_turns;
 mod logs;
 mod metadata;
 mod nodes;

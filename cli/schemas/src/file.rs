@@ -23,7 +23,7 @@ impl FromStr for SchemaFile {
 
     fn from_str(text: &str) -> Result<Self, Infallible> {
         Ok(match text.rsplit_once('#') {
-            Some((path, message)) if path.ends_with(".proto") => {
+            Some((path, message)) if path.to_ascii_lowercase().ends_with(".proto") => {
                 Self { path: path.into(), message: Some(message.to_owned()) }
             }
             _ => Self { path: text.into(), message: None },
@@ -49,7 +49,8 @@ pub enum SchemaFileError {
 
 impl SchemaFile {
     pub(crate) fn compile(&self) -> Result<Schema, SchemaFileError> {
-        let language = match self.path.extension().and_then(|extension| extension.to_str()) {
+        let extension = self.path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+        let language = match extension.as_deref() {
             Some("avsc" | "json") => SchemaLanguage::Avro,
             Some("proto") => SchemaLanguage::Protobuf,
             _ => return Err(SchemaFileError::Extension),
@@ -73,6 +74,26 @@ impl SchemaFile {
 }
 
 fn read_text(path: &Path) -> io::Result<String> {
-    let text = io::read_to_string(std::fs::File::open(path)?.take(TEXT_BYTES_MAX as u64 + 1))?;
-    if text.len() > TEXT_BYTES_MAX { Err(io::Error::other("the file is larger than 1 MiB")) } else { Ok(text) }
+    let mut bytes = Vec::new();
+    std::fs::File::open(path)?.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > TEXT_BYTES_MAX {
+        return Err(io::Error::other("the file is larger than 1 MiB"));
+    }
+    odradek_common::text::decode(&bytes).map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_schema_that_windows_has_saved_compiles() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("ORDER.AVSC");
+        let text = "\u{feff}{\"type\": \"array\",\r\n\"items\": \"string\"}\r\n";
+        for bytes in [text.as_bytes().to_vec(), text.encode_utf16().flat_map(u16::to_le_bytes).collect()] {
+            std::fs::write(&path, bytes).expect("written");
+            SchemaFile { path: path.clone(), message: None }.compile().expect("a schema");
+        }
+    }
 }

@@ -33,8 +33,23 @@ Examples:
     /// Elect a leader for partitions without one. Acknowledged records may be lost.
     #[command(after_help = "\
 Example, for a partition whose in-sync replicas will not return:
-  odradek elect unclean orders:3")]
-    Unclean(ElectArgs),
+  odradek elect unclean orders:3 --dry-run
+  odradek elect unclean orders:3
+
+At a terminal, the command shows the new leaders and asks.")]
+    Unclean(ElectUncleanArgs),
+}
+
+#[derive(Debug, ClapArgs)]
+pub struct ElectUncleanArgs {
+    #[command(flatten)]
+    pub selection: ElectArgs,
+    /// Show the new leaders, and the offsets from which records would be lost.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask at a terminal.
+    #[arg(long, short, alias = "force", conflicts_with = "dry_run")]
+    pub yes: bool,
 }
 
 #[derive(Debug, ClapArgs)]

@@ -94,6 +94,8 @@ pub enum ProduceFormat {
     Lines,
     /// A JSON object.
     Json,
+    /// A row of a spreadsheet with two cells, the key and the value. --key-separator replaces the comma.
+    Csv,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]

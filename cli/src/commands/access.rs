@@ -130,7 +130,7 @@ fn effect(command: &Command) -> CommandEffect {
         | Config(ConfigCommand::Set { .. } | ConfigCommand::Unset { .. })
         | Reassign(ReassignCommand::Run(_))
         | Quorum(QuorumCommand::Remove(_) | QuorumCommand::Move(_))
-        | Elect(ElectCommand::Unclean(_))
+        | Elect(ElectCommand::Unclean(crate::args::ElectUncleanArgs { dry_run: false, .. }))
         | Txn(TxnCommand::Abort(_) | TxnCommand::Fence { .. })
         | Undo(UndoArgs { execute: true, .. })
         | User(UserCommand::Delete { .. })

@@ -179,6 +179,10 @@ async fn create(
     let wanted = command.rights.expand(&command.resources.patterns()?)?;
     let acls = rights::bindings(&wanted, &command.principal, &command.host, permission);
     let outcome = alter(context, &acls, &BTreeSet::new(), command.force, command.dry_run).await?;
+    if !rights::can_match(&command.principal) {
+        let principal = &command.principal;
+        output::note(&format!("warning: every login is a User, so {principal} applies to nobody; name each user"));
+    }
     if let Some(near) = users::near(brokers, &command.principal).await {
         let name = command.principal.trim_start_matches("User:");
         output::note(&format!("warning: there is no user {name} with a password; did you mean {}?", near.join(", ")));

@@ -365,9 +365,9 @@ fn text(report: &AdoptionReport) -> String {
     text.push('\n');
     for broker in &report.brokers {
         text.push_str(&format!(
-            "broker {}: {} partitions in {}\n",
+            "broker {}: {} in {}\n",
             broker.node_id,
-            broker.partitions,
+            output::counted(broker.partitions, "partition"),
             broker.directories.join(", ")
         ));
     }

@@ -95,9 +95,9 @@ async fn unregister(context: &Context, admin: &mut ClusterAdmin, id: i32, force:
     output::print(context.output, &done, |done| match done.replicas {
         0 => format!("broker {} is unregistered", done.broker_id),
         replicas => format!(
-            "broker {} is unregistered; {replicas} partitions still list it as a replica, and have one replica less until \
-             they are reassigned",
-            done.broker_id
+            "broker {} is unregistered; it stays a missing replica of {} until a reassignment",
+            done.broker_id,
+            output::counted(replicas as usize, "partition")
         ),
     })
 }

@@ -120,15 +120,19 @@ fn text(progress: &DecommissionProgress) -> String {
              a broker of this cluster again"
         ),
         "could be decommissioned" => {
-            format!("broker {id} could be decommissioned: {} partitions, {size}, would move", progress.partitions_left)
+            format!(
+                "broker {id} could be decommissioned: {}, {size}, would move",
+                output::counted(progress.partitions_left as usize, "partition")
+            )
         }
         _ => {
             let eta = pace::text(progress.seconds_left);
             let obstacle =
                 if progress.offline.is_empty() { String::new() } else { format!("; {}", obstacle(progress)) };
             format!(
-                "broker {id}: {} partitions to go ({} waiting), {size}{eta}{obstacle}",
-                progress.partitions_left, progress.partitions_waiting
+                "broker {id}: {} to go ({} waiting), {size}{eta}{obstacle}",
+                output::counted(progress.partitions_left as usize, "partition"),
+                progress.partitions_waiting
             )
         }
     }

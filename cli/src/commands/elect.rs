@@ -1,23 +1,38 @@
 //! `odradek elect`.
 
+use std::collections::BTreeSet;
+
 use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::partitions::elections;
+use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_client::error::ClientError;
 use odradek_proto::admin::{DescribeTopicRequest, ElectionType, PartitionName, PartitionOutcome};
-use odradek_terminal::output::{self, Table};
+use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
 use serde::Serialize;
 
-use super::Context;
-use crate::args::{ElectCommand, TopicOrPartition};
+use super::{Context, question};
+use crate::args::{ElectCommand, ElectUncleanArgs, TopicOrPartition};
 
 pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), ClientError> {
-    let (election, targets) = match command {
-        ElectCommand::Preferred(targets) => (ElectionType::Preferred, targets),
-        ElectCommand::Unclean(targets) => (ElectionType::Unclean, targets),
+    let (election, selection, is_dry_run, asks) = match command {
+        ElectCommand::Preferred(selection) => (ElectionType::Preferred, selection, false, false),
+        ElectCommand::Unclean(ElectUncleanArgs { selection, dry_run, yes }) => {
+            (ElectionType::Unclean, selection, dry_run, !yes && question::is_attended())
+        }
     };
     let mut admin = context.admin()?;
-    let partitions = partitions(&mut admin, &targets.targets).await?;
-    let outcomes = elections::elect(&mut admin, election, (!targets.all).then_some(&partitions[..]), false).await?;
+    let mut chosen = if selection.all { None } else { Some(partitions(&mut admin, &selection.targets).await?) };
+    if is_dry_run || asks {
+        let preview = preview_unclean(context, chosen.as_deref()).await?;
+        if is_dry_run || preview.candidates.is_empty() {
+            return output::print(context.output, &preview, unclean_page);
+        }
+        output::print(OutputFormat::Text, &preview, unclean_page)?;
+        question::confirm("Nothing takes this back. Elect them?", "nobody is elected")?;
+        // A partition that has lost its leader since the preview is not confirmed.
+        chosen = Some(preview.partitions());
+        admin = context.admin()?;
+    }
+    let outcomes = elections::elect(&mut admin, election, chosen.as_deref(), asks).await?;
     let elections = ElectionsReport { elections: outcomes.into_iter().map(OutcomeEntry::from).collect() };
     output::print(context.output, &elections, |report| {
         outcome_table(&report.elections, "elected").if_empty("no partition needs an election")
@@ -29,6 +44,29 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
             Err(failure(&elections.elections, format!("{refused} of {} elections failed", elections.elections.len())))
         }
     }
+}
+
+async fn preview_unclean(context: &Context, chosen: Option<&[PartitionName]>) -> Result<UncleanPreview, ClientError> {
+    let named = BTreeSet::from_iter(chosen.into_iter().flatten().map(|one| (one.topic.as_str(), one.partition())));
+    let mut brokers = context.brokers().await?;
+    UncleanPreview::read(&mut brokers, |topic, index| chosen.is_none() || named.contains(&(topic, index))).await
+}
+
+fn unclean_page(preview: &UncleanPreview) -> Page {
+    let row = |one: &UncleanCandidate| {
+        [one.topic.clone(), one.partition.to_string(), one.broker.to_string(), output::number(one.end)]
+    };
+    let table =
+        Table::new(&["TOPIC", "PARTITION", "NEW LEADER", "LOSES FROM OFFSET"], preview.candidates.iter().map(row));
+    let mut page = Page::from(table.if_empty("no partition needs and can have an unclean election"));
+    let absent = preview.absent();
+    if !absent.is_empty() {
+        page = page.line(format!("Nothing is lost if the missing brokers return first: {}.", output::ids(&absent)));
+    }
+    if preview.stranded > 0 {
+        page = page.line(format!("All replicas of {} are down.", counted(preview.stranded, "partition")));
+    }
+    page
 }
 
 /// The selected partitions. A topic without a partition selects all of them.

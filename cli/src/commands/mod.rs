@@ -28,6 +28,7 @@ mod pace;
 mod perf;
 mod produce;
 mod profile;
+mod question;
 mod quorum;
 mod quota;
 mod reassign;

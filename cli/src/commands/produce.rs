@@ -1,5 +1,6 @@
 //! `odradek produce`: writes lines of standard input as records.
 
+mod csv;
 mod encoding;
 mod lines;
 
@@ -20,6 +21,7 @@ use odradek_client::text::json;
 use odradek_terminal::output;
 use serde::Serialize;
 
+use self::csv::CsvRows;
 use self::encoding::RecordEncoder;
 use super::unasked::RetentionWarning;
 use super::{Context, unasked};
@@ -50,6 +52,10 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
             "lines of --format json contain keys and nulls themselves; leave out --key-separator and --null-value";
         return Err(ClientError::usage(problem));
     }
+    if command.format == ProduceFormat::Csv && command.key.is_some() {
+        return Err(ClientError::usage("rows of --format csv contain their keys; leave out --key"));
+    }
+    let input = InputParser::new(&command)?;
     // A mistyped schema file must not create the topic.
     let store = encoding::open_store(&context.world, &command)?;
     let timeout = context.options.timeout;
@@ -67,7 +73,7 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
         eprintln!("Each line becomes a record of {topic}. Ctrl-D ends the input.");
     }
     let mut summary = BTreeMap::new();
-    let outcome = write_all(context, &command, &encoder, &watcher, expiry, &mut producer, &mut summary).await;
+    let outcome = write_all(context, input, &encoder, &watcher, expiry, &mut producer, &mut summary).await;
     note(&mut summary, producer.take_written());
     let partitions: Vec<WrittenPartition> = summary.into_values().collect();
     let records = partitions.iter().map(|partition| partition.records).sum();
@@ -106,7 +112,7 @@ pub(super) async fn settings(
 /// Reads and writes until the end of standard input. Records before an invalid line are written.
 async fn write_all(
     context: &Context,
-    command: &ProduceArgs,
+    mut input: InputParser<'_>,
     encoder: &RecordEncoder,
     watcher: &TopicWatcher,
     mut expiry: RetentionWarning,
@@ -116,7 +122,7 @@ async fn write_all(
     let mut partitions = producer.partitions();
     // Records without a key go to one partition for each round, in turn.
     let mut turns = StickyPartitioner::new(partitions.clone(), context.world.entropy.next_u64());
-    let mut rounds = lines::read_stdin(&context.world, command.raw);
+    let mut rounds = lines::read_stdin(&context.world, input.command.raw);
     let mut line_number = 0;
     loop {
         note(summary, producer.take_written());
@@ -138,7 +144,10 @@ async fn write_all(
             }
         };
         let lines = match lines {
-            None => return producer.flush().await,
+            None => {
+                producer.flush().await?;
+                return input.csv.as_ref().map_or(Ok(()), CsvRows::finish);
+            }
             Some(Ok(lines)) => lines,
             Some(Err(error)) => {
                 producer.flush().await?;
@@ -153,7 +162,7 @@ async fn write_all(
         turns.next();
         for line in lines {
             line_number += 1;
-            if let Err(problem) = append(producer, command, encoder, line, partitions.len(), turns.current()) {
+            if let Err(problem) = append(producer, &mut input, encoder, line, partitions.len(), turns.current()) {
                 producer.flush().await?;
                 return Err(problem
                     .into_failure()
@@ -166,16 +175,17 @@ async fn write_all(
 
 fn append(
     producer: &mut Producer,
-    command: &ProduceArgs,
+    input: &mut InputParser<'_>,
     encoder: &RecordEncoder,
     line: Bytes,
     partition_count: usize,
     keyless_partition: i32,
 ) -> Result<(), ClientError> {
-    if is_filler(&line, command) || encoder.skips(&line) {
+    let command = input.command;
+    if input.csv.is_none() && (is_filler(&line, command) || encoder.skips(&line)) {
         return Ok(());
     }
-    let (mut record, named) = record(line, command)?;
+    let Some((mut record, named)) = input.record(line)? else { return Ok(()) };
     encoder.encode(&mut record)?;
     let of_key = || record.key.as_ref().map(|key| partition_of(key, partition_count) as i32);
     let partition = command.partition.or(named).or_else(of_key).unwrap_or(keyless_partition);
@@ -218,22 +228,52 @@ impl From<CodecName> for odradek_records::Codec {
     }
 }
 
-/// Returns a line's record, and the partition if the line names one.
-fn record(line: Bytes, command: &ProduceArgs) -> Result<(ProducerRecord, Option<i32>), ClientError> {
-    let (mut record, partition) = match command.format {
-        ProduceFormat::Json => json::read(&line).map_err(|error| ClientError::failed(error.to_string()))?,
-        ProduceFormat::Lines => {
-            let (key, value) = split(line, command.key_separator.as_deref())?;
-            let null = command.null_value.as_deref().map(str::as_bytes);
-            let or_null = |bytes: Bytes| (null != Some(bytes.as_ref())).then_some(bytes);
-            (ProducerRecord { key: key.and_then(or_null), value: or_null(value), ..ProducerRecord::default() }, None)
+/// Turns lines into records.
+struct InputParser<'a> {
+    command: &'a ProduceArgs,
+    csv: Option<CsvRows>,
+    has_warned: bool,
+}
+
+impl<'a> InputParser<'a> {
+    fn new(command: &'a ProduceArgs) -> Result<Self, ClientError> {
+        let csv = (command.format == ProduceFormat::Csv).then(|| CsvRows::new(command.key_separator.as_deref()));
+        Ok(Self { command, csv: csv.transpose()?, has_warned: false })
+    }
+
+    /// Returns the record that a line completes, and the partition if the line names one.
+    fn record(&mut self, line: Bytes) -> Result<Option<(ProducerRecord, Option<i32>)>, ClientError> {
+        let command = self.command;
+        let separator = command.key_separator.as_deref();
+        let (mut record, partition) = if let Some(rows) = &mut self.csv {
+            let Some((key, value)) = rows.push(&line)? else { return Ok(None) };
+            (self.with_nulls(Some(key), value), None)
+        } else if command.format == ProduceFormat::Json {
+            json::read(&line).map_err(|error| ClientError::failed(error.to_string()))?
+        } else {
+            if !self.has_warned && separator.is_some_and(|separator| csv::is_suspected(&line, separator)) {
+                self.has_warned = true;
+                output::note(
+                    "warning: this looks like CSV; its quotes and a line `sep=` are stored without --format csv",
+                );
+            }
+            let (key, value) = split(line, separator)?;
+            (self.with_nulls(key, value), None)
+        };
+        record.key = record.key.or_else(|| command.key.clone());
+        if command.new_timestamps {
+            record.timestamp = None;
         }
-    };
-    record.key = record.key.or_else(|| command.key.clone());
-    record.timestamp = record.timestamp.filter(|_| !command.new_timestamps);
-    let headers = command.header.iter();
-    record.headers.extend(headers.map(|(name, value)| (name.clone().into(), Some(value.clone().into()))));
-    Ok((record, partition))
+        let headers = command.header.iter();
+        record.headers.extend(headers.map(|(name, value)| (name.clone().into(), Some(value.clone().into()))));
+        Ok(Some((record, partition)))
+    }
+
+    fn with_nulls(&self, key: Option<Bytes>, value: Bytes) -> ProducerRecord {
+        let null = self.command.null_value.as_deref().map(str::as_bytes);
+        let [key, value] = [key, Some(value)].map(|part| part.filter(|bytes| null != Some(bytes.as_ref())));
+        ProducerRecord { key, value, ..ProducerRecord::default() }
+    }
 }
 
 /// Whether a line is blank and cannot be a record. Without JSON or a separator, a blank line is a value.

@@ -130,7 +130,15 @@ fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
     Page::from(
         Table::new(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES"], &rows).if_empty("nothing has to move"),
     )
-    .lines((!rows.is_empty()).then(|| format!("{} partitions change; {moved} replicas move, {total}", rows.len())))
+    .lines((!rows.is_empty()).then(|| {
+        format!(
+            "{} {}; {} {}, {total}",
+            output::counted(rows.len(), "partition"),
+            if rows.len() == 1 { "changes" } else { "change" },
+            output::counted(moved, "replica"),
+            if moved == 1 { "moves" } else { "move" }
+        )
+    }))
 }
 
 fn read_plan(context: &Context, path: &Path) -> Result<ReassignmentPlan, ClientError> {
@@ -377,12 +385,13 @@ fn text_of_progress(progress: &ReassignmentProgress) -> String {
     match (progress.partitions_left, progress.bytes_done, progress.bytes_total) {
         (0, _, _) => "done: no partition is being reassigned".to_owned(),
         (left, Some(done), Some(total)) => format!(
-            "{left} partitions to go, {} of {} are there{}",
+            "{} to go, {} of {} are there{}",
+            output::counted(left, "partition"),
             output::bytes(done),
             output::bytes(total),
             pace::text(progress.seconds_left)
         ),
-        (left, _, _) => format!("{left} partitions to go"),
+        (left, _, _) => format!("{} to go", output::counted(left, "partition")),
     }
 }
 

@@ -1,7 +1,6 @@
 //! `odradek records`. Nothing takes a deletion of records back, so a person sees its extent and is asked first.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, IsTerminal, Read, Write};
 
 use odradek_client::cluster::topics::logs;
 use odradek_client::error::ClientError;
@@ -12,10 +11,8 @@ use odradek_proto::admin::DeletedRecords;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
 use serde::Serialize;
 
-use super::{Context, denials};
+use super::{Context, denials, question};
 use crate::args::{RecordsCommand, RecordsDeleteArgs, StartPosition};
-
-const ANSWER_BYTES_MAX: u64 = 1024;
 
 pub async fn execute(context: &Context, command: RecordsCommand) -> Result<(), ClientError> {
     match command {
@@ -85,9 +82,9 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
             preview(report).line("Nothing is deleted yet. Repeat without --dry-run.")
         })?;
     } else {
-        if !command.yes && report.deleted() > 0 && is_attended() {
+        if !command.yes && report.deleted() > 0 && question::is_attended() {
             output::print(OutputFormat::Text, &report, preview)?;
-            confirm()?;
+            question::confirm("Nothing takes this back. Delete them?", "nothing is deleted")?;
         }
         report = RecordDeletionReport::new(&command, &logs::delete_records(&mut brokers, plan).await?, &ends);
         output::print(context.output, &report, text)?;
@@ -123,22 +120,6 @@ async fn first_kept(
         }
     };
     Ok(ends.keys().map(|partition| (*partition, offset)).collect())
-}
-
-/// Whether a person can answer. A command in a pipe or in the background must not wait for one.
-fn is_attended() -> bool {
-    let is_foreground = rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
-    is_foreground && io::stdout().is_terminal() && io::stderr().is_terminal()
-}
-
-fn confirm() -> Result<(), ClientError> {
-    write!(io::stderr(), "Nothing takes this back. Delete them? [y/N] ")?;
-    let mut answer = Vec::new();
-    io::stdin().lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer)?;
-    match answer.trim_ascii().to_ascii_lowercase().as_slice() {
-        b"y" | b"yes" => Ok(()),
-        _ => Err(ClientError::failed("nothing is deleted")),
-    }
 }
 
 fn preview(report: &RecordDeletionReport<'_>) -> Page {

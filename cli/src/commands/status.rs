@@ -57,6 +57,7 @@ struct ControllerReading {
     cluster_id: String,
     report: ControllerReport,
     node_troubles: Vec<NodeTrouble>,
+    refused_peers: Vec<NodeTrouble>,
     open_losses: Option<OpenLosses>,
     /// 0: the object store has no backup.
     backup_timestamp_ms: i64,
@@ -91,6 +92,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     }
     facts.topics = metadata.map(|metadata| metadata.topics(&facts.nodes));
     facts.node_troubles = controllers.as_ref().map(|reading| reading.node_troubles.clone()).unwrap_or_default();
+    facts.refused_peers = controllers.as_ref().map(|reading| reading.refused_peers.clone()).unwrap_or_default();
     facts.open_losses = controllers.as_ref().ok().and_then(|reading| reading.open_losses.clone());
     gaps.extend(controllers.as_ref().err().cloned());
     let is_partial = gaps.iter().any(ClientError::lacks_permission);
@@ -161,6 +163,7 @@ async fn from_controllers(context: &Context) -> Result<ControllerReading, Client
         cluster_id: status.cluster_id,
         report,
         node_troubles,
+        refused_peers: NodeTrouble::of_peers(&status.node_conditions),
         open_losses: status.open_losses,
         backup_timestamp_ms: status.remote_backup_timestamp_ms,
         time: just_read(context),

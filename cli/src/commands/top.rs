@@ -8,7 +8,6 @@ mod sample;
 use std::io;
 use std::time::Duration;
 
-use clap::ValueEnum;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::text::time;
@@ -34,9 +33,10 @@ pub async fn watch(context: &Context, command: TopArgs) -> Result<(), ClientErro
     let mut cluster = connect(context, &command.topic).await?;
     let iterations = command.iterations.or(command.once.then_some(1));
     let is_live = iterations.is_none() && format == OutputFormat::Text && terminal_height().is_some();
-    let mut earlier = ClusterSample::take(&mut cluster, &command.topic).await?;
+    let wants_logs = command.view == Some(TopView::Partitions);
+    let mut earlier = ClusterSample::take(&mut cluster, &command.topic, wants_logs).await?;
     let interval = command.interval.unwrap_or(if earlier.is_estimate() { ESTIMATE_INTERVAL } else { INTERVAL });
-    if earlier.is_estimate() && context.client_settings().is_some() && format == OutputFormat::Text {
+    if earlier.is_estimate() && !wants_logs && context.client_settings().is_some() && format == OutputFormat::Text {
         let grant = denials::command(context, denials::OBSERVER);
         output::note(&format!(
             "only permitted topics and groups are shown; on Odradek, `{grant}` adds the clients' rates"
@@ -45,10 +45,10 @@ pub async fn watch(context: &Context, command: TopArgs) -> Result<(), ClientErro
     if is_live {
         output::note(&format!("measuring for {} (Ctrl-C ends)", units::span(interval)));
     }
-    let views = command.view.as_ref().map_or(TopView::value_variants(), std::slice::from_ref);
+    let views = command.view.as_ref().map_or(TopView::USUAL, std::slice::from_ref);
     for iteration in 0..iterations.unwrap_or(if is_live { u64::MAX } else { 1 }) {
         world.sleep(interval).await;
-        let later = ClusterSample::take(&mut cluster, &command.topic).await?;
+        let later = ClusterSample::take(&mut cluster, &command.topic, wants_logs).await?;
         let mut report = RateReport::between(&earlier, &later, views);
         let fitting = terminal_height().filter(|_| is_live).map(|height| rows_that_fit(&report, height));
         report.truncate(command.limit.map(|limit| limit as usize).or(fitting).unwrap_or(usize::MAX));
@@ -85,7 +85,11 @@ fn rows_that_fit(report: &RateReport, height: usize) -> usize {
 }
 
 fn caveats(report: &RateReport) -> impl Iterator<Item = String> {
-    let estimate = "From offsets and log sizes: these brokers report no producers and no bytes out.";
+    let estimate = if report.tables.contains_key(&TopView::Partitions) {
+        "From offsets and log sizes."
+    } else {
+        "From offsets and log sizes: these brokers report no producers and no bytes out."
+    };
     let missing = format!("Brokers that restarted or did not respond: {}", output::ids(&report.missing_brokers));
     let caveats =
         [report.estimated.then(|| estimate.to_owned()), (!report.missing_brokers.is_empty()).then_some(missing)];
@@ -109,6 +113,7 @@ fn table(view: TopView, rows: &[RateRow], is_estimate: bool, format: OutputForma
     let out_title = if is_estimate { "COMMITTED/S" } else { "OUT/S" };
     let (head, if_empty): (&[&str], _) = match view {
         TopView::Topics => (&["TOPIC", "IN/S", "RECORDS/S", out_title], "No topic is written or read."),
+        TopView::Partitions => (&["PARTITION", "IN/S", "RECORDS/S", out_title], "No partition is written or read."),
         TopView::Brokers => (&["BROKER", "IN/S", "RECORDS/S", out_title], "No broker was measured."),
         TopView::Producers if is_estimate => (&[], "Producers are unknown."),
         TopView::Producers => (&["PRODUCER", "HOST", "IN/S", "RECORDS/S", "TOPICS"], "No client produces."),
@@ -122,7 +127,7 @@ fn table(view: TopView, rows: &[RateRow], is_estimate: bool, format: OutputForma
         let out = if is_estimate { records_out } else { bytes_out };
         let topics = output::some_of(&row.topics);
         match view {
-            TopView::Topics | TopView::Brokers => vec![name, bytes_in, records_in, out],
+            TopView::Topics | TopView::Brokers | TopView::Partitions => vec![name, bytes_in, records_in, out],
             TopView::Producers => vec![name, host, bytes_in, records_in, topics],
             TopView::Consumers if is_estimate => vec![name, out, topics],
             TopView::Consumers => vec![name, host, out, topics],

@@ -72,12 +72,17 @@ async fn create(context: &Context, command: TopicCreateArgs) -> Result<(), Clien
     };
     output::print(context.output, &created, |created| match (created.created, created.partitions) {
         (true, Some(partitions)) => format!(
-            "topic {} is created: {partitions} partitions, replication factor {}",
+            "topic {} is created: {}, replication factor {}",
             created.topic,
+            output::counted(partitions as usize, "partition"),
             created.replication_factor.unwrap_or(-1)
         ),
         (true, None) => format!("topic {} is created", created.topic),
-        (false, Some(partitions)) => format!("topic {} could be created with {partitions} partitions", created.topic),
+        (false, Some(partitions)) => format!(
+            "topic {} could be created with {}",
+            created.topic,
+            output::counted(partitions as usize, "partition")
+        ),
         (false, None) if created.topic_id.is_some() => format!("topic {} could be created", created.topic),
         (false, None) => format!("topic {} exists already", created.topic),
     })

@@ -73,7 +73,8 @@ pub enum InvalidConfig {
     BelowOther { value: i64, other: &'static str, least: i64 },
     /// The controller returns it, because it knows the brokers.
     #[error(
-        "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage."
+        "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage. \
+         Set remote.log.storage.system.enable=true and odradek.remote.url on all brokers."
     )]
     RemoteStorage,
     #[error(

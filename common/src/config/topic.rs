@@ -343,6 +343,12 @@ impl TopicDefaults {
         ignored.map_or(Ok(()), |ignored| Err(ignored.problem))
     }
 
+    /// The names of the topics' configs whose defaults differ from those of `other`.
+    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'static str> + 'a {
+        let names = SYNONYMS.iter().map(|(name, _)| *name);
+        names.filter(|name| self.get(name).map(|(value, _)| value) != other.get(name).map(|(value, _)| value))
+    }
+
     /// The value for topics without an override, in the topic's unit, and the synonym that it comes from. The synonym is
     /// `None` for Kafka's default.
     pub fn get(&self, topic_config: &str) -> Option<(&str, Option<&'static str>)> {

@@ -12,8 +12,9 @@ pub fn check_unregistration(image: &Image, id: BrokerId) -> Result<(), ApiError>
         return Ok(());
     }
     let leads = image.partitions().filter(|(_, _, partition)| partition.leader == id).count();
+    let noun = if leads == 1 { "partition" } else { "partitions" };
     let message = format!(
-        "broker {id} is serving and leads {leads} partitions; stop it first, or remove it while it runs with --force \
+        "broker {id} is serving and leads {leads} {noun}; stop it first, or remove it while it runs with --force \
          (`force` in the API)"
     );
     Err(ApiError::new(ErrorCode::InvalidRequest, message))

@@ -94,6 +94,32 @@ fn check(ran: &ProcessOutput, exit: i32, words: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
+fn a_wrong_address_for_clients_stops_the_roll_at_its_first_broker() {
+    Spec::new(1, 3).run(|cluster| {
+        let bench = RollBench::new(cluster)?;
+        cluster.client().create_topic(&NewTopic::assigned("orders", &[&[1, 2, 3], &[2, 3, 1]]))?;
+        let config = fs::read_to_string(cluster.broker(1).config())?;
+        let flags = "--role broker --step-timeout 10s";
+        // Nothing listens at this port of the broker's own host.
+        let unused = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?;
+        let (ran, ids) = bench.roll(flags, |node| {
+            fs::write(node.config(), format!("{config}\nadvertised.listeners=PLAINTEXT://{unused}\n"))?;
+            restart(node)
+        })?;
+        let problem = format!("clients do not reach broker 1 at {unused}");
+        check(&ran, 1, &[&problem, "0 of 3 nodes done"])?;
+        ensure_eq!(ids, [1]);
+        let (ran, ids) = bench.roll(flags, restart)?;
+        check(&ran, 1, &[&problem])?;
+        ensure!(ids.is_empty(), "{ids:?}");
+
+        fs::write(cluster.broker(1).config(), &config)?;
+        restart(cluster.broker(1))?;
+        check(&bench.roll("--role broker", restart)?.0, 0, &["the roll of 3 nodes is complete"])
+    });
+}
+
+#[test]
 fn a_roll_under_load_keeps_every_partition_writable_and_resumes_after_a_failure() {
     Spec::new(3, 3).run(|cluster| {
         let bench = RollBench::new(cluster)?;

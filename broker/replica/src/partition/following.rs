@@ -149,7 +149,7 @@ impl Partition {
         {
             tracing::error!(
                 event = "log.not_truncated", partition = %self.name, %error,
-                "cannot remove records behind the log's end that were not appended"
+                "cannot remove records after the log's end that were not appended"
             );
         }
         result
@@ -277,7 +277,7 @@ impl Partition {
                 let to = cut.at.offset;
                 tracing::info!(
                     event = "log.truncated", partition = %self.name, %from, %to,
-                    "starting behind records that are in the store"
+                    "starting after records that are in the store"
                 );
                 if let Some(unstored) = cut.unstored {
                     log.truncate_keeping_tail(unstored, now)?;

@@ -247,12 +247,12 @@ fn false_jump(header: &BatchHeader, next: &BatchHeader, expected: i64, epoch: Le
     let base = header.base_offset;
     let behind = next.base_offset;
     if base.0 > expected && (expected..header.next_offset().0).contains(&behind.0) {
-        return Some(format!("the batch begins at offset {base}, the one behind it at {behind}"));
+        return Some(format!("the batch begins at offset {base}, the one after it at {behind}"));
     }
     let own = header.leader_epoch;
     let later = next.leader_epoch;
     (own > epoch && (epoch..own).contains(&later))
-        .then(|| format!("the batch has leader epoch {own}, the one behind it {later}"))
+        .then(|| format!("the batch has leader epoch {own}, the one after it {later}"))
 }
 
 pub(super) fn assign_epoch(epochs: &mut LeaderEpochs, header: &BatchHeader) {

@@ -188,7 +188,7 @@ impl Verifier<'_> {
             } else if offset < found.header.base_offset.0 {
                 let base = found.header.base_offset;
                 format!(
-                    "the entry of offset {offset} points to byte {position}, behind that offset: there {base} begins"
+                    "the entry of offset {offset} points to byte {position}, after that offset: there {base} begins"
                 )
             } else {
                 continue;

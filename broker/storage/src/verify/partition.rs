@@ -63,8 +63,8 @@ impl Verifier<'_> {
         if let Some(epochs) = &chain.epochs
             && let Some(beyond) = epochs.iter().find(|entry| entry.start.0 > end)
         {
-            let what = format!("epoch {} begins at {}, behind the log's end {end}", beyond.epoch, beyond.start);
-            self.file_problem(&dir.join(LEADER_EPOCHS), what, "the entries behind the end are dropped");
+            let what = format!("epoch {} begins at {}, after the log's end {end}", beyond.epoch, beyond.start);
+            self.file_problem(&dir.join(LEADER_EPOCHS), what, "the entries after the end are dropped");
         }
         if chain.epochs.is_none() && chain.leader_epoch >= 0 && !self.fs.exists(&dir.join(LEADER_EPOCHS))? {
             self.file_problem(&dir.join(LEADER_EPOCHS), "is missing", "it is made anew from the batches");
@@ -73,7 +73,7 @@ impl Verifier<'_> {
         let log_dir = dir.parent().unwrap_or(dir);
         let mut outside = |name: &str, what: &str, offset: Option<i64>, then: &str| {
             if let (Some(partition), Some(offset)) = (&partition, offset.filter(|offset| *offset > end)) {
-                let what = format!("{what} of {partition} is {offset}, behind the log's end {end}: records were lost");
+                let what = format!("{what} of {partition} is {offset}, after the log's end {end}: records were lost");
                 self.problem(Problem {
                     file: log_dir.join(name),
                     position: None,
@@ -186,12 +186,12 @@ impl Verifier<'_> {
             match files::read_producer_snapshot(self.fs, path) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                     let then =
-                        "it is not used: the producers are taken from an older snapshot and the batches behind it";
+                        "it is not used: the producers are taken from an older snapshot and the batches after it";
                     self.file_problem(path, error.to_string(), then);
                 }
                 Err(error) => return Err(error),
                 Ok(_) if offset.0 > end => {
-                    let what = format!("is of offset {offset}, behind the log's end {end}");
+                    let what = format!("is of offset {offset}, after the log's end {end}");
                     self.file_problem(path, what, "it is removed");
                 }
                 Ok(producers) => {
@@ -200,7 +200,7 @@ impl Verifier<'_> {
                     };
                     if let Some(producer) = producers.iter().find(of) {
                         let id = producer.producer_id;
-                        let what = format!("producer {id} has a batch at or behind the snapshot's own offset {offset}");
+                        let what = format!("producer {id} has a batch at or after the snapshot's own offset {offset}");
                         let then = "it is used as it is, and may refuse that producer; remove the file while the broker \
                                     is stopped, and the state is rebuilt";
                         self.file_problem(path, what, then);

@@ -108,7 +108,7 @@ mod tests {
                 AlarmSilence { id: 1, rule: None, pattern: "*".into(), until_ms: i64::MAX, reason: "r".into() };
             settings.silences = Vec::from_iter((input == 's').then_some(silence));
             let value = Some(if "#s".contains(input) { 1e9 } else { 0.0 });
-            let subjects = vec![SubjectReading { identity: "g".into(), name: "g".into(), value }];
+            let subjects = vec![SubjectReading { identity: "g".into(), name: "g".into(), value, causes: Vec::new() }];
             let read = |_: &AlarmRule| RuleReadings { subjects: subjects.clone(), unlisted: Vec::new() };
             let events = state.engine.evaluate(&settings, read, now_ms).events;
             state.record(&settings, &events, now_ms);

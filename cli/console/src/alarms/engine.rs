@@ -3,7 +3,7 @@
 //! An alarm belongs to one rule and one subject. It is *pending* from the first value that breaches the rule, *fires* when the
 //! breach has lasted for the rule's duration, and *resolves* when the values have been normal for the rule's settling time. An
 //! unknown value changes nothing. An alarm whose subject is gone for the settling time is *withdrawn*, because nothing has shown that
-//! it is well. All alarms of a rule that change together form one event.
+//! it is well. A new cause fires an alarm again. All alarms of a rule that change together form one event.
 
 use std::collections::BTreeMap;
 
@@ -16,6 +16,8 @@ use super::settings::{AlarmSettings, AlarmSilence};
 /// The subjects that an event names. The others are counted.
 const EVENT_SUBJECTS_MAX: usize = 10;
 const EVENT_NAME_BYTES_MAX: usize = 255;
+/// Further causes of one alarm send no message.
+const CAUSES_MAX: usize = 32;
 const SETTLING_MS_MAX: i64 = 60_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -42,6 +44,9 @@ pub struct SubjectAlarm {
     /// The last value that breached the rule.
     pub value: f64,
     normal_since_ms: Option<i64>,
+    /// All that it has had, with whether each was announced.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    causes: BTreeMap<String, bool>,
     /// Whether the last evaluation had a value.
     #[serde(skip)]
     pub is_current: bool,
@@ -150,19 +155,31 @@ impl RuleAlarms {
     fn observe(&mut self, readings: RuleReadings, now_ms: i64) -> bool {
         let mut earlier = std::mem::take(&mut self.alarms);
         let mut is_changed = false;
-        for SubjectReading { identity, name, value } in readings.subjects {
+        for SubjectReading { identity, name, value, causes: present } in readings.subjects {
             let known = earlier.remove(&identity);
             let alarm = match value {
                 None => known.map(SubjectAlarm::unknown),
                 Some(value) if self.rule.is_breached_by(value) => {
                     is_changed |= known.as_ref().is_none_or(|known| known.normal_since_ms.is_some());
-                    let (phase, since_ms) = known.map_or((AlarmPhase::Pending, now_ms), |it| (it.phase, it.since_ms));
+                    let (phase, since_ms, mut causes) = match known {
+                        Some(known) => (known.phase, known.since_ms, known.causes),
+                        None => (AlarmPhase::Pending, now_ms, BTreeMap::new()),
+                    };
+                    // An alarm that an earlier release has announced knows no causes.
+                    let is_announced = causes.is_empty() && phase == AlarmPhase::Notified;
+                    causes.retain(|cause, is_announced| *is_announced || present.contains(cause));
+                    for cause in present {
+                        if causes.len() < CAUSES_MAX {
+                            causes.entry(cause).or_insert(is_announced);
+                        }
+                    }
                     Some(SubjectAlarm {
                         name,
                         phase,
                         since_ms,
                         value,
                         normal_since_ms: None,
+                        causes,
                         is_current: true,
                         is_gone: false,
                     })
@@ -209,8 +226,14 @@ impl RuleAlarms {
                 let is_silenced = silences.covers(rule, &alarm.name);
                 let phase = if is_silenced { AlarmPhase::Withheld } else { AlarmPhase::Notified };
                 if std::mem::replace(&mut alarm.phase, phase) != phase {
+                    alarm.announce_causes();
                     changes.push((AlarmChange::Firing, is_silenced, alarm.clone()));
                 }
+            } else if alarm.phase == AlarmPhase::Notified
+                && !silences.covers(rule, &alarm.name)
+                && alarm.announce_causes()
+            {
+                changes.push((AlarmChange::Firing, false, alarm.clone()));
             }
             true
         });
@@ -229,6 +252,13 @@ impl SubjectAlarm {
     /// Whether the values are normal again, and the alarm waits for its settling time.
     pub fn is_settling(&self) -> bool {
         self.normal_since_ms.is_some() && !self.is_gone
+    }
+
+    /// Returns whether one of them was new.
+    fn announce_causes(&mut self) -> bool {
+        let has_new = self.causes.values().any(|is_announced| !is_announced);
+        self.causes.values_mut().for_each(|is_announced| *is_announced = true);
+        has_new
     }
 
     fn unknown(self) -> Self {
@@ -291,7 +321,7 @@ mod tests {
     }
 
     fn reading(name: &str, value: Option<f64>) -> SubjectReading {
-        SubjectReading { identity: name.to_owned(), name: name.to_owned(), value }
+        SubjectReading { identity: name.to_owned(), name: name.to_owned(), value, causes: Vec::new() }
     }
 
     fn listed(subjects: Vec<SubjectReading>) -> RuleReadings {
@@ -309,6 +339,7 @@ mod tests {
                 'x' => RuleReadings::unknown(),
                 '-' => listed(Vec::new()),
                 '?' => listed(vec![reading("g", None)]),
+                'a' | 'b' => listed(vec![SubjectReading { causes: vec![input.into()], ..reading("g", Some(11.0)) }]),
                 _ => listed(vec![reading("g", Some(if input == '#' { 11.0 } else { 10.0 }))]),
             };
             let output = engine.evaluate(settings, read, second * 1000);
@@ -342,6 +373,9 @@ mod tests {
             (2, "###??xx??#", "__F_______"),
             (2, "###.??x.", "__F____R"),
             (2, "###---", "__F__W"),
+            (0, "aabab.a", "F_F__RF"),
+            (2, "abbbbba", "__F___F"),
+            (0, "#ab", "F_F"),
             (2, "###--#...", "__F_____R"),
         ] {
             assert_eq!(run(&settings(duration_s), script), expected, "{script}");

@@ -197,7 +197,8 @@ mod tests {
         let settings =
             changes.map(|change| files.change_settings(&change, 0).unwrap()).collect::<Vec<_>>().pop().unwrap();
         let mut state = AlarmState { origin: origin(), ..Default::default() };
-        let subjects = vec![SubjectReading { identity: "g".into(), name: "g".into(), value: Some(1e6) }];
+        let subjects =
+            vec![SubjectReading { identity: "g".into(), name: "g".into(), value: Some(1e6), causes: Vec::new() }];
         for now_ms in [0, 300_000] {
             let read = |_: &AlarmRule| RuleReadings { subjects: subjects.clone(), unlisted: Vec::new() };
             let events = state.engine.evaluate(&settings, read, now_ms).events;

@@ -2,6 +2,7 @@
 //!
 //! A node is named as `broker:1` or `controller:101`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use odradek_client::insight::evidence::HealthVerdict;
@@ -28,11 +29,23 @@ pub fn values(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<NodeName, 
     values
 }
 
-/// The first problem of a node or a mirror with its remedy, in the node's words.
+/// The events of the problems, by their node or mirror.
+pub fn causes(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<String, Vec<String>> {
+    let mut causes = BTreeMap::<_, Vec<_>>::new();
+    for trouble in troubles(snapshot, kind) {
+        causes.entry(owner(&trouble)).or_default().push(trouble.event);
+    }
+    causes
+}
+
+/// The newest problem of a node or a mirror with its remedy, in the node's words.
 pub fn reason(snapshot: &ClusterSnapshot, kind: RuleKind, name: &str) -> Option<String> {
-    let trouble =
-        troubles(snapshot, kind).find(|one| one.mirror.clone().unwrap_or_else(|| one.node.to_string()) == name)?;
+    let trouble = troubles(snapshot, kind).filter(|one| owner(one) == name).min_by_key(|one| Reverse(one.since_ms))?;
     Some(format!("{}. Remedy: {}.", trouble.text(), trouble.remedy))
+}
+
+fn owner(trouble: &NodeTrouble) -> String {
+    trouble.mirror.clone().unwrap_or_else(|| trouble.node.to_string())
 }
 
 fn troubles(snapshot: &ClusterSnapshot, kind: RuleKind) -> impl Iterator<Item = NodeTrouble> {

@@ -15,13 +15,15 @@ const FORECAST_PARTS: [ClusterPart; 2] = [ClusterPart::Offsets, ClusterPart::Con
 pub const ESTRANGED: f64 = 2.0;
 
 /// The value of one subject.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct SubjectReading {
     /// Differs from the name for a topic, which may be deleted and created again.
     pub identity: String,
     pub name: String,
     /// `None` if unknown.
     pub value: Option<f64>,
+    /// Tell apart the problems that one alarm can stand for. Each is announced once.
+    pub causes: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -99,12 +101,15 @@ impl RuleReadings {
 }
 
 fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> {
+    let mut causes = node_troubles::causes(snapshot, rule.kind);
+    let mut troubled =
+        |name: String, value| SubjectReading { causes: causes.remove(&name).unwrap_or_default(), ..named(name, value) };
     match rule.kind {
         RuleKind::Unreachable => vec![fault(String::new(), snapshot.outage().is_some())],
         RuleKind::BrokerDown => snapshot.nodes.brokers.keys().map(|id| broker(snapshot, *id)).collect(),
         RuleKind::Quorum => match &snapshot.nodes.quorum {
-            Some(quorum) if !quorum.diverged.is_empty() => vec![named(String::new(), Some(ESTRANGED))],
-            quorum => vec![fault(String::new(), quorum.as_ref().is_none_or(|quorum| quorum.active.is_none()))],
+            Some(quorum) if !quorum.diverged.is_empty() => vec![graded(named(String::new(), Some(ESTRANGED)))],
+            quorum => vec![graded(fault(String::new(), quorum.as_ref().is_none_or(|quorum| quorum.active.is_none())))],
         },
         RuleKind::ControllerDown => snapshot.quorum.iter().flat_map(controllers).collect(),
         // A partition counts only in its gravest state. An alarm must not resolve because the state became worse.
@@ -129,10 +134,10 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
         RuleKind::RateAbove | RuleKind::RateBelow => topics(snapshot, |topic| topic.rates.records_in),
         RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
             let values = node_troubles::values(snapshot, rule.kind);
-            values.into_iter().map(|(node, value)| named(node.to_string(), value)).collect()
+            values.into_iter().map(|(node, value)| troubled(node.to_string(), value)).collect()
         }
         RuleKind::Mirror => {
-            snapshot.mirror_troubles().into_iter().map(|(name, count)| named(name, Some(count as f64))).collect()
+            snapshot.mirror_troubles().into_iter().map(|(name, count)| troubled(name, Some(count as f64))).collect()
         }
         RuleKind::TopicSize => topics(snapshot, |topic| topic.bytes.map(|bytes| bytes as f64)),
     }
@@ -145,14 +150,21 @@ fn broker(snapshot: &ClusterSnapshot, id: i32) -> SubjectReading {
         HealthVerdict::Bad if snapshot.nodes.broker(id) == BrokerState::CutOff => Some(ESTRANGED),
         HealthVerdict::Bad => Some(1.0),
     };
-    named(id.to_string(), value)
+    graded(named(id.to_string(), value))
+}
+
+/// The value names the cause.
+fn graded(reading: SubjectReading) -> SubjectReading {
+    SubjectReading { causes: reading.value.iter().map(f64::to_string).collect(), ..reading }
 }
 
 /// The losses that nobody has acknowledged. Only an active controller can tell that there is none.
 fn ledger(snapshot: &ClusterSnapshot) -> SubjectReading {
     let is_known = RuleReadings::is_readable(snapshot, RuleKind::Mirror) || snapshot.is_kafka();
     let value = snapshot.open_losses().map(|open| f64::from(open.count)).or(is_known.then_some(0.0));
-    SubjectReading { identity: "/ledger".to_owned(), name: String::new(), value }
+    let newest = snapshot.open_losses().and_then(|open| open.newest.first());
+    let causes = newest.iter().map(|loss| format!("{} {}", loss.cause, loss.topic)).collect();
+    SubjectReading { identity: "/ledger".to_owned(), name: String::new(), value, causes }
 }
 
 fn controllers(quorum: &QuorumSummary) -> impl Iterator<Item = SubjectReading> {
@@ -170,6 +182,7 @@ fn topics(snapshot: &ClusterSnapshot, value: impl Fn(&TopicSummary) -> Option<f6
         identity: format!("{}/{}", topic.id, topic.name),
         name: topic.name.clone(),
         value: value(topic),
+        causes: Vec::new(),
     };
     snapshot.topics.iter().map(reading).collect()
 }
@@ -182,7 +195,7 @@ fn disks(snapshot: &ClusterSnapshot, value: impl Fn(&DiskSummary) -> Option<f64>
 }
 
 fn named(name: String, value: Option<f64>) -> SubjectReading {
-    SubjectReading { identity: name.clone(), name, value }
+    SubjectReading { identity: name.clone(), name, value, causes: Vec::new() }
 }
 
 fn fault(name: String, is_faulty: bool) -> SubjectReading {

@@ -69,7 +69,12 @@ mod tests {
         let settings = AlarmSettings { rules, channels, ..Default::default() };
         let mut state = AlarmState::default();
         for now_ms in 1..=600 {
-            let subject = SubjectReading { identity: "g".into(), name: "g".into(), value: Some((now_ms % 2) as f64) };
+            let subject = SubjectReading {
+                identity: "g".into(),
+                name: "g".into(),
+                value: Some((now_ms % 2) as f64),
+                causes: Vec::new(),
+            };
             let read = |_: &AlarmRule| RuleReadings { subjects: vec![subject.clone()], unlisted: Vec::new() };
             let events = state.engine.evaluate(&settings, read, now_ms).events;
             state.record(&settings, &events, now_ms);

@@ -154,6 +154,7 @@ impl ClusterReadings {
                 isr: ids(&partition.isr),
                 start_offset: offsets(index).start,
                 end_offset: offsets(index).end,
+                records_per_second: offsets(index).records_per_second,
                 bytes: None,
             });
             let configs = self.configs.get(&topic.id);

@@ -7,11 +7,14 @@ use odradek_client::cluster::lag::LagSurvey;
 use odradek_client::error::ClientError;
 use odradek_common::time::Instant;
 
+use super::group_turns::GroupTurns;
 use super::schedule::{PartOutcome, PartReader, ReadingTurn, intervals};
 use super::{ClusterPart, GroupSummary};
 
 /// In units of [`LagSurvey::effort`].
 const EFFORT_PER_INTERVAL: usize = 1_500;
+/// Groups in a listing that cost the brokers one unit.
+const LISTED_PER_EFFORT: usize = 20;
 const TRANSACTIONS_PER_INTERVAL: usize = 50;
 /// Consumers commit every 5 s by default. Rates over fewer intervals would report a working group as stalled.
 const RATE_INTERVALS_MIN: u32 = 2;
@@ -21,13 +24,19 @@ pub(super) struct GroupReader {
     /// The last two surveys that were far enough apart for rates, the older first.
     earlier: Option<LagSurvey>,
     latest: Option<(LagSurvey, Instant)>,
+    turns: GroupTurns,
+    /// Each group has had a turn.
+    has_read_all: bool,
 }
 
 impl PartReader for GroupReader {
     const PART: ClusterPart = ClusterPart::Groups;
 
     async fn read(&mut self, turn: &ReadingTurn<'_>) -> Result<PartOutcome, ClientError> {
-        let outcome = self.survey(turn).await;
+        let mut outcome = self.survey(turn).await;
+        while outcome.is_ok() && !self.has_read_all {
+            outcome = self.survey(turn).await;
+        }
         if outcome.is_err() {
             turn.readings.borrow_mut().groups.values_mut().for_each(|group| group.is_fresh = false);
         }
@@ -42,14 +51,27 @@ impl GroupReader {
         // A refresh may follow a reading at once. It then compares with the reading before that one.
         let is_spaced = self.latest.as_ref().is_none_or(|(_, read_at)| now >= *read_at + span_min);
         let earlier = if is_spaced { self.latest.as_ref().map(|(survey, _)| survey) } else { self.earlier.as_ref() };
-        let mut survey = LagSurvey::read(&mut turn.brokers(), &[], earlier).await?;
+        let now_ms = turn.world.timestamp().0;
+        let turns = &mut self.turns;
+        turns.begin();
+        let mut survey =
+            LagSurvey::read_chosen(&mut turn.brokers(), &[], earlier, &mut |group| turns.chooses(group, now_ms))
+                .await?;
         if survey.needs_newer_metadata() {
-            let image = turn.brokers().read_image().await?;
-            survey = LagSurvey::read(&mut turn.brokers_with(image), &[], earlier).await?;
+            let mut brokers = turn.brokers_with(turn.brokers().read_image().await?);
+            turns.begin();
+            survey =
+                LagSurvey::read_chosen(&mut brokers, &[], earlier, &mut |group| turns.chooses(group, now_ms)).await?;
+        }
+        for group in survey.groups.iter().filter_map(|lag| survey.description(&lag.group)) {
+            turns.note(group, now_ms);
         }
         let gap = survey.gaps.first().map(|error| error.message.clone());
-        let intervals = intervals(RATE_INTERVALS_MIN, survey.effort, EFFORT_PER_INTERVAL);
-        store(&mut turn.readings.borrow_mut().groups, &mut survey);
+        let effort = survey.effort + survey.skipped.len() / LISTED_PER_EFFORT;
+        let intervals = intervals(RATE_INTERVALS_MIN, effort, EFFORT_PER_INTERVAL);
+        let groups = &mut turn.readings.borrow_mut().groups;
+        store(groups, &mut survey);
+        self.has_read_all |= turns.end(|name| groups.contains_key(name));
         if is_spaced {
             self.earlier = self.latest.replace((survey, now)).map(|(survey, _)| survey);
         }
@@ -57,12 +79,14 @@ impl GroupReader {
     }
 }
 
-/// Moves the groups of a survey into `groups`. After an incomplete survey, the missing groups keep their values.
+/// Moves the groups of a survey into `groups`. After an incomplete survey, the missing groups keep their values. So do the
+/// idle groups that wait for their turn.
 fn store(groups: &mut BTreeMap<String, GroupSummary>, survey: &mut LagSurvey) {
-    if survey.gaps.is_empty() {
-        groups.clear();
+    let skipped = std::mem::take(&mut survey.skipped);
+    groups.retain(|name, _| !survey.gaps.is_empty() || skipped.contains(name));
+    for group in groups.values_mut().filter(|group| !skipped.contains(&group.name)) {
+        group.is_fresh = false;
     }
-    groups.values_mut().for_each(|group| group.is_fresh = false);
     for listing in std::mem::take(&mut survey.listed) {
         groups.entry(listing.group).or_insert_with_key(|name| GroupSummary::named(name)).group_type = listing.r#type;
     }

@@ -270,6 +270,7 @@ pub struct PartitionSummary {
     pub end_offset: Option<i64>,
     /// Of the largest replica.
     pub bytes: Option<u64>,
+    pub records_per_second: Option<f64>,
 }
 
 impl PartitionSummary {

@@ -1,4 +1,4 @@
-//! Findings about a broker's way into its cluster: the addresses of the controllers, and the number of brokers.
+//! Findings about a broker's way into its cluster: the addresses of the controllers, the number of brokers, and their defaults.
 
 use odradek_common::config::{BrokerConfig, HostPort};
 
@@ -12,6 +12,27 @@ pub fn judge(facts: &Facts, node: &Node, out: &mut Diagnosis) {
         judge_address(facts, node, address, out);
     }
     judge_factors(facts, node, config, out);
+    judge_defaults(facts, config, out);
+}
+
+/// Compares a broker with the first one of its cluster.
+fn judge_defaults(facts: &Facts, config: &BrokerConfig, out: &mut Diagnosis) {
+    let mut brokers = facts.nodes.iter().filter_map(|other| other.node.broker());
+    let first = brokers.find(|other| other.controllers.iter().any(|address| config.controllers.contains(address)));
+    let Some(first) = first else { return };
+    for name in config.topics.differences(&first.topics) {
+        let [own, other] = [config, first].map(|broker| match broker.topics.get(name) {
+            Some((value, Some(synonym))) => format!("{value} (by {synonym})"),
+            Some((value, None)) => format!("{value} (the default)"),
+            None => "unset".to_owned(),
+        });
+        out.warning(
+            "config.brokers_differ",
+            &format!("topics get {name}={own} here, and {other} on broker {}", first.node_id),
+            "a partition changes its behaviour with its leader; a shorter retention deletes records on all replicas",
+            "give all brokers the same value",
+        );
+    }
 }
 
 fn judge_address(facts: &Facts, node: &Node, address: &HostPort, out: &mut Diagnosis) {
@@ -118,6 +139,17 @@ mod tests {
         }
         // The controller of a second cluster on this machine responds there.
         check_configs(&[&format!("{BROKER}controller.quorum.voters=101@here:9039"), CONTROLLER], "");
+    }
+
+    #[test]
+    fn brokers_of_one_cluster_have_the_same_defaults() {
+        for (first, second, expected) in [
+            ("log.retention.hours=168", "log.retention.ms=168000", "warning config.brokers_differ"),
+            ("log.retention.hours=168", "log.retention.minutes=10080", ""),
+            ("log.retention.hours=168", "", ""),
+        ] {
+            check_configs(&[&format!("{BROKER}{first}"), &format!("{SECOND_BROKER}{second}")], expected);
+        }
     }
 
     #[test]

@@ -10,6 +10,7 @@ use odradek_client::text::units;
 Examples:
   odradek top
   odradek top producers --topic orders
+  odradek top partitions --topic orders
   odradek top topics --interval 10s -n 1 -o json
 
 At a terminal the tables are refreshed until Ctrl-C; in a pipe they are printed once. A client is a client id at an address. Bytes
@@ -48,4 +49,11 @@ pub enum TopView {
     Consumers,
     #[value(alias = "broker")]
     Brokers,
+    /// Only on request, because the rates come from the offsets of all partitions.
+    #[value(alias = "partition")]
+    Partitions,
+}
+
+impl TopView {
+    pub const USUAL: &[Self] = &[Self::Topics, Self::Producers, Self::Consumers, Self::Brokers];
 }

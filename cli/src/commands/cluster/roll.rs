@@ -1,11 +1,12 @@
 //! `odradek cluster roll`: restarts node after node with a command of the user's.
 //!
 //! `survey` reads the cluster, and `preflight` judges it. `plan` orders the nodes and refuses a roll that cannot end well. `step`
-//! restarts one node, and `witness` proves that for a controller. `journal` keeps the progress for the next run.
+//! restarts one node, and `witness` proves that for a controller. `listeners` calls the brokers as clients do. `journal` keeps the progress for the next run.
 //!
 //! Every decision rests on a new survey, because the cluster changes during a roll.
 
 mod journal;
+mod listeners;
 mod plan;
 mod preflight;
 mod step;
@@ -22,6 +23,7 @@ use odradek_terminal::output::{self, Page, counted};
 use serde::Serialize;
 
 use self::journal::RollJournal;
+use self::listeners::{ExpectedListeners, ListenerCall};
 use self::plan::RollPlan;
 use self::survey::{ClusterSurvey, ClusterSurveyor, RollNode, SurveyDepth};
 use crate::args::cluster::{RollArgs, RollRole};
@@ -40,6 +42,7 @@ struct RollRun<'a> {
     args: &'a RollArgs,
     surveyor: ClusterSurveyor,
     journal: RollJournal,
+    listeners: ExpectedListeners,
     nodes: Vec<RollNode>,
     /// The nodes that have not caught up yet, in their order.
     left: Vec<RollNode>,
@@ -61,7 +64,8 @@ struct RollEvent<'a> {
 pub async fn execute(context: &Context, args: RollArgs) -> Result<(), ClientError> {
     let surveyor = ClusterSurveyor::new(context).await?;
     let journal = RollJournal::open(&args, &surveyor.cluster_id, context.world.timestamp().0)?;
-    let mut run = RollRun { context, args: &args, surveyor, journal, nodes: Vec::new(), left: Vec::new() };
+    let listeners = ExpectedListeners::default();
+    let mut run = RollRun { context, args: &args, surveyor, journal, listeners, nodes: Vec::new(), left: Vec::new() };
     let mut interrupt = Interrupt::catch()?;
     match interrupt.or(run.roll()).await {
         Some(Err(error)) if !run.left.is_empty() => {
@@ -90,6 +94,9 @@ impl RollRun<'_> {
             return Ok(());
         }
         self.check_right_to_elect(&survey).await?;
+        let unproven = survey.brokers.keys().copied();
+        let unproven = unproven.filter(|id| !survey.is_serving(*id) || self.journal.step(*id).is_some());
+        self.listeners = ListenerCall::make(&context.world, &survey, |_| true).await.into_expected(unproven);
         self.left = plan::pending(&self.nodes, &survey, &self.journal);
         self.add_replicas(&plan.additions).await?;
         while !self.left.is_empty() {

@@ -83,7 +83,7 @@ impl ShareWorker {
             let is_idle = self.consumer.idle_time() >= IDLE_TIMEOUT;
             if is_idle && self.printed == 0 && std::mem::take(&mut explains_wait) {
                 output::note(
-                    "no record is available; a new group starts behind the current records (share.auto.offset.reset)",
+                    "no record is available; a new group starts after the current records (share.auto.offset.reset)",
                 );
             }
             if is_idle && command.exit_at_end {

@@ -150,8 +150,9 @@ fn text(report: &VerificationReport) -> String {
         ..
     } = &report.checked;
     let bytes = output::bytes(*bytes);
+    let partitions = output::counted(*partitions as usize, "partition");
     text.push_str(&format!(
-        "checked {partitions} partitions: {segments} segments with {batches} batches, {records} records, {bytes}; \
+        "checked {partitions}: {segments} segments with {batches} batches, {records} records, {bytes}; \
          {index_entries} index entries, {producer_snapshots} producer snapshots; problems: {problems}\n"
     ));
     text

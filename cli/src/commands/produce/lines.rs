@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 use super::BATCH_BYTES_MAX;
 
 /// No batch could hold a longer line.
-const LINE_BYTES_MAX: usize = 64 << 20;
+pub const LINE_BYTES_MAX: usize = 64 << 20;
 const UTF8_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Reads on the disk pool. `is_raw` keeps the bytes of any input.

@@ -47,6 +47,8 @@ pub struct RateRow {
 struct FlowRate<'a> {
     broker: i32,
     topic: Option<&'a str>,
+    /// Known only in an estimate.
+    partition: Option<i32>,
     client: Option<&'a str>,
     host: Option<&'a str>,
     is_consumer: bool,
@@ -129,6 +131,7 @@ fn counted_rates<'a>(broker: i32, before: &TrafficReport, after: &'a TrafficRepo
     let rates = usage::flow_rates(before, after)?.into_iter().map(|(flow, bytes, records)| FlowRate {
         broker,
         topic: flow.topic.as_deref(),
+        partition: None,
         client: flow.client_id.as_deref(),
         host: flow.host.as_deref(),
         is_consumer: flow.is_consumer,
@@ -146,7 +149,8 @@ fn estimated_rates<'a>(before: &LogSamples, after: &'a LogSamples, seconds: f64)
     let mut flows = Vec::new();
     for (key, log) in after {
         let Some(known) = before.get(key).filter(|known| known.topic_id == log.topic_id) else { continue };
-        let place = FlowRate { broker: log.leader, topic: Some(key.0.as_str()), ..Default::default() };
+        let place =
+            FlowRate { broker: log.leader, topic: Some(key.0.as_str()), partition: Some(key.1), ..Default::default() };
         // The logs of two replicas differ in size.
         let bytes = rate(known.bytes.filter(|_| known.leader == log.leader), log.bytes);
         flows.push(FlowRate { bytes, records: rate(known.end_offset, log.end_offset), ..place });
@@ -166,6 +170,9 @@ fn rows(view: TopView, flows: &[FlowRate<'_>], brokers: &[i32], is_estimate: boo
     for flow in flows {
         let (name, host, topic) = match view {
             TopView::Topics => (flow.topic.map(str::to_owned), None, None),
+            TopView::Partitions => {
+                (flow.topic.zip(flow.partition).map(|(topic, index)| format!("{topic}:{index}")), None, None)
+            }
             TopView::Brokers if brokers.contains(&flow.broker) => (Some(flow.broker.to_string()), None, None),
             TopView::Brokers => continue,
             TopView::Producers if flow.is_consumer || is_estimate => continue,
@@ -186,7 +193,6 @@ fn rows(view: TopView, flows: &[FlowRate<'_>], brokers: &[i32], is_estimate: boo
 mod tests {
     use std::time::Duration;
 
-    use clap::ValueEnum;
     use odradek_common::time::{Instant, Now, Timestamp};
     use odradek_node::traffic::TrafficFlow;
 
@@ -200,7 +206,7 @@ mod tests {
             brokers: [(1, true), (2, true)].into(),
             counters,
         };
-        RateReport::between(&sample(0, before), &sample(2, after), TopView::value_variants())
+        RateReport::between(&sample(0, before), &sample(2, after), TopView::USUAL)
     }
 
     fn loads(report: &RateReport, view: TopView) -> Vec<(&str, f64)> {

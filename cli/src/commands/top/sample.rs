@@ -43,11 +43,11 @@ pub struct LogSample {
 }
 
 impl ClusterSample {
-    /// An empty list selects all topics. Fails if no broker responds during `--timeout`.
-    pub async fn take(cluster: &mut BrokerClient, topics: &[String]) -> Result<Self, ClientError> {
+    /// An empty list selects all topics. `wants_logs` asks for an estimate. Fails if no broker responds during `--timeout`.
+    pub async fn take(cluster: &mut BrokerClient, topics: &[String], wants_logs: bool) -> Result<Self, ClientError> {
         let retries = cluster.retries();
         loop {
-            match Self::take_once(cluster, topics).await {
+            match Self::take_once(cluster, topics, wants_logs).await {
                 Ok(sample) => return Ok(sample),
                 Err(failure) => cluster.pause_or_fail(&retries, "cluster", failure).await?,
             }
@@ -58,7 +58,11 @@ impl ClusterSample {
         matches!(self.counters, SampleCounters::Logs(_))
     }
 
-    async fn take_once(cluster: &mut BrokerClient, topics: &[String]) -> Result<Self, AttemptFailure> {
+    async fn take_once(
+        cluster: &mut BrokerClient,
+        topics: &[String],
+        wants_logs: bool,
+    ) -> Result<Self, AttemptFailure> {
         cluster.refresh().await?;
         let reports = traffic::read(cluster).await;
         if reports.is_empty() {
@@ -74,8 +78,8 @@ impl ClusterSample {
         };
         let at = cluster.world.now();
         let counters = match reports.into_iter().map(selected).collect() {
-            Some(reports) => SampleCounters::Traffic(reports),
-            None => SampleCounters::Logs(read_logs(cluster, topics).await?),
+            Some(reports) if !wants_logs => SampleCounters::Traffic(reports),
+            _ => SampleCounters::Logs(read_logs(cluster, topics).await?),
         };
         Ok(Self { at, brokers, counters })
     }

@@ -300,6 +300,11 @@ pub fn principal(text: &str) -> Result<String, AccessInputError> {
     if name.is_empty() { Err(AccessInputError::NoPrincipal) } else { Ok(format!("{kind}:{name}")) }
 }
 
+/// Whether a login can have this principal. Other types, such as `Group`, need a custom authorizer of Apache Kafka.
+pub fn can_match(principal: &str) -> bool {
+    principal.starts_with("User:")
+}
+
 pub fn operation(text: &str) -> Result<Operation, AccessInputError> {
     let letters = |name: &str| name.replace(['-', '_'], "").to_ascii_lowercase();
     let known = Operation::ALL.iter().copied().find(|known| letters(known.name()) == letters(text));

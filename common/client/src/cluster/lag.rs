@@ -39,6 +39,8 @@ pub struct LagSurvey {
     pub groups: Vec<GroupLag>,
     /// The groups of all protocols, by name. Empty in a survey of named groups.
     pub listed: Vec<GroupListing>,
+    /// The listed groups that were not chosen.
+    pub skipped: BTreeSet<String>,
     /// The errors of groups that are missing.
     pub gaps: Vec<ClientError>,
     /// The brokers' work for this survey. A group or one of its offsets counts as 1.
@@ -63,11 +65,21 @@ impl LagSurvey {
         named: &[String],
         earlier: Option<&Self>,
     ) -> Result<Self, ClientError> {
+        Self::read_chosen(brokers, named, earlier, &mut |_| true).await
+    }
+
+    /// As [`Self::read`], and of the listed groups only those that `is_chosen` accepts. It gets them in the order of their names.
+    pub async fn read_chosen(
+        brokers: &mut BrokerClient,
+        named: &[String],
+        earlier: Option<&Self>,
+        is_chosen: &mut (dyn FnMut(&GroupListing) -> bool + Send),
+    ) -> Result<Self, ClientError> {
         let mut survey = Self::default();
         let world = brokers.world.clone();
         let mut observed_ms = 0;
         let collect = async |relay: &Relay| {
-            survey.describe(relay, named).await?;
+            survey.describe(relay, named, is_chosen).await?;
             survey.described_at = world.instant();
             observed_ms = survey.add_ages(relay, earlier).await;
             let dated =
@@ -100,16 +112,28 @@ impl LagSurvey {
         self.described.values().flat_map(|group| &group.offsets).any(|offset| errors.contains(&offset.error.as_str()))
     }
 
-    async fn describe(&mut self, relay: &Relay, named: &[String]) -> Result<(), ClientError> {
+    async fn describe(
+        &mut self,
+        relay: &Relay,
+        named: &[String],
+        is_chosen: &mut (dyn FnMut(&GroupListing) -> bool + Send),
+    ) -> Result<(), ClientError> {
         let mut wanted: Vec<GroupListing> = BTreeSet::from_iter(named).into_iter().map(|it| unlisted(it)).collect();
         if named.is_empty() {
             let listed =
                 groups::list_groups(relay, Default::default()).await.map_err(|error| refusal("groups", &error))?;
             self.gaps.extend(listed.failures.into_iter().map(|failure| ClientError::failed(failure.message)));
             self.listed = listed.groups;
+            self.listed.sort_by(|one, other| one.group.cmp(&other.group));
             // Groups of other protocols, such as Kafka Connect's, commit no offsets.
             let readers = ["", CONSUMERS, SHARE, STREAMS];
-            wanted.extend(self.listed.iter().filter(|group| readers.contains(&group.protocol_type.as_str())).cloned());
+            for group in self.listed.iter().filter(|group| readers.contains(&group.protocol_type.as_str())) {
+                if is_chosen(group) {
+                    wanted.push(group.clone());
+                } else {
+                    self.skipped.insert(group.group.clone());
+                }
+            }
         }
         for (name, result) in survey::describe_all(relay, wanted).await {
             match result.map_err(|error| refusal("group", &error)) {
@@ -155,7 +179,9 @@ impl LagSurvey {
         };
         // A group behind a silent coordinator keeps its watch.
         self.watches = earlier.map(|earlier| earlier.watches.clone()).unwrap_or_default();
-        self.watches.retain(|name, _| !self.gaps.is_empty() || self.described.contains_key(name));
+        self.watches.retain(|name, _| {
+            !self.gaps.is_empty() || self.described.contains_key(name) || self.skipped.contains(name)
+        });
         for (name, group) in &mut self.described {
             Arc::make_mut(self.watches.entry(name.clone()).or_default()).observe(group, facts, now_ms);
         }

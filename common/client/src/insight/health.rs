@@ -14,6 +14,9 @@ use super::quorum::{QuorumHealth, RECOVER_COMMAND};
 use super::{ReaderClock, group_findings, span};
 use crate::text::{bytes, counted, some_of};
 
+/// One client with a wrong password is refused by every broker.
+const REFUSALS_SHOWN: usize = 3;
+
 #[derive(Default)]
 pub struct ClusterFacts {
     pub nodes: NodeStates,
@@ -23,6 +26,7 @@ pub struct ClusterFacts {
     /// The worst first.
     pub groups: Vec<GroupLag>,
     pub node_troubles: Vec<NodeTrouble>,
+    pub refused_peers: Vec<NodeTrouble>,
     pub open_losses: Option<OpenLosses>,
     /// The errors of checks that could not be made.
     pub gaps: Vec<String>,
@@ -128,7 +132,7 @@ pub enum DirectoryTrouble {
 /// Something that an operator may want to know, and that needs nobody.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HealthNote {
-    /// `missed` or `strays`.
+    /// `missed`, `strays` or `refused`.
     pub kind: &'static str,
     pub text: String,
     pub next_command: String,
@@ -206,7 +210,12 @@ impl ClusterFacts {
             text: format!("logs that brokers have set aside take {}", bytes(strays)),
             next_command: "odradek broker strays".to_owned(),
         });
-        missed.into_iter().chain(strays).collect()
+        let refused = self.refused_peers.iter().take(REFUSALS_SHOWN).map(|refusal| HealthNote {
+            kind: "refused",
+            text: format!("{} {}: {}", refusal.node.kind, refusal.node.id, refusal.message),
+            next_command: "odradek doctor client".to_owned(),
+        });
+        missed.into_iter().chain(strays).chain(refused).collect()
     }
 
     fn has_active_controller(&self) -> bool {

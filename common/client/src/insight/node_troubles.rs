@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use odradek_common::security::{NodeKind, NodeName};
+use odradek_node::log::is_peer_failure;
 use odradek_proto::admin::NodeCondition;
 
 use crate::text::some_of;
@@ -65,8 +66,20 @@ impl TroubleArea {
 impl NodeTrouble {
     /// Ordered by node, after those of mirrors.
     pub fn all_of(conditions: &[NodeCondition]) -> Vec<Self> {
+        Self::chosen(conditions, |event| !is_peer_failure(event))
+    }
+
+    /// The logins and handshakes that nodes have refused lately. They are no problem of those nodes.
+    pub fn of_peers(conditions: &[NodeCondition]) -> Vec<Self> {
+        Self::chosen(conditions, is_peer_failure)
+    }
+
+    fn chosen(conditions: &[NodeCondition], is_chosen: fn(&str) -> bool) -> Vec<Self> {
         let mut troubles = BTreeMap::new();
         for NodeCondition { node, event, subject, message, remedy, since_ms } in conditions {
+            if !is_chosen(event) {
+                continue;
+            }
             // The former store is not in use where the node refuses logins for the lack of the new one.
             let is_graver = |other: &NodeCondition| {
                 other.event == "security.not_applied" && other.node == *node && other.subject == *subject

@@ -174,7 +174,9 @@ impl TopicClient {
 
 /// The topic exists, but this partition does not.
 pub fn no_partition(topic: &str, count: usize, partition: i32) -> ClientError {
-    let message =
-        format!("{topic} has {count} partitions, and no {partition}; `odradek topic describe {topic}` shows them");
+    let message = format!(
+        "{topic} has {}, and no {partition}; `odradek topic describe {topic}` shows them",
+        crate::text::counted(count, "partition")
+    );
     ClientError::new(ErrorKind::NotFound, message)
 }

@@ -126,7 +126,10 @@ pub(crate) fn check_exists(image: &Image, at: &TopicPartition) -> Result<(), Api
     let message = match image.topic_by_name(topic) {
         Some(found) if found.partition(*partition).is_some() => return Ok(()),
         Some(found) => {
-            format!("topic {topic} has {} partitions, and no partition {partition}", found.partition_count())
+            format!(
+                "topic {topic} has {}, and no partition {partition}",
+                crate::text::counted(found.partition_count(), "partition")
+            )
         }
         None => format!("there is no topic {topic}; `odradek topic list` shows all"),
     };

@@ -32,6 +32,11 @@ const AREAS: &[&str] = &[
     "security.",
     "tls.",
 ];
+/// A peer causes these, and any stranger can. They say nothing about the node.
+const PEER_FAILURES: &[&str] =
+    &["sasl.login_failed", "sasl.password_refused", "sasl.session_expired", "tls.handshake_failed"];
+/// The addresses that one such condition names.
+const PEERS_MAX: usize = 3;
 /// The conditions that a node reports. Each heartbeat of a broker carries them.
 pub const NODE_CONDITIONS_MAX: usize = 16;
 
@@ -40,6 +45,10 @@ static OPEN: Mutex<OpenNodeConditions> = Mutex::new(OpenNodeConditions(BTreeMap:
 /// The conditions that last at present, without their node. Empty in tests and simulations.
 pub fn node_conditions() -> Vec<NodeCondition> {
     SERVER_LOG.get().map_or_else(Vec::new, |_| OPEN.lock().list(LogTime::now()))
+}
+
+pub fn is_peer_failure(event: &str) -> bool {
+    PEER_FAILURES.contains(&event)
 }
 
 pub(super) fn end(event: &str, subject: &str) {
@@ -78,9 +87,17 @@ struct OpenNodeCondition {
     recurred: Option<Instant>,
     message: String,
     remedy: String,
+    count: u64,
+    /// The hosts of the last reports.
+    peers: Vec<String>,
 }
 
 impl OpenNodeCondition {
+    fn with_rate(&self, now: LogTime) -> String {
+        let seconds = now.instant.saturating_since(self.since.instant).as_secs().max(1);
+        format!("{}: {} in {seconds} s, last from {}", self.message, self.count, self.peers.join(", "))
+    }
+
     fn has_ended(&self, now: LogTime) -> bool {
         self.recurred.is_some_and(|at| now.instant >= at + QUIET)
     }
@@ -94,23 +111,32 @@ impl OpenNodeConditions {
     fn report(&mut self, line: &LogLine, now: LogTime) {
         let Some(report) = line.condition.as_ref().filter(|_| is_reported(&line.event)) else { return };
         let key = (line.event.clone(), report.subject.clone());
-        let since = self.0.get(&key).filter(|open| !open.has_ended(now)).map_or(now, |open| open.since);
+        let earlier = self.0.remove(&key).filter(|open| !open.has_ended(now));
+        let (since, count, mut peers) = earlier.map_or((now, 1, Vec::new()), |it| (it.since, it.count + 1, it.peers));
+        if let Some(peer) = line.field("peer") {
+            let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+            peers.retain(|known| known != host);
+            peers.insert(0, host.to_owned());
+            peers.truncate(PEERS_MAX);
+        }
         let recurred = report.is_recurring.then_some(now.instant);
         let message = match ["reason", "cause", "error"].into_iter().find_map(|name| line.field(name)) {
             Some(cause) => format!("{} ({cause})", line.message),
             None => line.message.clone(),
         };
         let remedy = line.field("remedy").unwrap_or_default().to_owned();
-        self.0.insert(key, OpenNodeCondition { since, grace: report.grace, recurred, message, remedy });
+        self.0.insert(key, OpenNodeCondition { since, grace: report.grace, recurred, message, remedy, count, peers });
     }
 
     fn list(&self, now: LogTime) -> Vec<NodeCondition> {
-        let due = self.0.iter().filter(|(_, open)| open.is_due(now));
-        let conditions = due.map(|((event, subject), open)| NodeCondition {
+        let mut due = Vec::from_iter(self.0.iter().filter(|(_, open)| open.is_due(now)));
+        // Strangers must not take the places of the node's own conditions.
+        due.sort_by_key(|((event, _), _)| is_peer_failure(event));
+        let conditions = due.into_iter().map(|((event, subject), open)| NodeCondition {
             node: String::new(),
             event: event.clone(),
             subject: subject.clone(),
-            message: open.message.clone(),
+            message: if is_peer_failure(event) { open.with_rate(now) } else { open.message.clone() },
             remedy: open.remedy.clone(),
             since_ms: open.since.wall.as_millisecond(),
         });
@@ -138,6 +164,24 @@ mod tests {
             open.list(at(listed)).len()
         });
         assert_eq!(counts, [0, 1, 0, 0]);
+    }
+
+    #[test]
+    fn failures_of_peers_are_a_rate_and_come_last() {
+        let mut open = OpenNodeConditions(BTreeMap::new());
+        for (event, peer) in [
+            ("sasl.login_failed", "10.0.0.1:5001"),
+            ("sasl.login_failed", "10.0.0.2:5002"),
+            ("sasl.login_failed", "10.0.0.1:5003"),
+            ("tls.store_unusable", ""),
+        ] {
+            let mut line = LogLine::new(Level::WARN, event, "it fails");
+            line.add_text("peer", peer);
+            line.condition = Some(ConditionReport { subject: "".into(), is_recurring: true, grace: Duration::ZERO });
+            open.report(&line, at(0));
+        }
+        let messages = Vec::from_iter(open.list(at(5)).into_iter().map(|condition| condition.message));
+        assert_eq!(messages, ["it fails", "it fails: 3 in 5 s, last from 10.0.0.1, 10.0.0.2"]);
     }
 
     #[test]

@@ -5,6 +5,31 @@ use anyhow::Context;
 use super::{Operator, spec};
 
 #[test]
+fn an_unclean_election_at_a_terminal_shows_its_loss_and_asks() {
+    spec(1, 2).run(|cluster| {
+        let operator = Operator::new(cluster.broker(2).advertised())?;
+        if !operator.has("script") {
+            return Ok(());
+        }
+        operator.ok(
+            "odradek topic create thin --assignment 1:2 -c min.insync.replicas=1 && seq 3 | odradek produce thin",
+        )?;
+        cluster.broker(2).stop()?;
+        cluster.client().produce("thin", 0, &crate::values("alone", 2, 10))?;
+        cluster.broker(1).stop()?;
+        cluster.broker(2).start()?;
+        operator.sees(&[("elect unclean --all --dry-run -o json", 0, r#""broker":2,"end":3,"absent":[1]"#)])?;
+        for (answer, exit) in [("\n", 1), ("y\n", 0)] {
+            let mut election = operator.start_at_terminal(100, "odradek elect unclean thin")?;
+            election.shows("[y/N]")?;
+            election.type_in(answer)?;
+            election.ends_with(exit)?;
+        }
+        operator.sees(&[("loss list --all -o json", 0, r#""acknowledged":true"#), ("consume thin -e", 0, "3")])
+    });
+}
+
+#[test]
 fn dead_controllers_are_not_shown_as_alive() {
     spec(3, 1).run(|cluster| {
         let operator = Operator::new(cluster.bootstrap())?;

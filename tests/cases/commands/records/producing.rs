@@ -22,7 +22,12 @@ pub fn separators_have_escapes_and_are_required(operator: &Operator) -> anyhow::
     operator.mentions(r"printf 'b\t2\nc 3\nd\t4\n' | odradek produce tabs --key-separator '\t'", 1, missing)?;
     operator.prints(r"odradek consume tabs -e --key-separator '\t'", "a\t1 b\t2")?;
     operator.ok(r"printf '\xef\xbb\xbfa\x1fNULL\r\n' | odradek produce tabs -K '\x1f' --null-value NULL")?;
-    operator.prints("odradek consume tabs --tail 1 --format '%k %V'", "a -1")
+    operator.prints("odradek consume tabs --tail 1 --format '%k %V'", "a -1")?;
+    operator.create("rows", 1)?;
+    let rows = r#"printf 'sep=,\r\n"Doe,J","a,b"\r\n'"#;
+    operator.ok(&format!("{rows} | odradek produce rows --format csv"))?;
+    operator.prints("odradek consume rows -e --format '%k=%v'", "Doe,J=a,b")?;
+    operator.mentions(&format!("{rows} | odradek produce rows -K ,"), 0, "--format csv")
 }
 
 pub fn habits_of_other_producers_work(operator: &Operator) -> anyhow::Result<()> {

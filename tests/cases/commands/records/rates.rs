@@ -27,6 +27,9 @@ fn brokers_count_their_clients_and_not_their_followers() {
         operator.create("idle", 1)?;
         let _producer = load(operator, "busy")?;
         let report = report_with(operator, &["/producers/0/records_in_per_second"])?;
+        wait_for("the partition's rate", LIMIT, || {
+            operator.mentions("odradek top partitions --interval 1s", 0, "busy:0").map(Some)
+        })?;
         let producer = &report["producers"][0];
         ensure!(
             producer["name"] == "odradek-cli" && producer["host"] == "127.0.0.1" && producer["topics"][0] == "busy",

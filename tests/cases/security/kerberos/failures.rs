@@ -122,11 +122,22 @@ fn each_failure_names_its_remedy() -> anyhow::Result<()> {
 
         let said = doctor(&site, cluster, "")?.text();
         ensure!(said.contains("the keytabs have the keys") && !said.contains("\"kerberos."), "{said}");
+        accepts_another_version_number(&site)?;
         replaces_the_keytab(&site, cluster)?;
         changes_configs(&site)?;
         refuses_to_start(&site, cluster)
     });
     Ok(())
+}
+
+fn accepts_another_version_number(site: &Site) -> anyhow::Result<()> {
+    site.kdc.admin(&["modprinc", "-kvno", "77", NODE])?;
+    site.as_admin("topic list")?;
+    // The key of another principal in the keytab admits nobody.
+    let keytab = site.kdc.keytab(NODE).display().to_string();
+    site.kdc.admin(&["ktadd", "-norandkey", "-k", &keytab, "http/localhost"])?;
+    let astray = site.client_file("http", &site.kdc.jaas_entry("admin"), "http")?;
+    site.odradek(&astray, "topic list")?.expect(1, "the server's log has the reason").map(drop)
 }
 
 fn replaces_the_keytab(site: &Site, cluster: &Cluster) -> anyhow::Result<()> {

@@ -76,6 +76,20 @@ fn failed_handshakes_are_logged_and_do_not_disturb_others() {
     });
 }
 
+#[test]
+fn a_stranger_is_a_note_in_the_status() {
+    Spec::new(1, 1).secured(Security::beside_plaintext()).run(|cluster| {
+        let address = cluster.secured().address(1, SecurityProtocol::Ssl);
+        let status =
+            odradek_tests::wait_for("the status names the stranger", std::time::Duration::from_secs(60), || {
+                let _ = send(&address, b"GET / HTTP/1.1\r\n\r\n")?.read_to_end(&mut Vec::new());
+                let status = cluster.cli().run("status")?;
+                Ok(status.text().contains("last from 127.0.0.1").then_some(status))
+            })?;
+        status.expect(0, "TLS handshakes fail").map(drop)
+    });
+}
+
 fn send(address: &str, bytes: &[u8]) -> anyhow::Result<TcpStream> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(LIMIT))?;

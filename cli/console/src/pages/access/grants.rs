@@ -187,7 +187,14 @@ impl Action for AddAcls {
                 { "没有使用密码且为此名称的用户。是否想输入 " (near) "？" });
             ActionEffect::warn(v.t("name", "名称"), text)
         });
-        Ok(plan.preview(v, &principal, headline).await?.effects(near))
+        let unmatched = (!rights::can_match(&principal)).then(|| {
+            let text = v.t(
+                "Every login is a User, so this applies to nobody.",
+                "所有登录身份的类型都是 User，因此这不会对任何人生效。",
+            );
+            ActionEffect::warn(v.t("name", "名称"), text)
+        });
+        Ok(plan.preview(v, &principal, headline).await?.effects(near).effects(unmatched))
     }
 
     async fn apply(v: &Visit, plan: Self::Plan) -> PageResult<Done> {

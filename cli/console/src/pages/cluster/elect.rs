@@ -2,20 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_client::cluster::BrokerClient;
-use odradek_client::cluster::partitions::elections;
-use odradek_proto::admin::{ConfigResourceType, ElectionType, PartitionName};
-use odradek_wire::ListOffsetsRequest;
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
+use odradek_proto::admin::{ElectionType, PartitionName};
 
 use super::MOVES;
 use super::plan::{MOVES_SHOWN_MAX, done, id_list};
 use crate::pages::topics::selection::TopicSelection;
 use crate::prelude::*;
 use crate::watch::{ClusterSnapshot, PartitionSummary, TopicSummary};
-
-/// The replica id with which ListOffsets reads the log of a replica that does not lead.
-const ANY_REPLICA: i32 = -2;
 
 fn partitions(topics: &[TopicSummary]) -> impl Iterator<Item = (&TopicSummary, i32, &PartitionSummary)> {
     topics.iter().flat_map(|topic| (0..).zip(&topic.partitions).map(move |(index, one)| (topic, index, one)))
@@ -132,33 +126,9 @@ impl Action for ElectPreferred {
 
 pub struct ElectUnclean;
 
-/// A partition without a leader, and the replica that would become its leader.
-#[derive(Debug)]
-struct UncleanCandidate {
-    topic: String,
-    partition: i32,
-    broker: i32,
-    /// The end of the candidate's log.
-    end: Option<i64>,
-    /// The last end that the console saw while the partition had a leader.
-    known_end: Option<i64>,
-    /// The replicas on brokers that are down.
-    absent: Vec<i32>,
-}
-
-impl UncleanCandidate {
-    /// The controller elects the first replica on a broker that serves.
-    fn of(topic: &str, index: i32, partition: &PartitionSummary, serving: &[i32]) -> Option<Self> {
-        let (up, absent): (Vec<i32>, _) = partition.replicas.iter().partition(|id| serving.contains(id));
-        let topic = topic.to_owned();
-        let known_end = partition.end_offset;
-        Some(Self { topic, partition: index, broker: *up.first()?, end: None, known_end, absent })
-    }
-
-    /// A lower limit, because records may have arrived after the last reading.
-    fn lost(&self) -> Option<i64> {
-        Some((self.known_end? - self.end?).max(0))
-    }
+/// The last end that the console saw while the partition had a leader.
+fn known_end(chosen: &TopicSelection, candidate: &UncleanCandidate) -> Option<i64> {
+    chosen.topic(&candidate.topic)?.partitions.get(usize::try_from(candidate.partition).ok()?)?.end_offset
 }
 
 impl Action for ElectUnclean {
@@ -169,15 +139,9 @@ impl Action for ElectUnclean {
     async fn preview(v: &Visit) -> PageResult<Preview<Self::Plan>> {
         let name = Some(v.param("name")).filter(|name| !name.is_empty());
         let mut chosen = TopicSelection::read(v, name.as_slice()).await?;
-        let serving = Vec::from_iter(chosen.brokers.metadata(Some(&[])).await?.brokers.iter().map(|one| one.node_id));
-        let leaderless = Vec::from_iter(partitions(&chosen.topics).filter(|at| at.2.leader.is_none()));
-        let candidates = leaderless.iter().filter_map(|at| UncleanCandidate::of(&at.0.name, at.1, at.2, &serving));
-        let mut candidates: Vec<_> = candidates.collect();
-        let stranded = leaderless.len() - candidates.len();
-        for id in BTreeSet::from_iter(candidates.iter().map(|one| one.broker)) {
-            // The preview calls the ends of a broker that does not respond unknown.
-            let _ = read_ends(&mut chosen.brokers, id, &mut candidates).await;
-        }
+        let names = BTreeSet::from_iter(chosen.names());
+        let unclean = UncleanPreview::read(&mut chosen.brokers, |topic, _| names.contains(topic)).await?;
+        let candidates = &unclean.candidates;
         let words = Vec::from_iter(candidates.iter().map(|one| format!("{}:{}", one.topic, one.partition)));
         let shown = match (words.len(), name) {
             (1..=MOVES_SHOWN_MAX, _) => {
@@ -186,15 +150,13 @@ impl Action for ElectUnclean {
             (_, Some(_)) => v.console.command_on(&["elect", "unclean"], &[&chosen.only(v)?.name], &[]),
             (_, None) => v.console.command(["elect", "unclean", "--all"]),
         };
-        let plan =
-            candidates.iter().map(|one| PartitionName { topic: one.topic.clone(), partition: Some(one.partition) });
         let facts =
             candidates.iter().map(|one| (chosen.topic(&one.topic).map(|topic| topic.id), one.partition, one.broker));
         let topics = BTreeSet::from_iter(candidates.iter().map(|one| one.topic.as_str()));
         let count = v.counted(candidates.len(), "leader", "个 Leader");
         let headline = v.t("Elect leaders that may lack records", "选举可能缺少记录的 Leader");
-        let preview = Preview::new(plan.collect(), headline, format!("elect unclean {}", words.join(" ")))
-            .effects(unclean_effects(v, &candidates, stranded))
+        let preview = Preview::new(unclean.partitions(), headline, format!("elect unclean {}", words.join(" ")))
+            .effects(unclean_effects(v, &chosen, &unclean))
             .command(shown)
             .facts(Vec::from_iter(facts))
             .button(tr!(v, "Elect {count}", "选举 {count}"))
@@ -206,7 +168,7 @@ impl Action for ElectUnclean {
             )));
         };
         Ok(preview
-            .detail(unclean_table(v, &candidates))
+            .detail(unclean_table(v, &chosen, candidates))
             .undo(v.t(
                 "The loss is final: returning replicas take the records that the new leader lacks out of their logs.",
                 "损失不可挽回：恢复的副本会从日志中移除新 Leader 没有的记录。",
@@ -219,37 +181,12 @@ impl Action for ElectUnclean {
     }
 }
 
-/// Reads the log ends of one broker's candidates.
-async fn read_ends(
-    brokers: &mut BrokerClient,
-    id: i32,
-    candidates: &mut [UncleanCandidate],
-) -> Result<(), ClientError> {
-    let mut by_topic = BTreeMap::<&str, Vec<ListOffsetsPartition>>::new();
-    for one in candidates.iter().filter(|one| one.broker == id) {
-        let latest = ListOffsetsPartition { partition_index: one.partition, timestamp: -1, ..Default::default() };
-        by_topic.entry(&one.topic).or_default().push(latest);
-    }
-    let topics = by_topic.into_iter();
-    let topics =
-        topics.map(|(name, partitions)| ListOffsetsTopic { name: name.into(), partitions, ..Default::default() });
-    let request = ListOffsetsRequest { replica_id: ANY_REPLICA, topics: topics.collect(), ..Default::default() };
-    let mut owner = brokers.owner_of(&(ConfigResourceType::Broker, id.to_string())).await?;
-    let mut ends = BTreeMap::new();
-    for topic in owner.as_mut().unwrap_or(brokers).call((1, 7), &request).await?.topics {
-        let found = topic.partitions.iter().filter(|one| one.error_code == 0 && one.offset >= 0);
-        ends.extend(found.map(|one| ((topic.name.to_string(), one.partition_index), one.offset)));
-    }
-    for one in candidates.iter_mut().filter(|one| one.broker == id) {
-        one.end = ends.get(&(one.topic.clone(), one.partition)).copied();
-    }
-    Ok(())
-}
-
-fn unclean_effects(v: &Reader, candidates: &[UncleanCandidate], stranded: usize) -> Vec<ActionEffect> {
+fn unclean_effects(v: &Reader, chosen: &TopicSelection, unclean: &UncleanPreview) -> Vec<ActionEffect> {
+    let UncleanPreview { candidates, stranded } = unclean;
     let mut effects = Vec::new();
     if !candidates.is_empty() {
-        let lost: i64 = candidates.iter().filter_map(UncleanCandidate::lost).sum();
+        // A lower limit, because records may have arrived after the last reading.
+        let lost: i64 = candidates.iter().filter_map(|one| Some((known_end(chosen, one)? - one.end?).max(0))).sum();
         let count = v.counted(lost, "acknowledged record is|acknowledged records are", "条已确认的记录");
         let text = match lost {
             0 => v.t("All records that the new leaders lack are lost", "新 Leader 缺少的记录将全部丢失").to_owned(),
@@ -260,8 +197,7 @@ fn unclean_effects(v: &Reader, candidates: &[UncleanCandidate], stranded: usize)
             "新记录会重用这些位移，消费组可能跳过或重复记录。",
         );
         effects.push(ActionEffect::bad(v.t("records", "记录"), html! { b { (text) } }).note(note));
-        let absent = BTreeSet::from_iter(candidates.iter().flat_map(|one| one.absent.iter().copied()));
-        let ids = id_list(&Vec::from_iter(absent));
+        let ids = id_list(&unclean.absent());
         let text = tr!(
             v,
             "Nothing is lost if the missing brokers return first: {ids}.",
@@ -269,22 +205,22 @@ fn unclean_effects(v: &Reader, candidates: &[UncleanCandidate], stranded: usize)
         );
         effects.extend((!ids.is_empty()).then(|| ActionEffect::warn(v.t("instead", "替代方案"), text)));
     }
-    if stranded > 0 {
-        let count = v.counted(stranded, "partition stays|partitions stay", "个分区");
+    if *stranded > 0 {
+        let count = v.counted(*stranded, "partition stays|partitions stay", "个分区");
         let text = tr!(v, "{count} offline, because all replicas are down.", "{count}的副本全部离线，仍不可用。");
         effects.push(ActionEffect::warn(v.t("offline", "离线"), text));
     }
     effects
 }
 
-fn unclean_table(v: &Visit, candidates: &[UncleanCandidate]) -> Markup {
+fn unclean_table(v: &Visit, chosen: &TopicSelection, candidates: &[UncleanCandidate]) -> Markup {
     let number =
         |number: Option<i64>| number.map_or_else(|| v.t("unknown", "未知").to_owned(), |number| v.number(number));
     Table::new(v, v.t("Partitions", "分区"), candidates)
         .text(v.t("Partition", "分区"), |one| html! { (ui::name(&one.topic)) ":" (one.partition) })
         .number(v.t("New leader", "新 Leader"), |one| one.broker)
         .number(v.t("Its end", "其末尾位移"), |one| number(one.end))
-        .number(v.t("Last known end", "最后已知末尾"), |one| number(one.known_end))
+        .number(v.t("Last known end", "最后已知末尾"), |one| number(known_end(chosen, one)))
         .render_first(MOVES_SHOWN_MAX)
 }
 
@@ -297,19 +233,4 @@ async fn elect(v: &Visit, election: ElectionType, partitions: Vec<PartitionName>
         let count = v.counted(count, "leader", "个 Leader");
         tr!(v, "Elected {count}.", "已选出 {count}。")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_first_serving_replica_is_elected_and_loses_the_records_behind_its_end() {
-        let partition = PartitionSummary { replicas: vec![3, 2, 1], end_offset: Some(50), ..Default::default() };
-        assert!(UncleanCandidate::of("t", 0, &partition, &[4]).is_none());
-        let mut candidate = UncleanCandidate::of("t", 0, &partition, &[1, 2]).expect("a candidate");
-        assert_eq!((candidate.broker, &candidate.absent[..], candidate.lost()), (2, &[3][..], None));
-        candidate.end = Some(20);
-        assert_eq!(candidate.lost(), Some(30));
-    }
 }

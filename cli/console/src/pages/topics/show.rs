@@ -6,7 +6,7 @@ use std::time::Duration;
 use odradek_client::cluster::topics::logs;
 use odradek_client::cluster::topics::tiers::{self, PartitionTiers, ReportedLog};
 use odradek_client::insight::evidence::{BrokerState, NodeStates, PartitionState, StoredPartition};
-use odradek_proto::admin::{DescribeTopicRequest, OffsetPosition, PartitionProducers};
+use odradek_proto::admin::{DescribeTopicRequest, DescribeTopicResponse, OffsetPosition, PartitionProducers};
 
 use super::configs::policy::LogPolicy;
 use super::configs::{self, ConfigScope};
@@ -45,7 +45,8 @@ pub async fn show(v: &Visit) -> PageResult {
     }
     let values: BTreeMap<_, _> = rows.iter().filter_map(|row| Some((row.name.clone(), row.value.clone()?))).collect();
     let policy = LogPolicy::of(&values);
-    let tiers = read_tiers(&chosen.client, &topic, &values).await;
+    let described = describe(&chosen, &topic, &values).await;
+    let tiers = tiers_of(&topic, &described);
     let measures = [SeriesMeasure::BytesIn, SeriesMeasure::BytesOut, SeriesMeasure::RecordsIn, SeriesMeasure::Size];
     let charts = SubjectCharts::read(v, SeriesSubject::topic(&topic))
         .await
@@ -53,6 +54,7 @@ pub async fn show(v: &Visit) -> PageResult {
         .await;
     let changes = timeline::recent(v, ChangeSubject::Topic(&topic.name), CHANGES_SHOWN).await;
     let body = html! {
+        @if !described.mirror.is_empty() { (mirror_notice(v, &described.mirror)) }
         (buttons(v, &topic))
         (charts)
         (partitions(v, &topic, &policy, &tiers, &chosen.snapshot.nodes))
@@ -70,17 +72,38 @@ pub async fn show(v: &Visit) -> PageResult {
     Ok(page.lead(summary(v, &topic, &tiers, (!rows.is_empty()).then_some(&policy))).body(body))
 }
 
+/// What only the controllers know of a topic. Empty if they do not respond.
+async fn describe(
+    chosen: &TopicSelection,
+    topic: &TopicSummary,
+    configs: &BTreeMap<String, String>,
+) -> DescribeTopicResponse {
+    let snapshot = &chosen.snapshot;
+    let may_be_mirrored = !snapshot.is_kafka() && snapshot.nodes.quorum.as_ref().is_some_and(|it| it.active.is_some());
+    // The configs are empty if the user may not read them.
+    if !may_be_mirrored && !configs.is_empty() && !tiers::is_enabled(configs) {
+        return DescribeTopicResponse::default();
+    }
+    let Ok(mut admin) = chosen.client.within(LEADER_WAIT_MAX).admin() else { return DescribeTopicResponse::default() };
+    let request = DescribeTopicRequest { name: topic.name.clone(), min_metadata_offset: Some(0) };
+    admin.call(&topic.name, request).await.unwrap_or_default()
+}
+
+fn mirror_notice(v: &Reader, mirror: &str) -> Markup {
+    html! {
+        p {
+            (v.t("This topic is a copy, and refuses producers until its promotion. Its mirror is ", "此主题是镜像副本，提升之前拒绝生产者写入。所属镜像："))
+            a href=(links::mirror(mirror)) { (ui::name(mirror)) }
+            (v.t(".", "。"))
+        }
+    }
+}
+
 /// The figures of each partition in its order. Empty unless the topic is tiered.
-async fn read_tiers(client: &Client, topic: &TopicSummary, configs: &BTreeMap<String, String>) -> Vec<PartitionTiers> {
-    // The configs are empty if the user may not read them. Otherwise the page of a plain topic waits for no controller.
-    if !configs.is_empty() && !tiers::is_enabled(configs) {
+fn tiers_of(topic: &TopicSummary, described: &DescribeTopicResponse) -> Vec<PartitionTiers> {
+    if !tiers::is_tiered(described) {
         return Vec::new();
     }
-    let Ok(mut admin) = client.within(LEADER_WAIT_MAX).admin() else { return Vec::new() };
-    let request = DescribeTopicRequest { name: topic.name.clone(), min_metadata_offset: Some(0) };
-    let Some(described) = admin.call(&topic.name, request).await.ok().filter(tiers::is_tiered) else {
-        return Vec::new();
-    };
     let figures = described.partitions.iter().zip(&topic.partitions).map(|(described, log)| {
         let log = ReportedLog { log_start: log.start_offset, high_watermark: log.end_offset, local_bytes: log.bytes };
         PartitionTiers::new(described, log)
@@ -216,6 +239,10 @@ fn partitions(
         .number(v.t("End offset", "末尾位移"), |row| number(row.1.end_offset))
         .number(v.t("Records", "记录数"), |row| number(records(row.1)))
         .sort("records", |row| records(row.1))
+        .number(v.t("Written", "写入速率"), |row| {
+            row.1.records_per_second.map(|rate| v.rate(rate)).unwrap_or_default()
+        })
+        .sort("rate", |row| row.1.records_per_second.map(|rate| (rate * 1e3) as u64))
         .number(size, |row| row.1.bytes.map(|bytes| v.bytes(bytes)).unwrap_or_default())
         .sort("size", |row| row.1.bytes);
     if !tiers.is_empty() {

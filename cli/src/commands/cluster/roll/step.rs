@@ -47,8 +47,12 @@ impl RollRun<'_> {
         let args = self.args;
         let context = self.context;
         let depth = if node.role.has(RollRole::Broker) { SurveyDepth::MinimumIsrs } else { SurveyDepth::Nodes };
-        let ready =
-            self.wait(Some(node), depth, args.step_timeout, async |_, survey| obstacle(args, survey, node)).await;
+        let hindrance = async |run: &mut Self, survey: &ClusterSurvey| match obstacle(args, survey, node) {
+            // The restart may be the remedy for this node's own listeners.
+            None => run.listeners.silence(&context.world, survey, |id| id != node.id).await,
+            obstacle => obstacle,
+        };
+        let ready = self.wait(Some(node), depth, args.step_timeout, hindrance).await;
         let survey = ready.map_err(|error| error.with_remedy(&format!("{node} was not restarted")))?;
         let mut witness = match survey.controllers.get(&node.id).filter(|own| own.responds) {
             Some(own) => Some(ProcessWitness::open(&context.world, &own.address, context.options.timeout).await?),
@@ -112,9 +116,12 @@ impl RollRun<'_> {
             if old.is_some() && survey.incarnation(node.id) == old {
                 return Some(format!("{node} has stopped, and has not started again"));
             }
-            match preflight::arrears(survey, node) {
+            if let Some(arrears) = preflight::arrears(survey, node) {
+                return Some(arrears);
+            }
+            match run.listeners.silence(&run.context.world, survey, |id| id == node.id).await {
                 None => run.return_leaderships(node, survey).await,
-                arrears => arrears,
+                silence => silence,
             }
         };
         let survey = self.wait(Some(node), depth, self.args.step_timeout, arrears).await;

@@ -1,11 +1,22 @@
-//! Requests elections of leaders, a page of partitions at a time.
+//! Requests elections of leaders, a page of partitions at a time, and previews unclean ones.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_common::config::HostPort;
 use odradek_proto::admin::{ElectLeadersRequest, ElectionType, PartitionName, PartitionOutcome};
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_wire::{ListOffsetsRequest, ListOffsetsResponse};
+use serde::Serialize;
 
 use super::moves::with_progress;
 use crate::admin::PAGE;
-use crate::cluster::ClusterAdmin;
+use crate::cluster::{BrokerClient, ClusterAdmin};
 use crate::error::ClientError;
+use crate::kafka::leaders::LATEST;
+use crate::kafka::traffic::WITHIN;
+
+/// The replica id with which ListOffsets reads the log of a replica that does not lead.
+const ANY_REPLICA: i32 = -2;
 
 /// The error of a partition that has the requested leader already. It is no failure.
 pub const NOT_NEEDED: &str = "ELECTION_NOT_NEEDED";
@@ -29,4 +40,119 @@ pub async fn elect(
         outcomes.extend(response.map_err(|error| with_progress(error, outcomes.len(), partitions.len()))?.partitions);
     }
     Ok(outcomes)
+}
+
+/// What unclean elections would do.
+#[derive(Debug, Default, Serialize)]
+pub struct UncleanPreview {
+    pub candidates: Vec<UncleanCandidate>,
+    /// The number of partitions that stay offline, because all their replicas are down.
+    pub stranded: usize,
+}
+
+/// A partition without a leader, and the replica that would become its leader.
+#[derive(Debug, Serialize)]
+pub struct UncleanCandidate {
+    pub topic: String,
+    pub partition: i32,
+    pub broker: i32,
+    /// The end of that broker's log. The partition loses its records from there on.
+    pub end: Option<i64>,
+    /// The replicas on brokers that are down.
+    pub absent: Vec<i32>,
+}
+
+/// The ends of logs, by broker, topic and partition.
+type ReplicaEnds = BTreeMap<(i32, String, i32), i64>;
+
+impl UncleanPreview {
+    /// Covers the partitions without a leader that `is_chosen` accepts by their topic and index.
+    pub async fn read(brokers: &mut BrokerClient, is_chosen: impl Fn(&str, i32) -> bool) -> Result<Self, ClientError> {
+        let metadata = brokers.metadata(None).await?;
+        let addresses = metadata
+            .brokers
+            .iter()
+            .map(|broker| (broker.node_id, HostPort { host: broker.host.to_string(), port: broker.port as u16 }));
+        brokers.addresses = addresses.collect();
+        let serving = BTreeSet::from_iter(brokers.broker_ids());
+        let mut leaderless = Vec::new();
+        let mut asked = BTreeMap::<i32, BTreeMap<&str, Vec<ListOffsetsPartition>>>::new();
+        for topic in &metadata.topics {
+            let name = topic.name.as_deref().unwrap_or_default();
+            for one in topic.partitions.iter().filter(|one| one.leader_id < 0 && is_chosen(name, one.partition_index)) {
+                let partition_index = one.partition_index;
+                leaderless.push((name, partition_index, &one.replica_nodes));
+                for id in one.replica_nodes.iter().filter(|id| serving.contains(id)) {
+                    let latest = ListOffsetsPartition { partition_index, timestamp: LATEST, ..Default::default() };
+                    asked.entry(*id).or_default().entry(name).or_default().push(latest);
+                }
+            }
+        }
+        let requests = asked.into_iter().map(|(id, topics)| {
+            let topics = topics.into_iter();
+            let topics = topics.map(|(name, partitions)| ListOffsetsTopic {
+                name: name.into(),
+                partitions,
+                ..Default::default()
+            });
+            (id, ListOffsetsRequest { replica_id: ANY_REPLICA, topics: topics.collect(), ..Default::default() })
+        });
+        let ends = ends_of(brokers.call_each(WITHIN, (1, 7), Vec::from_iter(requests)).await);
+        leaderless.sort();
+        let candidates = leaderless
+            .iter()
+            .filter_map(|(topic, index, replicas)| UncleanCandidate::of(topic, *index, replicas, &serving, &ends));
+        let candidates = Vec::from_iter(candidates);
+        Ok(Self { stranded: leaderless.len() - candidates.len(), candidates })
+    }
+
+    pub fn partitions(&self) -> Vec<PartitionName> {
+        let candidates = self.candidates.iter();
+        candidates.map(|one| PartitionName { topic: one.topic.clone(), partition: Some(one.partition) }).collect()
+    }
+
+    /// The brokers whose return would avoid the loss.
+    pub fn absent(&self) -> Vec<i32> {
+        let absent = self.candidates.iter().flat_map(|one| one.absent.iter().copied());
+        BTreeSet::from_iter(absent).into_iter().collect()
+    }
+}
+
+impl UncleanCandidate {
+    /// The controller elects the serving replica with the longest log, and the first one among equals.
+    fn of(topic: &str, partition: i32, replicas: &[i32], serving: &BTreeSet<i32>, ends: &ReplicaEnds) -> Option<Self> {
+        let (up, absent): (Vec<i32>, _) = replicas.iter().partition(|id| serving.contains(id));
+        let logs = up.into_iter().rev().map(|id| (id, ends.get(&(id, topic.to_owned(), partition)).copied()));
+        let (broker, end) = logs.max_by_key(|(_, end)| *end)?;
+        Some(Self { topic: topic.to_owned(), partition, broker, end, absent })
+    }
+}
+
+fn ends_of(responses: BTreeMap<i32, ListOffsetsResponse>) -> ReplicaEnds {
+    let mut ends = ReplicaEnds::new();
+    for (id, response) in responses {
+        for topic in response.topics {
+            let found = topic.partitions.iter().filter(|one| one.error_code == 0 && one.offset >= 0);
+            ends.extend(found.map(|one| ((id, topic.name.to_string(), one.partition_index), one.offset)));
+        }
+    }
+    ends
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_serving_log_is_the_candidate() {
+        let candidate = |serving: &[i32], ends: &[(i32, i64)]| {
+            let ends = ends.iter().map(|(id, end)| ((*id, "t".to_owned(), 0), *end)).collect();
+            let found = UncleanCandidate::of("t", 0, &[3, 2, 1], &serving.iter().copied().collect(), &ends)?;
+            Some((found.broker, found.end, found.absent))
+        };
+        assert_eq!(candidate(&[4], &[]), None);
+        assert_eq!(candidate(&[1, 2], &[]), Some((2, None, vec![3])));
+        assert_eq!(candidate(&[1, 2], &[(1, 20), (2, 20)]), Some((2, Some(20), vec![3])));
+        assert_eq!(candidate(&[1, 2], &[(1, 30), (2, 20)]), Some((1, Some(30), vec![3])));
+    }
 }

@@ -12,7 +12,7 @@ use odradek_common::security::KerberosRules;
 use odradek_sasl::SaslError;
 use tokio::sync::Semaphore;
 
-use super::library::{CredentialUse, GssContext, GssCredential, GssLibrary, NameKind};
+use super::library::{CredentialUse, GssContext, GssCredential, GssLibrary, GssName, NameKind};
 use super::{KerberosError, KerberosFailure, NO_LAYER, check_keytab, load, threads};
 use crate::log;
 use crate::world::World;
@@ -69,7 +69,7 @@ impl KerberosAcceptor {
         let accepted = threads::run(move || {
             // The job holds the permit, because it continues if the client leaves.
             let _permit = permit;
-            let (context, principal, response) = acceptor.credential()?.accept(&token)?;
+            let (context, principal, response) = acceptor.accept(&token)?;
             let user = acceptor.rules.user_of(&principal, &acceptor.default_realm);
             Ok((context, principal, user, response))
         });
@@ -102,12 +102,36 @@ impl KerberosAcceptor {
         Ok(acceptor)
     }
 
+    /// Java opens a ticket with a key of another version number, and so does the library for a credential without a name. That
+    /// credential has the keys of all principals in the keytab.
+    fn accept(&self, token: &[u8]) -> Result<(GssContext, String, Vec<u8>), KerberosError> {
+        let own = self.credential()?;
+        let refusal = match own.accept(token) {
+            Err(refusal) if refusal.kind == KerberosFailure::WrongService => refusal,
+            accepted => return accepted,
+        };
+        match self.acquire_as(None)?.accept(token) {
+            Ok((mut context, client, response)) => {
+                if context.service()? == own.principal()? {
+                    Ok((context, client, response))
+                } else {
+                    Err(refusal)
+                }
+            }
+            Err(error) if error.kind == KerberosFailure::WrongService => Err(refusal),
+            Err(error) => Err(error),
+        }
+    }
+
     fn acquire(&self) -> Result<GssCredential, KerberosError> {
-        let name = self.library.name(&self.settings.keytab.principal, NameKind::Principal)?;
+        self.acquire_as(Some(&self.library.name(&self.settings.keytab.principal, NameKind::Principal)?))
+    }
+
+    fn acquire_as(&self, name: Option<&GssName>) -> Result<GssCredential, KerberosError> {
         let keytab = format!("FILE:{}", self.settings.keytab.path.display());
         let mut store = vec![(c"keytab", keytab.as_str())];
         store.extend(self.replays.as_ref().map(|(_, name)| (c"rcache", name.as_str())));
-        self.library.acquire(Some(&name), CredentialUse::Accept, &store)
+        self.library.acquire(name, CredentialUse::Accept, &store)
     }
 
     /// Reads the keytab, and logs a change of its state.

@@ -82,6 +82,7 @@ functions! {
     gss_display_name(*mut u32, Handle, *mut Slice, Pointer) -> u32;
     gss_acquire_cred_from(*mut u32, Handle, u32, *const Slice, i32, *const Store, *mut Handle, Pointer, *mut u32) -> u32;
     gss_inquire_cred(*mut u32, Handle, *mut Handle, Pointer, Pointer, Pointer) -> u32;
+    gss_inquire_context(*mut u32, Handle, Pointer, *mut Handle, Pointer, Pointer, Pointer, Pointer, Pointer) -> u32;
     gss_store_cred_into(*mut u32, Handle, i32, Pointer, u32, u32, *const Store, Pointer, Pointer) -> u32;
     gss_init_sec_context(
         *mut u32, Handle, *mut Handle, Handle, Pointer, u32, u32, Pointer, *const Slice, Pointer, *mut Slice, Pointer, Pointer
@@ -374,6 +375,17 @@ impl GssCredential {
 
 /// These methods only compute.
 impl GssContext {
+    /// On a server: the principal whose key has opened the ticket.
+    pub fn service(&mut self) -> Outcome<String> {
+        let inquire = self.library.gss_inquire_context;
+        let mut name = GssName(self.library, null_mut());
+        // SAFETY: see the module.
+        self.library.call(|minor| unsafe {
+            inquire(minor, self.handle, null(), &mut name.1, null(), null(), null(), null(), null())
+        })?;
+        name.text()
+    }
+
     /// Checks the server's proof of its key.
     pub fn confirm(&mut self, token: &[u8]) -> Outcome<()> {
         match self.advance(null_mut(), token)? {

@@ -1,0 +1,94 @@
+//! What all commands share in their help: the overview by task, and the two flags that choose between a preview and the change.
+
+use clap::{Arg, ArgAction, Command};
+
+/// The template of `odradek --help`.
+pub(super) const HELP: &str = "\
+{about}
+
+{usage-heading} {usage}
+
+Every day:
+  status    health, and what to do        topic     create, list, describe
+  produce   write records                 group     lag, members, offsets
+  consume   print and search records      config    show and set configs
+  top       live rates                    console   the web console
+  dev       a cluster in one process      profile   switch between clusters
+Find and mend:
+  doctor    check a machine or client     changes   who changed what
+  loss      records that were lost        undo      take a change back
+  dlq       dead letters of queues        txn       hanging transactions
+  records   delete records                log       read a broker's files
+  report    an archive for a bug report   log-level logging of running nodes
+Brokers and controllers:
+  broker    list, fence, decommission     quorum    controllers and features
+  reassign  move partitions               elect     choose leaders
+  cluster   back up, restore, roll        remote    tiered storage
+Access:
+  user      passwords                     acl       permissions
+  quota     limits of rates               token     delegation tokens
+  cert      certificates
+Moving in, and setting up:
+  mirror    copy from a running Kafka     adopt     take over a stopped Kafka
+  storage   format directories            container the image's entry point
+  wait      wait until a cluster serves   perf      measure throughput
+  manual    write the man pages           completions  for a shell
+
+`odradek COMMAND --help` explains one.
+
+Options:
+{options}{after-help}";
+
+/// Gives each command with `--dry-run` or `--execute` the other flag too, which names the default and changes nothing.
+pub(super) fn with_both_modes(command: Command) -> Command {
+    let command = command.mut_subcommands(with_both_modes);
+    let (missing, help, present) = match (flag(&command, "dry-run"), flag(&command, "execute")) {
+        (Some(present), None) => ("execute", "Make the change; the default", present),
+        (None, Some(present)) => ("dry-run", "Only show the change; the default", present),
+        _ => return command,
+    };
+    let present = present.get_id().clone();
+    command.arg(Arg::new(missing).long(missing).help(help).action(ArgAction::SetTrue).conflicts_with(present))
+}
+
+fn flag<'a>(command: &'a Command, name: &str) -> Option<&'a Arg> {
+    command.get_arguments().find(|arg| {
+        arg.get_long() == Some(name) || arg.get_all_aliases().is_some_and(|aliases| aliases.contains(&name))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, Parser};
+
+    use super::*;
+    use crate::args::Args;
+
+    #[test]
+    fn the_overview_has_each_command_once() {
+        let rows = HELP.lines().filter(|line| line.starts_with("  "));
+        let cells = rows.flat_map(|row| [row.get(2..), row.get(42..)]).flatten();
+        let mut listed = Vec::from_iter(cells.filter_map(|cell| cell.split(' ').next()));
+        let root = Args::command();
+        let visible = root.get_subcommands().filter(|command| !command.is_hide_set());
+        let mut commands = Vec::from_iter(visible.map(Command::get_name));
+        listed.sort_unstable();
+        commands.sort_unstable();
+        assert_eq!(listed, commands);
+    }
+
+    #[test]
+    fn a_command_takes_both_modes_or_none() {
+        let mut open = vec![Args::command()];
+        while let Some(command) = open.pop() {
+            let name = command.get_name();
+            assert_eq!(flag(&command, "dry-run").is_some(), flag(&command, "execute").is_some(), "{name}");
+            open.extend(command.get_subcommands().cloned());
+        }
+        for command in ["broker decommission 3", "remote discard-newer --config f", "topic create t"] {
+            let parse = |flags: &str| Args::try_parse_from(format!("odradek {command} {flags}").split(' '));
+            assert!(parse("--dry-run").is_ok() && parse("--execute").is_ok(), "{command}");
+            assert!(parse("--dry-run --execute").is_err(), "{command}");
+        }
+    }
+}
