@@ -119,7 +119,7 @@ pub trait Fs: Send + Sync + Debug {
     fn is_copy(&self, _path: &Path) -> io::Result<bool> {
         Ok(false)
     }
-    /// A number that names this file during this boot of the machine. A copy of the file has another one. 0: unknown.
+    /// A number that names this file during this boot of the machine, until it changes. A copy has another one. 0: unknown.
     fn identity(&self, _path: &Path) -> io::Result<u64> {
         Ok(0)
     }

@@ -6,6 +6,9 @@
 //! A cut and a move destroy records only if the leader's log has them, or if they were never committed. The ledger of losses says
 //! where that is in doubt.
 
+use std::ops::Range;
+
+use odradek_common::remote::{RemoteHead, RemoteHeadKind};
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{BrokerId, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::losses::{Loss, LossCause};
@@ -64,6 +67,23 @@ pub fn may_have_lost_records(id: TopicIdPartition, log: LogReach, image: &Image)
     let damaged =
         image.losses().of_partition(id).filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged);
     later_elections(id, log, image).chain(damaged).any(|loss| loss.from.unwrap_or(Offset::ZERO) < log.end)
+}
+
+/// Those of a log's offsets that the partition's head has, with that head. The new replicas of a move may lack these records, so the
+/// move erases the log only after the store has shown them.
+pub fn uploaded(id: TopicIdPartition, log: Range<Offset>, image: &Image) -> Option<(RemoteHead, Range<Offset>)> {
+    let head = image.existing_or_kept_topic(id.topic_id)?.partition(id.partition)?.remote.as_deref()?;
+    let offsets = log.start.max(head.start)..log.end.min(head.end);
+    (head.kind == RemoteHeadKind::Tier && !offsets.is_empty()).then_some((*head, offsets))
+}
+
+/// The log start that a follower takes from its leader. A leader that has lost its first segments starts later without a request.
+pub fn followed_start(id: TopicIdPartition, own: Offset, leader: Offset, image: &Image) -> Offset {
+    let damaged = image
+        .losses()
+        .of_partition(id)
+        .filter(|loss| loss.cause == LossCause::DamagedSegment && !loss.is_acknowledged && loss.to == Some(leader));
+    damaged.filter_map(|loss| loss.from).fold(leader, Offset::min).max(own)
 }
 
 /// Whether a follower that cuts its log at `offset` keeps the records behind it. Its high watermark lags, so after an unclean

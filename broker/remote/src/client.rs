@@ -60,6 +60,16 @@ pub(crate) fn if_sound<T>(result: Result<T, ReadFailure>) -> Result<Option<T>, S
     result.map(Some).or_else(|failure| failure.problem().map(|_| None))
 }
 
+/// A store that does not answer within the timeout is unavailable.
+pub async fn within<T>(
+    world: &World,
+    timeout: Duration,
+    request: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let answered = world.timeout(timeout, request).await;
+    answered.unwrap_or_else(|elapsed| Err(StoreError::new(StoreErrorKind::Unavailable, elapsed.to_string())))
+}
+
 impl From<StoreError> for ReadFailure {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
@@ -134,7 +144,7 @@ impl StoreClient {
         self.objects(prefix, select).await.map_err(|error| self.failed(&error))
     }
 
-    pub(crate) async fn objects<T>(
+    pub async fn objects<T>(
         &self,
         prefix: &str,
         select: impl Fn(&str) -> Option<T>,
@@ -185,7 +195,7 @@ impl StoreClient {
         Ok(decode(&self.load(&key.to_string(), range).await?)?)
     }
 
-    pub(crate) async fn load(&self, key: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, StoreError> {
+    pub async fn load(&self, key: &str, range: Option<Range<u64>>) -> Result<Vec<u8>, StoreError> {
         let mut download = self.timed(self.store.get(key, range)).await?;
         let mut bytes = Vec::new();
         while bytes.len() <= LOADED_BYTES_MAX
@@ -197,8 +207,7 @@ impl StoreClient {
     }
 
     async fn timed<T>(&self, request: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-        let answered = self.world.timeout(self.timeout, request).await;
-        answered.unwrap_or_else(|elapsed| Err(StoreError::new(StoreErrorKind::Unavailable, elapsed.to_string())))
+        within(&self.world, self.timeout, request).await
     }
 
     pub(crate) fn failed(&self, error: &StoreError) -> ClientError {

@@ -26,7 +26,7 @@ mod take_over;
 mod tests;
 
 pub use check::{ObjectFault, PartitionCheck};
-pub use client::{StoreClaim, StoreClient};
+pub use client::{StoreClaim, StoreClient, within};
 pub use footer::SegmentFooter;
 pub use frame::{FRAME_BYTES, FormatError, framed_bytes};
 pub use inventory::{HERITAGE_GENERATION, PartitionObjects, SegmentList, is_heritage};

@@ -86,7 +86,8 @@ impl SegmentChoice {
     /// Fills the gaps with segments that the manifest does not list, until all have the `bytes` of the head. Returns whether they
     /// do. Gaps that are left then come from compaction, and are closed.
     pub fn fill(&mut self, others: &[SegmentEntry], bytes: u64) -> bool {
-        let mut others = Vec::from_iter(others.iter().copied().filter(|segment| self.admits(segment)));
+        let awaited = Vec::from_iter(self.listed().iter().filter(|entry| entry.id.generation == UNKNOWN_GENERATION));
+        let mut others = Vec::from_iter(others.iter().copied().filter(|segment| self.admits(segment, &awaited)));
         others.sort_by_key(|segment| Reverse((segment.id.generation, segment.id.leader_epoch)));
         let is_trusted = |segment: &SegmentEntry| {
             self.listed.is_some()
@@ -111,14 +112,12 @@ impl SegmentChoice {
         is_exact
     }
 
-    fn admits(&self, segment: &SegmentEntry) -> bool {
-        let awaits_it = |entry: &SegmentEntry| {
-            (entry.id.generation, entry.id.incarnation) == (UNKNOWN_GENERATION, segment.id.incarnation)
-                && entry.start < segment.end
-                && segment.end <= entry.end
-        };
-        segment.id.generation <= self.root.generation
-            && self.listed.as_ref().is_none_or(|listed| listed.iter().any(awaits_it))
+    /// `awaited` has the listed entries whose objects are not known by name, ascending.
+    fn admits(&self, segment: &SegmentEntry, awaited: &[&SegmentEntry]) -> bool {
+        let place = awaited.get(awaited.partition_point(|entry| entry.end < segment.end));
+        let is_awaited =
+            place.is_some_and(|entry| entry.start < segment.end && entry.id.incarnation == segment.id.incarnation);
+        segment.id.generation <= self.root.generation && (self.listed.is_none() || is_awaited)
     }
 
     fn add_up_to(&mut self, segments: Vec<SegmentEntry>, bytes: u64) -> bool {

@@ -200,6 +200,9 @@ impl ReplicaManager {
             applied: applied.subscribe(),
         };
         let remote = remote_store.map(|store| Arc::new(RemoteTier::new(remote_context.clone(), store)));
+        if let Some(remote) = &remote {
+            deletion.tier.get_or_init(|| Arc::downgrade(remote));
+        }
         tasks.spawn("remote restarts", RemoteRestarts { context: remote_context, tier: remote.clone() }.run());
 
         let reads = Reads {
@@ -259,7 +262,16 @@ impl ReplicaManager {
         let Self { world, registry, flusher, opener, moves, disks, upkeep, retention, tasks, .. } = self;
         let replication = &config.replication;
         let directories = &self.assignments.directories;
+        let ledger = Arc::new(LedgerReporter {
+            world: world.clone(),
+            dirs: self.dirs.clone(),
+            registry: registry.clone(),
+            controller: controller.clone(),
+            skips_in_flight: tokio::sync::Mutex::default(),
+        });
+        tasks.spawn("ledger of losses", ledger.clone().run());
         let isr_changes = IsrSender {
+            ledger,
             world: world.clone(),
             registry: registry.clone(),
             flusher: flusher.clone(),
@@ -274,13 +286,6 @@ impl ReplicaManager {
             controller: controller.clone(),
         };
         tasks.spawn("lost records", losses.run());
-        let ledger = LedgerReporter {
-            world: world.clone(),
-            dirs: self.dirs.clone(),
-            registry: registry.clone(),
-            controller: controller.clone(),
-        };
-        tasks.spawn("ledger of losses", ledger.run());
         let kept_logs = KeptLogReview {
             world: world.clone(),
             dirs: self.dirs.clone(),
@@ -452,6 +457,11 @@ impl ReplicaManager {
     pub fn tell_oldest_unread(&self, id: TopicIdPartition, current_leader_epoch: LeaderEpoch, offset: i64) -> i64 {
         let found = self.oldest_unread(id, current_leader_epoch, Offset(offset.max(0)));
         found.map_or(own::NOT_KNOWN, OldestUnread::number)
+    }
+
+    /// The answer to [`own::REFUSED_READS`] for one offset.
+    pub fn first_refused_read(&self, id: TopicIdPartition, from: i64) -> i64 {
+        self.registry.get(id).and_then(|partition| partition.first_refused_read(from)).unwrap_or(own::ALL_READ)
     }
 
     /// The end of the largest leader epoch not above `epoch`; -1 and -1 when there is none.

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use odradek_broker_core::missed_records::RefusedReads;
 use odradek_broker_core::partition::follower::{self, Divergence};
 pub(super) use odradek_broker_core::partition::mirrored::MirrorHold;
 use odradek_broker_core::partition::{
@@ -143,6 +144,7 @@ struct PartitionState {
     subscribers: Subscribers,
     /// Readers far behind the log's end; created with the first one.
     cold_readers: Option<Box<ColdReaders>>,
+    refused_reads: RefusedReads,
     /// Bytes appended since the start of the process, by which fetches count.
     appended_bytes: u64,
     /// As a follower: the high watermark in the leader's last response, for metrics.
@@ -201,6 +203,7 @@ pub(super) struct Partition {
     pub flushing: FlushState,
     /// `false`: the log's files need no check. Changed with `inner` locked.
     may_be_unchecked: AtomicBool,
+    has_looked_for_holes: AtomicBool,
     /// Whether any throttle is configured here, readable without the lock.
     is_throttled: AtomicBool,
     awaited_at: AwaitedAt,
@@ -234,6 +237,7 @@ impl Partition {
             deletions: OffsetWaiters::new(DELETIONS_WAITING_MAX),
             subscribers: Subscribers::default(),
             cold_readers: None,
+            refused_reads: RefusedReads::default(),
             appended_bytes: 0,
             leader_high_watermark: Offset::ZERO,
             commits: None,
@@ -255,6 +259,7 @@ impl Partition {
             arriving: Mutex::new(None),
             flushing: FlushState::default(),
             may_be_unchecked: AtomicBool::new(false),
+            has_looked_for_holes: AtomicBool::new(false),
             is_throttled,
             awaited_at: AwaitedAt::default(),
             traffic,

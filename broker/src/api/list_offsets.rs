@@ -102,6 +102,7 @@ impl Api {
                         answer.unknown_tagged_fields.extend(producers);
                         let oldest = self.oldest_unread(topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(oldest);
+                        answer.unknown_tagged_fields.extend(self.refused_reads(topic, partition));
                         let delays = self.share_delays(&context, topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(delays);
                     }
@@ -155,6 +156,15 @@ impl Api {
             offsets.into_iter().enumerate().map(timestamp).collect::<Vec<_>>()
         };
         Some(own::numbers_field(own::OLDEST_UNREAD, self.world.on_disk(look_up).await))
+    }
+
+    /// The field for coordinators that look for records that their groups have skipped.
+    fn refused_reads(&self, topic: &Topic, asked: &ListOffsetsPartition) -> Option<RawTaggedField> {
+        let offsets = own::numbers(own::field(&asked.unknown_tagged_fields, own::REFUSED_READS)?);
+        let id = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        let refused =
+            offsets.take(own::OLDEST_UNREAD_OFFSETS_MAX).map(|from| self.replicas.first_refused_read(id, from));
+        Some(own::numbers_field(own::REFUSED_READS, refused))
     }
 
     async fn list_offset(

@@ -215,10 +215,21 @@ fn read_marker(fs: &dyn Fs, dir: &Path, field: &str) -> io::Result<Option<Option
     Ok(Some(value.and_then(|value| value.get(field)?.as_i64())))
 }
 
-/// Marks a clean shutdown durably. All other files must be durable before. Kafka and older releases ignore `summaryCrc`.
+/// Whether the high watermarks are others than at the marker's shutdown. A copy that overwrites a directory leaves the marker.
+pub(crate) fn is_marker_outdated(fs: &dyn Fs, dir: &Path) -> io::Result<bool> {
+    let stated = read_marker(fs, dir, "highWatermarksCrc")?.flatten();
+    Ok(stated.is_some_and(|stated| high_watermarks_crc(fs, dir).is_some_and(|found| i64::from(found) != stated)))
+}
+
+fn high_watermarks_crc(fs: &dyn Fs, dir: &Path) -> Option<u32> {
+    Some(crc32c::crc32c(&read_file(fs, &dir.join(HIGH_WATERMARKS), u64::from(u32::MAX)).ok()?))
+}
+
+/// Marks a clean shutdown durably. All other files must be durable before. Kafka and older releases ignore the checksums.
 pub fn write_clean_shutdown(fs: &dyn Fs, dir: &Path, broker_epoch: i64, summary_crc: Option<u32>) -> io::Result<()> {
     let summary = summary_crc.map(|crc| format!(",\"summaryCrc\":{crc}")).unwrap_or_default();
-    let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}{summary}}}");
+    let marks = high_watermarks_crc(fs, dir).map(|crc| format!(",\"highWatermarksCrc\":{crc}")).unwrap_or_default();
+    let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}{marks}{summary}}}");
     write_file_atomically(fs, &dir.join(CLEAN_SHUTDOWN), text.as_bytes())
 }
 

@@ -532,6 +532,15 @@ fn open_dir(
         Err(error) if error.kind() == std::io::ErrorKind::Unsupported => None,
         result => Some(result?),
     };
+    if checkpoints::is_marker_outdated(fs, dir)? {
+        tracing::warn!(
+            event = "disk.checkpoint_damaged",
+            "the high watermarks in {} have changed since the clean stop; recovering as after a crash",
+            dir.display()
+        );
+        fs.remove_file(&dir.join(checkpoints::CLEAN_SHUTDOWN))?;
+        fs.sync_dir(dir)?;
+    }
     let marker = checkpoints::read_clean_shutdown(fs, dir)?;
     let summaries = Mutex::new(summaries::take(fs, dir)?);
     if marker.is_some() {

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -155,6 +156,7 @@ impl Loader {
         let stored_epochs = if has_epochs_file { LeaderEpochs::load(&loader.dir)? } else { None };
         let has_epochs = stored_epochs.is_some();
         loader.epochs = stored_epochs.unwrap_or_default();
+        loader.report_missing_start(recovery);
         let stored = has_epochs.then(|| loader.epochs.entries().to_vec());
         let mut scan_from = None;
         if !recovery.clean && !loader.segments.is_empty() {
@@ -269,13 +271,34 @@ impl Loader {
         for base in without_log.range(earliest..last.base) {
             let next = self.segments.iter().map(|segment| segment.base).find(|next| next > base);
             let missing = Offset(*base).max(recovery.log_start)..Offset(next.unwrap_or(*base));
-            let partition = self.dir.path.file_name().and_then(|name| crate::parse_partition(name.to_str()?));
-            if let (Some(partition), false) = (partition, missing.is_empty()) {
-                self.dir.log_dir.findings.note_skipped(partition, missing);
-            }
+            self.note_skipped(missing);
         }
         let Some(base) = without_log.range(first.base..last.base).next() else { return };
-        let file = self.dir.file(*base, LOG_SUFFIX);
+        self.note_missing_file(*base);
+    }
+
+    /// After a clean stop, the first leader epoch begins at the log's start. If the segments begin later, somebody has removed some.
+    fn report_missing_start(&mut self, recovery: Recovery) {
+        let may_be_compacted = self.config.cleanup_compact || recovery.cleaned_to.is_some();
+        let (Some(epoch), Some(first)) = (self.epochs.entries().first(), self.segments.first()) else { return };
+        let missing = epoch.start.max(recovery.log_start)..Offset(first.base);
+        if recovery.clean && !may_be_compacted && !missing.is_empty() {
+            self.note_missing_file(missing.start.0);
+            self.note_skipped(missing);
+        }
+    }
+
+    fn note_skipped(&self, offsets: Range<Offset>) {
+        let partition = self.dir.path.file_name().and_then(|name| crate::parse_partition(name.to_str()?));
+        if let Some(partition) = partition
+            && !offsets.is_empty()
+        {
+            self.dir.log_dir.findings.note_skipped(partition, offsets);
+        }
+    }
+
+    fn note_missing_file(&mut self, base: i64) {
+        let file = self.dir.file(base, LOG_SUFFIX);
         tracing::error!(
             event = "log.segment_missing",
             "{} is missing: its records are lost on this replica, the others remain readable",
@@ -284,7 +307,7 @@ impl Loader {
         self.report.damage = Some(Damage {
             file,
             position: 0,
-            offset: Offset(*base),
+            offset: Offset(base),
             reason: "the file is missing".to_owned(),
             bytes_cut: 0,
             segments_dropped: 0,

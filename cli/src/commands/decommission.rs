@@ -122,7 +122,7 @@ fn text(progress: &DecommissionProgress) -> String {
         "could be decommissioned" => {
             format!(
                 "broker {id} could be decommissioned: {}, {size}, would move",
-                output::counted(progress.partitions_left as usize, "partition")
+                output::counted(progress.partitions_left, "partition")
             )
         }
         _ => {
@@ -131,7 +131,7 @@ fn text(progress: &DecommissionProgress) -> String {
                 if progress.offline.is_empty() { String::new() } else { format!("; {}", obstacle(progress)) };
             format!(
                 "broker {id}: {} to go ({} waiting), {size}{eta}{obstacle}",
-                output::counted(progress.partitions_left as usize, "partition"),
+                output::counted(progress.partitions_left, "partition"),
                 progress.partitions_waiting
             )
         }

@@ -178,7 +178,9 @@ impl Fs for RealFs {
         // A file system gives the inode of a removed file to the next one, so the time of birth counts too.
         let born = file.created().ok().and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
         let boot = std::fs::read(BOOT_ID).unwrap_or_default();
-        let parts = [file.dev(), file.ino(), born.map_or(0, |born| born.as_nanos() as u64)];
+        // A copy that overwrites the file keeps both. No program can keep the time of the last change.
+        let changed = [file.ctime(), file.ctime_nsec()].map(i64::cast_unsigned);
+        let parts = [file.dev(), file.ino(), born.map_or(0, |born| born.as_nanos() as u64), changed[0], changed[1]];
         Ok(crate::rng::mix(parts.into_iter().chain(boot.into_iter().map(u64::from))))
     }
 

@@ -15,6 +15,9 @@ pub const OLDEST_UNREAD: u32 = 10_001;
 /// Number of offsets that are looked up per request, because each may require a batch to be decompressed. The others are
 /// answered with [`NOT_KNOWN`].
 pub const OLDEST_UNREAD_OFFSETS_MAX: usize = 1_000;
+/// In a partition of ListOffsets. The request has offsets. The response has, for each, the first offset from there on that a client has
+/// recently asked for after its deletion, or [`ALL_READ`].
+pub const REFUSED_READS: u32 = 10_090;
 /// In DescribeGroups. The response has, in each group, a field with the same tag and the group's history, as
 /// `odradek.admin.v2.GroupHistory`, also for groups that do not use the classic protocol.
 pub const HISTORY: u32 = 10_002;

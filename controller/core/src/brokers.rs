@@ -161,7 +161,7 @@ fn departure_after(existing: Option<&BrokerRegistration>, request: &RegisterBrok
     } else if request.previous_broker_epoch != BrokerEpoch::NONE && request.previous_broker_epoch < existing.epoch {
         // Every start removes the mark of the last clean stop. An older mark comes from a restored copy of the directories.
         IsrDeparture::Restored(id)
-    } else if request.files_id != 0 && request.files_id == existing.past.files_id && !request.has_copied_files {
+    } else if request.has_files_of(existing) {
         IsrDeparture::Crashed(id)
     } else {
         IsrDeparture::Unclean(id)

@@ -40,6 +40,17 @@ impl RegisterBroker {
             && !active(Bug::DirectoryIdProvesEnd)
     }
 
+    /// Whether the process has all that the registered one has written. A volume that was rolled back keeps the id of its files.
+    pub(crate) fn has_files_of(&self, existing: &BrokerRegistration) -> bool {
+        let is_same = self.files_id != 0 && self.files_id == existing.past.files_id;
+        is_same && !self.has_copied_files && !self.predates_stop_of(existing)
+    }
+
+    /// Whether the directories are older than the planned stop of the registered process.
+    fn predates_stop_of(&self, existing: &BrokerRegistration) -> bool {
+        existing.in_controlled_shutdown && existing.fenced && self.stored_offset < existing.past.fenced_offset
+    }
+
     /// Whether the directories were in use later than those with which the registered process has started, but before its start.
     /// The registered process is then the copy.
     fn may_be_displaced_by(&self, existing: &BrokerRegistration) -> bool {
@@ -98,9 +109,9 @@ impl Decider {
             let is_gone = existing.fenced || request.shares_directory_with(existing) || !is_in_session;
             return if is_gone { Ok(()) } else { taken(alive()) };
         }
-        let has_stopped_cleanly = existing.in_controlled_shutdown && existing.fenced;
-        let predates_stop = has_stopped_cleanly && request.stored_offset < existing.past.fenced_offset;
-        if request.is_elsewhere_than(existing) && (predates_stop || !existing.past.twins.is_empty()) {
+        if request.is_elsewhere_than(existing)
+            && (request.predates_stop_of(existing) || !existing.past.twins.is_empty())
+        {
             draft.note_twin(request);
             return taken(format!(
                 "This is a copy of the directories of broker {id} at another address, and may be outdated: it lacks the mark of that \

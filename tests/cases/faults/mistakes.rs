@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use odradek_tests::cli::{CliOutput, odradek};
-use odradek_tests::client::NewTopic;
+use odradek_tests::client::{FetchOptions, NewTopic};
 use odradek_tests::console::Console;
 use odradek_tests::disk::{self, SmallDisk};
 use odradek_tests::process::Process;
@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::disks::restart_on;
 use super::refused_starts::{broker, variant};
+use crate::operations::metrics::scraped;
 use crate::operations::undelete::read_values;
 use crate::values;
 
@@ -43,12 +44,16 @@ fn await_ledger(cluster: &Cluster, expected: &Value) -> anyhow::Result<()> {
 
 #[test]
 fn a_snapshot_of_a_running_leader_cuts_no_other_log() {
-    for (min_isr, is_planned) in [(2, false), (1, true)] {
+    for (min_isr, is_planned, is_in_place) in [(2, false, false), (1, true, false), (1, true, true)] {
         Spec::new(1, 3).run(|cluster| {
             let topic = NewTopic::assigned("t", &[&[1, 2, 3]]).config("min.insync.replicas", min_isr);
             cluster.client().create_topic(&topic)?;
             let mut written = write(cluster, "before", 100)?;
             let snapshot = cluster.scratch("snapshot")?.join("data");
+            if is_in_place {
+                let marks = cluster.broker(1).data().join("replication-offset-checkpoint");
+                wait_for("the checkpoint", LIMIT, || Ok(std::fs::read_to_string(&marks)?.find("t 0 100")))?;
+            }
             cluster.broker(1).pause()?;
             disk::copy(&cluster.broker(1).data(), &snapshot)?;
             cluster.broker(1).resume()?;
@@ -59,7 +64,11 @@ fn a_snapshot_of_a_running_leader_cuts_no_other_log() {
                 [3, 2, 1].into_iter().try_for_each(|id| cluster.broker(id).stop().map(drop))?;
             }
             cluster.nodes().iter().filter(|node| node.is_running()).try_for_each(|node| node.kill())?;
-            disk::copy_over(&snapshot, &cluster.broker(1).data())?;
+            if is_in_place {
+                disk::copy(&snapshot.join("."), &cluster.broker(1).data())?;
+            } else {
+                disk::copy_over(&snapshot, &cluster.broker(1).data())?;
+            }
             cluster.start_all()?;
             cluster.client().wait_isr("t", 0, &[1, 2, 3])?;
             ensure!(read_values(cluster, "t", 0, 0)? == written, "records are missing");
@@ -140,6 +149,9 @@ fn a_cut_keeps_its_records_and_the_loss_shows_until_it_is_acknowledged() {
         write(cluster, "instead", 10)?;
         cluster.broker(1).start()?;
         cluster.client().wait_isr("t", 0, &[1, 2])?;
+        // After a crash, the former high watermark would look like a second loss.
+        let marks = std::fs::read_to_string(cluster.broker(1).data().join("replication-offset-checkpoint"))?;
+        ensure!(!marks.contains("t 0 150"), "{marks}");
         await_ledger(cluster, &json!([["unclean_election", 100, 150, false]]))?;
 
         let mut dump = odradek("log dump --records");
@@ -201,13 +213,113 @@ fn damage_and_a_copy_in_place_are_in_the_ledger_and_a_killed_process_is_not() {
         write(cluster, "later", 20)?;
         // The times of files advance in ticks.
         std::thread::sleep(Duration::from_millis(50));
-        // `meta.properties` keeps its inode.
-        let put_back = || {
-            std::fs::remove_file(&stored)?;
-            disk::copy(&snapshot.join("."), &node.data())
-        };
+        // All files keep their inodes.
+        let put_back = || disk::copy(&snapshot.join("."), &node.data());
         ensure_eq!(restart(&put_back)?, 15);
         await_status(cluster, 1, "t:0 may have lost records from offset 15 on").map(drop)
+    });
+}
+
+/// Writes four segments of 100 records, and starts a broker again without all files of one.
+fn remove_segment(cluster: &Cluster, broker: i32, base: i64) -> anyhow::Result<()> {
+    let topic = NewTopic::assigned("t", &[&[1, 2]]).config("internal.segment.bytes", 4_000);
+    cluster.client().create_topic(&topic)?;
+    (0..4).try_for_each(|_| write(cluster, "v", 100).map(drop))?;
+    let node = cluster.broker(broker);
+    node.stop()?;
+    for file in std::fs::read_dir(node.partition_dir("t-0"))? {
+        let file = file?;
+        if file.file_name().to_string_lossy().starts_with(&format!("{base:020}")) {
+            std::fs::remove_file(file.path())?;
+        }
+    }
+    node.start()?;
+    cluster.client().wait_isr("t", 0, &[1, 2]).map(drop)
+}
+
+fn await_stray(cluster: &Cluster) -> anyhow::Result<()> {
+    wait_for("the whole log is set aside", LIMIT, || cluster.cli().says("broker strays", 0, "copy").map(Some))
+}
+
+#[test]
+fn a_hole_in_a_follower_is_in_the_ledger_and_a_move_keeps_the_whole_log() {
+    Spec::new(1, 2).set("log.retention.check.interval.ms", 200).run(|cluster| {
+        remove_segment(cluster, 2, 100)?;
+        await_ledger(cluster, &json!([["damaged_segment", 100, 200, false]]))?;
+        cluster.cli().ok("reassign run t:0=2 --watch")?;
+        await_stray(cluster)
+    });
+}
+
+#[test]
+fn a_move_that_finds_a_hole_in_its_leader_keeps_the_whole_log() {
+    Spec::new(1, 3).run(|cluster| {
+        remove_segment(cluster, 1, 100)?;
+        cluster.cli().ok("elect preferred --all")?;
+        cluster.cli().ok("reassign run t:0=1,3 --watch")?;
+        await_stray(cluster)
+    });
+}
+
+#[test]
+fn a_follower_keeps_the_first_segment_that_its_leader_has_lost() {
+    Spec::new(1, 2).run(|cluster| {
+        remove_segment(cluster, 1, 0)?;
+        await_ledger(cluster, &json!([["damaged_segment", 0, 100, false]]))?;
+        cluster.cli().ok("elect preferred --all")?;
+        (0..2).try_for_each(|_| write(cluster, "later", 1).map(drop))?;
+        cluster.broker(1).stop()?;
+        wait_for("the whole log leads", LIMIT, || Ok((read_values(cluster, "t", 0, 0)?.len() == 402).then_some(())))
+    });
+}
+
+#[test]
+fn a_group_that_skips_deleted_records_between_two_readings_of_its_lag_is_in_the_ledger() {
+    let spec = Spec::new(1, 2).small_internal_topics().set("odradek.group.lag.interval.ms", 2_000);
+    spec.set("odradek.metrics.listener", "127.0.0.1:0").run(|cluster| {
+        let cli = cluster.cli();
+        cluster.client().create_topic(&NewTopic::assigned("t", &[&[1], &[2]]))?;
+        for partition in [0, 1] {
+            cluster.client().produce("t", partition, &values("v", 100, 20))?;
+        }
+        cli.ok("group reset-offsets g --topic t --to-offset 10 --execute")?;
+        wait_for("the lag is read", LIMIT, || {
+            let pages = [scraped(cluster.broker(1))?, scraped(cluster.broker(2))?].concat();
+            Ok(pages.find("odradek_group_lag_sum_records{group=\"g\"} 180"))
+        })?;
+        cli.ok("records delete t --before 80")?;
+        for partition in [0, 1] {
+            let mut client = cluster.client();
+            let leader = client.connection(&cluster.broker(partition + 1).address)?;
+            leader.fetch("t", partition, 10, FetchOptions::default())?;
+        }
+        cli.ok("group reset-offsets g --topic t --to-offset 90 --execute")?;
+        let skipped = json!(["unread", 10, 80, false]);
+        await_ledger(cluster, &json!([skipped, skipped]))
+    });
+}
+
+#[test]
+#[ignore = "long: creates and deletes over 20,000 topics"]
+fn a_purge_of_more_topics_than_the_metadata_remembers_leaves_no_log() {
+    Spec::new(1, 1).set("log.segment.delete.delay.ms", 100).run(|cluster| {
+        let cli = cluster.cli();
+        let names = Vec::from_iter((0..20_100).map(|job| format!("job-{job}")));
+        let count_logs = || {
+            let entries = std::fs::read_dir(cluster.broker(1).data())?.flatten();
+            anyhow::Ok(entries.filter(|entry| entry.file_name().to_string_lossy().starts_with("job-")).count())
+        };
+        let mut client = cluster.client();
+        let connection = client.connection(&cluster.broker(1).address)?;
+        for name in &names {
+            ensure_eq!(connection.create_topic(&NewTopic::new(name, 1, 1))?.0, 0);
+        }
+        wait_for("all logs exist", 10 * LIMIT, || Ok((count_logs()? == names.len()).then_some(())))?;
+        cli.ok("topic delete job-* --execute --timeout 300")?;
+        ensure_eq!(count_logs()?, names.len());
+        cli.ok("topic delete job-* --deleted --execute --timeout 300")?;
+        wait_for("no log is left", 10 * LIMIT, || Ok((count_logs()? == 0).then_some(())))?;
+        await_status(cluster, 0, SAFE).map(drop)
     });
 }
 

@@ -43,7 +43,7 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-sasl", &["odradek-common"]),
         ("odradek-tls", &["odradek-common"]),
         ("odradek-filter", &[]),
-        ("odradek-schemas", &["odradek-records", "odradek-wire", "odradek-node", "odradek-filter"]),
+        ("odradek-schemas", &["odradek-common", "odradek-records", "odradek-wire", "odradek-node", "odradek-filter"]),
         ("odradek-search", &["odradek-common", "odradek-records", "odradek-filter", "odradek-schemas"]),
         (
             "odradek-console",

@@ -120,8 +120,14 @@ pub fn switch_off(head: &RemoteHead, facts: SwitchOffFacts<'_>) -> SwitchOff {
     }
     // A replica that has all records shows that no local retention has made the leader start later.
     let earliest = known.fold(facts.leader_start, Offset::min);
-    let is_owed = facts.skips_uploaded || facts.has_local_retention || earliest <= head.start;
-    let first = if is_owed { earliest } else { facts.leader_start };
+    let first = if facts.skips_uploaded {
+        // The last replica that had the records may have moved away.
+        head.start
+    } else if facts.has_local_retention || earliest <= head.start {
+        earliest
+    } else {
+        facts.leader_start
+    };
     let start = first.max(head.start);
     if latest <= start || start >= head.end { SwitchOff::Complete(start) } else { SwitchOff::Wait(start) }
 }
@@ -178,9 +184,12 @@ mod tests {
             (0, [Some(0), Some(500)], false, false, Wait(Offset(0))),
             (0, [Some(0), None], false, false, Wait(Offset(0))),
             (500, [Some(0), Some(0)], false, false, Wait(Offset(0))),
-            (500, [Some(300), Some(300)], true, true, Wait(Offset(300))),
-            (300, [Some(300), Some(500)], true, true, Wait(Offset(300))),
+            (500, [Some(300), Some(300)], true, false, Wait(Offset(300))),
+            (500, [Some(500), Some(500)], true, true, Wait(Offset(0))),
+            (300, [Some(300), Some(500)], true, false, Wait(Offset(300))),
             (0, [Some(0), Some(500)], true, false, Wait(Offset(0))),
+            (500, [Some(500), Some(500)], false, true, Wait(Offset(0))),
+            (0, [Some(0), Some(0)], false, true, Complete(Offset(0))),
             (500, [Some(500), Some(500)], true, false, Complete(Offset(500))),
             (500, [Some(400), Some(400)], false, false, Complete(Offset(500))),
         ] {

@@ -66,6 +66,9 @@ impl DirectoryCheckpoints {
             if moved.cleaned_to {
                 dirs.write_cleaned_to(dir, lines)?;
             }
+            if moved.high_watermark {
+                dirs.write_high_watermarks(dir, lines)?;
+            }
             Ok(())
         });
         if written.as_ref().is_err_and(StorageError::is_full) {
@@ -89,7 +92,9 @@ impl DirectoryCheckpoints {
         if owing.is_empty() {
             return true;
         }
-        let is_paid = self.write_truncated(dir, MovedBack { recovery_point: true, cleaned_to: true }).is_ok();
+        let is_paid = self
+            .write_truncated(dir, MovedBack { recovery_point: true, cleaned_to: true, high_watermark: true })
+            .is_ok();
         if is_paid {
             owing.iter().for_each(|partition| partition.checkpoint_is_paid());
         }

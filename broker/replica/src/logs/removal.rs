@@ -6,12 +6,15 @@
 //! handed to the opener.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use futures::StreamExt;
 use odradek_broker_core::log_fate::{self, LogFate, LogReach};
 use odradek_broker_storage::{DeferredDelete, LoadRequest, Log, LogDirs};
-use odradek_common::{TopicId, TopicIdPartition, TopicPartition, Uuid};
+use odradek_common::time::Instant;
+use odradek_common::{Offset, TopicId, TopicIdPartition, TopicPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::world::{DiskWork, Lane};
 use odradek_node::{Backoff, World};
@@ -22,6 +25,12 @@ use super::found_logs::FoundLogs;
 use super::kept_logs::KeptLogs;
 use crate::partition::{Partition, log_reach};
 use crate::registry::PartitionRegistry;
+use crate::remote::RemoteTier;
+
+/// Moved logs whose objects are read at the same time.
+const STORE_CHECKS_AT_ONCE: usize = 32;
+/// A check fails for a moment if the claim is not confirmed yet, or if the leader replaces the manifest.
+const STORE_CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Partitions whose names have become free.
 pub type FreedPartitions = mpsc::UnboundedReceiver<Vec<Arc<Partition>>>;
@@ -32,6 +41,8 @@ pub struct LogDeletion {
     registry: Arc<PartitionRegistry>,
     found: Arc<FoundLogs>,
     pub kept: Arc<KeptLogs>,
+    /// Unset on a broker without a store.
+    pub tier: OnceLock<Weak<RemoteTier>>,
     /// Names of partitions whose logs are on their way out. Bounded by the number of replicas.
     taken_names: Mutex<HashMap<LogName, TakenName>>,
     freed: mpsc::UnboundedSender<Vec<Arc<Partition>>>,
@@ -76,6 +87,10 @@ pub struct DepartedLog {
 }
 
 impl DepartedLog {
+    fn offsets(&self) -> Range<Offset> {
+        self.log.as_ref().map_or(Offset::ZERO..LogReach::UNKNOWN.end, |log| log.log_start()..log.log_end())
+    }
+
     /// Where it is renamed. A log that was not opened is looked for in all directories.
     fn lane(&self) -> Lane {
         Lane { work: DiskWork::Open, disk: self.log.as_ref().map(|log| log.log_dir().id) }
@@ -92,7 +107,10 @@ impl LogDeletion {
     ) -> (Self, FreedPartitions) {
         let (freed, receiver) = mpsc::unbounded_channel();
         let kept = Arc::new(KeptLogs::new(world.clone(), dirs.clone(), registry.local()));
-        (Self { world, dirs, registry, found, kept, taken_names: Mutex::default(), freed }, receiver)
+        (
+            Self { world, dirs, registry, found, kept, tier: OnceLock::new(), taken_names: Mutex::default(), freed },
+            receiver,
+        )
     }
 
     // ---- names ----
@@ -167,10 +185,12 @@ impl LogDeletion {
         let id = partition.id;
         let delete_delay_ms = partition.log_config().file_delete_delay_ms;
         let reach = log.as_deref().map_or(LogReach::UNKNOWN, log_reach);
-        let has_seen_move =
-            partition.has_seen_move() && !log_fate::may_have_lost_records(id, reach, &self.registry.image());
-        let departed = DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move };
-        if self.fate(&departed, &self.registry.image()) != LogFate::Erase {
+        let image = self.registry.image();
+        let has_seen_move = partition.has_seen_move() && !log_fate::may_have_lost_records(id, reach, &image);
+        let mut departed = DepartedLog { id, name: partition.name.clone(), log, delete_delay_ms, has_seen_move };
+        // A store that the topic has given up is no other copy.
+        departed.has_seen_move &= partition.is_tiered() || log_fate::uploaded(id, departed.offsets(), &image).is_none();
+        if self.fate(&departed, &image) != LogFate::Erase {
             departed.log.iter().for_each(|log| self.found.add_departing(log));
         }
         departed
@@ -242,6 +262,37 @@ impl LogDeletion {
     /// Moves deleted logs out of sight at once and removes them after `file.delete.delay.ms`. A log that cannot be moved (a full
     /// disk, a directory that people have locked) keeps its name, and is tried again.
     pub fn delete(self: &Arc<Self>, departed: Vec<DepartedLog>) {
+        let image = self.registry.image();
+        let (tiered, others): (Vec<_>, Vec<_>) = departed
+            .into_iter()
+            .partition(|log| log.has_seen_move && log_fate::uploaded(log.id, log.offsets(), &image).is_some());
+        self.delete_now(others);
+        if !tiered.is_empty() {
+            self.delete_after_store_check(tiered);
+        }
+    }
+
+    /// A moved log is set aside if the store lacks one of its uploaded records, or does not answer.
+    fn delete_after_store_check(self: &Arc<Self>, moved: Vec<DepartedLog>) {
+        let deletion = Arc::downgrade(self);
+        let tier = self.tier.get().cloned().unwrap_or_default();
+        let world = self.world.clone();
+        self.world.spawn("store checks of moved logs", async move {
+            let deadline = world.instant() + STORE_CHECK_TIMEOUT;
+            let checks = futures::stream::iter(moved).map(|log| check_store(&world, &tier, log, deadline));
+            let mut checked = checks.buffer_unordered(STORE_CHECKS_AT_ONCE).ready_chunks(STORE_CHECKS_AT_ONCE);
+            while let Some(logs) = checked.next().await
+                && let Some(deletion) = deletion.upgrade()
+            {
+                for kept in logs.iter().filter(|log| !log.has_seen_move) {
+                    kept.log.iter().for_each(|log| deletion.found.add_departing(log));
+                }
+                deletion.delete_now(logs);
+            }
+        });
+    }
+
+    fn delete_now(self: &Arc<Self>, departed: Vec<DepartedLog>) {
         let mut by_lane: BTreeMap<_, Vec<DepartedLog>> = BTreeMap::new();
         for log in departed {
             by_lane.entry(log.lane()).or_default().push(log);
@@ -393,6 +444,27 @@ impl LogDeletion {
             }
         }
     }
+}
+
+async fn check_store(world: &World, tier: &Weak<RemoteTier>, mut moved: DepartedLog, deadline: Instant) -> DepartedLog {
+    let mut backoff = Backoff::PEER;
+    loop {
+        moved.has_seen_move = match tier.upgrade() {
+            Some(tier) => tier.has_uploaded(moved.id, moved.offsets()).await,
+            None => false,
+        };
+        if moved.has_seen_move || world.instant() >= deadline {
+            break;
+        }
+        world.back_off(&mut backoff).await;
+    }
+    if !moved.has_seen_move {
+        tracing::warn!(
+            event = "log.stray", partition = %moved.name,
+            "the log of a moved replica is set aside, because the store has not shown all its uploaded records"
+        );
+    }
+    moved
 }
 
 /// Removes files that are out of sight after their delay. Meanwhile it does not hold the log directories.

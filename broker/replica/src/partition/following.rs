@@ -45,6 +45,8 @@ impl FetchedFrom {
 pub(crate) struct MovedBack {
     pub recovery_point: bool,
     pub cleaned_to: bool,
+    /// A start would take a log that ends below it for one that has lost records.
+    pub high_watermark: bool,
 }
 
 /// Why fetched records were not appended.
@@ -134,7 +136,7 @@ impl Partition {
             Ok(batches) if following.is_source() => {
                 self.follow_source(&mut guard, following, &batches, written, leader, context)
             }
-            batches => guard.follow(following, batches, written, leader, context),
+            batches => guard.follow(self.id, following, batches, written, leader, context),
         };
         if let bytes @ 1.. = guard.appended_bytes - appended_before
             && !following.is_source()
@@ -182,8 +184,8 @@ impl Partition {
         Ok((guard, written.is_ok().then_some(ahead)))
     }
 
-    /// Cuts the log without the partition's lock: on a copy, which then replaces it. `checkpoint` writes the recovery
-    /// point and the cleaner's offset if they have moved back, before the next append. `Superseded`: metadata has
+    /// Cuts the log without the partition's lock: on a copy, which then replaces it. `checkpoint` writes the
+    /// offsets that have moved back, before the next append. `Superseded`: metadata has
     /// changed meanwhile, and must be applied again. Call it on the disk pool.
     pub fn cut(
         &self,
@@ -242,6 +244,7 @@ impl Partition {
         };
         let recovery_point = log.recovery_point();
         let cleaned_to = log.cleaned_to();
+        let high_watermark = log.high_watermark();
         let from = log.log_end();
         match cut {
             Cut::Diverging { fetched_from, .. } if !fetched_from.is_current(log) => return Ok(false),
@@ -289,8 +292,9 @@ impl Partition {
         let moved = MovedBack {
             recovery_point: log.recovery_point() < recovery_point,
             cleaned_to: log.cleaned_to() < cleaned_to,
+            high_watermark: log.high_watermark() < high_watermark,
         };
-        if !moved.recovery_point && !moved.cleaned_to {
+        if !moved.recovery_point && !moved.cleaned_to && !moved.high_watermark {
             return Ok(false);
         }
         match checkpoint(log.log_dir(), moved) {
@@ -329,6 +333,7 @@ impl PartitionState {
 
     fn follow(
         &mut self,
+        id: TopicIdPartition,
         following: Following,
         batches: Result<ReplicatedBatches<'_>, AppendError>,
         written: Option<WrittenAhead>,
@@ -362,8 +367,12 @@ impl PartitionState {
             self.advance_high_watermark(mark, &mut effects.wake);
         }
         let (log, _) = self.follower_log(following)?;
-        if leader.log_start > log.log_start() && leader.log_start <= mark {
-            let moved = log.delete_records_before(leader.log_start);
+        if leader.log_start > log.log_start()
+            && leader.log_start <= mark
+            && let start = log_fate::followed_start(id, log.log_start(), leader.log_start, context.image)
+            && start > log.log_start()
+        {
+            let moved = log.delete_records_before(start);
             if let Err(error) = moved {
                 return Err(self.on_follow_error(error.into()));
             }

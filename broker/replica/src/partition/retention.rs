@@ -16,6 +16,7 @@ impl Partition {
     /// retention of a tiered partition stops at `stored_end`.
     pub fn delete_old_segments(&self, now: Timestamp, stored_end: Offset) -> Option<DeferredDelete> {
         self.rebuild_damaged_indexes()?;
+        self.look_for_holes();
         let (view, limits) = {
             let inner = self.inner.lock();
             (inner.log.as_ref()?.view(), inner.retention_limits(stored_end))
@@ -33,6 +34,10 @@ impl Partition {
             let deferred = log.complete_removal(removal);
             Ok(result.map(|()| deferred)?)
         })
+    }
+
+    pub fn is_tiered(&self) -> bool {
+        self.inner.lock().config.tiering.is_some()
     }
 
     /// The next records that local retention would drop if the store has what the head says.
@@ -59,6 +64,20 @@ impl Partition {
             }
         }
         Some(())
+    }
+
+    /// Once in the life of the process, because nobody reads a follower's segments.
+    fn look_for_holes(&self) {
+        if self.has_looked_for_holes.load(Ordering::Relaxed) {
+            return;
+        }
+        let view = self.inner.lock().log.as_ref().filter(|log| !log.may_be_compacted()).map(Log::view);
+        if let Some(view) = view
+            && let Ok(holes) = view.find_holes()
+        {
+            let is_done = self.inner.lock().log.as_ref().is_some_and(|log| log.note_holes(&view, holes));
+            self.has_looked_for_holes.store(is_done, Ordering::Relaxed);
+        }
     }
 
     fn view(&self) -> Option<LogView> {

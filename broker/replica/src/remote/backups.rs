@@ -157,8 +157,8 @@ impl RemoteTier {
     /// A backup that cannot be read only delays the first safe offsets.
     async fn safe_offsets_after(&self, previous: Option<BackupKey>) -> SafeOffsets {
         let read = async {
-            let request = self.bucket.store.get(&previous?.to_string(), None);
-            let bytes = self.bucket.receive_all(self.bucket.ask(StoreAccess::Read, request).await.ok()?).await.ok()?;
+            let loaded = self.bucket.client().load(&previous?.to_string(), None).await;
+            let bytes = self.bucket.note(StoreAccess::Read, loaded).ok()?;
             let decode = move || Some(SafeOffsets::after(&file::decode(str::from_utf8(&bytes).ok()?, false).ok()?));
             self.context.world.on_disk(decode).await
         };

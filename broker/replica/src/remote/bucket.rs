@@ -21,8 +21,6 @@ use crate::config::ReplicaConfigs;
 
 /// The most keys in one request, as S3 limits them.
 const DELETED_AT_ONCE: usize = 1_000;
-/// No manifest, footer or producer snapshot is larger. A larger object is somebody else's.
-const LOADED_BYTES_MAX: usize = 1 << 30;
 /// The looks at the progress of a write within its timeout.
 const PROGRESS_CHECKS: u32 = 8;
 const ARCHIVE_REMEDY: &str = "restore the archived objects, and remove the lifecycle rule from the bucket";
@@ -51,6 +49,10 @@ pub(crate) enum RemoteError {
 impl RemoteError {
     pub(super) fn damaged(key: ObjectKey, reason: impl ToString) -> Self {
         Self::Object { key: Box::new(key), reason: reason.to_string() }
+    }
+
+    fn of_object(key: ObjectKey, error: StoreError) -> Self {
+        if error.kind == StoreErrorKind::NotFound { Self::damaged(key, error) } else { error.into() }
     }
 
     pub(super) fn local(error: impl ToString) -> Self {
@@ -250,8 +252,7 @@ impl Bucket {
     }
 
     async fn timed<T>(&self, request: impl Future<Output = Result<T, StoreError>>) -> Result<T, StoreError> {
-        let answered = self.world.timeout(self.config().remote.request_timeout, request).await;
-        answered.unwrap_or_else(|elapsed| Err(StoreError::new(StoreErrorKind::Unavailable, elapsed.to_string())))
+        odradek_remote::within(&self.world, self.config().remote.request_timeout, request).await
     }
 
     pub async fn put(&self, key: &str, body: Vec<u8>) -> Result<(), StoreError> {
@@ -260,10 +261,8 @@ impl Bucket {
 
     /// Starts to read an object that a head reaches.
     pub async fn open(&self, key: ObjectKey, range: Option<Range<u64>>) -> Result<Box<dyn StoreDownload>, RemoteError> {
-        match self.ask(StoreAccess::Read, self.store.get(&key.to_string(), range)).await {
-            Err(error) if error.kind == StoreErrorKind::NotFound => Err(RemoteError::damaged(key, error)),
-            result => Ok(result?),
-        }
+        let opened = self.ask(StoreAccess::Read, self.store.get(&key.to_string(), range)).await;
+        opened.map_err(|error| RemoteError::of_object(key, error))
     }
 
     /// The next piece of a download.
@@ -271,20 +270,10 @@ impl Bucket {
         self.timed(download.next()).await.inspect_err(|error| self.fail(StoreAccess::Read, error))
     }
 
-    /// The rest of a download.
-    pub async fn receive_all(&self, mut download: Box<dyn StoreDownload>) -> Result<Vec<u8>, StoreError> {
-        let mut bytes = Vec::new();
-        while bytes.len() <= LOADED_BYTES_MAX
-            && let Some(piece) = self.receive(&mut *download).await?
-        {
-            bytes.extend_from_slice(&piece);
-        }
-        Ok(bytes)
-    }
-
-    /// Reads an object, or a range of it, into memory.
+    /// Reads an object that a head reaches, or a range of it, into memory.
     pub async fn load(&self, key: ObjectKey, range: Option<Range<u64>>) -> Result<Vec<u8>, RemoteError> {
-        Ok(self.receive_all(self.open(key, range).await?).await?)
+        let loaded = self.note(StoreAccess::Read, self.client().load(&key.to_string(), range).await);
+        loaded.map_err(|error| RemoteError::of_object(key, error))
     }
 
     /// Reads a manifest, a page or a footer.
@@ -301,15 +290,8 @@ impl Bucket {
 
     /// Lists the keys below a directory, and returns those that `select` accepts.
     pub async fn list<T>(&self, prefix: &str, select: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, StoreError> {
-        let mut listing = self.store.list(prefix);
-        let mut selected = Vec::new();
-        loop {
-            let objects = self.ask(StoreAccess::List, listing.next()).await?;
-            if objects.is_empty() {
-                return Ok(selected);
-            }
-            selected.extend(objects.iter().filter_map(|object| select(&object.key)));
-        }
+        let objects = self.note(StoreAccess::List, self.client().objects(prefix, select).await)?;
+        Ok(objects.into_iter().map(|(selected, _)| selected).collect())
     }
 
     /// Reads the claim again before each request.

@@ -118,9 +118,9 @@ impl Bucket {
     }
 
     async fn read_claim(&self, key: &str) -> Result<Option<Vec<u8>>, StoreError> {
-        match self.ask(StoreAccess::Claim, self.store.get(key, None)).await {
+        match self.note(StoreAccess::Claim, self.client().load(key, None).await) {
             Err(error) if error.kind == StoreErrorKind::NotFound => Ok(None),
-            download => self.receive_all(download?).await.map(Some),
+            claim => claim.map(Some),
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
+use odradek_broker_core::log_fate;
 use odradek_broker_core::tiering::evidence;
 use odradek_common::remote::RemoteHead;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -29,17 +30,22 @@ impl RemoteTier {
         let world = &self.context.world;
         let retention = &self.context.retention;
         let mut failed = BTreeSet::new();
+        let mut retry_at = world.instant();
         loop {
-            let mut due = if failed.is_empty() {
-                retention.next_evictions().await
-            } else {
-                world.timeout(RETRY_PAUSE, retention.next_evictions()).await.unwrap_or_default()
+            let mut due = tokio::select! {
+                biased;
+                () = world.clock.sleep_until(retry_at), if !failed.is_empty() => std::mem::take(&mut failed),
+                requested = retention.next_evictions() => requested,
             };
-            due.append(&mut failed);
+            due.retain(|id| !failed.contains(id));
+            let is_waiting = !failed.is_empty();
             let evictions = futures::stream::iter(due).map(|id| self.evict(id));
             let mut evictions = evictions.buffer_unordered(PARTITIONS_AT_ONCE);
             while let Some(result) = evictions.next().await {
                 failed.extend(result.err());
+            }
+            if !is_waiting {
+                retry_at = world.instant() + RETRY_PAUSE;
             }
         }
     }
@@ -70,6 +76,14 @@ impl RemoteTier {
             "the store lacks uploaded records, and this broker keeps them beyond the local retention"
         );
         Err(id)
+    }
+
+    /// Whether the store has just shown all uploaded records among these offsets.
+    pub async fn has_uploaded(&self, id: TopicIdPartition, offsets: Range<Offset>) -> bool {
+        let Some((head, offsets)) = log_fate::uploaded(id, offsets, &self.context.registry.image()) else {
+            return true;
+        };
+        self.stored_end(id, &head, offsets.clone()).await.is_ok_and(|end| end == offsets.end)
     }
 
     /// Reads the objects of these offsets, and returns the end of those that are there. Has a leader repair the others.

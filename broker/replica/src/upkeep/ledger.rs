@@ -43,13 +43,16 @@ pub struct LedgerReporter {
     pub dirs: Arc<LogDirs>,
     pub registry: Arc<PartitionRegistry>,
     pub controller: Arc<dyn ControllerChannel>,
+    /// Held while skipped offsets are on their way to the controller.
+    pub skips_in_flight: tokio::sync::Mutex<()>,
 }
 
 impl LedgerReporter {
     /// Runs for as long as the broker.
-    pub async fn run(self) {
+    pub async fn run(self: Arc<Self>) {
         let mut reported = BTreeSet::<PathBuf>::new();
         let mut may_have_tails = true;
+        let mut lost_objects = 0;
         loop {
             self.world.sleep_aligned(INTERVAL).await;
             let image = self.registry.image();
@@ -61,12 +64,23 @@ impl LedgerReporter {
                 self.world.on_lane(DiskWork::Upkeep, move || dirs.find_strays()).await;
                 may_have_tails = true;
             }
-            let mut tails = if may_have_tails { self.dirs.strays() } else { Vec::new() };
-            tails.retain(|stray| stray.tail.is_some() && !reported.contains(&stray.place.path));
-            may_have_tails = !tails.is_empty();
-            let (paths, of_tails): (Vec<_>, Vec<_>) =
-                tails.iter().filter_map(|stray| Some((stray.place.path.clone(), self.of_tail(stray)?))).unzip();
-            let found = self.take_found(&image);
+            // The controller ignores a tail of uploaded records until their objects are known to be lost.
+            let mut open = Vec::from_iter(image.losses().all().filter(|loss| loss.cause == LossCause::LostObject));
+            let count: u64 = open.iter().map(|loss| u64::from(loss.count)).sum();
+            if std::mem::replace(&mut lost_objects, count) != count {
+                reported.clear();
+                may_have_tails = true;
+            }
+            open.retain(|loss| !loss.is_acknowledged);
+            let mut tails = if may_have_tails || !open.is_empty() { self.dirs.strays() } else { Vec::new() };
+            tails.retain(|stray| !reported.contains(&stray.place.path));
+            may_have_tails = tails.iter().any(|stray| stray.tail.is_some());
+            let of_strays = tails.iter().filter_map(|stray| {
+                Some((stray.place.path.clone(), self.of_tail(stray).or_else(|| self.of_whole_log(stray, &open))?))
+            });
+            let (paths, of_tails): (Vec<_>, Vec<_>) = of_strays.unzip();
+            self.report_skipped().await;
+            let found = std::mem::take(&mut *self.registry.losses.0.lock());
             if self.send(&[self.of_elections(&image), of_tails, found.clone()].concat()).await {
                 reported.extend(paths);
             } else {
@@ -116,13 +130,31 @@ impl LedgerReporter {
         })
     }
 
-    fn take_found(&self, image: &Image) -> Vec<Loss> {
+    /// A log that a move has set aside may have the records of lost objects. It is reported as a tail with their offsets.
+    fn of_whole_log(&self, stray: &StrayLog, lost_objects: &[&Loss]) -> Option<Loss> {
+        let lost = lost_objects.iter().find(|loss| stray.tail.is_none() && loss.partition == stray.place.id)?;
+        Some(Loss {
+            leader_epoch: LeaderEpoch(i32::MAX),
+            copies: vec![LossCopy { broker_id: self.registry.local().0, path: absolute(&stray.place.path) }],
+            ..Loss::of_range(LossCause::Cut, lost.partition, lost.from?..lost.to?)
+        })
+    }
+
+    /// Reports the offsets that readers have skipped. The new replica of a move is such a reader, so call this before it joins the
+    /// ISR: the old replicas then know of the loss, and keep their logs.
+    pub async fn report_skipped(&self) {
+        let _in_flight = self.skips_in_flight.lock().await;
+        let image = self.registry.image();
+        if !image.records_losses() {
+            return;
+        }
         let skipped = self.dirs.dirs().flat_map(|dir| dir.findings.take_skipped());
-        let skipped = skipped.filter_map(|(name, offsets)| {
+        let losses = Vec::from_iter(skipped.filter_map(|(name, offsets)| {
             let at = TopicIdPartition { topic_id: image.topic_id(&name.topic)?, partition: name.partition };
             Some(Loss::of_range(LossCause::DamagedSegment, at, offsets))
-        });
-        let pending = std::mem::take(&mut *self.registry.losses.0.lock());
-        skipped.chain(pending).collect()
+        }));
+        if !self.send(&losses).await {
+            losses.into_iter().for_each(|loss| self.registry.losses.add(loss));
+        }
     }
 }

@@ -189,7 +189,7 @@ impl LagWatch {
             let image = self.cache.image();
             let assigned = self.groups.assigned();
             let positions = self.positions(&image, &assigned).await;
-            self.report_losses(&image, &assigned, &positions, &mut missed);
+            self.report_losses(&image, &assigned, &positions, &mut missed).await;
             if let Some(board) = &self.board {
                 let round = self.look(&image, &assigned, positions, &mut watches).await;
                 *board.0.lock() = Some(round);
@@ -197,7 +197,7 @@ impl LagWatch {
         }
     }
 
-    fn report_losses(
+    async fn report_losses(
         &self,
         image: &Image,
         assigned: &[OffsetKey],
@@ -212,9 +212,17 @@ impl LagWatch {
                 is_assigned: assigned.contains(of),
                 idle_ms: at.committed_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             });
-            Some(((of.group.clone(), locate(image, of)?.id), group))
+            Some((of, locate(image, of)?, group))
         });
-        for ((group, partition), offsets) in missed.look(groups) {
+        let passed = groups.clone().filter_map(|(of, at, group)| {
+            let key = (of.group.clone(), at.id);
+            let offset = missed.passed_commit(&key, group?)?;
+            Some((key, at, UnreadQuery { offset, delayed_group: None }))
+        });
+        let refused = self.leaders(image).ask_each(EARLIEST, passed.collect()).await;
+        let refused = refused.into_iter().filter(|(_, offset)| *offset >= 0).collect();
+        let groups = groups.map(|(of, at, group)| ((of.group.clone(), at.id), group));
+        for ((group, partition), offsets) in missed.look(groups, &refused) {
             let loss = Loss::of_range(LossCause::Unread, partition, Offset(offsets.start)..Offset(offsets.end));
             self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
         }
@@ -332,22 +340,11 @@ impl LagWatch {
             offset: position.read.first_retained(),
             delayed_group: has_delays.then(|| of.group.clone()),
         };
-        let mut query = LagQuery::new();
-        for (of, position) in positions.iter().filter(|(_, position)| position.read.retained() > 0) {
-            let Some(at) = locate(image, of) else { continue };
-            let asked = query.entry(at).or_default();
-            if asked.len() < own::OLDEST_UNREAD_OFFSETS_MAX && !asked.contains(&unread(of, position)) {
-                asked.push(unread(of, position));
-            }
-        }
-        let replies = self.leaders(image).ask(LATEST, query.clone()).await;
+        let behind = positions.iter().filter(|(_, position)| position.read.retained() > 0);
+        let asked = behind.filter_map(|(of, position)| Some((of.clone(), locate(image, of)?, unread(of, position))));
+        let stamps = self.leaders(image).ask_each(LATEST, asked.collect()).await;
         let now_ms = self.world.timestamp().0;
-        let ages = positions.iter().filter_map(|(of, position)| {
-            let at = locate(image, of)?;
-            let n = query.get(&at)?.iter().position(|asked| *asked == unread(of, position))?;
-            Some((of.clone(), own::age_ms(*replies.get(&at)?.as_ref()?.1.get(n)?, now_ms)?))
-        });
-        ages.collect()
+        stamps.into_iter().filter_map(|(of, stamp)| Some((of, own::age_ms(stamp, now_ms)?))).collect()
     }
 
     fn leaders<'a>(&'a self, image: &'a Image) -> LeaderOffsets<'a> {

@@ -5,13 +5,14 @@
 //! ([`FileFailures`](crate::file_failures::FileFailures)): on a failed disk all records seem to be missing, and other replicas
 //! have them. Batches with damaged bytes are never skipped.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use odradek_common::{Offset, TopicPartition};
 
 use crate::error::{KNOWN_FAILURE, LogError, READING};
-use crate::log::Log;
+use crate::log::{Log, LogView};
 use crate::partition_dir::PartitionDir;
 use crate::read_mode::ReadMode;
 use crate::segment::{BatchPosition, Segment};
@@ -47,16 +48,27 @@ impl Log {
         Err(error)
     }
 
-    /// A reader has found none of these offsets in segment number `index` or behind it. Only compaction leaves such a hole, here or
-    /// at a mirror's source. Otherwise somebody has removed a segment with all its files.
-    pub(super) fn note_hole(&self, index: usize, offsets: std::ops::Range<Offset>) {
-        let may_be_compacted =
-            self.config.cleanup_compact || self.cleaned_to.is_some() || self.first_own_epoch().is_some();
+    /// Segment number `index` and the later ones have none of these offsets. Only compaction leaves such a hole, here or at a mirror's
+    /// source. Otherwise somebody has removed a segment with all its files.
+    pub(super) fn note_hole(&self, index: usize, offsets: Range<Offset>) {
         if let Some(segment) = self.segments.get(index)
-            && !may_be_compacted
+            && !self.may_be_compacted()
         {
             report_gap(&self.dir, &self.partition, segment, offsets.start, offsets.end);
         }
+    }
+
+    pub fn may_be_compacted(&self) -> bool {
+        self.config.cleanup_compact || self.cleaned_to.is_some() || self.first_own_epoch().is_some()
+    }
+
+    /// Reports the result of [`LogView::find_holes`]. Returns whether it still applies.
+    pub fn note_holes(&self, view: &LogView, holes: Vec<(usize, Range<Offset>)>) -> bool {
+        let applies = self.explains(view);
+        if applies {
+            holes.into_iter().for_each(|(index, offsets)| self.note_hole(index, offsets));
+        }
+        applies
     }
 
     pub(super) fn is_given_up(&self, index: usize, error: &LogError) -> Result<bool, LogError> {
@@ -81,6 +93,20 @@ impl Log {
         }
         let refused = std::io::Error::new(KNOWN_FAILURE, "the disk could not read these bytes before");
         Err(self.dir.log_dir.fail(READING, segment.path(&self.dir), &refused).into())
+    }
+}
+
+impl LogView {
+    /// The offsets between the end of a segment and the next one, each with the number of that segment. Reads the last index entry
+    /// and the last headers of each closed segment. A segment that cannot be read is left to its readers.
+    pub fn find_holes(&self) -> Result<Vec<(usize, Range<Offset>)>, LogError> {
+        self.dir.check()?;
+        let pairs = self.segments.iter().zip(self.segments.iter().skip(1)).enumerate();
+        let holes = pairs.filter_map(|(index, (segment, next))| {
+            let offsets = Offset(segment.next_offset(&self.dir).ok()?).max(self.log_start)..Offset(next.base);
+            (!offsets.is_empty()).then_some((index, offsets))
+        });
+        Ok(holes.collect())
     }
 }
 

@@ -128,7 +128,7 @@ pub(crate) fn check_exists(image: &Image, at: &TopicPartition) -> Result<(), Api
         Some(found) => {
             format!(
                 "topic {topic} has {}, and no partition {partition}",
-                crate::text::counted(found.partition_count(), "partition")
+                crate::text::counted(found.partition_count() as usize, "partition")
             )
         }
         None => format!("there is no topic {topic}; `odradek topic list` shows all"),

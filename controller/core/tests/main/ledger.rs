@@ -63,6 +63,31 @@ fn a_full_ledger_counts_further_losses_and_only_an_acknowledged_one_gives_way() 
 }
 
 #[test]
+fn a_volume_that_is_rolled_back_after_a_planned_stop_may_have_lost_records() {
+    for (is_rolled_back, open) in [(false, 0), (true, 1)] {
+        let (mut cluster, mut broker) = with_topic();
+        cluster.has_losses = true;
+        let mut request = cluster.registration(1);
+        request.files_id = 5;
+        request.previous_broker_epoch = broker.epoch;
+        cluster.kill(&broker);
+        cluster.pass(std::time::Duration::from_secs(30), &mut []);
+        broker.epoch = cluster.register(&request).expect("registered");
+        broker.incarnation = request.incarnation;
+        cluster.reconnect(&mut broker);
+        let snapshot_offset = cluster.image.offset();
+        cluster.ask_to_shut_down(&broker);
+        cluster.kill(&broker);
+        cluster.pass(std::time::Duration::from_secs(30), &mut []);
+        let mut request = cluster.registration(1);
+        request.files_id = 5;
+        request.stored_offset = if is_rolled_back { snapshot_offset } else { cluster.image.offset() };
+        cluster.register(&request).expect("registered");
+        assert_eq!(cluster.image.losses().open_count(), open, "rolled back: {is_rolled_back}");
+    }
+}
+
+#[test]
 fn a_killed_process_loses_nothing_and_other_files_may_have() {
     let (mut cluster, mut broker) = with_topic();
     cluster.has_losses = true;

@@ -131,6 +131,75 @@ fn lost_objects_are_uploaded_again_and_the_rest_is_named() -> anyhow::Result<()>
 }
 
 #[test]
+fn a_move_erases_a_replica_only_if_the_store_has_its_uploaded_records() -> anyhow::Result<()> {
+    for is_object_lost in [false, true] {
+        let store = tempfile::tempdir()?;
+        tiered(2, &url(store.path())).set("log.segment.delete.delay.ms", 100).run(|cluster| {
+            cluster.client().create_topic(&topic(&[1, 2]))?;
+            write(cluster, &mut Vec::new(), 300)?;
+            wait_uploaded(cluster, 200)?;
+            if is_object_lost {
+                // Zeros escape the leader's sweep, which would upload the segment again.
+                let first = &files(store.path(), "segment")?[0];
+                fs::write(first, vec![0; fs::metadata(first)?.len() as usize])?;
+            }
+            cluster.cli().ok(&format!("reassign run {TOPIC}:0=1 --watch"))?;
+            wait_for("the log has met its fate", LIMIT, || {
+                let names = fs::read_dir(cluster.broker(2).data())?.flatten().map(|entry| entry.file_name());
+                let names = names.map(|name| name.to_string_lossy().into_owned());
+                let left = names.filter(|name| name.starts_with(TOPIC)).map(|name| name.ends_with("-stray"));
+                ensure_eq!(Vec::from_iter(left), Vec::from_iter(is_object_lost.then_some(true)));
+                Ok(Some(()))
+            })
+        });
+    }
+    Ok(())
+}
+
+#[test]
+fn a_move_during_a_switch_off_keeps_both_copies() -> anyhow::Result<()> {
+    let store = tempfile::tempdir()?;
+    tiered(2, &url(store.path())).set("follower.fetch.last.tiered.offset.enable", true).run(|cluster| {
+        let cli = cluster.cli();
+        cluster.client().create_topic(&topic(&[1]).config("local.retention.ms", 86_400_000))?;
+        let mut written = Vec::new();
+        write(cluster, &mut written, 300)?;
+        wait_uploaded(cluster, 200)?;
+        cli.ok(&format!("reassign run {TOPIC}:0=2,1 --watch"))?;
+        ensure!(super::local_segments(cluster, 2)?.first() > Some(&0), "the new replica has copied all records");
+        configure(cluster, "remote.storage.enable=false remote.log.delete.on.disable=true")?;
+        cli.ok(&format!("reassign run {TOPIC}:0=2 --watch"))?;
+        wait_for("the log is set aside", LIMIT, || cli.says("broker strays", 0, TOPIC).map(Some))?;
+        std::thread::sleep(ROUNDS);
+        check(cluster, &written)
+    });
+    Ok(())
+}
+
+#[test]
+fn a_moved_log_with_a_lost_object_survives_a_deletion_and_is_named_in_the_ledger() -> anyhow::Result<()> {
+    let store = tempfile::tempdir()?;
+    tiered(2, &url(store.path())).set("follower.fetch.last.tiered.offset.enable", true).run(|cluster| {
+        let cli = cluster.cli();
+        cluster.client().create_topic(&topic(&[1]))?;
+        write(cluster, &mut Vec::new(), 400)?;
+        wait_uploaded(cluster, 300)?;
+        let second = &files(store.path(), "segment")?[1];
+        fs::write(second, vec![0; fs::metadata(second)?.len() as usize])?;
+        cli.ok(&format!("reassign run {TOPIC}:0=2 --watch"))?;
+        cli.ok(&format!("topic delete {TOPIC}"))?;
+        wait_for("the check has ended", LIMIT, || Ok(cluster.broker(1).log_text().find("is set aside")))?;
+        cli.ok(&format!("topic undelete {TOPIC}"))?;
+        fs::remove_file(second)?;
+        wait_for("the ledger names the log", LIMIT, || {
+            cluster.client().connection(&cluster.broker(2).address)?.fetch(TOPIC, 0, 100, FetchOptions::default())?;
+            cli.says("loss show 1", 0, "-stray").map(Some)
+        })
+    });
+    Ok(())
+}
+
+#[test]
 fn the_backup_of_a_compacted_log_is_uploaded_again() -> anyhow::Result<()> {
     let store = tempfile::tempdir()?;
     // A new leader sweeps after two timeouts.

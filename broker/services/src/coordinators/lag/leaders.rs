@@ -43,7 +43,7 @@ pub(super) struct LaggingPartition {
     pub id: TopicIdPartition,
 }
 
-/// Asks for the timestamp of the first record from an offset on.
+/// With [`LATEST`], asks for the timestamp of the first record from an offset on. With [`EARLIEST`], for the first refused read.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UnreadQuery {
     pub offset: i64,
@@ -66,6 +66,27 @@ impl LeaderOffsets<'_> {
         }));
         let replies = self.ask(LATEST, query).await;
         replies.into_iter().filter_map(|(at, reply)| Some((at.id, Offset(reply?.0)))).collect()
+    }
+
+    /// Returns the number for each query whose leader responds. Equal queries are sent once.
+    pub(super) async fn ask_each<K>(
+        &self,
+        wanted: i64,
+        queries: Vec<(K, LaggingPartition, UnreadQuery)>,
+    ) -> Vec<(K, i64)> {
+        let mut query = LagQuery::new();
+        for (_, at, unread) in &queries {
+            let asked = query.entry(at.clone()).or_default();
+            if asked.len() < own::OLDEST_UNREAD_OFFSETS_MAX && !asked.contains(unread) {
+                asked.push(unread.clone());
+            }
+        }
+        let replies = self.ask(wanted, query.clone()).await;
+        let numbers = queries.into_iter().filter_map(|(key, at, unread)| {
+            let index = query.get(&at)?.iter().position(|asked| *asked == unread)?;
+            Some((key, *replies.get(&at)?.as_ref()?.1.get(index)?))
+        });
+        numbers.collect()
     }
 
     /// `wanted` is [`EARLIEST`] or [`LATEST`].
@@ -109,8 +130,11 @@ impl LeaderOffsets<'_> {
             let found = query.into_iter().map(|(at, offsets)| {
                 let reader = Reader::Client(Isolation::ReadUncommitted);
                 let end = replicas.list_offset(at.id, reader, LeaderEpoch::NONE, wanted).ok();
-                let oldest = |unread: UnreadQuery| replicas.tell_oldest_unread(at.id, LeaderEpoch::NONE, unread.offset);
-                let answer = end.map(|end| (end.offset.0, offsets.into_iter().map(oldest).collect()));
+                let numbers = offsets.into_iter().map(|unread| match wanted {
+                    EARLIEST => replicas.first_refused_read(at.id, unread.offset),
+                    _ => replicas.tell_oldest_unread(at.id, LeaderEpoch::NONE, unread.offset),
+                });
+                let answer = end.map(|end| (end.offset.0, numbers.collect()));
                 (at, answer)
             });
             found.collect()
@@ -128,7 +152,7 @@ impl LeaderOffsets<'_> {
                 topic.partitions.push(ListOffsetsPartition {
                     partition_index: at.index,
                     timestamp: wanted,
-                    unknown_tagged_fields: Vec::from_iter(field_of(offsets)),
+                    unknown_tagged_fields: Vec::from_iter(field_of(wanted, offsets)),
                     ..ListOffsetsPartition::default()
                 });
             }
@@ -147,7 +171,7 @@ impl LeaderOffsets<'_> {
                 let numbers =
                     |tag| own::field(&partition.unknown_tagged_fields, tag).into_iter().flat_map(own::numbers);
                 let due_times = numbers(own::SHARE_DELAYS).skip(1).step_by(2);
-                let oldest = numbers(own::OLDEST_UNREAD).chain(due_times).collect();
+                let oldest = numbers(tag_of(wanted)).chain(due_times).collect();
                 found.insert((topic.name.to_string(), partition.partition_index), (partition.offset, oldest));
             }
         }
@@ -161,10 +185,14 @@ impl LeaderOffsets<'_> {
     }
 }
 
-fn field_of(queries: &[UnreadQuery]) -> Option<RawTaggedField> {
+fn tag_of(wanted: i64) -> u32 {
+    if wanted == EARLIEST { own::REFUSED_READS } else { own::OLDEST_UNREAD }
+}
+
+fn field_of(wanted: i64, queries: &[UnreadQuery]) -> Option<RawTaggedField> {
     let delayed = queries.iter().filter_map(|query| Some((query.delayed_group.as_deref()?, query.offset)));
     Some(match queries.first()?.delayed_group {
         Some(_) => own::share_delays_field(delayed),
-        None => own::numbers_field(own::OLDEST_UNREAD, queries.iter().map(|query| query.offset)),
+        None => own::numbers_field(tag_of(wanted), queries.iter().map(|query| query.offset)),
     })
 }

@@ -108,8 +108,8 @@ fn obstacle(BrokerStray { broker_id, log }: &BrokerStray) -> ClientError {
         StrayStanding::Copy => ClientError::new(
             ErrorKind::Exists,
             format!(
-                "these logs are copies of topic {topic}, which exists and usually has all their records; only if it lacks them, \
-                 delete it with --purge, and adopt them afterwards"
+                "these logs are copies of topic {topic}, which exists and usually has all their records; `odradek log dump PATH \
+                 --records` prints those that it lacks. To adopt them instead, delete it with --purge, which loses all its later records"
             ),
         ),
         StrayStanding::Deleted => ClientError::failed(format!(
