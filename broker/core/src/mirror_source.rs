@@ -2,15 +2,18 @@
 //!
 //! - [`compare`]: whether the source's log continues the copy (KIP-320).
 //! - [`usable_batches`]: which of the fetched batches may be stored.
+//! - [`DeletionWatch`]: whether the source's cleaner may have removed a tombstone or a marker that the copy needs.
 //! - [`CopyLag`]: how far the copy is behind, in time.
 //! - [`response_bytes_max`] and [`throttle_share`]: how much a broker fetches.
 
 mod batches;
+mod deletions;
 mod lag;
 
 use odradek_common::{LeaderEpoch, Offset};
 
-pub use self::batches::{BatchFault, BatchLimits, UsableBatches, is_same_history, usable_batches};
+pub use self::batches::{BatchFault, BatchLimits, UsableBatches, is_same_conversion, is_same_history, usable_batches};
+pub use self::deletions::{DeletionWatch, first_compacted, lacks_marker};
 pub use self::lag::CopyLag;
 use crate::partition::EpochEnd;
 

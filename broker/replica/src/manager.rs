@@ -461,7 +461,8 @@ impl ReplicaManager {
 
     /// The answer to [`own::REFUSED_READS`] for one offset.
     pub fn first_refused_read(&self, id: TopicIdPartition, from: i64) -> i64 {
-        self.registry.get(id).and_then(|partition| partition.first_refused_read(from)).unwrap_or(own::ALL_READ)
+        let refused = self.registry.refused_reads.lock();
+        refused.get(&id).and_then(|reads| reads.first_from(from)).unwrap_or(own::ALL_READ)
     }
 
     /// The end of the largest leader epoch not above `epoch`; -1 and -1 when there is none.

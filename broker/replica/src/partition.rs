@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odradek_broker_core::missed_records::RefusedReads;
 use odradek_broker_core::partition::follower::{self, Divergence};
 pub(super) use odradek_broker_core::partition::mirrored::MirrorHold;
 use odradek_broker_core::partition::{
@@ -144,7 +143,6 @@ struct PartitionState {
     subscribers: Subscribers,
     /// Readers far behind the log's end; created with the first one.
     cold_readers: Option<Box<ColdReaders>>,
-    refused_reads: RefusedReads,
     /// Bytes appended since the start of the process, by which fetches count.
     appended_bytes: u64,
     /// As a follower: the high watermark in the leader's last response, for metrics.
@@ -237,7 +235,6 @@ impl Partition {
             deletions: OffsetWaiters::new(DELETIONS_WAITING_MAX),
             subscribers: Subscribers::default(),
             cold_readers: None,
-            refused_reads: RefusedReads::default(),
             appended_bytes: 0,
             leader_high_watermark: Offset::ZERO,
             commits: None,

@@ -4,12 +4,14 @@
 //! Owners beside it (logs that are opened, flushed, cleaned, moved, deleted) look partitions up here and keep no list of
 //! their own.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use imbl::OrdMap;
 use odradek_broker_core::deletion_clock::DeletionClock;
+use odradek_broker_core::missed_records::RefusedReads;
 use odradek_common::config::BrokerConfig;
 use odradek_common::time::Timestamp;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, TopicIdPartition, Uuid};
@@ -40,6 +42,8 @@ pub(super) struct PartitionRegistry {
     /// Locked for new partitions and for metrics, never for a request.
     pub ledger: Mutex<TrafficLedger>,
     pub losses: Arc<PendingLosses>,
+    /// Few partitions have any, so they take no room in each.
+    pub refused_reads: Mutex<BTreeMap<TopicIdPartition, RefusedReads>>,
     clock: Mutex<DeletionClock>,
 }
 
@@ -64,6 +68,7 @@ impl PartitionRegistry {
             counters: Arc::default(),
             ledger: Mutex::default(),
             losses: Arc::default(),
+            refused_reads: Mutex::default(),
         }
     }
 
@@ -148,6 +153,7 @@ impl PartitionRegistry {
         self.get(id)?;
         let taken = self.partitions.change(|partitions| partitions.remove(&id))?;
         self.forget_list();
+        self.refused_reads.lock().remove(&id);
         Some(taken)
     }
 

@@ -219,7 +219,7 @@ pub struct ExecuteFlags {
 pub struct MirrorResumeArgs {
     #[command(flatten)]
     pub selection: MirrorSelection,
-    /// Discard the records that the source has lost, in topics that have stopped for that reason. The other flags need this one.
+    /// In stopped topics, discard the records that the source has lost, or copy a compacted one again. The other flags need this one.
     #[arg(long)]
     pub truncate: bool,
     #[command(flatten)]
@@ -236,6 +236,9 @@ pub struct MirrorPromoteArgs {
     /// Give up after this time, and change nothing. 0 makes one attempt.
     #[arg(long, value_name = "DURATION", value_parser = time_or_zero, default_value = "5m")]
     pub wait: Duration,
+    /// Go on although this cluster has deleted records that the source keeps, or a group is behind its offsets at the source.
+    #[arg(long)]
+    pub accept_differences: bool,
     #[command(flatten)]
     pub mode: ExecuteFlags,
 }

@@ -1,7 +1,9 @@
 //! `odradek broker strays`: lists, adopts and removes the logs that brokers have set aside.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
+use odradek_client::cluster::losses;
 use odradek_client::cluster::strays::adoption::{self, AdoptionOptions, TopicAdoption};
 use odradek_client::cluster::strays::{self, StraySelection};
 use odradek_client::cluster::unserved::{BrokerStray, UnservedSurvey};
@@ -12,6 +14,8 @@ use serde::Serialize;
 
 use super::Context;
 use crate::args::strays::{StrayAdoptArgs, StrayChangeArgs, StrayRemoveArgs, StraysCommand};
+
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 struct StraysReport {
@@ -77,6 +81,8 @@ async fn remove(context: &Context, args: StrayRemoveArgs, mut survey: UnservedSu
         RemovalReport { executed: args.selection.execute, strays: selection(&args.selection).select(survey.strays)? };
     if report.executed {
         strays::remove(context, &report.strays).await?;
+    } else {
+        warn_of_losses(context, &report.strays).await;
     }
     let format = context.output;
     output::print(format, &report, |RemovalReport { executed, strays }| {
@@ -90,6 +96,18 @@ async fn remove(context: &Context, args: StrayRemoveArgs, mut survey: UnservedSu
             output::preview_hint(args.selection.dry_run)
         })
     })
+}
+
+/// Names the logs that may have the only copy of records in the ledger. Without the controllers it says nothing.
+async fn warn_of_losses(context: &Context, strays: &[BrokerStray]) {
+    let client = context.within(LEDGER_TIMEOUT);
+    let Ok(mut admin) = client.controllers("broker strays remove").await else { return };
+    let paths = BTreeSet::from_iter(strays.iter().map(|stray| (stray.broker_id, stray.log.path.as_str())));
+    for loss in losses::list(&mut admin, true).await.unwrap_or_default() {
+        if let Some(copy) = loss.copies.iter().find(|copy| paths.contains(&(copy.broker_id, copy.path.as_str()))) {
+            output::note(&format!("warning: {} may have the only copy of the records of loss {}", copy.path, loss.id));
+        }
+    }
 }
 
 #[derive(Serialize)]

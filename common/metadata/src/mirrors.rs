@@ -107,6 +107,8 @@ pub struct MirroredTopic {
     pub state: MirroredState,
     /// When this mirror has created the topic, or has taken it over.
     pub since: Timestamp,
+    /// No record was copied before this time. `None`: unknown, as after a take-over.
+    pub emptied_at: Option<Timestamp>,
     /// The configs that the mirror has set. An operator may have changed them since.
     pub copied_configs: Configs,
     /// Only the partitions with a gap or a cut.
@@ -149,7 +151,18 @@ pub struct PermittedCut {
     pub epoch_max: LeaderEpoch,
 }
 
+impl PermittedCut {
+    /// The partition is copied again. Its new records have the epochs of the discarded ones, so a replica that missed the cut would
+    /// never notice it. The leader therefore copies nothing until all replicas are empty, and this permission is withdrawn.
+    pub const WHOLE: Self = Self { from: Offset::ZERO, epoch_max: LeaderEpoch(i32::MAX) };
+}
+
 impl MirroredTopic {
+    /// Whether a partition has yet to discard all its records.
+    pub fn is_emptying(&self) -> bool {
+        self.partitions.values().any(|partition| partition.cut == Some(PermittedCut::WHOLE))
+    }
+
     pub fn stop(&self) -> Option<&MirrorStop> {
         match &self.state {
             MirroredState::Stopped(stop) => Some(stop),

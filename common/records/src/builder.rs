@@ -56,6 +56,8 @@ pub struct RecordBatchBuilder {
     base_timestamp: Option<Timestamp>,
     max_timestamp: Timestamp,
     count: i32,
+    /// The offset delta of the next record.
+    next_delta: i32,
     payload: Vec<u8>,
 }
 
@@ -82,6 +84,7 @@ impl RecordBatchBuilder {
             base_timestamp: None,
             max_timestamp: Timestamp::NONE,
             count: 0,
+            next_delta: 0,
             payload: Vec::new(),
         }
     }
@@ -153,7 +156,7 @@ impl RecordBatchBuilder {
         let timestamp_delta = timestamp.0.wrapping_sub(base.0);
         let length = 1
             + varlong_bytes(timestamp_delta)
-            + varlong_bytes(i64::from(self.count))
+            + varlong_bytes(i64::from(self.next_delta))
             + nullable_bytes(key)
             + nullable_bytes(value)
             + varlong_bytes(headers.len() as i64)
@@ -162,7 +165,7 @@ impl RecordBatchBuilder {
         write_varlong(out, length as i64);
         out.push(0);
         write_varlong(out, timestamp_delta);
-        write_varint(out, self.count);
+        write_varint(out, self.next_delta);
         write_nullable(out, key);
         write_nullable(out, value);
         write_varlong(out, headers.len() as i64);
@@ -171,6 +174,15 @@ impl RecordBatchBuilder {
             write_nullable(out, *value);
         }
         self.count += 1;
+        self.next_delta += 1;
+    }
+
+    /// Leaves a gap before the next record, as compaction does. Returns `false` if that record cannot have this offset.
+    pub(crate) fn skip_to(&mut self, offset: Offset) -> bool {
+        let delta = offset.0.checked_sub(self.base_offset.0).and_then(|delta| i32::try_from(delta).ok());
+        let Some(delta) = delta.filter(|delta| (self.next_delta..i32::MAX).contains(delta)) else { return false };
+        self.next_delta = delta;
+        true
     }
 
     pub fn is_empty(&self) -> bool {
@@ -210,7 +222,7 @@ impl RecordBatchBuilder {
             leader_epoch: self.leader_epoch,
             crc: 0,
             attributes: BatchAttributes(attributes),
-            last_offset_delta: (self.count - 1).max(0),
+            last_offset_delta: (self.next_delta - 1).max(0),
             base_timestamp: self.base_timestamp.unwrap_or(Timestamp::NONE),
             max_timestamp,
             producer_id: self.producer_id,

@@ -73,8 +73,7 @@ pub enum InvalidConfig {
     BelowOther { value: i64, other: &'static str, least: i64 },
     /// The controller returns it, because it knows the brokers.
     #[error(
-        "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage. \
-         Set remote.log.storage.system.enable=true and odradek.remote.url on all brokers."
+        "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage."
     )]
     RemoteStorage,
     #[error(

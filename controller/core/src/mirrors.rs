@@ -1,8 +1,9 @@
 //! The decisions about mirrors: their creation, changes and deletion.
 //!
 //! `topics` and `access` make this cluster agree with a description of the source, `findings` makes the reports of leaders durable,
-//! and `promotion` ends the mirroring of topics. Each decision names its mirror by id, and checks the mirror's state itself, because
-//! its caller has read the source in the meantime. Permissions are checked by the admin API.
+//! `readiness` judges whether a promotion may go on, and `promotion` ends the mirroring of topics. Each decision names its mirror by id,
+//! and checks the mirror's state itself, because its caller has read the source in the meantime. Permissions are checked by the admin
+//! API.
 //!
 //! **Invariant:** the leader epoch of a mirrored partition is above every epoch that its source is known to have. No decision here
 //! deletes a topic.
@@ -11,6 +12,7 @@ mod access;
 mod checks;
 mod findings;
 mod promotion;
+pub mod readiness;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 use odradek_common::api_error::ApiError;
 use odradek_common::config::HostPort;
 use odradek_common::remote::RemoteHeadKind;
+use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, LeaderEpoch, PartitionIndex, TopicId, TopicIdPartition, Uuid};
 use odradek_metadata::mirrors::{
     Mirror, MirrorEntry, MirrorId, MirrorStopKind, MirroredState, MirroredTopic, NamePatterns, PackedSettings,
@@ -28,6 +31,7 @@ use odradek_metadata::mirrors::{
 use odradek_metadata::proto::{RemoveMirrorRecord, record::Kind};
 use odradek_metadata::{Image, Topic};
 
+pub use self::access::SourceAccess;
 pub use self::checks::check_mirror;
 pub(crate) use self::checks::check_not_mirrored;
 pub use self::findings::{MirrorFinding, MirrorFindingKind};
@@ -95,7 +99,7 @@ impl MirrorNoteKind {
 }
 
 impl Decider {
-    /// Creates a mirror with a new id.
+    /// Creates a mirror with a new id. One that takes topics over also takes over the ACLs and quotas that it would have copied.
     ///
     /// # Errors
     /// As [`Decider::check_new_mirror`]. UNKNOWN_TOPIC_ID or POLICY_VIOLATION for a topic that cannot be taken over.
@@ -120,6 +124,9 @@ impl Decider {
             draft.push(producer_id_floor_record(floor));
             checks::check_topic_count(taken_over.len())?;
             taken_over.iter().try_for_each(|topic| draft.take_over(&mirror, topic))?;
+            if !taken_over.is_empty() {
+                draft.take_over_access(&mirror);
+            }
             Ok(mirror.id)
         });
         if created.is_ok() { self.decide(draft, created) } else { self.answer(created) }
@@ -134,7 +141,7 @@ impl Decider {
         id: MirrorId,
         change: MirrorChange,
     ) -> Decision<Result<(), ApiError>> {
-        self.decide_on_mirror(context, id, |_, draft, _, mirror| {
+        self.decide_on_mirror(context, id, |_, draft, context, mirror| {
             let changed = change.applied_to(mirror)?;
             if changed != *mirror {
                 draft.push(changed.record());
@@ -143,7 +150,7 @@ impl Decider {
             for name in named.filter(|name| mirror.entries.deleted_topics.contains(name.as_str())) {
                 draft.push(MirrorEntry::DeletedTopic(name).removal(id));
             }
-            draft.restart_topics(id, &change)
+            draft.restart_topics(id, &change, context.now.wall)
         })
     }
 
@@ -247,10 +254,12 @@ impl Draft {
     }
 
     /// Lifts stops and permits cuts. The new leader epoch makes leaders compare their logs again, and their earlier reports stale.
-    fn restart_topics(&mut self, id: MirrorId, change: &MirrorChange) -> Result<(), ApiError> {
+    fn restart_topics(&mut self, id: MirrorId, change: &MirrorChange, now: Timestamp) -> Result<(), ApiError> {
         let mut topics = BTreeMap::<TopicId, Vec<_>>::new();
         if change.resumes() {
-            let stopped = self.image.topics_of_mirror(id).filter(|(_, mirrored)| mirrored.stop().is_some());
+            // Only a cut lifts a stop for compaction. By other configs, its leader would no longer see the reason.
+            let is_lifted = |it: &MirroredTopic| it.stop().is_some_and(|stop| stop.kind() != MirrorStopKind::Compacted);
+            let stopped = self.image.topics_of_mirror(id).filter(|(_, mirrored)| is_lifted(mirrored));
             topics.extend(stopped.map(|(topic, _)| (topic.id, Vec::new())));
         }
         for (at, cut) in &change.cuts {
@@ -263,6 +272,9 @@ impl Draft {
                 mirrored.state = MirroredState::Mirroring;
             }
             permit_cuts(&mut mirrored, &topic, &cuts)?;
+            if topic.partitions().all(|(index, _)| mirrored.cut(index) == Some(PermittedCut::WHOLE)) {
+                mirrored.emptied_at = Some(now);
+            }
             self.push(mirrored.record(topic_id, Some(epoch_after(&topic, 1))));
         }
         Ok(())
@@ -285,20 +297,28 @@ fn permit_cuts(
     cuts: &[(PartitionIndex, PermittedCut)],
 ) -> Result<(), ApiError> {
     for (index, cut) in cuts {
-        if topic.partition(*index).is_none() || cut.from.0 < 0 {
-            return Err(invalid(format!("Topic {} has no offset {} in a partition {index}.", topic.name, cut.from)));
+        check_cut(topic, *index, *cut)?;
+        // Some replicas may be empty already.
+        if mirrored.cut(*index) != Some(PermittedCut::WHOLE) {
+            mirrored.partitions.entry(*index).or_default().cut = Some(*cut);
         }
-        let head = topic.partition(*index).and_then(|partition| partition.remote.as_ref());
-        if let Some(head) = head.filter(|head| head.kind != RemoteHeadKind::Backup && head.end > cut.from) {
-            return Err(refused(format!(
-                "{}-{index} cannot be truncated at offset {}, because it is tiered up to offset {}. Delete the topic here, and \
-                 mirror it anew.",
-                topic.name, cut.from, head.end
-            )));
-        }
-        mirrored.partitions.entry(*index).or_default().cut = Some(*cut);
     }
     Ok(())
+}
+
+/// # Errors
+/// INVALID_REQUEST for a place that the topic does not have; POLICY_VIOLATION for records in tiered storage.
+pub fn check_cut(topic: &Topic, index: PartitionIndex, cut: PermittedCut) -> Result<(), ApiError> {
+    let (Some(partition), 0..) = (topic.partition(index), cut.from.0) else {
+        return Err(invalid(format!("Topic {} has no offset {} in a partition {index}.", topic.name, cut.from)));
+    };
+    match partition.remote.as_ref().filter(|head| head.kind != RemoteHeadKind::Backup && head.end > cut.from) {
+        Some(head) => Err(refused(format!(
+            "{}-{index} cannot be truncated at offset {}, because it is tiered up to offset {}",
+            topic.name, cut.from, head.end
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// A copy of the topic's state, if this mirror writes the topic.

@@ -30,6 +30,8 @@ mod liveness;
 mod losses;
 #[path = "main/membership.rs"]
 mod membership;
+#[path = "main/mirror_readiness.rs"]
+mod mirror_readiness;
 #[path = "main/mirrored_access.rs"]
 mod mirrored_access;
 #[path = "main/mirrors.rs"]

@@ -10,6 +10,8 @@
 //!
 //! Any other suspect is a difference. If the suspects outgrow their limit, the comparison takes a range of the keys' hashes at a
 //! time, and reads the logs once for each range.
+//!
+//! The source's messages of old formats are converted, as the mirror has done, and compared by their records.
 
 #[cfg(test)]
 mod tests;
@@ -19,6 +21,8 @@ use std::fmt::Display;
 use std::ops::{Range, RangeInclusive};
 
 use odradek_client::kafka::batches;
+use odradek_common::LeaderEpoch;
+use odradek_records::old_formats::{self, OldMessageError};
 use odradek_records::{Batch, BatchError, BatchHeader, Batches, DECOMPRESSED_BYTES_MAX, Record};
 use siphasher::sip::SipHasher13;
 
@@ -84,6 +88,8 @@ struct ReadBatch {
     batch: Batch,
     /// It is no marker, and its transaction was not aborted.
     is_visible: bool,
+    /// From an old format. It has no leader epoch, and compaction moves its bounds.
+    is_converted: bool,
 }
 
 struct SuspectKey {
@@ -140,8 +146,17 @@ impl LogComparison {
     }
 
     /// Takes the response to [`Self::wanted`].
-    pub fn receive(&mut self, side: LogSide, fetched: FetchedBatches) -> Result<(), ComparisonFailure> {
+    pub fn receive(&mut self, side: LogSide, mut fetched: FetchedBatches) -> Result<(), ComparisonFailure> {
         let cursor = &mut self.cursors[side as usize];
+        let is_converted = old_formats::is_old(&fetched.bytes);
+        if is_converted {
+            fetched.bytes = match old_formats::convert(&fetched.bytes, LeaderEpoch::NONE) {
+                Err(OldMessageError::Incomplete) => return Ok(()),
+                converted => {
+                    converted.map_err(|error| ComparisonFailure::unreadable(side, cursor.wanted.start, error))?
+                }
+            };
+        }
         cursor.last_stable_offset = fetched.last_stable_offset;
         if self.stage == ComparisonStage::Tails {
             cursor.wanted.end = fetched.last_stable_offset;
@@ -149,7 +164,8 @@ impl LogComparison {
         let (visible, _) = batches::select(fetched.bytes.clone(), fetched.aborted, &cursor.wanted)
             .map_err(|error| ComparisonFailure::unreadable(side, cursor.wanted.start, error))?;
         for batch in Batches::new(fetched.bytes) {
-            if cursor.wanted.is_empty() || matches!(batch, Err(BatchError::Incomplete { .. })) {
+            if cursor.wanted.is_empty() || matches!(batch, Err(BatchError::Incomplete { .. } | BatchError::OldMagic(_)))
+            {
                 break;
             }
             let batch = batch
@@ -158,7 +174,7 @@ impl LogComparison {
             let header = batch.header;
             if header.next_offset().0 > cursor.wanted.start && header.base_offset.0 < cursor.wanted.end {
                 let is_visible = visible.binary_search_by_key(&header.base_offset, |it| it.header.base_offset).is_ok();
-                cursor.unread.push_back(ReadBatch { side, batch, is_visible });
+                cursor.unread.push_back(ReadBatch { side, batch, is_visible, is_converted });
             }
             self.step_count += u64::from(header.next_offset().0 > cursor.wanted.start);
             cursor.wanted.start = cursor.wanted.start.max(header.next_offset().0);
@@ -197,7 +213,9 @@ impl LogComparison {
                 self.end_stage()?;
                 continue;
             }
-            let reads = self.cursors.each_mut().map(|it| it.unread.pop_front_if(|read| Some(base(read)) == first));
+            let is_pair = self.has_converted_pair();
+            let is_next = |read: &mut ReadBatch| is_pair || Some(base(read)) == first;
+            let reads = self.cursors.each_mut().map(|it| it.unread.pop_front_if(is_next));
             if self.stage == ComparisonStage::Common {
                 self.compare(&reads)?;
             } else {
@@ -205,6 +223,14 @@ impl LogComparison {
             }
         }
         Ok(())
+    }
+
+    /// Whether the next batches are what compaction has left of one old message.
+    fn has_converted_pair(&self) -> bool {
+        let [Some(source), Some(local)] = self.cursors.each_ref().map(|it| it.unread.front()) else { return false };
+        let [there, here] = [source, local].map(|read| read.batch.header);
+        let overlap = there.base_offset <= here.last_offset() && here.base_offset <= there.last_offset();
+        self.is_compacted && source.is_converted && overlap
     }
 
     /// Compares the batches with one base offset. Compaction keeps the first and the last offset of a batch.
@@ -216,7 +242,9 @@ impl LogComparison {
             }
             [Some(source), Some(local)] => {
                 let [there, here] = [source, local].map(|read| read.batch.header);
-                if self.is_compacted && identity(&there) == identity(&here) {
+                let is_whole = there.record_count == here.record_count && there.last_offset() == here.last_offset();
+                let is_same_message = source.is_converted && (is_whole || self.is_compacted);
+                if is_same_message || self.is_compacted && identity(&there) == identity(&here) {
                     return self.compare_records(source, local);
                 }
                 let reason = format!(

@@ -1,20 +1,27 @@
-//! Finds the records that local logs must discard to follow a source: for a reversal, and for a source that was truncated.
+//! Finds the records that local logs must discard to follow a source: for a reversal, and for a source that was truncated or compacted.
 //!
 //! Nothing is discarded here. The operator's call records a permission, and each leader compares its log with the source's again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset, PartitionIndex};
-use odradek_controller_core::mirrors::{PROMOTION_EPOCH_GAP, TopicTakeOver};
+use odradek_client::relay::each;
+use odradek_client::relay::records::OffsetQuery;
+use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicPartition};
+use odradek_controller_core::mirrors::{PROMOTION_EPOCH_GAP, SourceAccess, TopicTakeOver, check_cut};
 use odradek_metadata::Topic;
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, PermittedCut};
 use odradek_proto::admin::{MirrorCut, MirrorCuts};
 
-use super::queries::common_prefixes;
-use super::sides::{MirrorSides, partitions_of};
+use super::queries::{CommonPrefix, common_prefixes, unknown_history};
+use super::remarks::{on_topic, remark};
+use super::sides::{MirrorSides, at_source, list_offsets, partitions_of};
+use super::source::{SourceReader, SourceState};
+use super::{MirrorSteward, uncommitted};
 
 const LOST_IN_EPOCH: &str =
     "the source has lost records without a new leader epoch; delete the topic here, and mirror it anew";
+const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it anew";
 
 #[derive(Default)]
 pub struct PlannedCuts {
@@ -22,16 +29,27 @@ pub struct PlannedCuts {
     pub preview: MirrorCuts,
 }
 
-/// Plans the take-over of the selected local topics that the source has with the same ids.
-pub async fn plan_reversal(mut sides: MirrorSides, mirror: &Mirror) -> Result<PlannedCuts, ApiError> {
+/// A partition's cut, and the offsets that it discards.
+type PlannedCut = (PartitionIndex, PermittedCut, MirrorCut);
+
+/// Plans the take-over of the selected local topics that the source has with the same ids. Also returns what the source allows.
+pub async fn plan_reversal(steward: &MirrorSteward, mirror: &Mirror) -> Result<(PlannedCuts, SourceAccess), ApiError> {
+    let mut sides = steward.sides(mirror).await?;
     let image = sides.local.image();
     let mut topics = Vec::from_iter(image.topics_by_name().filter(|topic| mirror.selects_topic(&topic.name)).cloned());
     sides.refresh(mirror, &topics).await?;
-    match sides.unknown_topics.values().find(|error| error.code != ErrorCode::UnknownTopicOrPartition) {
-        Some(error) if error.code == ErrorCode::LeaderNotAvailable => return Err(error.clone()),
-        Some(error) => return Err(refusal(format!("{}; leave it out with --exclude-topics", error.message))),
-        None => topics.retain(|topic| !sides.unknown_topics.contains_key(&topic.name)),
+    let mut planned = PlannedCuts::default();
+    for (topic, error) in &sides.unknown_topics {
+        match error.code {
+            ErrorCode::UnknownTopicOrPartition => {
+                planned.leave_out(topic, &error.message, "delete it here if it was deleted there");
+            }
+            ErrorCode::InconsistentTopicId => planned.leave_out(topic, &error.message, COPY_ANEW),
+            ErrorCode::LeaderNotAvailable => return Err(error.clone()),
+            _ => return Err(refusal(format!("{}; leave it out with --exclude-topics", error.message))),
+        }
     }
+    topics.retain(|topic| !sides.unknown_topics.contains_key(&topic.name));
     if topics.is_empty() {
         return Err(refusal(
             "the two clusters share none of these topics; `odradek mirror create` copies them anew".to_owned(),
@@ -41,7 +59,15 @@ pub async fn plan_reversal(mut sides: MirrorSides, mirror: &Mirror) -> Result<Pl
     for (topic, there) in topics.iter().filter_map(|topic| Some((topic, source.topic_by_name(&topic.name)?))) {
         check_promoted(topic, there)?;
     }
-    plan(&sides, &topics).await
+    let prefixes = common_prefixes(&sides, topics.iter().flat_map(partitions_of).collect()).await;
+    for topic in &topics {
+        planned.add(&sides, topic, diverged_tails(&sides, topic, &prefixes)?);
+    }
+    planned.complete(&sides, &topics).await?;
+    let mut state = SourceState::default();
+    SourceReader { client: &mut steward.source(mirror).await?, mirror }.read_access(&mut state).await?;
+    planned.preview.notes.extend(state.remarks.problems);
+    Ok((planned, state.access))
 }
 
 /// Only a promotion lifts the epochs this far. Closer ones may have been assigned by both clusters, to different records.
@@ -82,50 +108,120 @@ pub async fn plan_truncation(
             "{reason}; delete the topic here, fail it over, or select the others with --topics"
         )));
     }
-    let planned = plan(&sides, &topics).await?;
-    // A leader also compares the last batch, so it notices a source that has rewritten its log within one epoch.
-    match topics.iter().zip(&planned.topics).find(|(_, planned)| planned.cuts.is_empty()) {
-        Some((topic, _)) => Err(refusal(format!(
-            "the leader epochs of topic {} show nothing to discard; resume without --truncate. If it stops again, {LOST_IN_EPOCH}",
-            topic.name
-        ))),
-        None => Ok(planned),
+    let (compacted, diverged): (Vec<_>, Vec<_>) = topics.iter().cloned().partition(|topic| {
+        topic.mirrored().and_then(|it| it.stop()).is_some_and(|stop| stop.kind() == MirrorStopKind::Compacted)
+    });
+    let mut planned = PlannedCuts::default();
+    let starts = list_offsets(&sides.local, &compacted, OffsetQuery::EARLIEST).await;
+    let ends = list_offsets(&sides.local, &compacted, OffsetQuery::LATEST).await;
+    for topic in &compacted {
+        let whole = partitions_of(topic).map(|at| {
+            Ok((at.partition, PermittedCut::WHOLE, listed(&at, starts.of(&at)?.offset, ends.of(&at)?.offset)))
+        });
+        planned.add(&sides, topic, whole.collect::<Result<_, ApiError>>()?);
+    }
+    let prefixes = common_prefixes(&sides, diverged.iter().flat_map(partitions_of).collect()).await;
+    for topic in &diverged {
+        let cuts = diverged_tails(&sides, topic, &prefixes)?;
+        // A leader also compares the last batch, so it notices a source that has rewritten its log within one epoch.
+        if cuts.is_empty() {
+            return Err(refusal(format!(
+                "the leader epochs of topic {} show nothing to discard; resume without --truncate. If it stops again, {LOST_IN_EPOCH}",
+                topic.name
+            )));
+        }
+        planned.add(&sides, topic, cuts);
+    }
+    planned.complete(&sides, &diverged).await?;
+    Ok(planned)
+}
+
+fn diverged_tails(
+    sides: &MirrorSides,
+    topic: &Arc<Topic>,
+    prefixes: &BTreeMap<TopicPartition, Result<Option<CommonPrefix>, ApiError>>,
+) -> Result<Vec<PlannedCut>, ApiError> {
+    let source = sides.source.image();
+    let mut cuts = Vec::new();
+    for at in partitions_of(topic) {
+        let prefix = prefixes.get(&at).cloned().transpose()?.flatten().ok_or_else(|| unknown_history(&at))?;
+        if prefix.end_offset >= prefix.local.end_offset {
+            continue;
+        }
+        // A follower that misses the cut could not tell the new records from the discarded ones.
+        if source.partition_by_name(&at.topic, at.partition).is_none_or(|it| it.leader_epoch.0 <= prefix.local.epoch) {
+            return Err(refusal(format!("{at}: {LOST_IN_EPOCH}")));
+        }
+        let cut = PermittedCut { from: Offset(prefix.end_offset), epoch_max: LeaderEpoch(prefix.local.epoch) };
+        cuts.push((at.partition, cut, listed(&at, prefix.end_offset, prefix.local.end_offset)));
+    }
+    Ok(cuts)
+}
+
+impl PlannedCuts {
+    /// A topic that cannot be cut does not hold up the others.
+    fn add(&mut self, sides: &MirrorSides, topic: &Topic, cuts: Vec<PlannedCut>) {
+        if let Err(error) = cuts.iter().try_for_each(|(index, cut, _)| check_cut(topic, *index, *cut)) {
+            return self.leave_out(&topic.name, &error.message, COPY_ANEW);
+        }
+        let source = sides.source.image();
+        self.topics.push(TopicTakeOver {
+            topic_id: topic.id,
+            source_epoch: source
+                .topic_by_name(&topic.name)
+                .and_then(|it| epochs(it).max())
+                .unwrap_or(LeaderEpoch::NONE),
+            cuts: cuts.iter().map(|(index, cut, _)| (*index, *cut)).collect(),
+        });
+        self.preview.topics.push(topic.name.to_string());
+        let discarded = cuts.into_iter().map(|(.., listed)| listed);
+        self.preview.cuts.extend(discarded.filter(|listed| listed.from_offset < listed.end_offset));
+    }
+
+    fn leave_out(&mut self, topic: &str, reason: &str, remedy: &str) {
+        let message = format!("topic {topic} is left as it is: {reason}");
+        self.preview.notes.push(on_topic(topic, remark("topic", message, remedy)));
+    }
+
+    /// Adds what these topics lose beside their tails: the records that the source has deleted, and commits.
+    async fn complete(&mut self, sides: &MirrorSides, topics: &[Arc<Topic>]) -> Result<(), ApiError> {
+        if let (true, Some(note)) = (self.topics.is_empty(), self.preview.notes.last()) {
+            return Err(refusal(format!("{}; {}", note.message, note.remedy)));
+        }
+        self.preview.topics.sort();
+        let is_planned =
+            |topic: &&Arc<Topic>| self.preview.topics.binary_search_by(|name| (**name).cmp(&*topic.name)).is_ok();
+        let topics = Vec::from_iter(topics.iter().filter(is_planned).cloned());
+        let starts = list_offsets(&sides.local, &topics, OffsetQuery::EARLIEST).await;
+        let ends = list_offsets(&sides.local, &topics, OffsetQuery::LATEST).await;
+        let source_starts = list_offsets(&sides.source, &topics, OffsetQuery::EARLIEST).await;
+        let cuts = self.preview.cuts.iter().map(|cut| (TopicPartition::new(&*cut.topic, cut.partition), cut.clone()));
+        let mut cuts = BTreeMap::from_iter(cuts);
+        let mut searched = Vec::new();
+        for at in topics.iter().flat_map(partitions_of) {
+            let cut = cuts.remove(&at);
+            let start = starts.of(&at)?.offset;
+            let end = cut.as_ref().map_or(ends.of(&at)?.offset, |cut| cut.from_offset);
+            let source_start = source_starts.of(&at).map_err(at_source)?.offset;
+            if start < source_start.min(end) {
+                self.preview.starts.push(listed(&at, start, source_start.min(end)));
+            }
+            let start = start.max(source_start);
+            searched.extend(cut.filter(|cut| start < cut.from_offset).map(|cut| (cut, start)));
+        }
+        let compacted = &sides.compacted_topics(&topics).await?;
+        let found = each(searched, |(cut, start)| async move {
+            uncommitted::find(sides, &cut, start, compacted.contains(&cut.topic)).await
+        });
+        for found in found.await {
+            self.preview.uncommitted.extend(found?);
+        }
+        Ok(())
     }
 }
 
-async fn plan(sides: &MirrorSides, topics: &[Arc<Topic>]) -> Result<PlannedCuts, ApiError> {
-    let partitions = Vec::from_iter(topics.iter().flat_map(partitions_of));
-    let prefixes = common_prefixes(sides, partitions).await?;
-    let source = sides.source.image();
-    let mut planned = PlannedCuts::default();
-    for topic in topics {
-        let mut cuts = Vec::<(PartitionIndex, _)>::new();
-        for at in partitions_of(topic) {
-            let Some(prefix) = prefixes.get(&at).filter(|it| it.end_offset < it.local.end_offset) else { continue };
-            // A follower that misses the cut could not tell the new records from the discarded ones.
-            if source
-                .partition_by_name(&at.topic, at.partition)
-                .is_none_or(|it| it.leader_epoch.0 <= prefix.local.epoch)
-            {
-                return Err(refusal(format!("{at}: {LOST_IN_EPOCH}")));
-            }
-            cuts.push((
-                at.partition,
-                PermittedCut { from: Offset(prefix.end_offset), epoch_max: LeaderEpoch(prefix.local.epoch) },
-            ));
-            planned.preview.cuts.push(MirrorCut {
-                topic: at.topic,
-                partition: at.partition.0,
-                from_offset: prefix.end_offset,
-                end_offset: prefix.local.end_offset,
-            });
-        }
-        let source_epoch =
-            source.topic_by_name(&topic.name).and_then(|it| epochs(it).max()).unwrap_or(LeaderEpoch::NONE);
-        planned.topics.push(TopicTakeOver { topic_id: topic.id, source_epoch, cuts });
-        planned.preview.topics.push(topic.name.to_string());
-    }
-    Ok(planned)
+fn listed(at: &TopicPartition, from_offset: i64, end_offset: i64) -> MirrorCut {
+    MirrorCut { topic: at.topic.clone(), partition: at.partition.0, from_offset, end_offset }
 }
 
 fn epochs(topic: &Topic) -> impl Iterator<Item = LeaderEpoch> {

@@ -3,9 +3,9 @@
 //! - `task`: the loops of one mirror, and its conditions in the log
 //! - `source`: reads the source's topics, configs, ACLs and quotas; `reconcile` passes them to the decider
 //! - `reports`: what the leaders of this cluster know; `status` judges it; `preview` describes a mirror before it exists
-//! - `sides`, `queries`: requests to the leaders of both clusters
+//! - `sides`, `queries`: requests to the leaders of both clusters; `starts` finds the records that only the source has
 //! - `source_groups`, `offsets`: the offsets of groups
-//! - `promote`, `cuts`, `verify`, `comparison`: the operations that end, reverse and check a mirror
+//! - `promote`, `cuts`, `uncommitted`, `verify`, `comparison`: the operations that end, reverse and check a mirror
 //!
 //! No request changes the source. Nothing here is durable: a new active controller reads both sides again.
 
@@ -21,8 +21,10 @@ pub mod reports;
 pub mod sides;
 pub mod source;
 mod source_groups;
+mod starts;
 pub mod status;
 mod task;
+mod uncommitted;
 pub mod verify;
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Copies the offsets of a source's groups to the coordinators of this cluster.
 //!
-//! An offset is clamped to the local high watermark, so that no consumer starts beyond the log. The coordinators guard the groups
-//! that consume here. Nothing is ever deleted: an offset that the source no longer has expires here by itself.
+//! An offset is clamped to the local high watermark, so that no consumer starts beyond the log. The coordinators guard the partitions
+//! that a group consumes here. Nothing is ever deleted: an offset that the source no longer has expires here by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_client::relay::{CoordinatorKey, LeaderAnswers, Relay, each, first_code};
 use odradek_common::time::Instant;
-use odradek_common::{ApiError, ErrorCode, TopicId, TopicIdPartition};
+use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirroredState};
 use odradek_metadata::{Image, Topic};
 use odradek_wire::alter_share_group_offsets_request::{
@@ -38,10 +38,10 @@ const OFFSET_BYTES: usize = 330;
 /// The outcome of one round.
 #[derive(Clone, Default, Debug)]
 pub struct OffsetsReport {
-    /// The groups whose offsets follow the source's.
+    /// The groups whose offsets follow the source's in some partition.
     pub group_count: usize,
-    /// The groups that consume in this cluster, and keep their own offsets.
-    pub local_groups: BTreeSet<String>,
+    /// By group: the source's offsets that were refused, because the group consumes these partitions in this cluster.
+    pub kept: BTreeMap<String, GroupPositions>,
     /// A group, or an empty name, with a sentence.
     pub problems: Vec<(String, String)>,
 }
@@ -106,7 +106,9 @@ impl OffsetCopier {
             self.resend(now);
         }
         sides.refresh(mirror, topics).await?;
-        let read = SourceGroupReader::new(sides, topics, false).read(&mirror.groups, self.known_groups()).await?;
+        let read = SourceGroupReader::new(sides, &sides.source, topics, false)
+            .read(&mirror.groups, self.known_groups())
+            .await?;
         let unread = BTreeSet::from_iter(read.problems.iter().map(|(group, _)| group));
         self.groups.retain(|group, _| read.groups.contains_key(group) || unread.contains(group));
         sides.renew();
@@ -135,21 +137,29 @@ impl OffsetCopier {
         ends: &LeaderAnswers<PartitionOffset>,
     ) -> OffsetsReport {
         let copies = self.plan(mirror, read, &arrived_logs(&local.image(), ends));
-        let mut local_groups = BTreeSet::new();
+        let mut kept = BTreeMap::<String, GroupPositions>::new();
         let mut failures = BTreeMap::new();
         for (outcome, copy) in each(copies, |copy| async move { (copy.send(local).await, copy) }).await {
             match outcome {
-                Ok(()) => self.groups.entry(copy.group).or_default().accepted.extend(copy.positions),
-                Err(error) if is_in_use(error.code) => _ = local_groups.insert(copy.group),
+                Ok(refused) => {
+                    let (refused, accepted): (Vec<_>, Vec<_>) =
+                        copy.positions.into_iter().partition(|(at, _)| refused.contains(at));
+                    if !refused.is_empty() {
+                        kept.entry(copy.group.clone()).or_default().extend(refused);
+                    }
+                    self.groups.entry(copy.group).or_default().accepted.extend(accepted);
+                }
                 Err(error) => _ = failures.insert(copy.group, error.message),
             }
         }
-        let follows = |group: &&String| !local_groups.contains(*group) && !failures.contains_key(*group);
-        let group_count = read.groups.keys().filter(follows).count();
+        let followed = read.groups.iter().filter(|(name, group)| {
+            kept.get(*name).is_none_or(|kept| kept.len() < group.positions.len()) && !failures.contains_key(*name)
+        });
+        let group_count = followed.count();
         let failures = failures.iter().map(|(group, reason)| {
             (group.clone(), format!("the offsets of group {group} cannot be committed here: {reason}"))
         });
-        OffsetsReport { group_count, local_groups, problems: read.problems.iter().cloned().chain(failures).collect() }
+        OffsetsReport { group_count, kept, problems: read.problems.iter().cloned().chain(failures).collect() }
     }
 
     fn plan(
@@ -205,16 +215,27 @@ impl ArrivedLog {
 }
 
 impl GroupCopy {
-    async fn send(&self, local: &Relay) -> Result<(), ApiError> {
+    /// Returns the partitions in which the group keeps its own offsets.
+    async fn send(&self, local: &Relay) -> Result<BTreeSet<TopicIdPartition>, ApiError> {
+        let mut kept = BTreeSet::from_iter(self.positions.iter().map(|(at, _)| *at));
         let key = CoordinatorKey::Group(&self.group);
         let code = if self.is_share {
             let request = self.alter_request(&local.image());
             alter_code(&local.ask_coordinator(key, ALTER_SHARE_OFFSETS, &request, alter_code).await?.response)
         } else {
-            commit_code(&local.ask_coordinator(key, OFFSET_COMMIT, &self.commit_request(), commit_code).await?.response)
+            let response =
+                local.ask_coordinator(key, OFFSET_COMMIT, &self.commit_request(), commit_code).await?.response;
+            for topic in &response.topics {
+                for accepted in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
+                    let partition = PartitionIndex(accepted.partition_index);
+                    kept.remove(&TopicIdPartition { topic_id: topic.topic_id, partition });
+                }
+            }
+            commit_code(&response)
         };
         match code {
-            ErrorCode::None => Ok(()),
+            ErrorCode::None => Ok(BTreeSet::new()),
+            code if is_in_use(code) => Ok(kept),
             ErrorCode::OffsetMetadataTooLarge => {
                 Err(ApiError::new(code, "raise offset.metadata.max.bytes to the source's value"))
             }

@@ -2,6 +2,8 @@
 //!
 //! The decisions of a running mirror are taken on a copy of the decider, so the preview has no rules of its own.
 
+mod tiered;
+
 use std::collections::BTreeSet;
 
 use odradek_client::cluster::users;
@@ -9,7 +11,7 @@ use odradek_client::kafka::BrokerClient;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::some_of;
 use odradek_common::ApiError;
-use odradek_controller_core::mirrors::SourceTopic;
+use odradek_controller_core::mirrors::{SourceAccess, SourceTopic};
 use odradek_controller_core::{Context, Decider};
 use odradek_metadata::mirrors::{Mirror, MirrorEntries, MirrorId, NamePatterns};
 use odradek_proto::admin::{CreateMirrorResponse, MirrorRemark, PlannedMirrorTopic, SourceGrant};
@@ -27,7 +29,7 @@ const REHEARSALS_MAX: usize = 6;
 impl MirrorSteward {
     pub async fn preview(&self, mirror: &Mirror) -> Result<CreateMirrorResponse, ApiError> {
         let client = &mut self.source(mirror).await?;
-        let SourceState { topics, acls, quotas, mut remarks, .. } =
+        let SourceState { topics, access: SourceAccess { acls, quotas }, mut remarks, .. } =
             SourceReader { client, mirror }.read(&self.local()).await?;
         let for_groups = &mut client.sibling();
         let (planned, group_count) =
@@ -108,8 +110,12 @@ async fn sized(
         name: topic.name.clone(),
         partitions: topic.partitions,
         bytes: bytes(&topic.name),
+        tiered_offsets: (!tiered::is_tiered(topic)).then_some(0),
+        tiered_bytes: (!tiered::is_tiered(topic)).then_some(0),
     };
-    Ok(topics.iter().map(planned).collect())
+    let mut planned = Vec::from_iter(topics.iter().map(planned));
+    tiered::estimate(&client.world, metadata.clone(), &mut planned).await;
+    Ok(planned)
 }
 
 async fn group_count(client: &mut BrokerClient, patterns: &NamePatterns) -> Option<i32> {

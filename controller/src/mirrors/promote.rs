@@ -1,14 +1,10 @@
-//! Waits until mirrored topics can become writable without a loss, and names what it waits for.
+//! Watches both clusters until mirrored topics can become writable without a loss.
 //!
-//! 1. The source is quiet: its log ends and committed offsets have not changed for some time.
-//! 2. Topics, partitions, configs and ACLs have followed.
-//! 3. The local high watermarks equal the source's ends, in the same history, and no transaction is open.
-//! 4. The coordinators have the last offsets.
-//! 5. The source's ends are still the same.
-//!
-//! The caller then decides the promotion in one batch of the metadata. Nothing keeps a producer from writing to the source
-//! afterwards, because a mirror never changes its source. The mirror's status reports such records.
+//! This module waits and reads, `facts` collects the rest, the core's `readiness` judges, and `findings` has the words. The caller then
+//! decides the promotion in one batch of the metadata. Nothing keeps a producer from writing to the source afterwards, because a mirror
+//! never changes its source. The mirror's status reports such records.
 
+mod facts;
 mod failover;
 mod findings;
 
@@ -19,16 +15,16 @@ use odradek_client::relay::LeaderAnswers;
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_common::time::Instant;
 use odradek_common::{ApiError, ErrorCode, Offset, TopicId, TopicPartition};
-use odradek_metadata::mirrors::{Mirror, NamePatterns, is_pattern};
-use odradek_metadata::{ConfigResource, Image, Topic};
+use odradek_controller_core::mirrors::readiness::{PromotionScope, SourceFacts};
+use odradek_metadata::mirrors::{Mirror, NamePatterns};
+use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::MirrorRemark;
 
 pub use self::findings::PromotionFindings;
 use super::MirrorSteward;
 use super::offsets::OffsetsReport;
-use super::queries::common_prefixes;
-use super::reports::PartitionReports;
-use super::sides::{LAST_STABLE, MirrorSides, at_source, list_offsets, partitions_of};
+use super::remarks::MirrorRemarks;
+use super::sides::{MirrorSides, list_offsets, partitions_of};
 use super::source_groups::{SourceGroupReader, SourceGroups};
 
 /// A change at the source starts the quiet time again, at most this much too late.
@@ -43,6 +39,7 @@ pub struct MirrorPromoter {
     pub mirror: Arc<Mirror>,
     /// Empty: all topics.
     pub selection: NamePatterns,
+    pub accepts_differences: bool,
     pub quiet: Duration,
     /// From then on, the first obstacle ends the wait.
     pub wait_until: Instant,
@@ -71,6 +68,14 @@ struct SourceObservation {
     offsets: OffsetsReport,
 }
 
+/// The result of one attempt.
+struct SourceReading {
+    facts: SourceFacts,
+    ends: Vec<(TopicId, Vec<Offset>)>,
+    group_count: usize,
+    notes: Vec<MirrorRemark>,
+}
+
 impl MirrorPromoter {
     /// Returns without obstacles as soon as the promotion is safe.
     pub async fn await_readiness(mut self) -> Result<PromotionOutlook, ApiError> {
@@ -81,18 +86,22 @@ impl MirrorPromoter {
         let mut sides = self.steward.sides(&self.mirror).await?;
         let mut quiet_since = None;
         loop {
-            let mirror = self.steward.image().mirror(self.mirror.id).cloned();
-            self.mirror =
-                mirror.ok_or_else(|| ApiError::new(ErrorCode::ResourceNotFound, "The mirror has been deleted."))?;
-            let mut outlook = PromotionOutlook::default();
-            outlook.obstacles.add_halts(&self.mirror, &self.topics());
-            if outlook.obstacles.is_empty()
-                && let Err(error) = self.attempt(&mut sides, &mut quiet_since, &mut outlook).await
-            {
-                outlook.obstacles.add("unknown", error.message);
-            }
-            if outlook.obstacles.is_empty() || world.instant() >= self.wait_until {
-                outlook.warnings.add_gaps(&self.topics());
+            let image = self.renew()?;
+            let reading = if self.scope(&image).halts().is_empty() {
+                self.attempt(&mut sides, &mut quiet_since).await.map_err(|error| error.message)
+            } else {
+                Err("the mirror has just been resumed".to_owned())
+            };
+            let image = self.renew()?;
+            let scope = self.scope(&image);
+            let verdict = scope.judge(reading.as_ref().map(|reading| &reading.facts).map_err(String::as_str));
+            if verdict.obstacles.is_empty() || world.instant() >= self.wait_until {
+                let mut outlook = PromotionOutlook::of(verdict, &self.mirror);
+                if let Ok(reading) = reading {
+                    outlook.ends = reading.ends;
+                    outlook.group_count = reading.group_count;
+                    outlook.warnings.add_notes(&scope, &reading.notes);
+                }
                 return Ok(outlook);
             }
             let quiet_for =
@@ -101,15 +110,22 @@ impl MirrorPromoter {
         }
     }
 
-    fn selects(&self, topic: &str) -> bool {
-        self.selection.is_empty() || self.selection.matches(topic)
+    /// Reads the mirror anew, and returns the image that has it.
+    fn renew(&mut self) -> Result<Image, ApiError> {
+        let image = self.steward.image();
+        let mirror = image.mirror(self.mirror.id).cloned();
+        self.mirror =
+            mirror.ok_or_else(|| ApiError::new(ErrorCode::ResourceNotFound, "The mirror has been deleted."))?;
+        Ok(image)
     }
 
-    /// The selected topics that are not promoted yet.
+    fn scope<'a>(&'a self, image: &'a Image) -> PromotionScope<'a> {
+        let Self { mirror, selection, accepts_differences, .. } = self;
+        PromotionScope { image, mirror, selection, accepts_differences: *accepts_differences }
+    }
+
     fn topics(&self) -> Vec<Arc<Topic>> {
-        let image = self.steward.image();
-        let topics = image.topics_of_mirror(self.mirror.id).map(|(topic, _)| topic);
-        topics.filter(|topic| topic.mirrored().is_some() && self.selects(&topic.name)).cloned().collect()
+        self.scope(&self.steward.image()).topics()
     }
 
     /// Watches the source until it has been quiet or has changed. `quiet_since` is its first observation in the present state.
@@ -117,15 +133,11 @@ impl MirrorPromoter {
         &self,
         sides: &mut MirrorSides,
         quiet_since: &mut Option<SourceObservation>,
-        outlook: &mut PromotionOutlook,
-    ) -> Result<(), ApiError> {
+    ) -> Result<SourceReading, ApiError> {
         let world = &self.steward.world;
         let first = match quiet_since.take() {
             Some(first) => first,
-            None => {
-                self.steward.copier(self.mirror.id).lock().await.resend(world.instant());
-                self.observe(sides).await?
-            }
+            None => self.observe(sides, false).await?,
         };
         let due = first.read_at + self.quiet;
         // An observation in between must not delay the last one.
@@ -133,35 +145,37 @@ impl MirrorPromoter {
         let mut changed = None;
         while !self.is_preview && changed.is_none() && world.instant() + step < due {
             world.sleep(OBSERVATION_INTERVAL).await;
-            let next = self.observe(sides).await?;
-            outlook.obstacles.add_changes(&first, &next);
-            changed = Some(next).filter(|_| !outlook.obstacles.is_empty());
+            changed = Some(self.observe(sides, false).await?).filter(|next| next.differs_from(&first));
         }
-        let (last, problems) = match changed {
-            Some(last) => (last, Vec::new()),
+        let (last, remarks) = match changed {
+            Some(last) => (last, MirrorRemarks::default()),
             None => {
                 world.clock.sleep_until(due).await;
-                let (last, problems) = futures::join!(self.observe(sides), self.steward.reconcile(&self.mirror));
-                (last.inspect(|last| outlook.obstacles.add_changes(&first, last))?, problems?)
+                let (last, remarks) = futures::join!(self.observe(sides, true), self.steward.reconcile(&self.mirror));
+                (last?, remarks?)
             }
         };
-        let is_quiet = outlook.obstacles.is_empty();
-        self.check_topics(sides, &last, problems, &mut outlook.obstacles);
-        self.check_logs(sides, &first, &last, &mut outlook.obstacles).await?;
-        outlook.add_groups(&last, &self.steward.image());
-        self.check_names(&last, outlook);
-        outlook.ends = ends_by_topic(&last.topics, |_, at| last.source_ends.of(at).ok().map(|end| end.offset));
-        *quiet_since = Some(if is_quiet { first } else { last });
-        Ok(())
+        let reading = SourceReading {
+            facts: facts::gather(sides, &self.mirror, &first, &last, remarks.problems).await,
+            ends: ends_by_topic(&last.topics, |_, at| last.source_ends.of(at).ok().map(|end| end.offset)),
+            group_count: last.offsets.group_count,
+            notes: remarks.notes,
+        };
+        *quiet_since = Some(if last.differs_from(&first) { last } else { first });
+        Ok(reading)
     }
 
-    async fn observe(&self, sides: &mut MirrorSides) -> Result<SourceObservation, ApiError> {
+    /// `is_last`: all offsets are sent again, because only a refusal shows that a group has begun to consume here.
+    async fn observe(&self, sides: &mut MirrorSides, is_last: bool) -> Result<SourceObservation, ApiError> {
         let copier = self.steward.copier(self.mirror.id);
         let mut copier = copier.lock().await;
         let topics = self.topics();
         let began = sides.world.instant();
+        if is_last {
+            copier.resend(began);
+        }
         sides.refresh(&self.mirror, &topics).await?;
-        let reader = SourceGroupReader::new(sides, &topics, true);
+        let reader = SourceGroupReader::new(sides, &sides.source, &topics, true);
         let (source_ends, groups) = futures::join!(
             list_offsets(&sides.source, &topics, OffsetQuery::LATEST),
             reader.read(&self.mirror.groups, copier.known_groups())
@@ -174,122 +188,25 @@ impl MirrorPromoter {
         sides.renew();
         Ok(SourceObservation { topics, began, read_at, source_ends, local_ends, groups, offsets })
     }
-
-    fn check_topics(
-        &self,
-        sides: &MirrorSides,
-        last: &SourceObservation,
-        problems: Vec<MirrorRemark>,
-        obstacles: &mut PromotionFindings,
-    ) {
-        for problem in problems.into_iter().filter(|it| it.topic.is_empty() || self.selects(&it.topic)) {
-            let separator = if problem.remedy.is_empty() { "" } else { "; " };
-            obstacles.add("incomplete", format!("{}{separator}{}", problem.message, problem.remedy)).topic =
-                problem.topic;
-        }
-        let source = sides.source.image();
-        for topic in self.topics() {
-            let count =
-                topic.partition_count().max(source.topic_by_name(&topic.name).map_or(0, |it| it.partition_count()));
-            let is_observed = last.local_ends.partitions.contains_key(&TopicPartition::new(&*topic.name, count - 1));
-            let (kind, message) = match sides.unknown_topics.get(&topic.name) {
-                Some(error) => ("unknown", error.message.clone()),
-                None if is_observed => continue,
-                None => ("incomplete", format!("topic {} has new partitions that are not copied yet", topic.name)),
-            };
-            obstacles.add(kind, message).topic = topic.name.to_string();
-        }
-    }
-
-    /// A source hides the topics and groups that the mirror may not describe.
-    fn check_names(&self, last: &SourceObservation, outlook: &mut PromotionOutlook) {
-        const HINT: &str = "check the names, and the mirror's permissions at the source";
-        let Mirror { id, topics, groups, .. } = &*self.mirror;
-        let image = self.steward.image();
-        if image.topics_of_mirror(*id).next().is_none() {
-            outlook.obstacles.add("incomplete", format!("the mirror has no topic; {HINT}"));
-        }
-        let is_named = |text: &&String| self.selection.is_empty() && !is_pattern(text);
-        for name in topics.texts().filter(is_named).filter(|name| image.topic_id(name).is_none()) {
-            outlook.warnings.add("missing", format!("topic {name} is not copied; {HINT}")).topic = name.clone();
-        }
-        if !groups.is_empty() && !last.topics.is_empty() && last.groups.groups.is_empty() {
-            let message = "the source shows no group with offsets in these topics; it hides those that the mirror may not describe";
-            outlook.warnings.add("offsets", message.to_owned());
-            return;
-        }
-        for name in groups.texts().filter(is_named).filter(|name| !last.groups.groups.contains_key(*name)) {
-            outlook.warnings.add("offsets", format!("group {name} has no offsets in these topics; {HINT}")).group =
-                name.clone();
-        }
-    }
-
-    async fn check_logs(
-        &self,
-        sides: &MirrorSides,
-        first: &SourceObservation,
-        last: &SourceObservation,
-        obstacles: &mut PromotionFindings,
-    ) -> Result<(), ApiError> {
-        let topics = &last.topics;
-        let (stable, starts, reports) = futures::join!(
-            list_offsets(&sides.source, topics, LAST_STABLE),
-            list_offsets(&sides.local, topics, OffsetQuery::EARLIEST),
-            PartitionReports::read(&sides.local, self.mirror.id)
-        );
-        obstacles.add_writers(first, last, &reports);
-        for topic in topics.iter().filter(|topic| !sides.unknown_topics.contains_key(&topic.name)) {
-            for at in partitions_of(topic) {
-                let checked = obstacles.add_arrears(&at, last, &stable, reports.of(topic, at.partition));
-                checked.unwrap_or_else(|error| _ = obstacles.add_at("unknown", &at, error.message));
-            }
-        }
-        if !obstacles.is_empty() {
-            return Ok(());
-        }
-        let offset = |ends: &LogEnds, at: &TopicPartition| ends.of(at).map(|end| end.offset).ok();
-        let filled = Vec::from_iter(
-            topics.iter().flat_map(partitions_of).filter(|at| offset(&starts, at) < offset(&last.local_ends, at)),
-        );
-        for (at, prefix) in common_prefixes(sides, filled).await? {
-            if prefix.end_offset < prefix.local.end_offset {
-                obstacles.add_at(
-                    "stopped",
-                    &at,
-                    format!("{at} differs from the source from offset {} on", prefix.end_offset),
-                );
-            }
-        }
-        let ends = list_offsets(&sides.source, topics, OffsetQuery::LATEST).await;
-        topics.iter().flat_map(partitions_of).try_for_each(|at| ends.of(&at).map(drop).map_err(at_source))?;
-        obstacles.add_writes(&last.source_ends, &ends);
-        Ok(())
-    }
 }
 
-impl PromotionOutlook {
-    fn add_groups(&mut self, last: &SourceObservation, image: &Image) {
-        self.group_count = last.offsets.group_count;
-        for (group, problem) in &last.offsets.problems {
-            self.obstacles.add("offsets", problem.clone()).group = group.clone();
-        }
-        for group in &last.offsets.local_groups {
-            let message = format!("group {group} has consumed in this cluster, and keeps its own offsets");
-            self.warnings.add("local_group", message).group = group.clone();
-        }
-        for (group, _) in last.groups.groups.iter().filter(|(_, group)| group.has_members) {
-            let message =
-                format!("group {group} has members at the source; what they commit after the promotion is not copied");
-            self.warnings.add("source_members", message).group = group.clone();
-        }
-        let has_configs =
-            |group: &str| image.resource_configs(&ConfigResource::group(group)).is_some_and(|own| !own.is_empty());
-        for (group, _) in last.groups.groups.iter().filter(|(name, group)| group.is_share && !has_configs(name)) {
-            let message = format!(
-                "the configs of share group {group} are not copied; if it has dead letters or delays, set them here first"
-            );
-            self.warnings.add("group_configs", message).group = group.clone();
-        }
+impl SourceObservation {
+    fn source_end(&self, at: &TopicPartition) -> Option<i64> {
+        Some(self.source_ends.partitions.get(at)?.as_ref().ok()?.offset)
+    }
+
+    /// Whether the quiet time starts again. Each such change is an obstacle.
+    fn differs_from(&self, first: &Self) -> bool {
+        let is_written = |at| self.source_end(at).is_some_and(|end| first.source_end(at) != Some(end));
+        self.source_ends.partitions.keys().any(is_written)
+            || self.groups.groups.keys().any(|group| self.has_commit_since(first, group))
+    }
+
+    /// The metadata of an offset may change without a consumer's progress, and the last one is copied in any case.
+    fn has_commit_since(&self, first: &Self, group: &str) -> bool {
+        let former = |at| Some(first.groups.groups.get(group)?.positions.get(at)?.offset);
+        let mut positions = self.groups.groups.get(group).into_iter().flat_map(|group| &group.positions);
+        positions.any(|(at, position)| former(at) != Some(position.offset))
     }
 }
 

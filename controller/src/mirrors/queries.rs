@@ -25,6 +25,14 @@ pub struct BatchesQuery {
     pub offset: i64,
     /// Kafka applies the isolation to a whole request, so all of its queries must agree.
     pub reads_committed: bool,
+    /// The first batch of a response may be larger.
+    pub bytes_max: i32,
+}
+
+impl BatchesQuery {
+    pub fn at(offset: i64) -> Self {
+        Self { offset, reads_committed: false, bytes_max: FETCH_PARTITION_BYTES }
+    }
 }
 
 #[derive(Clone, Default)]
@@ -48,7 +56,7 @@ impl LeaderQuery for BatchesQuery {
             let partitions = queries.into_iter().map(|(partition, query)| FetchPartition {
                 partition,
                 fetch_offset: query.offset,
-                partition_max_bytes: FETCH_PARTITION_BYTES,
+                partition_max_bytes: query.bytes_max,
                 ..Default::default()
             });
             request.topics.push(FetchTopic { topic, partitions: partitions.collect(), ..Default::default() });
@@ -118,35 +126,46 @@ pub struct CommonPrefix {
     pub local: EpochAnswer,
 }
 
-/// Walks down the epochs of both logs until they agree on one, as a follower does (KIP-279).
+/// Walks down the epochs of both logs until they agree on one, as a follower does (KIP-279). `None`: the source knows no epoch of the
+/// local log, as for messages from before Kafka 0.11.
 pub async fn common_prefixes(
     sides: &MirrorSides,
     partitions: Vec<TopicPartition>,
-) -> Result<BTreeMap<TopicPartition, CommonPrefix>, ApiError> {
+) -> BTreeMap<TopicPartition, Result<Option<CommonPrefix>, ApiError>> {
     let image = sides.local.image();
     let current =
         |at: &TopicPartition| image.partition_by_name(&at.topic, at.partition).map_or(-1, |it| it.leader_epoch.0);
     let mut left = BTreeMap::from_iter(partitions.iter().map(|at| (at.clone(), EpochQuery(current(at)))));
-    let mut prefixes = BTreeMap::new();
+    let mut prefixes = BTreeMap::<_, Result<Option<CommonPrefix>, ApiError>>::new();
     while !left.is_empty() {
         let here = sides.local.ask_leaders(left.clone()).await;
         let known =
             here.partitions.iter().filter_map(|(at, own)| Some((at.clone(), EpochQuery(own.as_ref().ok()?.epoch))));
         let there = sides.source.ask_leaders(known.collect()).await;
         for (at, EpochQuery(asked)) in std::mem::take(&mut left) {
-            let local = here.of(&at)?;
-            let source = there.of(&at).map_err(at_source)?;
-            if local.end_offset < 0 || source.end_offset < 0 || source.epoch > local.epoch || local.epoch > asked {
-                let message =
-                    format!("{at}: the leader epochs do not show which records the source and this cluster share");
-                return Err(ApiError::new(ErrorCode::UnknownLeaderEpoch, message));
-            }
-            let prefix = prefixes.entry(at.clone()).or_insert(CommonPrefix { end_offset: local.end_offset, local });
-            prefix.end_offset = prefix.end_offset.min(local.end_offset).min(source.end_offset);
-            if source.epoch < local.epoch {
-                left.insert(at, EpochQuery(source.epoch));
-            }
+            let former = prefixes.remove(&at).and_then(Result::ok).flatten();
+            let answers = here.of(&at).and_then(|local| Ok((local, there.of(&at).map_err(at_source)?)));
+            let prefix = answers.and_then(|(local, source)| {
+                if local.end_offset >= 0 && source.end_offset < 0 && former.is_none() {
+                    return Ok(None);
+                }
+                if local.end_offset < 0 || source.end_offset < 0 || source.epoch > local.epoch || local.epoch > asked {
+                    return Err(unknown_history(&at));
+                }
+                if source.epoch < local.epoch {
+                    left.insert(at.clone(), EpochQuery(source.epoch));
+                }
+                let prefix = former.unwrap_or(CommonPrefix { end_offset: local.end_offset, local });
+                let end_offset = prefix.end_offset.min(local.end_offset).min(source.end_offset);
+                Ok(Some(CommonPrefix { end_offset, ..prefix }))
+            });
+            prefixes.insert(at, prefix);
         }
     }
-    Ok(prefixes)
+    prefixes
+}
+
+pub fn unknown_history(at: &TopicPartition) -> ApiError {
+    let message = format!("{at}: the leader epochs do not show which records the source and this cluster share");
+    ApiError::new(ErrorCode::UnknownLeaderEpoch, message)
 }

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::relay::Relay;
 use odradek_common::{ApiError, ErrorCode};
-use odradek_controller_core::mirrors::{MirrorFinding, MirrorNote, SourceTopic};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorNote, SourceAccess, SourceTopic};
 use odradek_controller_core::{Context, Decider, Decision};
 use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind};
-use odradek_proto::admin::MirrorRemark;
 
 use super::remarks::{MirrorRemarks, remark};
 use super::source::{SourceError, SourceReader, SourceState};
@@ -25,8 +24,8 @@ const DECISIONS_PER_LIST_MAX: usize = 100;
 pub(super) type FollowDecision = Decision<Result<Vec<MirrorNote>, ApiError>>;
 
 impl MirrorSteward {
-    /// Makes topics, partitions, configs, ACLs and quotas follow the source now. Returns the problems that remain.
-    pub async fn reconcile(&self, mirror: &Mirror) -> Result<Vec<MirrorRemark>, ApiError> {
+    /// Makes topics, partitions, configs, ACLs and quotas follow the source now. Returns what remains.
+    pub async fn reconcile(&self, mirror: &Mirror) -> Result<MirrorRemarks, ApiError> {
         Ok(self.reconcile_with(mirror, &mut self.source(mirror).await?, &self.local()).await)
     }
 
@@ -35,7 +34,7 @@ impl MirrorSteward {
         mirror: &Mirror,
         client: &mut BrokerClient,
         local: &Relay,
-    ) -> Vec<MirrorRemark> {
+    ) -> MirrorRemarks {
         let memory = self.memory(mirror.id);
         let _turn = memory.reconciling.lock().await;
         let state = SourceReader { client, mirror }.read(local).await;
@@ -49,11 +48,11 @@ impl MirrorSteward {
             MirrorRemarks::of_problem(remark("unknown", message, "`odradek status` shows the controllers"))
         });
         memory.knowledge.lock().source = Some(remarks.clone());
-        remarks.problems
+        remarks
     }
 
     async fn follow(&self, mirror: &Mirror, state: SourceState) -> Result<MirrorRemarks, ApiError> {
-        let SourceState { topics, losses, acls, quotas, mut remarks } = state;
+        let SourceState { topics, losses, access: SourceAccess { acls, quotas }, mut remarks } = state;
         self.note_findings(mirror, losses).await?;
         // ACLs come before the topics that they protect. Those that the source does not show hold up no topic.
         if let Some(acls) = acls {

@@ -42,6 +42,12 @@ impl MirrorRemarks {
     }
 }
 
+/// Says what a reversal does to an ACL or a quota.
+pub fn of_take_over(MirrorNote { kind, subject, reason }: MirrorNote) -> MirrorRemark {
+    let (kind, noun) = if kind == MirrorNoteKind::Acl { ("acl", "ACL") } else { ("quota", "quota") };
+    remark(kind, format!("{noun} {subject} {reason}"), "")
+}
+
 /// `admin.proto` lists the kinds.
 pub fn remark(kind: &str, message: impl AsRef<str>, remedy: impl Into<String>) -> MirrorRemark {
     let message = shortened(message.as_ref(), MESSAGE_BYTES_MAX);

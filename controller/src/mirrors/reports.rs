@@ -67,14 +67,19 @@ impl PartitionReports {
 
 fn finding(report: &MirrorPartitionReport, cut: Option<PermittedCut>) -> Option<MirrorFindingKind> {
     let index = PartitionIndex(report.partition);
+    if cut == Some(PermittedCut::WHOLE) && report.is_emptied {
+        return Some(MirrorFindingKind::CutDone(index));
+    }
     let Some(trouble) = &report.trouble else {
+        let cut = cut.filter(|cut| *cut != PermittedCut::WHOLE);
         // The high watermark passes the cut only when all replicas in sync have made it. Until then another leader needs it.
         let is_done = report.agrees && report.high_watermark > cut?.from.0;
         return is_done.then_some(MirrorFindingKind::CutDone(index));
     };
     match trouble.kind() {
         MirrorTroubleKind::Diverged => {
-            Some(MirrorFindingKind::Stop(MirrorStopKind::Diverged, format!("partition {index}: {}", trouble.message)))
+            let kind = if trouble.misses_deletions { MirrorStopKind::Compacted } else { MirrorStopKind::Diverged };
+            Some(MirrorFindingKind::Stop(kind, format!("partition {index}: {}", trouble.message)))
         }
         MirrorTroubleKind::Overtaken => {
             Some(MirrorFindingKind::Gap(index, Offset(trouble.from_offset)..Offset(trouble.to_offset)))

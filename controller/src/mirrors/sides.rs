@@ -112,20 +112,35 @@ impl MirrorSides {
 
     /// The topics that either side compacts. A source that refuses to tell counts as equal to this cluster.
     pub async fn compacted_topics(&self, topics: &[Arc<Topic>]) -> Result<BTreeSet<String>, ApiError> {
-        let resources = topics.iter().map(|topic| DescribeConfigsResource {
-            resource_type: ConfigResourceType::Topic as i8,
-            resource_name: (&*topic.name).into(),
-            configuration_keys: Some(vec!["cleanup.policy".into()]),
-            ..Default::default()
-        });
-        let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-        let mut results = self.local.ask_any(DESCRIBE_CONFIGS, &request).await?.results;
-        results.extend(self.source.ask_any(DESCRIBE_CONFIGS, &request).await.map_err(at_source)?.results);
-        results.retain(|it| {
-            it.configs.iter().filter_map(|config| config.value.as_ref()).any(|policy| policy.contains("compact"))
-        });
-        Ok(results.into_iter().map(|result| result.resource_name.into()).collect())
+        let names = Vec::from_iter(topics.iter().map(|topic| &*topic.name));
+        let here = topic_configs(&self.local, &names, &["cleanup.policy"]).await?;
+        let there = topic_configs(&self.source, &names, &["cleanup.policy"]).await.map_err(at_source)?;
+        let compacted = here.into_iter().chain(there).filter(|(_, policy)| policy.contains("compact"));
+        Ok(compacted.map(|((topic, _), _)| topic).collect())
     }
+}
+
+/// The values in force at one side, by the names of the topic and of the config. A refused topic has none.
+pub async fn topic_configs(
+    side: &Relay,
+    topics: &[&str],
+    names: &[&str],
+) -> Result<BTreeMap<(String, String), String>, ApiError> {
+    let resources = topics.iter().map(|topic| DescribeConfigsResource {
+        resource_type: ConfigResourceType::Topic as i8,
+        resource_name: (*topic).into(),
+        configuration_keys: Some(names.iter().map(|name| (*name).into()).collect()),
+        ..Default::default()
+    });
+    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+    let mut values = BTreeMap::new();
+    for result in side.ask_any(DESCRIBE_CONFIGS, &request).await?.results {
+        for config in result.configs.iter().filter(|config| names.contains(&config.name.as_str())) {
+            let key = (result.resource_name.to_string(), config.name.to_string());
+            values.extend(config.value.as_ref().map(|value| (key, value.to_string())));
+        }
+    }
+    Ok(values)
 }
 
 pub fn partitions_of(topic: &Arc<Topic>) -> impl Iterator<Item = TopicPartition> {

@@ -4,6 +4,7 @@
 //! all brokers say so twice.
 
 mod configs;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,9 +14,8 @@ use odradek_client::cluster::{acls, quotas};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::{AttemptFailure, BrokerClient};
 use odradek_client::relay::Relay;
-use odradek_common::security::{AclBinding, QuotaEntity, QuotaKey};
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, TopicId};
-use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceTopic};
+use odradek_controller_core::mirrors::{MirrorFinding, MirrorFindingKind, SourceAccess, SourceTopic};
 use odradek_metadata::mirrors::{Mirror, MirrorStopKind, MirroredState, is_pattern, matches_pattern};
 use odradek_metadata::{Image, Topic};
 use odradek_proto::admin::MirrorRemark;
@@ -30,8 +30,6 @@ const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Version 4 is the first one that does not create the topics that it names.
 const METADATA: (i16, i16) = (4, 12);
-/// Kafka 2.4 has added this version.
-const OLDEST_METADATA: i16 = 9;
 
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
@@ -39,6 +37,8 @@ pub enum SourceError {
     Silent(String),
     #[error("the source refuses the mirror: {0}")]
     Refused(String),
+    #[error("the source lacks requests that a mirror needs: {0}")]
+    Unsupported(String),
     #[error("the source is another cluster now: its addresses lead to {found}, and the mirror copies {expected}")]
     OtherCluster { found: String, expected: Arc<str> },
 }
@@ -65,6 +65,7 @@ impl SourceError {
         match self {
             Self::Silent(_) => "check that it runs, and that this cluster's controllers and brokers reach its brokers",
             Self::Refused(_) => "check the source's listener and user, and the settings in --source-config",
+            Self::Unsupported(_) => "upgrade it; Kafka has them from 2.4 on at the latest",
             Self::OtherCluster { .. } => "check the addresses in --source",
         }
     }
@@ -77,9 +78,7 @@ pub(super) struct SourceState {
     pub topics: Vec<SourceTopic>,
     /// The mirrored topics that the source no longer has.
     pub losses: Vec<MirrorFinding>,
-    /// `None`: unknown, or not wanted.
-    pub acls: Option<Vec<AclBinding>>,
-    pub quotas: Option<Vec<(QuotaEntity, QuotaKey, f64)>>,
+    pub access: SourceAccess,
     pub remarks: MirrorRemarks,
 }
 
@@ -92,9 +91,7 @@ impl SourceReader<'_> {
     /// Returns the id of the cluster at the mirror's addresses. It must be the mirror's, if that has one already.
     pub async fn identify(&mut self) -> Result<Arc<str>, SourceError> {
         let id = self.metadata(Some(&[])).await?.cluster_id.filter(|id| !id.is_empty());
-        if self.highest_version(ApiKey::Metadata).await? < Some(OLDEST_METADATA) {
-            return Err(SourceError::Refused("it is older than Kafka 2.4".to_owned()));
-        }
+        versions::check(&self.client.call((0, 0), &ApiVersionsRequest::default()).await?.api_keys)?;
         id.map(|id| id.as_str().into()).ok_or_else(|| SourceError::Refused("it has no cluster id".to_owned()))
     }
 
@@ -107,15 +104,19 @@ impl SourceReader<'_> {
         configs::read(self.client, local, &mut state).await?;
         state.topics.retain(|topic| topic.configs.is_some() || image.topic_id(&topic.name).is_some());
         self.confirm_losses(doubted, &mut state).await;
+        self.read_access(&mut state).await?;
+        Ok(state)
+    }
+
+    pub(super) async fn read_access(&mut self, state: &mut SourceState) -> Result<(), SourceError> {
         if self.mirror.copies_acls {
-            self.read_acls(&mut state).await?;
+            self.read_acls(state).await?;
         }
         if self.mirror.copies_quotas {
-            self.read_quotas(&mut state).await?;
+            self.read_quotas(state).await?;
         }
         // The client may have connected again since the first check of the cluster's id.
-        self.metadata(Some(&[])).await?;
-        Ok(state)
+        self.metadata(Some(&[])).await.map(drop)
     }
 
     pub(super) async fn metadata(&mut self, topics: Option<&[&str]>) -> Result<MetadataResponse, SourceError> {
@@ -192,7 +193,7 @@ impl SourceReader<'_> {
 
     async fn read_acls(&mut self, state: &mut SourceState) -> Result<(), SourceError> {
         match acls::list(self.client).await {
-            Ok(acls) => state.acls = Some(Vec::from_iter(acls)),
+            Ok(acls) => state.access.acls = Some(Vec::from_iter(acls)),
             Err(error) if error.code == Some(ErrorCode::SecurityDisabled) => {}
             Err(error) => state.remarks.problems.push(self.unreadable("ACLs", "DESCRIBE", error)?),
         }
@@ -207,7 +208,7 @@ impl SourceReader<'_> {
         }
         match quotas::list(self.client).await {
             Ok(all) => {
-                state.quotas = Some(all.into_iter().map(|((entity, key), limit)| (entity, key, limit)).collect())
+                state.access.quotas = Some(all.into_iter().map(|((entity, key), limit)| (entity, key, limit)).collect())
             }
             Err(error) => state.remarks.problems.push(self.unreadable("quotas", "DESCRIBE_CONFIGS", error)?),
         }
@@ -240,8 +241,14 @@ impl SourceState {
         for (name, found) in &listed {
             let is_followed = match own.get(name) {
                 Some((topic, state)) => **state == MirroredState::Mirroring && !is_doubted(topic),
-                None => !found.is_internal && mirror.selects_topic(name),
+                None => mirror.selects_topic(name) && (!found.is_internal || mirror.topics.has_name(name)),
             };
+            let is_wanted = mirror.topics.matches(name) && !mirror.excluded_topics.matches(name);
+            if is_wanted && !is_followed && !own.contains_key(name) && !Topic::is_internal_name(name) {
+                let message = format!("topic {name} is not copied: patterns skip internal topics, and names with `__`");
+                let remedy = "add its full name to --topics if applications use it, or else to --exclude-topics";
+                self.remarks.notes.push(on_topic(name, remark("skipped", message, remedy)));
+            }
             if is_followed && found.error_code != 0 {
                 let message = format!("the source returns {} for topic {name}", ErrorCode::from_code(found.error_code));
                 self.remarks.problems.push(on_topic(name, remark("topic", message, "check the topic at the source")));

@@ -62,9 +62,10 @@ pub struct SourceGroupReader<'a> {
 }
 
 impl<'a> SourceGroupReader<'a> {
-    pub fn new(sides: &'a MirrorSides, topics: &'a [Arc<Topic>], requires_stable: bool) -> Self {
+    /// `side` is that of the source, or the local one for a comparison.
+    pub fn new(sides: &MirrorSides, side: &'a Relay, topics: &'a [Arc<Topic>], requires_stable: bool) -> Self {
         let known = topics.iter().filter(|topic| !sides.unknown_topics.contains_key(&topic.name));
-        Self { source: &sides.source, topics: known.map(|topic| (&*topic.name, &**topic)).collect(), requires_stable }
+        Self { source: side, topics: known.map(|topic| (&*topic.name, &**topic)).collect(), requires_stable }
     }
 
     /// `expected` has the groups that had offsets before, and whether they are share groups. No broker lists a group while it has no

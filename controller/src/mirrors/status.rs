@@ -129,8 +129,9 @@ impl MirrorJudge<'_> {
         let of_offsets = offsets.problems.iter().filter(|(group, _)| !is_named || !group.is_empty());
         problems.extend(source.problems);
         problems.extend(of_offsets.map(|(group, text)| on_group(group, remark("offsets", text, ""))));
-        notes.extend(offsets.local_groups.iter().map(|group| {
-            let message = format!("group {group} is active here, so it keeps its own offsets");
+        notes.extend(offsets.kept.iter().map(|(group, kept)| {
+            let partitions = counted(kept.len(), "partition");
+            let message = format!("group {group} is active here, so it keeps its own offsets in {partitions}");
             on_group(group, remark("local_group", message, ""))
         }));
         notes.extend(source.notes);
@@ -235,6 +236,10 @@ impl MirrorJudge<'_> {
             MirrorStopKind::Diverged => {
                 format!("discard what the source has lost with `odradek mirror resume {name} --truncate`")
             }
+            MirrorStopKind::Compacted => format!(
+                "copy it again with `odradek mirror resume {name} --truncate`, after raising delete.retention.ms at the source \
+                 if a copy takes longer than that"
+            ),
             MirrorStopKind::Restored | MirrorStopKind::Unspecified => {
                 format!("run `odradek mirror resume {name}` if the source still has the original")
             }
@@ -261,7 +266,7 @@ fn remedy_of(trouble: Option<MirrorTroubleKind>) -> &'static str {
             "check that the source runs, and that brokers reach its advertised addresses"
         }
         Some(Refused) => "check the mirror's settings, and that the source grants READ on the topic",
-        Some(OldFormat) => "the copy goes on once the source has deleted these offsets",
+        Some(OldFormat) => "upgrade this cluster's brokers, which then convert these messages",
         Some(Damaged) => "make another replica the leader at the source, or delete these offsets there",
         Some(_) => "",
     }

@@ -4,6 +4,7 @@
 //! cannot be read is reported as unknown, and the others go on.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use odradek_proto::admin::{VerifiedPartition, VerifyMirrorResponse, VerifyVerdic
 use super::comparison::{ComparisonFailure, LogComparison, LogSide, SUSPECTS_MAX};
 use super::queries::{BatchesQuery, EpochQuery, FetchedBatches};
 use super::sides::{LAST_STABLE, MirrorSides, at_source, list_offsets, partitions_of};
+use super::starts::expired_starts;
 
 const PARTITIONS_AT_ONCE: usize = 8;
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,6 +49,10 @@ struct PartitionCheck {
     source_end: i64,
     /// The end of the records that came from the source.
     local_end: i64,
+    /// The wanted offsets that this cluster has deleted, and the source has not.
+    source_only: Range<i64>,
+    /// The source's retention has given them up too.
+    is_expired: bool,
     received: Vec<(LogSide, FetchedBatches)>,
     /// The reason why the last round brought nothing.
     delay: Option<ComparisonFailure>,
@@ -71,6 +77,7 @@ impl MirrorVerifier {
         let here = positions(&sides.local).await;
         let there = positions(&sides.source).await;
         let promoted = sides.local.ask_leaders(epochs_before_promotion(&topics)).await;
+        let expired = expired_starts(&sides, &here[0], &there[0]).await;
         let check = |at: &TopicPartition| {
             sides.unknown_topics.get(&*at.topic).cloned().map_or(Ok(()), Err)?;
             let [start, end, stable] = here.each_ref().map(|it| it.of(at).map(|it| it.offset));
@@ -81,13 +88,16 @@ impl MirrorVerifier {
             let source_end = source_end?;
             let is_compacted = compacted.contains(&at.topic);
             let end = local_end.min(source_end).min(if is_compacted { stable?.min(source_stable?) } else { i64::MAX });
-            let start = start?.max(source_start?).max(end - offsets_max).min(end);
+            let wanted = source_start?.max(end - offsets_max).min(end);
+            let start = start?.clamp(wanted, end);
             let comparison = LogComparison::new(start..end, is_compacted);
             Ok::<_, ApiError>(PartitionCheck {
                 at: at.clone(),
                 comparison,
                 source_end,
                 local_end,
+                source_only: wanted..start,
+                is_expired: expired.contains(at),
                 received: Vec::new(),
                 delay: None,
                 failure: None,
@@ -199,10 +209,8 @@ impl MirrorVerifier {
         };
         let queries =
             BTreeMap::from_iter(chosen.into_iter().filter_map(|PartitionCheck { at, comparison, .. }| {
-                Some((
-                    at.clone(),
-                    BatchesQuery { offset: comparison.wanted(side)?, reads_committed: comparison.is_compacted },
-                ))
+                let query = BatchesQuery::at(comparison.wanted(side)?);
+                Some((at.clone(), BatchesQuery { reads_committed: comparison.is_compacted, ..query }))
             }));
         relay_of(&self.sides, side).ask_leaders(queries).await
     }
@@ -248,7 +256,7 @@ impl PartitionCheck {
     }
 
     fn into_result(self) -> VerifiedPartition {
-        let Self { at, comparison, source_end, local_end, delay, failure, .. } = self;
+        let Self { at, comparison, source_end, local_end, source_only, is_expired, delay, failure, .. } = self;
         let end = comparison.offsets.end;
         let (verdict, end_offset, message) = match failure.or(delay.filter(|_| !comparison.is_done())) {
             Some(failure @ ComparisonFailure::Different { offset, .. }) => {
@@ -266,6 +274,12 @@ impl PartitionCheck {
                 source_end,
                 format!("the source ends at offset {source_end}, and its copy at {local_end}"),
             ),
+            None if !source_only.is_empty() && !is_expired => {
+                let Range { start, end: kept } = source_only;
+                let message =
+                    format!("only the source has the offsets {start} to {}: this cluster has deleted them", kept - 1);
+                (VerifyVerdict::Different, end, message)
+            }
             None if end < local_end => {
                 (VerifyVerdict::Equal, end, format!("compared up to the open transaction at offset {end}"))
             }
@@ -281,6 +295,7 @@ impl PartitionCheck {
             compacted_records: comparison.compacted_records,
             lag: (source_end - local_end).max(0),
             message,
+            source_only: source_only.end - source_only.start,
         }
     }
 }

@@ -5,6 +5,7 @@
 
 mod applications;
 mod commands;
+mod compaction;
 mod cutover;
 mod fetching;
 mod kafka;
@@ -12,6 +13,8 @@ mod logins;
 mod logs;
 mod metadata;
 mod settings;
+mod standby;
+mod steps;
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@ use odradek_client::mirror_source::SourceSettings;
 use odradek_common::fs::Fs as _;
 use odradek_common::time::Timestamp;
 use odradek_common::{LeaderEpoch, Offset, TopicPartition, Uuid};
-use odradek_records::slices;
+use odradek_records::{old_formats, slices};
 use odradek_test_disks::MemFs;
 
 use crate::wire;
@@ -33,6 +33,9 @@ const CRC_AT: usize = 17;
 pub fn source_batches(data: &[u8]) {
     if let Ok(usable) = usable_batches(data, LIMITS) {
         assert!(ReplicatedBatches::check(&data[..usable.bytes]).is_ok(), "the log refuses usable batches");
+    }
+    if let Ok(converted) = old_formats::convert(data, LeaderEpoch(0)) {
+        assert!(slices(&converted).all(|batch| batch.is_ok()), "a conversion has made an invalid batch");
     }
     copy(data);
 }

@@ -22,3 +22,10 @@ fn a_failover_aborts_transactions_and_a_reverse_undoes_what_followed_it() {
 fn a_cut_stays_permitted_until_the_leader_has_made_it() {
     crate::one("mirror", 290_003);
 }
+
+/// The first seed of this scenario has no reversal.
+#[test]
+fn an_operator_who_fails_over_and_reverses_is_told_of_each_lost_commit() {
+    let output = crate::one("erring-mirror", 2);
+    assert!(output.contains("\"topic reversed\""), "{output}");
+}

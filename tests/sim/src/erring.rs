@@ -1,9 +1,11 @@
 //! An operator who errs. The seed draws the mistakes, and combines them with each other and with faults: brokers stay down, copies
 //! stay on the shelf, and clones keep retrying while the next mistakes are made.
 //!
-//! [`Conservation`] judges the records, and `commands` compares each preview with its command.
+//! [`Conservation`] judges the records, and `commands` compares each preview with its command. `mirrors` is the same operator with two
+//! clusters.
 
 mod commands;
+pub mod mirrors;
 mod store;
 
 use std::collections::BTreeMap;
@@ -103,11 +105,7 @@ fn play(cluster: &mut Cluster<'_>, repertoire: &[(u64, &str, Mistake)], configs:
     }
     cluster.run_for(Duration::from_secs(2));
     for _ in 0..6 + cluster.rng.below(12) {
-        let mistakes = repertoire.iter().flat_map(|entry| std::iter::repeat_n(entry, entry.0 as usize));
-        let (_, name, mistake) = *draw(cluster, &Vec::from_iter(mistakes));
-        cluster.note(format_args!("the operator's turn: {name}"));
-        cluster.count_fault(name);
-        mistake(&mut operator, cluster);
+        draw_turn(cluster, repertoire)(&mut operator, cluster);
         let pause = if cluster.rng.below(4) == 0 { 200 } else { 6_000 };
         let pause = Duration::from_millis(cluster.rng.below(pause));
         cluster.run_for(pause);
@@ -115,6 +113,15 @@ fn play(cluster: &mut Cluster<'_>, repertoire: &[(u64, &str, Mistake)], configs:
     }
     operator.repair(cluster);
     operator.records.judge(cluster, TOPICS.map(|(topic, ..)| topic));
+}
+
+/// Each entry has its weight and its name.
+fn draw_turn<T: Copy>(cluster: &mut Cluster<'_>, repertoire: &[(u64, &str, T)]) -> T {
+    let turns = repertoire.iter().flat_map(|entry| std::iter::repeat_n(entry, entry.0 as usize));
+    let (_, name, turn) = *draw(cluster, &Vec::from_iter(turns));
+    cluster.note(format_args!("the operator's turn: {name}"));
+    cluster.count_fault(name);
+    turn
 }
 
 fn draw<T: Clone>(cluster: &mut Cluster<'_>, choices: &[T]) -> T {

@@ -148,6 +148,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: crate::erring::run_with_store,
     },
     Scenario {
+        name: "erring-mirror",
+        about: "an operator pauses mirrors, and promotes, fails over and reverses them topic by topic",
+        brokers: 3,
+        start: Cluster::of_shape,
+        run: crate::erring::mirrors::run,
+    },
+    Scenario {
         name: "mirror",
         about: "two clusters: a mirror is promoted or fails over, is reversed, and takes the clients back",
         brokers: 3,

@@ -36,14 +36,13 @@ pub struct UsableBatches {
 pub struct BatchFault {
     /// As far as the response shows them.
     pub offsets: Range<Offset>,
-    pub is_old_format: bool,
     pub reason: String,
 }
 
 impl BatchFault {
     /// For a batch whose end is not known.
     pub fn damaged_at(offset: Offset, reason: impl ToString) -> Self {
-        Self { offsets: offset..Offset(offset.0.saturating_add(1)), is_old_format: false, reason: reason.to_string() }
+        Self { offsets: offset..Offset(offset.0.saturating_add(1)), reason: reason.to_string() }
     }
 
     fn up_to(self, end: Offset) -> Self {
@@ -76,7 +75,7 @@ pub fn usable_batches(records: &[u8], limits: BatchLimits) -> Result<UsableBatch
         let header = match check_batch(batch, next, limits) {
             Ok(header) => header,
             Err(_) if seen.bytes > 0 || is_cut_short => break,
-            Err(fault) => return Err(fault.up_to(old_format_end(records))),
+            Err(fault) => return Err(fault),
         };
         confirmed = seen;
         seen = UsableBatches { bytes: seen.bytes + header.size, timestamp: header.max_timestamp };
@@ -94,10 +93,7 @@ fn check_batch(
     next: Offset,
     limits: BatchLimits,
 ) -> Result<BatchHeader, BatchFault> {
-    let BatchSlice { header, bytes } = batch.map_err(|error| BatchFault {
-        is_old_format: matches!(error, BatchError::OldMagic(_)),
-        ..BatchFault::damaged_at(next, error)
-    })?;
+    let BatchSlice { header, bytes } = batch.map_err(|error| BatchFault::damaged_at(next, error))?;
     if let Some(reason) = misplacement(&header, next, limits) {
         return Err(BatchFault::damaged_at(next, reason));
     }
@@ -130,17 +126,10 @@ pub fn is_same_history(copied: &BatchHeader, found: &BatchHeader) -> bool {
         || (kept(found) == kept(copied) && (is_cleaned(found) || is_cleaned(copied)))
 }
 
-/// The end of the old messages at the start of `records`. Each begins with its last offset and its length.
-fn old_format_end(mut records: &[u8]) -> Offset {
-    let mut end = Offset::NONE;
-    while let Err(BatchError::OldMagic(_)) = BatchHeader::parse(records)
-        && let Some((offset, rest)) = records.split_first_chunk()
-        && let Some((length, rest)) = rest.split_first_chunk()
-    {
-        end = Offset(i64::from_be_bytes(*offset).saturating_add(1));
-        records = rest.get(u32::from_be_bytes(*length) as usize..).unwrap_or_default();
-    }
-    end
+/// As [`is_same_history`], for a `found` that was converted from an old format. Compaction moves the bounds of such a message.
+pub fn is_same_conversion(copied: &BatchHeader, found: &BatchHeader) -> bool {
+    let extent = |it: &BatchHeader| (it.base_offset, it.last_offset_delta, it.record_count);
+    extent(found) != extent(copied) || found.crc == copied.crc || is_same_history(copied, found)
 }
 
 #[cfg(test)]
@@ -166,11 +155,11 @@ mod tests {
         bytes
     }
 
-    /// The number of usable batches, or the offsets of the fault and whether it is an old format.
-    fn judge(batches: &[(i64, i32, u8)], limits: BatchLimits) -> Result<usize, (Range<i64>, bool)> {
+    /// The number of usable batches, or the offsets of the fault.
+    fn judge(batches: &[(i64, i32, u8)], limits: BatchLimits) -> Result<usize, Range<i64>> {
         let bytes: Vec<u8> = batches.iter().flat_map(|(offset, epoch, magic)| batch(*offset, *epoch, *magic)).collect();
         let usable = usable_batches(&bytes, limits).map(|usable| usable.bytes / HEADER_BYTES);
-        usable.map_err(|fault| (fault.offsets.start.0..fault.offsets.end.0, fault.is_old_format))
+        usable.map_err(|fault| fault.offsets.start.0..fault.offsets.end.0)
     }
 
     #[test]
@@ -193,7 +182,7 @@ mod tests {
             assert_eq!(judge(&[(10, 2, 2), leap, (20, 2, 2)], limits), Ok(1));
             assert_eq!(judge(&[(10, 2, 2), leap], limits), Ok(1));
             let again = BatchLimits { fetch_offset: Offset(15), ..limits };
-            assert_eq!(judge(&[leap, (20, 2, 2)], again), Err((15..16, false)));
+            assert_eq!(judge(&[leap, (20, 2, 2)], again), Err(15..16));
             assert_eq!(judge(&[leap], again), Ok(1));
         }
     }
@@ -212,13 +201,20 @@ mod tests {
     }
 
     #[test]
+    fn compaction_may_have_moved_the_bounds_of_a_converted_message() {
+        let copied = BatchHeader { record_count: 5, ..BatchHeader::parse(&batch(10, 0, 2)).unwrap() };
+        let shrunk = BatchHeader { crc: 1, base_offset: Offset(13), last_offset_delta: 1, record_count: 2, ..copied };
+        assert!(is_same_conversion(&copied, &shrunk) && is_same_conversion(&copied, &copied));
+        assert!(!is_same_conversion(&copied, &BatchHeader { crc: 1, ..copied }));
+    }
+
+    #[test]
     fn a_fault_is_named_with_its_offsets() {
-        assert_eq!(judge(&[(10, 0, 0), (14, 0, 1), (15, 3, 2)], LIMITS), Err((10..15, true)));
-        assert_eq!(judge(&[(10, 3, 2)], BatchLimits { checks_crcs: true, ..LIMITS }), Err((10..15, false)));
+        assert_eq!(judge(&[(10, 3, 2)], BatchLimits { checks_crcs: true, ..LIMITS }), Err(10..15));
         let short = usable_batches(&batch(10, 3, 2)[..40], BatchLimits { is_first_whole: true, ..LIMITS });
         assert_eq!(short.map_err(|fault| fault.offsets.start), Err(Offset(10)));
         for first in [(10, 3, 9), (10, 4, 2), (10, -1, 2), (1 << 40, 3, 2), (i64::MAX, 3, 2), (0, 3, 2)] {
-            assert_eq!(judge(&[first], LIMITS), Err((10..11, false)), "{first:?}");
+            assert_eq!(judge(&[first], LIMITS), Err(10..11), "{first:?}");
         }
     }
 }

@@ -426,6 +426,11 @@ impl LeaderState {
         self.isr.len() < self.min_isr()
     }
 
+    /// Whether this log ends at offset 0, and every follower has fetched from there.
+    pub fn is_empty_everywhere(&self) -> bool {
+        self.log_end == Offset::ZERO && self.followers.iter().all(|follower| follower.log_end == Some(Offset::ZERO))
+    }
+
     /// Where a follower's log ended when it last fetched.
     pub fn follower_log_end(&self, replica: BrokerId) -> Option<Offset> {
         self.followers.iter().find(|follower| follower.id == replica)?.log_end

@@ -5,7 +5,7 @@
 
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::{LeaderEpoch, Offset};
-use odradek_metadata::mirrors::MirroredPartition;
+use odradek_metadata::mirrors::{MirroredPartition, PermittedCut};
 
 use super::EpochEnd;
 
@@ -23,6 +23,8 @@ pub enum MirrorHold {
     Gap { from: Offset, to: Offset },
     #[error("the source has reached leader epoch {source_epoch}, and the controller has yet to raise the epoch here")]
     Epoch { source_epoch: LeaderEpoch },
+    #[error("it is copied again as soon as all its replicas have discarded their records")]
+    Emptying,
 }
 
 /// One replica of a mirrored partition.
@@ -38,6 +40,11 @@ pub struct MirroredLog<'a> {
 }
 
 impl MirroredLog<'_> {
+    /// Whether all records are to be discarded, and none may be appended.
+    pub fn is_emptying(&self) -> bool {
+        self.decided.is_some_and(|decided| decided.cut == Some(PermittedCut::WHOLE))
+    }
+
     /// The first of this log's records that an operator has given up.
     pub fn discardable_from(&self) -> Option<Offset> {
         let cut = self.decided?.cut?;
@@ -75,8 +82,6 @@ pub fn end_of_later_epoch(requested: LeaderEpoch, latest: Option<LeaderEpoch>, l
 
 #[cfg(test)]
 mod tests {
-    use odradek_metadata::mirrors::PermittedCut;
-
     use super::*;
 
     const LOG: MirroredLog<'_> =

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use odradek_broker_core::mirror_source::CopyLag;
+use odradek_broker_core::mirror_source::{CopyLag, DeletionWatch};
 use odradek_broker_core::replication_quota::ReplicationQuota;
 use odradek_client::mirror_source::SourceSettings;
 use odradek_common::config::HostPort;
@@ -71,6 +71,8 @@ pub(super) type SessionPulse = Arc<Mutex<LastResponse>>;
 #[derive(Clone, Copy, Default)]
 pub(super) struct LastResponse {
     pub at: Instant,
+    /// The time of its request.
+    pub asked: Instant,
     /// It had no records, so none were left out for lack of room.
     pub is_empty: bool,
 }
@@ -89,6 +91,9 @@ pub struct CopiedPartition {
     /// The last comparison in this leader epoch called for no cut.
     pub agrees: bool,
     pub lag: CopyLag,
+    pub(super) deletions: DeletionWatch,
+    /// The source's `delete.retention.ms` when the copy had last caught up, if it compacted then.
+    pub(super) former_retention_ms: Option<i64>,
     /// With the start of the series of troubles.
     pub trouble: Option<(SourceTrouble, Instant)>,
     pub copied_bytes: u64,
@@ -238,6 +243,8 @@ impl CopiedPartition {
             offsets: None,
             agrees: false,
             lag: CopyLag::new(now),
+            deletions: DeletionWatch::default(),
+            former_retention_ms: None,
             trouble: None,
             copied_bytes: 0,
         }
@@ -252,6 +259,7 @@ impl CopiedPartition {
         self.is_running = is_running;
         self.route = None;
         self.leave_session();
+        self.deletions.on_interrupted();
         // A stopped partition still names the offsets that have stopped it.
         self.trouble.take_if(|(trouble, _)| is_running || trouble.kind != MirrorTroubleKind::Diverged);
     }
@@ -273,10 +281,13 @@ impl CopiedPartition {
     pub(super) fn on_cut(&mut self) {
         self.trouble = None;
         self.lag.on_cut();
+        self.deletions = DeletionWatch::default();
+        self.former_retention_ms = None;
     }
 
     fn on_trouble(&mut self, trouble: SourceTrouble, now: Instant) {
         self.leave_session();
+        self.deletions.on_interrupted();
         let since = self.trouble.as_ref().map_or(now, |(_, since)| *since);
         self.trouble = Some((trouble, since));
     }
@@ -291,9 +302,11 @@ impl CopiedPartition {
         }
     }
 
-    fn leave_session(&mut self) {
+    pub(super) fn leave_session(&mut self) {
         if let Some(pulse) = self.pulse.take() {
-            self.lag.on_unchanged(pulse.lock().at);
+            let last = *pulse.lock();
+            self.lag.on_unchanged(last.at);
+            self.deletions.on_unchanged(last.asked);
         }
     }
 }

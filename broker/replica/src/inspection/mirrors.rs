@@ -114,9 +114,11 @@ fn report(
             from_offset: trouble.offsets.start.0,
             to_offset: trouble.offsets.end.0,
             age_ms: now.instant.saturating_since(*since).as_millis() as i64,
+            misses_deletions: trouble.misses_deletions,
         }),
         copied_bytes: copy.copied_bytes as i64,
         agrees: is_current && copy.agrees,
+        is_emptied: log.is_empty_everywhere,
     }
 }
 

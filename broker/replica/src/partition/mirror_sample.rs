@@ -16,6 +16,7 @@ pub(crate) struct MirrorSample {
     pub log_end: Offset,
     /// Of the last record below the high watermark.
     pub last_epoch: LeaderEpoch,
+    pub is_empty_everywhere: bool,
     /// The oldest first.
     pub open_transactions: Vec<ActiveProducer>,
     /// The latest first.
@@ -38,6 +39,7 @@ impl Partition {
             high_watermark,
             log_end: log.log_end(),
             last_epoch: log.epoch_at(high_watermark.plus(-1)).or(tiered_epoch).unwrap_or(LeaderEpoch::NONE),
+            is_empty_everywhere: log.log_end() == Offset::ZERO && leader.is_empty_everywhere(),
             open_transactions,
             recent_producers: log.copied_producers().to_vec(),
         })

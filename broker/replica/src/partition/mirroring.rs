@@ -56,6 +56,17 @@ impl Partition {
         is_ready.then(|| (Following::source(leader.leader_epoch()), inner.source_position(log)))
     }
 
+    /// Whether the log is to be copied again, and waits for all replicas to discard it.
+    pub fn is_emptying(&self) -> bool {
+        self.inner.lock().is_emptying()
+    }
+
+    /// `delete.retention.ms`, if the log is compacted.
+    pub fn delete_retention_ms(&self) -> Option<i64> {
+        let inner = self.inner.lock();
+        inner.config.log.cleanup_compact.then_some(inner.config.log.delete_retention_ms)
+    }
+
     /// Corrects the producer state of a log that was opened without metadata. Call it on the disk pool.
     pub(super) fn recover_mirrored(&self, log: &mut Log, now: Timestamp) {
         let Some(epoch) = self.inner.lock().mirror.as_ref().map(|mirror| mirror.first_own_epoch()) else { return };
@@ -74,6 +85,9 @@ impl Partition {
         source: LeaderBounds,
         context: PartitionContext<'_>,
     ) -> Result<(FetchPosition, PartitionEffects), FollowError> {
+        if inner.is_emptying() {
+            return Err(MirrorHold::Emptying.into());
+        }
         let is_owed = inner.checkpoint_owed;
         let (log, epoch) = inner.follower_log(following)?;
         let mut effects = PartitionEffects::default();
@@ -123,6 +137,10 @@ impl PartitionState {
     /// Whether only a mirror may write the log. This changes together with the role's epoch.
     pub(super) fn is_mirrored(&self) -> bool {
         self.mirror.is_some() && self.log.as_ref().is_some_and(|log| log.first_own_epoch() == Some(Log::NO_OWN_EPOCH))
+    }
+
+    fn is_emptying(&self) -> bool {
+        self.log.as_ref().and_then(|log| self.mirrored_log(log)).is_some_and(|log| log.is_emptying())
     }
 
     /// Refuses a write to a mirrored topic, with an error that clients do not retry.

@@ -58,12 +58,6 @@ impl Partition {
                 (result, effects)
             }
             Err(error) => {
-                if error.code == ErrorCode::OffsetOutOfRange
-                    && matches!(params.reader, Reader::Client(_))
-                    && inner.log.as_ref().is_some_and(|log| entry.fetch_offset < inner.log_start(log))
-                {
-                    inner.refused_reads.note(entry.fetch_offset.0);
-                }
                 inner.subscribers.suspend(subscription.and_then(|subscription| *subscription.subscriber));
                 let result = FetchResult { current_leader: error.current_leader, ..FetchResult::failed(error.code) };
                 (result, PartitionEffects::default())
@@ -71,8 +65,9 @@ impl Partition {
         }
     }
 
-    pub fn first_refused_read(&self, from: i64) -> Option<i64> {
-        self.inner.lock().refused_reads.first_from(from)
+    pub fn starts_after(&self, offset: Offset) -> bool {
+        let inner = self.inner.lock();
+        inner.log.as_ref().is_some_and(|log| offset < inner.log_start(log))
     }
 
     /// Removes a fetch set that was dropped, or has removed this partition.

@@ -23,7 +23,7 @@ use crate::registry::{PartitionRegistry, absent_result};
 use crate::remote::RemoteReader;
 use crate::standing_timer::StandingTimer;
 use crate::throttle::{Quotas, ReplicationSide};
-use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
+use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome, Reader};
 
 /// How often a look-up is repeated after missing pages were loaded: an index, the batches that it points to, and the
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it
@@ -146,6 +146,12 @@ impl Reads {
             self.fetchers.on_awaited(partition.id);
         }
         self.flusher.carry_out(partition, effects);
+        if result.error == ErrorCode::OffsetOutOfRange
+            && matches!(params.reader, Reader::Client(_))
+            && partition.starts_after(entry.fetch_offset)
+        {
+            self.registry.refused_reads.lock().entry(partition.id).or_default().note(entry.fetch_offset.0);
+        }
         if counts {
             partition.traffic.count_fetch(result.error);
         }

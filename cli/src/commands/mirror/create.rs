@@ -4,7 +4,9 @@ use odradek_client::error::ClientError;
 use odradek_client::insight::lag::command;
 use odradek_client::mirror_source::SourceSettingsFile;
 use odradek_client::target;
-use odradek_proto::admin::{CreateMirrorRequest, CreateMirrorResponse, MirrorSourceSettings, SourceGrant};
+use odradek_proto::admin::{
+    CreateMirrorRequest, CreateMirrorResponse, MirrorSourceSettings, PlannedMirrorTopic, SourceGrant,
+};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, quote};
 
 use super::{Context, call, extent, json, remarks};
@@ -70,9 +72,10 @@ pub async fn create(context: &Context, args: NewMirrorArgs, is_dry_run: bool) ->
 
 fn summary(plan: &CreateMirrorResponse) -> String {
     let partitions = plan.topics.iter().map(|topic| topic.partitions).fold(0, i32::saturating_add);
-    let size = plan.topics.iter().try_fold(0, |sum: u64, topic| sum.checked_add(topic.bytes?.try_into().ok()?));
+    let size = plan.topics.iter().try_fold(0, |sum: u64, topic| sum.checked_add(size_of(topic)?));
+    let about = if plan.topics.iter().any(is_estimated) { "about " } else { "" };
     let mut parts = vec![extent(plan.topics.len(), partitions)];
-    parts.extend(size.map(output::bytes));
+    parts.extend(size.map(|size| format!("{about}{}", output::bytes(size))));
     for (count, noun) in [(plan.group_count, "group"), (plan.acl_count, "ACL"), (plan.quota_count, "quota")] {
         parts.extend(count.filter(|count| *count > 0).map(|count| counted(count as usize, noun)));
     }
@@ -81,15 +84,33 @@ fn summary(plan: &CreateMirrorResponse) -> String {
 
 fn preview(name: &str, plan: &CreateMirrorResponse, format: OutputFormat) -> Page {
     let rows = plan.topics.iter().map(|topic| {
-        let size = topic.bytes.map(|bytes| format.bytes(bytes.unsigned_abs()));
+        let size = size_of(topic).map(|bytes| format.bytes(bytes));
         [topic.name.clone(), topic.partitions.to_string(), output::number(size)]
     });
     Page::of(format!("mirror {name} would copy {}", summary(plan)))
         .table(Table::new(&["TOPIC", "PARTITIONS", "SIZE"], rows).if_empty("No topic would be copied at present."))
+        .fields(tiered_note(&plan.topics))
         .fields(remarks("note", &plan.notes))
         .line("A source with ACLs must allow this, with `kafka-acls.sh --add --allow-principal User:NAME`:")
         .lines(plan.grants.iter().map(grant_line))
         .line("Nothing is created yet. Repeat without --dry-run.")
+}
+
+/// Unknown without the size of the tiered records, which are copied too.
+fn size_of(topic: &PlannedMirrorTopic) -> Option<u64> {
+    topic.bytes?.checked_add(topic.tiered_bytes?)?.try_into().ok()
+}
+
+fn is_estimated(topic: &PlannedMirrorTopic) -> bool {
+    topic.tiered_offsets() > 0
+}
+
+fn tiered_note(topics: &[PlannedMirrorTopic]) -> Option<(&'static str, String)> {
+    let tiered = Vec::from_iter(topics.iter().filter(|topic| is_estimated(topic)));
+    let offsets = tiered.iter().map(|topic| topic.tiered_offsets()).reduce(i64::saturating_add)?;
+    let names = output::some_of(tiered.iter().map(|topic| &topic.name));
+    let offsets = counted(offsets as usize, "offset");
+    Some(("note", format!("the source has {offsets} of {names} in tiered storage alone; their size is an estimate")))
 }
 
 fn grant_line(grant: &SourceGrant) -> String {

@@ -8,18 +8,23 @@ use odradek_client::cluster::mirrors;
 use odradek_client::error::ClientError;
 use odradek_client::text::units;
 use odradek_proto::admin::{
-    MirrorCut, MirrorCuts, PromoteMirrorRequest, PromoteMirrorResponse, ReverseMirrorRequest, TruncateMirrorRequest,
+    MirrorCut, MirrorCuts, MirrorUncommitted, PromoteMirrorRequest, PromoteMirrorResponse, ReverseMirrorRequest,
+    TruncateMirrorRequest,
 };
 use odradek_terminal::output::{self, Page, Table, counted, some_of};
 
-use super::{Context, call, create, extent, json};
+use super::{Context, call, create, extent, json, remarks};
 use crate::args::mirror::{ExecuteFlags, MirrorPromoteArgs, MirrorSelection, NewMirrorArgs};
 
 const STRANDED_GROUPS: &str = "Reset each group that the mirror does not copy, if it has read these records: it would skip new records at their offsets.";
 
 pub async fn promote(context: &Context, args: MirrorPromoteArgs) -> Result<(), ClientError> {
-    let MirrorPromoteArgs { selection, quiet_for, wait, mode } = args;
-    let request = PromoteMirrorRequest { quiet_ms: Some(quiet_for.as_millis() as u32), ..promotion(selection, mode) };
+    let MirrorPromoteArgs { selection, quiet_for, wait, accept_differences, mode } = args;
+    let request = PromoteMirrorRequest {
+        quiet_ms: Some(quiet_for.as_millis() as u32),
+        accepts_differences: accept_differences,
+        ..promotion(selection, mode)
+    };
     let mut admin = context.controllers("mirror").await?;
     let outcome = mirrors::promote(&context.world, &mut admin, request.clone(), wait, show_wait).await?;
     print_promotion(context, &request, &outcome, mode)?;
@@ -101,28 +106,50 @@ pub async fn truncate(context: &Context, selection: MirrorSelection, mode: Execu
     json::print::<TruncateMirrorRequest>(context, &cuts, Some(mode.execute), cuts_page(&name, verb, &cuts, mode))
 }
 
-fn cuts_page(name: &str, verb: &str, MirrorCuts { topics, cuts, .. }: &MirrorCuts, mode: ExecuteFlags) -> Page {
+/// One row for each range of offsets that readers lose.
+fn cuts_page(name: &str, verb: &str, plan: &MirrorCuts, mode: ExecuteFlags) -> Page {
+    let MirrorCuts { topics, cuts, uncommitted, starts, notes, .. } = plan;
+    let of_cut = |cut: &MirrorCut, fate: &str| (cut.clone(), fate.to_owned());
+    let mut lost = Vec::from_iter(starts.iter().map(|cut| of_cut(cut, "deleted, as at the source")));
+    lost.extend(uncommitted.iter().map(undone));
+    lost.extend(cuts.iter().map(|cut| of_cut(cut, "discarded")));
+    lost.sort_by(|(one, _), (other, _)| (&one.topic, one.partition).cmp(&(&other.topic, other.partition)));
     let length = |cut: &MirrorCut| cut.end_offset - cut.from_offset;
-    let rows = cuts.iter().map(|cut| {
+    let rows = lost.iter().map(|(cut, fate)| {
         let numbers = [cut.partition.into(), cut.from_offset, cut.end_offset - 1, length(cut)];
         let [partition, first, last, count] = numbers.map(|number: i64| number.to_string());
-        [cut.topic.clone(), partition, first, last, count]
+        [cut.topic.clone(), partition, first, last, count, fate.clone()]
     });
-    let table = Table::new(&["TOPIC", "PARTITION", "FIRST", "LAST", "OFFSETS"], rows);
-    let lost = counted(cuts.iter().map(length).sum::<i64>() as usize, "offset");
+    let table = Table::new(&["TOPIC", "PARTITION", "FIRST", "LAST", "OFFSETS", "FATE"], rows);
+    let discarded = counted(cuts.iter().chain(starts).map(length).sum::<i64>() as usize, "offset");
+    let aborted = match uncommitted.iter().map(|it| it.records).sum::<Option<i64>>() {
+        _ if uncommitted.is_empty() => String::new(),
+        Some(records) => format!(", and the commit of {} before them", counted(records as usize, "record")),
+        None => format!(", and the commit of up to {} before them", counted(uncommitted.len(), "transaction")),
+    };
     let loss = if mode.execute {
-        format!("This cluster discards the records at {lost}, which the source lacks:")
+        format!("This cluster discards the records at {discarded}{aborted}:")
     } else {
-        format!(
-            "This cluster would discard the records at {lost}, which the source lacks; `odradek consume` can save them:"
-        )
+        format!("This cluster would discard the records at {discarded}{aborted}; `odradek consume` can save them:")
     };
     Page::of(format!("mirror {name} {verb} {}: {}", counted(topics.len(), "topic"), output::dash(&some_of(topics))))
-        .lines((!cuts.is_empty()).then_some(loss))
-        .table(table.alarms(vec![true; cuts.len()]).if_empty("No record is discarded."))
+        .lines((!lost.is_empty()).then_some(loss))
+        .table(table.alarms(vec![true; lost.len()]).if_empty("No record is discarded."))
         .lines(cuts.first().map(|_| "A compacted partition among these is copied again from its start.".to_owned()))
         .lines(cuts.first().map(|_| STRANDED_GROUPS.to_owned()))
+        .fields(remarks("note", notes))
         .lines(hint(mode))
+}
+
+fn undone(transaction: &MirrorUncommitted) -> (MirrorCut, String) {
+    let MirrorUncommitted { topic, partition, producer_id, from_offset, end_offset, records } = transaction.clone();
+    let fate = match records {
+        Some(records) => {
+            format!("aborted: {} of producer {producer_id}", counted(records as usize, "committed record"))
+        }
+        None => format!("aborted: a transaction of producer {producer_id}, perhaps committed"),
+    };
+    (MirrorCut { topic, partition, from_offset, end_offset }, fate)
 }
 
 /// The last line of a preview.

@@ -55,8 +55,11 @@ fn page(name: &str, result: &VerifyMirrorResponse, format: OutputFormat) -> Page
     let sum = |of: fn(&VerifiedPartition) -> i64| all.iter().map(of).fold(0, i64::saturating_add) as usize;
     let equal = counted(sum(|one| one.equal_records), "equal record");
     let read = bytes(result.read_bytes.unsigned_abs());
+    let expired = sum(|one| if is_equal(one) { one.source_only } else { 0 });
     let left_out = [
         (sum(|one| one.compacted_records), "record", "that compaction has removed on one side"),
+        (sum(|one| one.source_only) - expired, "offset", "that only the source has"),
+        (expired, "offset", "that only the source has, past its retention"),
         (sum(|one| one.lag), "offset", "of the source beyond the copy's end"),
     ];
     let left_out = left_out.into_iter().filter(|(count, ..)| *count > 0);

@@ -105,6 +105,7 @@ impl MirroredTopic {
             source_topic_id: self.source_topic_id.map(|id| id.0.to_vec()),
             state,
             since_timestamp_ms: self.since.0,
+            emptied_timestamp_ms: self.emptied_at.map(|at| at.0),
             copied_configs: configs.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
             partitions: partitions.collect(),
             raised_leader_epoch: raised_epoch.map(|epoch| epoch.0),

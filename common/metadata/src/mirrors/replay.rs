@@ -117,6 +117,7 @@ fn mirrored_topic(record: &proto::MirroredTopicRecord) -> Result<MirroredTopic, 
         source_topic_id: record.source_topic_id.as_ref().map(|id| uuid("source_topic_id", id)).transpose()?,
         state,
         since: Timestamp(record.since_timestamp_ms),
+        emptied_at: record.emptied_timestamp_ms.map(Timestamp),
         copied_configs: configs.map(|(name, value)| (name.as_str().into(), value.as_str().into())).collect(),
         partitions: partitions.collect(),
     })

@@ -50,6 +50,7 @@ fn mirrored(state: MirroredState) -> MirroredTopic {
         source_topic_id: Some(Uuid([4; 16])),
         state,
         since: Timestamp(6),
+        emptied_at: None,
         copied_configs: [("retention.ms".into(), "7".into())].into(),
         partitions: [(PartitionIndex(1), MirroredPartition { gaps, cut })].into(),
     }

@@ -2,6 +2,9 @@
 //!
 //! Whoever writes the source's ACLs must not gain power over this cluster. So no ACL of the cluster, of users or of tokens is
 //! copied, and no permission that covers a topic of this cluster's own.
+//!
+//! Operators shut applications out of the source after they have moved. So once topics are promoted, no change is copied that could
+//! shut their clients out here. Neither is one that would then leave the access wider than on both sides.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,13 +14,23 @@ use odradek_common::api_error::ApiError;
 use odradek_common::security::{AclBinding, AclPermission, PatternKind, QuotaEntity, QuotaKey, ResourceKind};
 use odradek_metadata::mirrors::{Mirror, MirrorEntry, MirrorId};
 use odradek_metadata::proto::{RemoveAclRecord, record::Kind};
-use odradek_metadata::{Image, quota_entity};
+use odradek_metadata::{Image, Topic, quota_entity};
 
-use super::{MirrorNote, MirrorNoteKind};
+use super::{MirrorNote, MirrorNoteKind, TopicTakeOver};
 use crate::decider::{Context, Decider, Decision, Draft};
 
 /// Of one entry. ACLs and quotas with the longest texts then take some MiB.
 const RECORDS_MAX: usize = 4_000;
+/// Enough for 10,000 ACLs. Heartbeats wait for all decisions of one dry run.
+const REHEARSALS_MAX: usize = 6;
+const ANY_USER: &str = "User:*";
+
+/// All ACLs and quotas of a source. `None`: unknown, or not wanted.
+#[derive(Clone, Debug, Default)]
+pub struct SourceAccess {
+    pub acls: Option<Vec<AclBinding>>,
+    pub quotas: Option<Vec<(QuotaEntity, QuotaKey, f64)>>,
+}
 
 impl Decider {
     /// `acls` must be all ACLs of the source. What exceeds one entry is left for the next call.
@@ -43,10 +56,11 @@ impl Decider {
             let mut changes = Vec::from_iter(missing.map(|acl| (*acl, None)).chain(surplus));
             // Changes that narrow the access come first, so that no entry in between permits more than both sides.
             changes.sort_by_key(|(acl, removed)| (acl.permission == AclPermission::Deny) == removed.is_some());
+            let withheld = changes.iter().filter(|(acl, removed)| scope.may_shut_out(acl, removed.is_some()));
+            let withheld = Vec::from_iter(withheld.map(|(acl, removed)| (*acl, removed.is_some())));
             let mut notes = Vec::new();
             for (acl, removed) in changes {
-                let obstacle = if removed.is_some() { scope.obstacle_to_removal(acl) } else { scope.obstacle(acl) };
-                if let Some(reason) = obstacle {
+                if let Some(reason) = scope.obstacle(acl, removed.is_some(), &withheld) {
                     notes.push(acl_note(acl, reason));
                 } else if draft.records.len() >= RECORDS_MAX {
                     notes.push(acl_note(acl, "it and further ACLs follow after those before them"));
@@ -77,35 +91,85 @@ impl Decider {
         id: MirrorId,
         quotas: &[(QuotaEntity, QuotaKey, f64)],
     ) -> Decision<Result<Vec<MirrorNote>, ApiError>> {
-        self.decide_on_mirror(context, id, |_, draft, _, mirror| {
+        self.decide_on_mirror(context, id, |decider, draft, _, mirror| {
             if !mirror.is_running() || !mirror.copies_quotas {
                 return Ok(Vec::new());
             }
             let mut wanted = BTreeMap::from_iter(mirror.entries.quotas.keys().map(|quota| (quota.clone(), None)));
             wanted.extend(quotas.iter().map(|(entity, key, value)| ((entity.clone(), *key), Some(*value))));
-            Ok(wanted.iter().filter_map(|(quota, value)| draft.follow_quota(mirror, quota, *value)).collect())
+            let scope = AclScope::new(&decider.overlay, mirror);
+            Ok(wanted.iter().filter_map(|(quota, value)| draft.follow_quota(&scope, quota, *value)).collect())
         })
+    }
+
+    /// Creates a mirror that takes topics over, and lets it follow `source`, in a dry run. Returns what becomes of the ACLs and quotas
+    /// that the source does not have.
+    pub fn rehearse_take_over(
+        &self,
+        context: &mut Context<'_>,
+        mirror: &Mirror,
+        taken_over: &[TopicTakeOver],
+        source: &SourceAccess,
+    ) -> Vec<MirrorNote> {
+        let rehearsed = self.dry_run(|copy| {
+            let Ok(id) = copy.create_mirror(context, mirror.clone(), taken_over).response else {
+                return copy.answer(Vec::new());
+            };
+            for _ in 0..REHEARSALS_MAX {
+                let acls = source.acls.as_ref().map(|acls| copy.follow_source_acls(context, id, acls));
+                let quotas = source.quotas.as_ref().map(|quotas| copy.follow_source_quotas(context, id, quotas));
+                if acls.iter().chain(&quotas).all(|decision| decision.records.is_empty()) {
+                    break;
+                }
+            }
+            let after = AclScope::new(&copy.overlay, copy.overlay.mirror(id).map_or(mirror, |created| created));
+            copy.answer(after.changes_since(&self.overlay, source))
+        });
+        rehearsed.response
     }
 }
 
 impl Draft {
+    /// The source has had copies of this cluster's ACLs and quotas, and may have revoked them. They follow it from now on.
+    pub(super) fn take_over_access(&mut self, mirror: &Mirror) {
+        let image = self.image.clone();
+        let scope = AclScope::new(&image, mirror);
+        let others = image.mirrors().filter(|it| !it.is_promoted && it.source_cluster_id != mirror.source_cluster_id);
+        let others = Vec::from_iter(others.map(|other| &other.entries));
+        if mirror.copies_acls {
+            let followed = image.acls().filter(|(_, acl)| scope.concerns(acl) && !scope.exceeds_mirror(acl));
+            for (id, _) in followed.filter(|(id, _)| others.iter().all(|other| !other.acls.contains(id))) {
+                self.push(MirrorEntry::Acl(id).addition(mirror.id));
+            }
+        }
+        if mirror.copies_quotas {
+            for (quota, value) in all_quotas(&image) {
+                if others.iter().all(|other| !other.quotas.contains_key(&quota)) {
+                    self.push(MirrorEntry::Quota(&quota.0, quota.1, value).addition(mirror.id));
+                }
+            }
+        }
+    }
+
     fn follow_quota(
         &mut self,
-        mirror: &Mirror,
+        scope: &AclScope<'_>,
         quota: &(QuotaEntity, QuotaKey),
         wanted: Option<f64>,
     ) -> Option<MirrorNote> {
         let (entity, key) = quota;
-        let note = |reason: &str| {
-            let parts =
-                quota_entity::parts(entity).map(|(kind, name)| format!("{kind} {:.255}", name.unwrap_or("(default)")));
-            MirrorNoteKind::Quota.note(format!("{} of {}", key.name(), Vec::from_iter(parts).join(" with ")), reason)
-        };
+        let mirror = scope.mirror;
+        let note = |reason: &str| quota_note(quota, reason);
         let present = self.image.quota(entity, *key);
         let copied = mirror.entries.quotas.get(quota).copied();
         let is_local = present.is_some() && present != copied;
         if self.records.len() >= RECORDS_MAX {
             return None;
+        }
+        // A lower default may take the place of a quota that is removed.
+        let is_tighter = present != wanted && wanted.zip(present).is_none_or(|(wanted, present)| wanted < present);
+        if is_tighter && !is_local && !scope.promoted_topics().is_empty() {
+            return Some(note("the change could slow the clients of promoted topics down; make it here if it should"));
         }
         if !is_local
             && present != wanted
@@ -130,25 +194,31 @@ struct AclScope<'a> {
     mirror: &'a Mirror,
     /// Both take a visit of all topics, which few rounds need.
     own_topics: OnceCell<BTreeSet<&'a str>>,
-    has_promoted_topics: OnceCell<bool>,
+    promoted_topics: OnceCell<BTreeSet<&'a str>>,
 }
 
 impl<'a> AclScope<'a> {
     fn new(image: &'a Image, mirror: &'a Mirror) -> Self {
-        Self { image, mirror, own_topics: OnceCell::new(), has_promoted_topics: OnceCell::new() }
+        Self { image, mirror, own_topics: OnceCell::new(), promoted_topics: OnceCell::new() }
+    }
+
+    /// Whether the topic has come from this source. `None` if its mirror is deleted.
+    fn is_of_source(&self, topic: &Topic) -> Option<bool> {
+        let Some(mirrored) = &topic.mirror else { return Some(false) };
+        Some(self.image.mirror(mirrored.mirror_id)?.source_cluster_id == self.mirror.source_cluster_id)
     }
 
     /// The topics that are not internal, and have not come from this source or by a mirror that is deleted.
     fn own_topics(&self) -> &BTreeSet<&'a str> {
-        let Self { image, mirror, .. } = *self;
-        let has_other_source = |id| image.mirror(id).is_some_and(|it| it.source_cluster_id != mirror.source_cluster_id);
-        let own = image.topics().filter(|topic| topic.mirror.as_ref().is_none_or(|it| has_other_source(it.mirror_id)));
-        self.own_topics.get_or_init(|| own.filter(|topic| !topic.is_internal()).map(|topic| &*topic.name).collect())
+        let own = self.image.topics().filter(|topic| !topic.is_internal() && self.is_of_source(topic) == Some(false));
+        self.own_topics.get_or_init(|| own.map(|topic| &*topic.name).collect())
     }
 
-    fn has_promoted_topics(&self) -> bool {
-        let mut topics = self.image.topics_of_mirror(self.mirror.id);
-        *self.has_promoted_topics.get_or_init(|| topics.any(|(topic, _)| topic.promotion().is_some()))
+    /// The promoted topics that have come from this source, or by a mirror that is deleted.
+    fn promoted_topics(&self) -> &BTreeSet<&'a str> {
+        let promoted = self.image.topics().filter(|topic| topic.promotion().is_some());
+        let promoted = promoted.filter(|topic| self.is_of_source(topic) != Some(false));
+        self.promoted_topics.get_or_init(|| promoted.map(|topic| &*topic.name).collect())
     }
 
     /// Whether the ACL can apply to anything that the mirror copies.
@@ -164,31 +234,77 @@ impl<'a> AclScope<'a> {
         }
     }
 
-    /// A denial is copied even if it covers other topics. Without it the copied permissions would be wider than at the source.
-    fn obstacle(&self, acl: &AclBinding) -> Option<&'static str> {
-        match acl.resource_kind {
-            ResourceKind::Topic => {
-                let prefix = prefix(acl).filter(|_| acl.permission == AclPermission::Allow)?;
-                let next = self.own_topics().range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next()?;
-                next.starts_with(prefix)
-                    .then_some("it also covers topics that are not mirrored; grant it here if it should")
-            }
-            ResourceKind::Group | ResourceKind::TransactionalId => None,
-            _ => Some("it is about the cluster itself; create it here if it is needed"),
-        }
+    fn exceeds_mirror(&self, acl: &AclBinding) -> bool {
+        is_of_cluster(acl) || acl.resource_kind == ResourceKind::Topic && covers_any(acl, self.own_topics())
     }
 
-    /// After an application has moved, its ACLs are removed at the source to keep it from writing there.
-    fn obstacle_to_removal(&self, acl: &AclBinding) -> Option<&'static str> {
-        let is_of_one_topic = acl.resource_kind == ResourceKind::Topic && prefix(acl).is_none();
-        let may_be_needed = self.has_promoted_topics() && !(is_of_one_topic && self.writes(&acl.resource_name));
-        may_be_needed.then_some("the source has removed it, but it stays for the clients of promoted topics")
+    /// Whether a new denial, or the removal of a grant, may hit a client of promoted topics. Nothing tells whose groups and
+    /// transactional ids those are.
+    fn may_shut_out(&self, acl: &AclBinding, is_removal: bool) -> bool {
+        if (acl.permission == AclPermission::Deny) == is_removal || is_of_cluster(acl) {
+            return false;
+        }
+        let promoted = self.promoted_topics();
+        if acl.resource_kind == ResourceKind::Topic { covers_any(acl, promoted) } else { !promoted.is_empty() }
+    }
+
+    /// `withheld` has the changes that may shut clients out, and whether each is a removal.
+    fn obstacle(&self, acl: &AclBinding, is_removal: bool, withheld: &[(&AclBinding, bool)]) -> Option<&'static str> {
+        let is_tied = || withheld.iter().any(|(other, removal)| *removal == is_removal && overlap(acl, other));
+        let reason = match (is_removal, acl.permission == AclPermission::Deny) {
+            (false, _) if is_of_cluster(acl) => "it is about the cluster itself; create it here if it is needed",
+            // A denial is copied even if it covers this cluster's own topics. The copied grants would be too wide without it.
+            (false, true) if self.may_shut_out(acl, false) => {
+                "it could shut out the clients of promoted topics; create it here if it should"
+            }
+            (false, false) if self.exceeds_mirror(acl) => {
+                "it also covers topics that are not mirrored; grant it here if it should"
+            }
+            (false, false) if is_tied() => "a denial that limits it is not copied; grant it here if it is needed",
+            (true, false) if self.may_shut_out(acl, true) => {
+                "the source has removed it, but it stays for the clients of promoted topics"
+            }
+            (true, true) if is_tied() => "the source has removed it, but it limits a grant that stays; revoke it here",
+            _ => return None,
+        };
+        Some(reason)
     }
 
     fn writes(&self, topic: &str) -> bool {
         let mirrored = self.image.topic_by_name(topic).and_then(|topic| topic.mirrored());
         mirrored.is_some_and(|mirrored| mirrored.mirror_id == self.mirror.id)
     }
+
+    fn changes_since(&self, before: &Image, source: &SourceAccess) -> Vec<MirrorNote> {
+        let mut notes = Vec::new();
+        if let Some(acls) = &source.acls {
+            let at_source = BTreeSet::from_iter(acls);
+            let only_here = before.acls().map(|(_, acl)| acl).filter(|acl| !at_source.contains(acl));
+            notes.extend(only_here.filter(|acl| self.concerns(acl) && !is_of_cluster(acl)).map(|acl| {
+                match self.image.acl_id(acl) {
+                    Some(_) => {
+                        acl_note(acl, "stays, although the source lacks it; revoke it here if it was revoked there")
+                    }
+                    None => acl_note(acl, "is removed, because the source lacks it"),
+                }
+            }));
+        }
+        notes.extend(all_quotas(before).filter_map(|(quota, value)| match self.image.quota(&quota.0, quota.1) {
+            None => Some(quota_note(&quota, "is removed, because the source lacks it")),
+            Some(new) if new != value => Some(quota_note(&quota, &format!("becomes {new}, as at the source"))),
+            Some(_) => None,
+        }));
+        notes
+    }
+}
+
+fn all_quotas(image: &Image) -> impl Iterator<Item = ((QuotaEntity, QuotaKey), f64)> {
+    let entities = image.all_quotas();
+    entities.flat_map(|(entity, values)| values.iter().map(move |(key, value)| ((entity.clone(), key), value)))
+}
+
+fn is_of_cluster(acl: &AclBinding) -> bool {
+    !matches!(acl.resource_kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
 }
 
 /// The start of the names that an ACL covers. `None` if it covers one name.
@@ -199,10 +315,32 @@ fn prefix(acl: &AclBinding) -> Option<&str> {
     }
 }
 
-fn acl_note(acl: &AclBinding, reason: &str) -> MirrorNote {
+pub(super) fn covers_any(acl: &AclBinding, names: &BTreeSet<&str>) -> bool {
+    let Some(prefix) = prefix(acl) else { return names.contains(&*acl.resource_name) };
+    let next = names.range::<str, _>((Bound::Included(prefix), Bound::Unbounded)).next();
+    next.is_some_and(|name| name.starts_with(prefix))
+}
+
+/// Whether both ACLs can apply to the same user and resource.
+fn overlap(one: &AclBinding, other: &AclBinding) -> bool {
+    let reaches = |wide: &AclBinding, narrow: &AclBinding| match prefix(wide) {
+        Some(prefix) => narrow.resource_name.starts_with(prefix),
+        None => wide.resource_name == narrow.resource_name,
+    };
+    let share_user = one.principal == other.principal || [one, other].iter().any(|acl| *acl.principal == *ANY_USER);
+    one.resource_kind == other.resource_kind && share_user && (reaches(one, other) || reaches(other, one))
+}
+
+pub(super) fn acl_in_words(acl: &AclBinding) -> String {
     let AclBinding { resource_kind, resource_name: name, pattern, principal, host, operation, permission } = acl;
-    let subject = format!(
-        "{permission} {principal:.255} {operation} on {resource_kind} {name:.255} ({pattern}) from {host:.255}"
-    );
-    MirrorNoteKind::Acl.note(subject, reason)
+    format!("{permission} {principal:.255} {operation} on {resource_kind} {name:.255} ({pattern}) from {host:.255}")
+}
+
+fn acl_note(acl: &AclBinding, reason: &str) -> MirrorNote {
+    MirrorNoteKind::Acl.note(acl_in_words(acl), reason)
+}
+
+fn quota_note((entity, key): &(QuotaEntity, QuotaKey), reason: &str) -> MirrorNote {
+    let parts = quota_entity::parts(entity).map(|(kind, name)| format!("{kind} {:.255}", name.unwrap_or("(default)")));
+    MirrorNoteKind::Quota.note(format!("{} of {}", key.name(), Vec::from_iter(parts).join(" with ")), reason)
 }

@@ -76,6 +76,9 @@ fn check_planned(mirror: &Mirror, topic: &Topic, ends: &[Offset]) -> Result<(), 
             topic.name, stop.detail
         )));
     }
+    if mirrored.is_emptying() {
+        return Err(refused(format!("Topic {} is about to be copied again. Try again afterwards.", topic.name)));
+    }
     if ends.len() != topic.partitions().len() {
         return Err(refused(format!("Topic {} has got more partitions during the promotion. Try again.", topic.name)));
     }

@@ -121,6 +121,7 @@ impl TopicRound<'_> {
             mirror_id: self.mirror.id,
             source_topic_id: source.id,
             since: context.now.wall,
+            emptied_at: Some(context.now.wall),
             ..MirroredTopic::default()
         };
         self.follow_configs(source, &mut mirrored.copied_configs);

@@ -4,11 +4,11 @@ use odradek_common::security::{
     AclBinding, AclPermission, Operation, PatternKind, QuotaEntity, QuotaKey, QuotaName, ResourceKind,
 };
 use odradek_controller_core::Settings;
-use odradek_controller_core::mirrors::{MirrorChange, MirrorPromotion};
+use odradek_controller_core::mirrors::{MirrorChange, MirrorPromotion, SourceAccess, TopicTakeOver};
 use odradek_metadata::acl_record;
 use odradek_metadata::proto::Record;
 
-use crate::mirrors::MirroringCluster;
+use crate::mirrors::{MirroringCluster, ORDERS, named, wanted};
 
 fn allow(resource_kind: ResourceKind, name: &str) -> AclBinding {
     AclBinding {
@@ -26,6 +26,14 @@ fn topic(name: &str) -> AclBinding {
     allow(ResourceKind::Topic, name)
 }
 
+fn deny(acl: AclBinding) -> AclBinding {
+    AclBinding { permission: AclPermission::Deny, ..acl }
+}
+
+fn prefixed(name: &str) -> AclBinding {
+    AclBinding { pattern: PatternKind::Prefixed, ..topic(name) }
+}
+
 /// Returns the numbers of this cluster's ACLs, and of notes.
 fn follow(site: &mut MirroringCluster, acls: &[AclBinding]) -> (usize, usize) {
     let notes = site.cluster.run(|decider, context| decider.follow_source_acls(context, site.id, acls));
@@ -39,7 +47,6 @@ fn the_source_grants_nothing_on_this_cluster_or_its_own_topics() {
     const IGNORED: (usize, usize) = (0, 0);
     let mut site = MirroringCluster::new();
     site.cluster.create_on("own", &[1]);
-    let prefixed = |name| AclBinding { pattern: PatternKind::Prefixed, ..topic(name) };
     for (acl, expected) in [
         (topic("orders"), COPIED),
         (topic("own"), IGNORED),
@@ -73,6 +80,87 @@ fn an_acl_stays_if_it_is_local_or_the_mirror_is_paused_or_its_topic_is_promoted(
     site.alter(MirrorChange { is_paused: Some(false), ..Default::default() }).expect("resumed");
     site.promote(MirrorPromotion::default()).expect("promoted");
     assert_eq!(follow(&mut site, &[]), (2, 1));
+}
+
+#[test]
+fn closing_the_source_after_a_promotion_closes_nothing_here() {
+    let mut site = MirroringCluster::new();
+    site.follow(&[named("other")]);
+    site.promote(MirrorPromotion::default()).expect("promoted");
+    let group = || allow(ResourceKind::Group, "billing");
+    let everybody = |acl| AclBinding { principal: "User:*".into(), ..acl };
+    let of_bob = |acl| AclBinding { principal: "User:bob".into(), ..acl };
+    for (acls, expected) in [
+        (vec![deny(prefixed("or"))], (0, 1)),
+        (vec![deny(topic("*"))], (0, 1)),
+        (vec![deny(group())], (0, 1)),
+        (vec![deny(allow(ResourceKind::TransactionalId, "shop"))], (0, 1)),
+        (vec![deny(topic("other")), deny(prefixed("ot"))], (2, 0)),
+        // A grant does not come without the denial that limits it.
+        (vec![deny(prefixed("o")), everybody(topic("other"))], (0, 2)),
+        (vec![deny(prefixed("o")), of_bob(topic("other"))], (1, 1)),
+    ] {
+        assert_eq!(follow(&mut site, &acls), expected, "{acls:?}");
+        assert_eq!(follow(&mut site, &[]), (0, 0), "{acls:?}");
+    }
+    let quota = (QuotaEntity::User(QuotaName::Default), QuotaKey::ProducerByteRate, 1.0);
+    let notes = site.cluster.run(|decider, context| decider.follow_source_quotas(context, site.id, &[quota]));
+    assert_eq!((notes.expect("a mirror").len(), site.cluster.image.has_quotas()), (1, false));
+}
+
+#[test]
+fn a_team_whose_mirror_is_deleted_keeps_the_grants_and_quotas_that_another_mirror_has_copied() {
+    let mut site = MirroringCluster::new();
+    let first = site.id;
+    let second = odradek_metadata::mirrors::Mirror { name: "second".into(), ..wanted() };
+    site.id = site.cluster.run(|decider, context| decider.create_mirror(context, second, &[])).expect("created");
+    assert_eq!(follow(&mut site, &[allow(ResourceKind::Group, "billing")]), (1, 0));
+    let quota = [(QuotaEntity::User(QuotaName::Default), QuotaKey::ProducerByteRate, 1.0)];
+    site.cluster.run(|decider, context| decider.follow_source_quotas(context, site.id, &quota)).expect("a mirror");
+    site.cluster.run(|decider, context| decider.delete_mirror(context, first, true)).expect("deleted");
+    assert_eq!(follow(&mut site, &[]), (1, 1));
+    let notes = site.cluster.run(|decider, context| decider.follow_source_quotas(context, site.id, &[]));
+    assert_eq!((notes.expect("a mirror").len(), site.cluster.image.has_quotas()), (1, true));
+}
+
+#[test]
+fn a_denial_from_before_the_promotion_goes_with_the_sources_unless_its_grant_stays() {
+    let both = [topic("orders"), deny(topic("orders"))];
+    for (at_source, expected) in [(&both[..1], (1, 0)), (&[], (2, 2))] {
+        let mut site = MirroringCluster::new();
+        follow(&mut site, &both);
+        site.promote(MirrorPromotion::default()).expect("promoted");
+        assert_eq!(follow(&mut site, at_source), expected);
+    }
+}
+
+#[test]
+fn a_reversal_revokes_what_the_source_has_revoked_and_says_so_before() {
+    let mut site = MirroringCluster::new();
+    site.cluster.create_on("own", &[1]);
+    let cluster = allow(ResourceKind::Cluster, "kafka-cluster");
+    for (number, acl) in (1..).zip([topic("orders"), prefixed("or"), topic("own"), topic("*"), cluster]) {
+        let record = Record { kind: Some(acl_record(odradek_common::Uuid([number; 16]), &acl)) };
+        site.cluster.image.replay(&record, 0).expect("valid");
+    }
+    site.cluster.change_leader(Settings::default());
+    let quota = [(QuotaEntity::User(QuotaName::Default), QuotaKey::ProducerByteRate, Some(1.0))];
+    site.cluster.run(|decider, context| decider.alter_quotas(context, &quota)).expect("valid");
+    site.delete(true).expect("deleted");
+
+    let taken = [TopicTakeOver { topic_id: ORDERS, source_epoch: Default::default(), cuts: Vec::new() }];
+    let source = SourceAccess { acls: Some(vec![prefixed("or")]), quotas: Some(Vec::new()) };
+    let mut notes = Vec::new();
+    let created = site.cluster.run(|decider, context| {
+        notes = decider.rehearse_take_over(context, &wanted(), &taken, &source);
+        decider.create_mirror(context, wanted(), &taken)
+    });
+    site.id = created.expect("reversed");
+    let mut fates = Vec::from_iter(notes.iter().filter_map(|note| note.reason.split(',').next()));
+    fates.sort_unstable();
+    assert_eq!(fates, ["is removed", "is removed", "stays"], "{notes:?}");
+    assert_eq!(follow(&mut site, &[prefixed("or")]), (4, 0));
+    assert_eq!(site.cluster.image.acl_id(&topic("orders")), None);
 }
 
 #[test]

@@ -16,11 +16,11 @@ use odradek_metadata::{ConfigResource, Topic, features};
 
 use crate::cluster::{CLUSTER_ID, Cluster, code};
 
-const ORDERS: TopicId = Uuid([9; 16]);
+pub const ORDERS: TopicId = Uuid([9; 16]);
 const FIRST: PartitionIndex = PartitionIndex(0);
 const CUT: PermittedCut = PermittedCut { from: Offset(4), epoch_max: LeaderEpoch(7) };
 
-fn wanted() -> Mirror {
+pub fn wanted() -> Mirror {
     Mirror {
         name: "m".into(),
         source_addresses: vec!["source:9092".parse().expect("an address")],
@@ -45,7 +45,7 @@ fn orders(configs: &[(&str, &str)]) -> SourceTopic {
     }
 }
 
-fn named(name: &str) -> SourceTopic {
+pub fn named(name: &str) -> SourceTopic {
     SourceTopic { name: name.to_owned(), id: None, ..orders(&[]) }
 }
 
@@ -68,7 +68,7 @@ impl MirroringCluster {
         site
     }
 
-    fn follow(&mut self, topics: &[SourceTopic]) -> Vec<MirrorNoteKind> {
+    pub fn follow(&mut self, topics: &[SourceTopic]) -> Vec<MirrorNoteKind> {
         let notes = self.cluster.run(|decider, context| decider.follow_source_topics(context, self.id, topics));
         notes.expect("a mirror").into_iter().map(|note| note.kind).collect()
     }
@@ -91,7 +91,7 @@ impl MirroringCluster {
         self.cluster.run(|decider, context| decider.promote_mirror(context, self.id, &request))
     }
 
-    fn delete(&mut self, force: bool) -> Result<Vec<String>, ApiError> {
+    pub fn delete(&mut self, force: bool) -> Result<Vec<String>, ApiError> {
         self.cluster.run(|decider, context| decider.delete_mirror(context, self.id, force))
     }
 
@@ -266,6 +266,33 @@ fn a_report_from_before_a_resumption_is_stale() {
         site.report(epoch, kind);
         assert_eq!((site.is_fetched(), site.topic().mirrored().expect("mirrored").cut(FIRST)), (true, cut));
     }
+}
+
+#[test]
+fn a_topic_that_may_lack_tombstones_is_emptied_before_it_is_copied_or_promoted() {
+    let mut site = MirroringCluster::new();
+    site.report(1_007, MirrorFindingKind::Stop(MirrorStopKind::Compacted, String::new()));
+    assert_eq!(site.alter(resume()), Ok(()));
+    let state = |site: &MirroringCluster| site.topic().mirrored().expect("mirrored").clone();
+    assert_eq!(state(&site).stop().map(|stop| stop.kind()), Some(MirrorStopKind::Compacted));
+    for cut in [PermittedCut::WHOLE, CUT] {
+        let cuts = vec![(TopicIdPartition { topic_id: ORDERS, partition: FIRST }, cut)];
+        assert_eq!(site.alter(MirrorChange { cuts, ..resume() }), Ok(()));
+        assert_eq!(state(&site).cut(FIRST), Some(PermittedCut::WHOLE));
+    }
+    assert_eq!(code(site.promote(MirrorPromotion::default())), ErrorCode::PolicyViolation);
+    site.report(1_009, MirrorFindingKind::CutDone(FIRST));
+    assert_eq!(site.promote(MirrorPromotion::default()), Ok(()));
+}
+
+#[test]
+fn release_0_3_0_meets_no_new_kind_of_stop() {
+    let mut site = MirroringCluster::new();
+    let level = Kind::FeatureLevel(FeatureLevelRecord { name: features::RECORDS.to_owned(), level: 3 });
+    site.cluster.image.replay(&Record { kind: Some(level) }, 99).expect("valid");
+    site.cluster.change_leader(Settings::default());
+    site.report(1_007, MirrorFindingKind::Stop(MirrorStopKind::Compacted, String::new()));
+    assert_eq!(site.topic().mirrored().and_then(|it| it.stop()).map(|it| it.kind()), Some(MirrorStopKind::Diverged));
 }
 
 #[test]

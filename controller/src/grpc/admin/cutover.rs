@@ -19,9 +19,10 @@ use tonic::Status;
 use tonic::codegen::BoxStream;
 
 use super::Call;
-use super::mirrors::{find, refused, require_active, wanted};
+use super::mirrors::{NOTES_MAX, find, limit, refused, require_active, wanted};
 use crate::mirrors::cuts::{plan_reversal, plan_truncation};
 use crate::mirrors::promote::{MirrorPromoter, PromotionOutlook};
+use crate::mirrors::remarks::of_take_over;
 use crate::mirrors::verify::MirrorVerifier;
 
 const QUIET_MS_DEFAULT: u32 = 1_000;
@@ -63,6 +64,7 @@ async fn assess(
         steward: steward.clone(),
         mirror: mirror.clone(),
         selection: NamePatterns::new(&request.topics),
+        accepts_differences: request.accepts_differences,
         quiet,
         wait_until: now + left.min(Duration::from_millis(request.wait_ms.into())),
         is_preview: request.validate_only,
@@ -132,14 +134,18 @@ pub async fn reverse(call: Call, mut request: proto::ReverseMirrorRequest) -> Re
     let steward = call.api.mirrors.clone();
     let planning = async {
         let mirror = wanted(&call, creation).await?;
-        let plan = async move { Ok((plan_reversal(steward.sides(&mirror).await?, &mirror).await?, mirror)) };
+        let plan = async move { Ok((plan_reversal(&steward, &mirror).await?, mirror)) };
         call.api.mirrors.apart(plan).await?.map_err(|error| unread(&error))
     };
     let planned = planning.await;
     let decided = call.decide(request, |decider, context, _| match planned {
-        Ok((planned, mirror)) => decider
-            .create_mirror(context, mirror, &planned.topics)
-            .map(|id| id.map(|_| planned.preview).map_err(|error| refused(&error))),
+        Ok(((mut planned, access), mirror)) => {
+            let changes = decider.rehearse_take_over(context, &mirror, &planned.topics, &access);
+            planned.preview.notes.extend(changes.into_iter().map(of_take_over));
+            limit(&mut planned.preview.notes, NOTES_MAX);
+            let created = decider.create_mirror(context, mirror, &planned.topics);
+            created.map(|id| id.map(|_| planned.preview).map_err(|error| refused(&error)))
+        }
         Err(failure) => decider.answer(Err(failure)),
     });
     decided.await

@@ -24,7 +24,7 @@ use crate::mirrors::source::SourceReader;
 use crate::mirrors::status::MirrorStatus;
 
 const PROBLEMS_MAX: usize = 100;
-const NOTES_MAX: usize = 1_000;
+pub(super) const NOTES_MAX: usize = 1_000;
 
 pub async fn create(
     call: Call,
@@ -224,7 +224,7 @@ fn visible_patterns<'a>(call: &Call, patterns: &'a NamePatterns, resource: fn(&'
 }
 
 /// Replaces the end of a long list with its number.
-fn limit(remarks: &mut Vec<MirrorRemark>, count_max: usize) {
+pub(super) fn limit(remarks: &mut Vec<MirrorRemark>, count_max: usize) {
     if let Some(kind) = remarks.get(count_max).map(|remark| remark.kind.clone()) {
         let message = format!("and {} more", remarks.drain(count_max - 1..).count());
         remarks.push(MirrorRemark { kind, message, ..Default::default() });

@@ -131,6 +131,23 @@ fn compaction_explains_no_lost_value_and_no_lost_deletion() {
 }
 
 #[test]
+fn converted_messages_are_compared_by_their_records() {
+    // An old cleaner also moves the first offset of a compressed message.
+    let compare = |is_compacted, source: &str, local: &str| {
+        let mut comparison = LogComparison::new(0..4, is_compacted);
+        let logs = [source, local].map(WrittenLog::parse);
+        for (side, log) in LogSide::BOTH.into_iter().zip(&logs) {
+            comparison.receive(side, log.fetch(0, 9)).unwrap();
+        }
+        comparison.cursors[0].unread.iter_mut().for_each(|read| read.is_converted = true);
+        finish(comparison, &logs, [9, 9])
+    };
+    assert_eq!(compare(true, ". | b1 c1 | a2", "a1 b1 c1 | a2"), Ok((3, 1)));
+    assert_eq!(compare(true, ". | b2 c1 | a2", "a1 b1 c1 | a2"), Err(1));
+    assert_eq!(compare(false, "a1 . c1 | a2", "a1 b1 c1 | a2"), Err(0));
+}
+
+#[test]
 fn retention_may_overtake_the_comparison() {
     let logs = ["a1 | b1 | c1 | d1", ". | . | c1 | d1"].map(WrittenLog::parse);
     let mut comparison = LogComparison::new(0..4, false);

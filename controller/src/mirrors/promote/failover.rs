@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use odradek_client::relay::records::OffsetQuery;
 use odradek_common::TopicPartition;
+use odradek_controller_core::mirrors::readiness::{CopyDifference, PromotionObstacle};
 use odradek_proto::broker::MirrorPartitionReport;
 
 use super::findings::records;
 use super::{LogEnds, MirrorPromoter, PromotionFindings, PromotionOutlook, ends_by_topic};
+use crate::mirrors::offsets::OffsetsReport;
 use crate::mirrors::reports::PartitionReports;
 use crate::mirrors::sides::{list_offsets, partitions_of};
 
@@ -23,6 +25,7 @@ impl MirrorPromoter {
         if topics.is_empty() {
             return PromotionOutlook::default();
         }
+        self.add_arrears(&mut warnings);
         let mut source_ends = None;
         let copied = self.steward.world.timeout(SOURCE_TIMEOUT, self.ask_source(&mut source_ends)).await.ok().flatten();
         let reports = PartitionReports::read(&self.steward.local(), self.mirror.id).await;
@@ -31,7 +34,6 @@ impl MirrorPromoter {
                 "the source still answers: stop its producers, or both clusters get records that the other one lacks";
             warnings.add("source_alive", message.to_owned());
         }
-        warnings.add_gaps(&topics);
         let mut contact_ages_ms = Vec::new();
         for (topic, at) in topics.iter().flat_map(|topic| partitions_of(topic).map(move |at| (topic, at))) {
             let Some(report) = reports.of(topic, at.partition) else {
@@ -51,12 +53,53 @@ impl MirrorPromoter {
             let message = "the last committed offsets may be missing, so consumers may receive records again";
             warnings.add("offsets", message.to_owned());
         }
+        let known = self.steward.memory(self.mirror.id).knowledge.lock().offsets.kept.clone();
+        for (group, kept) in copied.as_ref().map_or(&known, |report| &report.kept) {
+            if kept.keys().any(|at| topics.iter().any(|topic| topic.id == at.topic_id)) {
+                let message = format!("group {group} has consumed in this cluster, and keeps its own offsets");
+                warnings.add_on_group("local_group", group, message);
+            }
+        }
         let ends = ends_by_topic(&topics, |topic, at| Some(reports.of(topic, at.partition)?.log_end));
-        PromotionOutlook { ends, group_count: copied.unwrap_or(0), warnings, ..Default::default() }
+        PromotionOutlook { ends, group_count: copied.map_or(0, |it| it.group_count), warnings, ..Default::default() }
     }
 
-    /// Reads the source's ends, and copies the offsets once more. Returns the number of groups if all were copied.
-    async fn ask_source(&self, ends: &mut Option<LogEnds>) -> Option<usize> {
+    /// What was not being copied even before the source was lost.
+    fn add_arrears(&self, warnings: &mut PromotionFindings) {
+        const EFFECT: &str = "it lacks what the source has received since";
+        let image = self.steward.image();
+        let scope = self.scope(&image);
+        for halt in scope.halts() {
+            match halt {
+                PromotionObstacle::Paused => _ = warnings.add("paused", format!("the mirror is paused: {EFFECT}")),
+                PromotionObstacle::Stopped { detail } => {
+                    warnings.add("stopped", format!("the mirror is stopped, and {EFFECT}: {detail}"));
+                }
+                PromotionObstacle::TopicStopped { topic, detail } => {
+                    warnings.add_on_topic(
+                        "stopped",
+                        &topic,
+                        format!("topic {topic} is stopped, and {EFFECT}: {detail}"),
+                    );
+                }
+                PromotionObstacle::Emptying { topic } => {
+                    let message =
+                        format!("topic {topic} was to be copied again, and may have discarded all its records");
+                    warnings.add_on_topic("missing", &topic, message);
+                }
+                _ => {}
+            }
+        }
+        scope.gaps().into_iter().for_each(|gap| warnings.add_warning(gap));
+        let remarks = self.steward.memory(self.mirror.id).knowledge.lock().source.clone().unwrap_or_default();
+        for problem in remarks.problems.into_iter().filter(|it| !it.topic.is_empty() && scope.selects(&it.topic)) {
+            warnings.add_on_topic("incomplete", &problem.topic, problem.message);
+        }
+        warnings.add_notes(&scope, &remarks.notes);
+    }
+
+    /// Reads the source's ends, and copies the offsets once more. Returns the report if all were copied.
+    async fn ask_source(&self, ends: &mut Option<LogEnds>) -> Option<OffsetsReport> {
         let topics = self.topics();
         let mut sides = self.steward.sides(&self.mirror).await.ok()?;
         sides.refresh(&self.mirror, &topics).await.ok()?;
@@ -66,12 +109,15 @@ impl MirrorPromoter {
             return None;
         }
         let report = self.steward.copier(self.mirror.id).lock().await.sync(&mut sides, &self.mirror).await;
-        report.problems.is_empty().then_some(report.group_count)
+        report.problems.is_empty().then_some(report)
     }
 }
 
 impl PromotionFindings {
     fn add_loss(&mut self, at: &TopicPartition, report: &MirrorPartitionReport, source_end: Option<i64>) {
+        if let Some(source) = report.source.filter(|source| (0..report.log_start).contains(&source.log_start)) {
+            self.add_difference(CopyDifference::OnlyAtSource(at.clone(), source.log_start..report.log_start));
+        }
         let end = report.high_watermark;
         match source_end.map(|source_end| source_end.saturating_sub(end)) {
             Some(count @ 1..) => {

@@ -1,24 +1,34 @@
-//! The obstacles and warnings of a promotion, found without I/O in observations of both sides.
-//!
-//! A partition that either side has not answered for is an obstacle too.
+//! Puts the obstacles and warnings of a promotion into words. `admin.proto` lists their kinds.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::Range;
 
-use odradek_client::text::counted;
-use odradek_common::{ApiError, ErrorCode, TopicPartition};
-use odradek_metadata::Topic;
+use odradek_client::text::{counted, quote};
+use odradek_common::TopicPartition;
+use odradek_controller_core::mirrors::readiness::{
+    CopyDifference, KeptOffset, PartitionObstacle, PromotionObstacle, PromotionScope, PromotionVerdict,
+    PromotionWarning,
+};
 use odradek_metadata::mirrors::Mirror;
-use odradek_proto::admin::PromotionFinding;
-use odradek_proto::broker::{MirrorPartitionReport, MirrorTroubleKind};
+use odradek_proto::admin::{MirrorRemark, PromotionFinding};
 
-use super::{LogEnds, SourceObservation};
-use crate::mirrors::reports::PartitionReports;
-use crate::mirrors::sides::{at_source, partitions_of};
+use super::PromotionOutlook;
 
 const FINDINGS_PER_KIND_MAX: usize = 20;
-/// A producer counts as a writer if its last batch is at most this much older than the partition's last one.
-const WRITER_AGE_MS_MAX: i64 = 5_000;
+/// The obstacles that cause others come first.
+const FIRST_KINDS: [&str; 4] = ["paused", "stopped", "writes", "commits"];
+const HIDDEN_HINT: &str = "check the names, and the mirror's permissions at the source";
+const ACCEPT_HINT: &str = "or add --accept-differences";
+
+impl PromotionOutlook {
+    pub(super) fn of(verdict: PromotionVerdict, mirror: &Mirror) -> Self {
+        let mut outlook = Self::default();
+        verdict.obstacles.into_iter().for_each(|obstacle| outlook.obstacles.add_obstacle(obstacle, mirror));
+        verdict.warnings.into_iter().for_each(|warning| outlook.warnings.add_warning(warning));
+        let rank = |kind: &str| FIRST_KINDS.iter().position(|first| *first == kind).unwrap_or(FIRST_KINDS.len());
+        outlook.obstacles.0.sort_by_key(|finding| rank(&finding.kind));
+        outlook
+    }
+}
 
 #[derive(Default)]
 pub struct PromotionFindings(Vec<PromotionFinding>);
@@ -56,127 +66,187 @@ impl PromotionFindings {
         list
     }
 
-    /// The states that only an operator ends.
-    pub(super) fn add_halts(&mut self, mirror: &Mirror, topics: &[Arc<Topic>]) {
-        let name = &mirror.name;
-        if mirror.is_paused {
-            self.add("paused", format!("the mirror is paused; run `odradek mirror resume {name}`"));
-        }
-        if let Some(stop) = &mirror.stop {
-            self.add("stopped", format!("the mirror is stopped: {}", stop.detail));
-        }
-        for (topic, stop) in topics.iter().filter_map(|topic| Some((&topic.name, topic.mirrored()?.stop()?))) {
-            let message = format!("topic {topic} is stopped: {}; resume it, delete it, or fail it over", stop.detail);
-            self.add("stopped", message).topic = topic.to_string();
-        }
+    pub(super) fn add_on_topic(&mut self, kind: &str, topic: &str, message: String) {
+        self.add(kind, message).topic = topic.to_owned();
     }
 
-    pub(super) fn add_gaps(&mut self, topics: &[Arc<Topic>]) {
-        for (topic, mirrored) in topics.iter().filter_map(|topic| Some((&topic.name, topic.mirrored()?))) {
-            for (index, gap) in
-                mirrored.partitions.iter().flat_map(|(index, it)| it.gaps.iter().map(move |gap| (index, gap)))
-            {
-                let at = TopicPartition::new(&**topic, index.0);
-                let message = format!(
-                    "{at}: the source deleted the offsets {} to {} before they were copied",
-                    gap.start,
-                    gap.end.plus(-1)
-                );
-                self.add_at("missing", &at, message).records = Some(gap.end.0 - gap.start.0);
+    pub(super) fn add_on_group(&mut self, kind: &str, group: &str, message: String) {
+        self.add(kind, message).group = group.to_owned();
+    }
+
+    fn add_obstacle(&mut self, obstacle: PromotionObstacle, mirror: &Mirror) {
+        use PromotionObstacle::*;
+        match obstacle {
+            Paused => {
+                self.add("paused", format!("the mirror is paused; run `odradek mirror resume {}`", mirror.name));
+            }
+            Stopped { detail } => _ = self.add("stopped", format!("the mirror is stopped: {detail}")),
+            TopicStopped { topic, detail } => {
+                let message = format!("topic {topic} is stopped: {detail}; resume it, delete it, or fail it over");
+                self.add_on_topic("stopped", &topic, message);
+            }
+            Emptying { topic } => {
+                self.add_on_topic("lag", &topic, format!("topic {topic} is about to be copied again"))
+            }
+            SourceUnread { reason } => _ = self.add("unknown", reason),
+            TopicUnread { topic, reason } => self.add_on_topic("unknown", &topic, reason),
+            NoTopic => _ = self.add("incomplete", format!("the mirror has no topic; {HIDDEN_HINT}")),
+            Unfollowed { topic, problem } => self.add_on_topic("incomplete", &topic, problem),
+            NewPartitions { topic } => {
+                let message = format!("topic {topic} has new partitions that are not copied yet");
+                self.add_on_topic("incomplete", &topic, message);
+            }
+            Partition(at, obstacle) => self.add_of_partition(&at, obstacle),
+            Writer { topic, producer, partition_count } => {
+                let partitions = counted(partition_count, "partition");
+                let message =
+                    format!("producer {producer} is among the last writers of {topic} at the source, in {partitions}");
+                self.add_on_topic("producer", &topic, message);
+            }
+            Commits { group } => {
+                self.add_on_group("commits", &group, format!("group {group} still commits offsets at the source"));
+            }
+            OffsetsUncopied { group, problem } => self.add_on_group("offsets", &group, problem),
+            Difference(difference) => {
+                let remedy = remedy_of(&difference, mirror);
+                self.add_difference(difference).message += &format!("; {remedy}, {ACCEPT_HINT}");
             }
         }
     }
 
-    pub(super) fn add_changes(&mut self, first: &SourceObservation, last: &SourceObservation) {
-        self.add_writes(&first.source_ends, &last.source_ends);
-        for (name, group) in &last.groups.groups {
-            // The metadata of an offset may change without a consumer's progress, and the last one is copied in any case.
-            let former = |at| Some(first.groups.groups.get(name)?.positions.get(at)?.offset);
-            if group.positions.iter().any(|(at, position)| former(at) != Some(position.offset)) {
-                self.add("commits", format!("group {name} still commits offsets at the source")).group = name.clone();
+    fn add_of_partition(&mut self, at: &TopicPartition, obstacle: PartitionObstacle) {
+        use PartitionObstacle::*;
+        let count = match obstacle {
+            Written { records } | Lag { records, .. } => Some(records),
+            _ => None,
+        };
+        let (kind, message) = match obstacle {
+            Unread { reason } => ("unknown", reason),
+            NoReport => ("unknown", format!("the leader of {at} has not reported")),
+            Unwatched => ("unknown", format!("{at} has not been watched for the whole quiet time")),
+            Written { records: count } => ("writes", format!("{at} has received {} at the source", records(count))),
+            Longer { source_end } => {
+                ("writes", format!("{at} has records beyond offset {source_end}, where the source has just ended"))
+            }
+            Lag { records: count, cause } => {
+                let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+                ("lag", format!("{at} lags by {}{cause}", records(count)))
+            }
+            Diverged { cause } => ("stopped", format!("{at}: {cause}")),
+            OtherHistory { from } => ("stopped", format!("{at} differs from the source from offset {from} on")),
+            OpenTransaction { from, producer } => {
+                let owner = producer.map(|id| format!(" of producer {id}")).unwrap_or_default();
+                ("transaction", format!("{at} has an open transaction{owner} from offset {from}"))
+            }
+            MissingMarker { from } => {
+                ("transaction", format!("{at} has not received the end of the transaction from offset {from}"))
+            }
+        };
+        self.add_at(kind, at, message).records = count;
+    }
+
+    pub(super) fn add_difference(&mut self, difference: CopyDifference) -> &mut PromotionFinding {
+        match difference {
+            CopyDifference::OnlyAtSource(at, range) => {
+                let message = format!("{at}: only the source has {}, which this cluster has deleted", offsets(&range));
+                self.add_range("source_only", &at, message, range)
+            }
+            CopyDifference::GroupBehind { group, offset: KeptOffset { at, here, at_source }, .. } => {
+                let here = here.map_or("has no known offset".to_owned(), |here| format!("is at offset {here}"));
+                let message =
+                    format!("group {group} consumes {at} in this cluster, where it {here}; the source has {at_source}");
+                let finding = self.add_at("group_behind", &at, message);
+                finding.group = group;
+                finding
             }
         }
     }
 
-    pub(super) fn add_writes(&mut self, before: &LogEnds, after: &LogEnds) {
-        for (at, _) in after.partitions.iter().filter(|(_, end)| end.is_ok()) {
-            match growth(before, after, at) {
-                Some(0) => {}
-                Some(count @ 1..) => {
-                    self.add_at("writes", at, format!("{at} has received {} at the source", records(count))).records =
-                        Some(count);
-                }
-                _ => _ = self.add_at("unknown", at, format!("{at} has not been watched for the whole quiet time")),
-            }
-        }
-    }
-
-    /// Names the producers of the last copied batches in partitions that have grown. Only idempotent producers have ids.
-    pub(super) fn add_writers(
+    fn add_range(
         &mut self,
-        first: &SourceObservation,
-        last: &SourceObservation,
-        reports: &PartitionReports,
-    ) {
-        for topic in &last.topics {
-            let mut writers = BTreeMap::<i64, BTreeSet<i32>>::new();
-            let grown = partitions_of(topic).filter(|at| growth(&first.source_ends, &last.source_ends, at) > Some(0));
-            for report in grown.filter_map(|at| reports.of(topic, at.partition)) {
-                let latest_ms = report.recent_producers.first().map_or(0, |latest| latest.last_timestamp_ms);
-                for producer in report
-                    .recent_producers
-                    .iter()
-                    .filter(|it| latest_ms.saturating_sub(it.last_timestamp_ms) <= WRITER_AGE_MS_MAX)
-                {
-                    writers.entry(producer.producer_id).or_default().insert(report.partition);
-                }
-            }
-            for (producer, partitions) in writers {
-                let message = format!(
-                    "producer {producer} is among the last writers of {} at the source, in {}",
-                    topic.name,
-                    counted(partitions.len(), "partition")
-                );
-                self.add("producer", message).topic = topic.name.to_string();
-            }
-        }
-    }
-
-    /// The lag and the open transactions of one partition.
-    pub(super) fn add_arrears(
-        &mut self,
+        kind: &str,
         at: &TopicPartition,
-        last: &SourceObservation,
-        stable: &LogEnds,
-        report: Option<&MirrorPartitionReport>,
-    ) -> Result<(), ApiError> {
-        let end = last.source_ends.of(at).map_err(at_source)?.offset;
-        let stable = stable.of(at).map_err(at_source)?.offset;
-        let lag = end - last.local_ends.of(at)?.offset;
-        let report = report.ok_or_else(|| {
-            ApiError::new(ErrorCode::LeaderNotAvailable, format!("the leader of {at} has not reported"))
-        })?;
-        if let Some(trouble) = report.trouble.as_ref().filter(|it| it.kind() == MirrorTroubleKind::Diverged) {
-            self.add_at("stopped", at, format!("{at}: {}", trouble.message));
-        } else if lag > 0 {
-            let cause = report.trouble.as_ref().map(|trouble| format!(": {}", trouble.message)).unwrap_or_default();
-            self.add_at("lag", at, format!("{at} lags by {}{cause}", records(lag))).records = Some(lag);
-        } else if lag < 0 && self.0.first().is_none_or(|first| first.kind != "writes") {
-            self.add_at("writes", at, format!("{at} has records beyond offset {end}, where the source has just ended"));
+        message: String,
+        range: Range<i64>,
+    ) -> &mut PromotionFinding {
+        let finding = self.add_at(kind, at, message);
+        finding.records = Some(range.end - range.start);
+        finding
+    }
+
+    pub(super) fn add_warning(&mut self, warning: PromotionWarning) {
+        use PromotionWarning::*;
+        match warning {
+            Accepted(difference) => _ = self.add_difference(difference),
+            Gap(at, range) => {
+                let message = format!("{at}: the source deleted {} before they were copied", offsets(&range));
+                self.add_range("missing", &at, message, range);
+            }
+            Expired(at, range) => {
+                let message = format!("{at}: only the source has {}, which are past its retention", offsets(&range));
+                self.add_range("source_only", &at, message, range);
+            }
+            TopicNotCopied { topic } => {
+                self.add_on_topic("missing", &topic, format!("topic {topic} is not copied; {HIDDEN_HINT}"));
+            }
+            NoGroups => {
+                let message = "the source shows no group with offsets in these topics; it hides those that the mirror may not describe";
+                self.add("offsets", message.to_owned());
+            }
+            GroupWithoutOffsets { group } => {
+                let message = format!("group {group} has no offsets in these topics; {HIDDEN_HINT}");
+                self.add_on_group("offsets", &group, message);
+            }
+            LocalGroup { group, furthest: KeptOffset { at, here, at_source } } => {
+                let lead = here.filter(|here| *here > at_source);
+                let lead = lead.map(|here| format!(": {here} in {at}, where the source has {at_source}"));
+                let lead = lead.unwrap_or_default();
+                let message = format!("group {group} has consumed in this cluster, and keeps its own offsets{lead}");
+                self.add_on_group("local_group", &group, message);
+            }
+            SourceMembers { group } => {
+                let message = format!(
+                    "group {group} has members at the source; what they commit after the promotion is not copied"
+                );
+                self.add_on_group("source_members", &group, message);
+            }
+            ShareConfigs { group } => {
+                let message = format!(
+                    "the configs of share group {group} are not copied; if it has dead letters or delays, set them here first"
+                );
+                self.add_on_group("group_configs", &group, message);
+            }
+            Denial { acl } => {
+                self.add("denial", format!("the ACL {acl} was copied; revoke it here if it was to close the source"));
+            }
         }
-        let open = report.open_transactions.iter().min_by_key(|producer| producer.transaction_start);
-        if stable < end {
-            let owner = open
-                .filter(|it| it.transaction_start == stable)
-                .map(|it| format!(" of producer {}", it.producer_id))
-                .unwrap_or_default();
-            self.add_at("transaction", at, format!("{at} has an open transaction{owner} from offset {stable}"));
-        } else if let Some(open) = open.filter(|_| lag == 0) {
-            let message =
-                format!("{at} has not received the end of the transaction from offset {}", open.transaction_start);
-            self.add_at("transaction", at, message);
-        }
-        Ok(())
+    }
+
+    /// Repeats the mirror's notes that matter when clients move.
+    pub(super) fn add_notes(&mut self, scope: &PromotionScope<'_>, notes: &[MirrorRemark]) {
+        let matters = |note: &&MirrorRemark| match note.kind.as_str() {
+            "defaults" => true,
+            "skipped" => scope.selects(&note.topic),
+            _ => false,
+        };
+        notes.iter().filter(matters).for_each(|note| self.add_on_topic(&note.kind, &note.topic, note.message.clone()));
+    }
+}
+
+fn remedy_of(difference: &CopyDifference, mirror: &Mirror) -> String {
+    match difference {
+        CopyDifference::OnlyAtSource(at, _) => format!(
+            "to copy them again, delete the topic here and add {} to `odradek mirror alter {} --topics`",
+            at.topic, mirror.name
+        ),
+        CopyDifference::GroupBehind { group, is_share, offset: KeptOffset { at, at_source, .. } } => format!(
+            "let it catch up, stop its members here and run `odradek group reset-offsets {}{} --topic {}:{} --to-offset {at_source} \
+             --execute`",
+            quote(group),
+            if *is_share { " --share" } else { "" },
+            at.topic,
+            at.partition
+        ),
     }
 }
 
@@ -184,8 +254,8 @@ pub(super) fn records(count: i64) -> String {
     counted(count as usize, "record")
 }
 
-fn growth(before: &LogEnds, after: &LogEnds, at: &TopicPartition) -> Option<i64> {
-    Some(after.of(at).ok()?.offset - before.of(at).ok()?.offset)
+fn offsets(range: &Range<i64>) -> String {
+    format!("the offsets {} to {}", range.start, range.end - 1)
 }
 
 #[cfg(test)]

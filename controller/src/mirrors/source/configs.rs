@@ -1,7 +1,8 @@
 //! The configs that a mirrored topic takes from the source.
 //!
 //! These are the topic's own configs, and some that it inherits from the source's brokers. A source that keeps records for ever by
-//! `log.retention.ms` would otherwise have a copy that deletes them after a week.
+//! `log.retention.ms` would otherwise have a copy that deletes them after a week. Other inherited values are this cluster's to choose,
+//! so a difference is only named.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use odradek_client::cluster::configs::describe;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::relay::Relay;
 use odradek_client::relay::configs::describe_configs;
+use odradek_client::text::counted;
 use odradek_common::ErrorCode;
 use odradek_proto::admin::{ConfigResource, ConfigResourceType, ConfigSource, DescribeConfigsRequest};
 use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
@@ -30,6 +32,16 @@ const INHERITED: [(&str, &str); 8] = [
     ("retention.bytes", "log.retention.bytes"),
     ("retention.ms", "log.retention.ms"),
 ];
+/// The configs whose defaults producers notice, and that are not copied.
+const NAMED: [(&str, &str); 5] = [
+    ("compression.type", "compression.type"),
+    ("message.timestamp.after.max.ms", "log.message.timestamp.after.max.ms"),
+    ("message.timestamp.before.max.ms", "log.message.timestamp.before.max.ms"),
+    ("min.insync.replicas", "min.insync.replicas"),
+    ("unclean.leader.election.enable", "unclean.leader.election.enable"),
+];
+/// Before Kafka 3.6, this one config limits timestamps in both directions.
+const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
 /// In the order of their precedence below `log.retention.ms`, with their milliseconds.
 const RETENTION_UNITS: [(&str, i64); 2] = [("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];
 
@@ -42,6 +54,8 @@ pub(super) async fn read(source: &mut BrokerClient, local: &Relay, state: &mut S
         state.remarks.problems.push(remark("unknown", message, "`odradek status` shows the brokers"));
         return Ok(());
     };
+    let image = local.image();
+    let mut differences = BTreeMap::<_, usize>::new();
     for topics in state.topics.chunks_mut(TOPICS_AT_ONCE) {
         let resources = Vec::from_iter(topics.iter().map(|topic| (ConfigResourceType::Topic, topic.name.clone())));
         let results = describe(source, &resources, &[]).await?;
@@ -49,7 +63,14 @@ pub(super) async fn read(source: &mut BrokerClient, local: &Relay, state: &mut S
         for topic in topics {
             // Every topic has configs. An empty list would remove the retention that was copied before.
             match results.get(topic.name.as_str()).filter(|it| it.error_code != 0 || !it.configs.is_empty()) {
-                Some(result) if result.error_code == 0 => topic.configs = Some(copied(&result.configs, &defaults)),
+                Some(result) if result.error_code == 0 => {
+                    topic.configs = Some(copied(&result.configs, &defaults));
+                    let own = image.resource_configs(&odradek_metadata::ConfigResource::topic(&*topic.name));
+                    let differing = differing_defaults(&result.configs, &defaults);
+                    for difference in differing.filter(|(name, _)| own.is_none_or(|own| !own.contains_key(*name))) {
+                        *differences.entry(difference).or_default() += 1;
+                    }
+                }
                 refusal => {
                     let reason = refusal.map_or("no answer", |result| ErrorCode::from_code(result.error_code).name());
                     let message = format!("the configs of topic {} cannot be read at the source: {reason}", topic.name);
@@ -59,12 +80,19 @@ pub(super) async fn read(source: &mut BrokerClient, local: &Relay, state: &mut S
             }
         }
     }
+    state.remarks.notes.extend(differences.into_iter().map(|((name, there), count)| {
+        let here = &defaults[name];
+        let topics = counted(count, "topic");
+        let message =
+            format!("the default of {name} is {there:.100} at the source and {here} here, which affects {topics}");
+        remark("defaults", message, "set it on these topics, or as this cluster's default, if it should stay")
+    }));
     Ok(())
 }
 
-/// The values of [`INHERITED`] for a topic of this cluster that sets none. Only brokers know their files.
+/// The values of [`INHERITED`] and [`NAMED`] for a topic of this cluster that sets none. Only brokers know their files.
 async fn local_defaults(local: &Relay) -> Option<ConfigValues> {
-    let mut names = Vec::from(INHERITED.map(|(_, name)| name.to_owned()));
+    let mut names = Vec::from_iter(INHERITED.iter().chain(&NAMED).map(|(_, name)| (*name).to_owned()));
     names.extend(RETENTION_UNITS.map(|(name, _)| name.to_owned()));
     let request = DescribeConfigsRequest { names, ..Default::default() };
     for peer in local.brokers() {
@@ -82,7 +110,8 @@ fn topic_defaults(broker: &ConfigValues) -> ConfigValues {
     let millis = |(name, unit): (&str, i64)| Some(broker.get(name)?.parse::<i64>().ok()?.saturating_mul(unit).max(-1));
     let retention = RETENTION_UNITS.into_iter().find_map(millis);
     let mut defaults = ConfigValues::from_iter(retention.map(|millis| ("retention.ms".to_owned(), millis.to_string())));
-    defaults.extend(INHERITED.into_iter().filter_map(|(name, key)| Some((name.to_owned(), broker.get(key)?.clone()))));
+    let known = INHERITED.into_iter().chain(NAMED);
+    defaults.extend(known.filter_map(|(name, key)| Some((name.to_owned(), broker.get(key)?.clone()))));
     defaults
 }
 
@@ -91,7 +120,8 @@ fn copied(configs: &[DescribeConfigsResourceResult], defaults: &ConfigValues) ->
     let copied = configs.iter().filter_map(|config| {
         let value = config.value.as_deref()?;
         let is_own = config.config_source == ConfigSource::DynamicTopicConfig as i8;
-        let differs = defaults.get(config.name.as_str()).is_some_and(|default| default != value);
+        let is_inherited = INHERITED.iter().any(|(name, _)| *name == config.name.as_str());
+        let differs = is_inherited && defaults.get(config.name.as_str()).is_some_and(|default| default != value);
         // Tools leave these behind, and they have no effect.
         let is_idle = value.is_empty() && config.name.ends_with(".throttled.replicas");
         (is_own && !is_idle || differs).then(|| (config.name.to_string(), value.to_owned()))
@@ -99,9 +129,46 @@ fn copied(configs: &[DescribeConfigsResourceResult], defaults: &ConfigValues) ->
     copied.collect()
 }
 
+/// The configs of [`NAMED`] that a topic inherits at the source, and that have other defaults here. Each has the source's value.
+fn differing_defaults(
+    configs: &[DescribeConfigsResourceResult],
+    defaults: &ConfigValues,
+) -> impl Iterator<Item = (&'static str, String)> {
+    let find = |name: &str| configs.iter().find(|config| config.name.as_str() == name);
+    NAMED.into_iter().filter_map(move |(name, _)| {
+        let config = match find(name) {
+            Some(own) if own.config_source == ConfigSource::DynamicTopicConfig as i8 => return None,
+            None if name.starts_with("message.timestamp.") => find(TIMESTAMP_DIFFERENCE)?,
+            other => other?,
+        };
+        let value = config.value.as_deref()?;
+        (defaults.get(name)? != value).then(|| (name, value.to_owned()))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn config((name, value, source): (&str, &str, ConfigSource)) -> DescribeConfigsResourceResult {
+        let value = Some(value.into());
+        DescribeConfigsResourceResult { name: name.into(), value, config_source: source as i8, ..Default::default() }
+    }
+
+    #[test]
+    fn other_defaults_are_named_and_not_copied() {
+        let at_source = [
+            ("min.insync.replicas", "2", ConfigSource::StaticBrokerConfig),
+            ("compression.type", "lz4", ConfigSource::DynamicTopicConfig),
+            (TIMESTAMP_DIFFERENCE, "9", ConfigSource::DefaultConfig),
+        ]
+        .map(config);
+        let here = NAMED.iter().zip(["producer", "1", "9", "1", "false"]);
+        let defaults = topic_defaults(&here.map(|((_, key), value)| ((*key).to_owned(), value.to_owned())).collect());
+        let named = differing_defaults(&at_source, &defaults).map(|(name, value)| format!("{name}={value}"));
+        assert_eq!(Vec::from_iter(named), ["message.timestamp.after.max.ms=9", "min.insync.replicas=2"]);
+        assert_eq!(Vec::from_iter(copied(&at_source, &defaults).into_keys()), ["compression.type"]);
+    }
 
     #[test]
     fn an_inherited_config_is_copied_if_the_copy_would_keep_other_records() {
@@ -110,12 +177,7 @@ mod tests {
             ("segment.bytes", "2000000", ConfigSource::StaticBrokerConfig),
             ("segment.ms", "5", ConfigSource::DynamicTopicConfig),
         ]
-        .map(|(name, value, source)| DescribeConfigsResourceResult {
-            name: name.into(),
-            value: Some(value.into()),
-            config_source: source as i8,
-            ..Default::default()
-        });
+        .map(config);
         for (here, expected) in [
             (&[("log.retention.hours", "2")][..], "segment.ms"),
             (&[("log.retention.hours", "-1")], "retention.ms segment.ms"),

@@ -61,7 +61,7 @@ fn await_committed(cluster: &Cluster, group: &str, offset: i64) -> Result<()> {
 }
 
 /// Waits until the preview of a promotion has an obstacle of this kind.
-fn await_obstacle(target: &Cluster, kind: &str) -> Result<()> {
+pub(super) fn await_obstacle(target: &Cluster, kind: &str) -> Result<()> {
     wait_for(&format!("an obstacle of the kind {kind}"), LIMIT, || {
         let preview = target.cli().json("mirror promote m --quiet-for 300ms")?;
         ensure!(preview["obstacles"].as_array().context("no list")?.iter().any(|it| it["kind"] == kind), "{preview}");
@@ -88,7 +88,6 @@ fn a_promotion_waits_for_writers_and_brings_the_last_offsets() {
         await_committed(target, "ahead", 3)?;
         await_committed(target, "moved", 1)?;
         commit(target, "moved", 1, 2)?;
-        commit(source, "moved", 1, 3)?;
 
         let writer = producer(source, "writer")?;
         writer.begin_transaction()?;
@@ -118,7 +117,7 @@ fn a_promotion_waits_for_writers_and_brings_the_last_offsets() {
         cli.says("mirror promote empty --quiet-for 100ms --wait 0 --execute", 1, "has no topic")?;
         cli.ok("mirror resume m")?;
         let promoted = cli.run("mirror promote m --execute")?;
-        promoted.expect(0, "group moved has consumed in this cluster")?;
+        promoted.expect(0, "group moved has consumed in this cluster, and keeps its own offsets: 2 in orders-0")?;
         promoted.expect(0, "the configs of share group queue are not copied")?;
         let end = source.client().end_offset(TOPIC, 0)?;
         ensure_eq!(write(target, 1)?, end);
@@ -224,7 +223,9 @@ fn verify_tells_compaction_from_a_missed_deletion() {
             wait_for("the last record", LIMIT, || Ok((target.client().end_offset(TOPIC, 0)? == end).then_some(end)))
         };
         let topic = NewTopic::new(TOPIC, 1, 1).config("segment.ms", 60_000).config("max.message.bytes", 4 << 20);
-        source.client().create_topic(&topic.config("delete.retention.ms", 1).config("min.cleanable.dirty.ratio", 0))?;
+        source
+            .client()
+            .create_topic(&topic.config("delete.retention.ms", 3_000).config("min.cleanable.dirty.ratio", 0))?;
         let large = "x".repeat(2 << 20);
         write_keyed(source, &[("a", "1"), ("b", "1"), ("c", &large)])?;
         write_keyed(source, &[("b", "")])?;
@@ -241,6 +242,10 @@ fn verify_tells_compaction_from_a_missed_deletion() {
         target.broker(1).stop()?;
         write_keyed(source, &[("c", "")])?;
         await_removal(end)?;
+        // The mirror cannot know that tombstones were kept for a shorter time meanwhile.
+        for cluster in [source, target] {
+            cluster.cli().ok("config set topic/orders delete.retention.ms=1d")?;
+        }
         target.broker(1).start()?;
         await_end()?;
         target.cli().says("mirror verify m", 1, "offset 2: only this cluster has this record")

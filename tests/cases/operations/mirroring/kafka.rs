@@ -2,7 +2,7 @@
 //!
 //! The mirror's user may only read and describe, so the cases also show that a mirror needs no other right.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, TryRecvError};
 
 use anyhow::{Context, ensure};
@@ -14,6 +14,8 @@ use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::batches;
 use odradek_tests::{Cli, Client, Cluster, Spec, ensure_eq, wait_for};
 use rdkafka::admin::{AdminClient, AdminOptions};
+use rdkafka::message::OwnedMessage;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
 use super::applications::{NumberWriter, committed, key, run_clients};
@@ -308,14 +310,45 @@ fn batches_and_clients_move_from_kafka_3_9() {
 
 #[test]
 #[ignore = "long: Apache Kafka"]
-fn batches_and_clients_move_from_kafka_2_4_and_an_older_format_is_named() {
+fn batches_and_clients_move_from_kafka_2_4_with_its_older_formats() {
     check_release("2.4", |source, target| {
-        let mut client = Client::new(source);
-        client.create_topic(&NewTopic::new("ancient", 1, 1).config("message.format.version", "0.10.2"))?;
-        client.produce("ancient", 0, &values("old", 5, 10))?;
-        let status = await_status(target, "old message format")?;
-        ensure!(status.contains("offsets 0 to 4"), "{status}");
-        ensure_eq!(target.client().end_offset("ancient", 0)?, 0);
-        Ok(())
+        move_old_messages(source, target, "old", &["0.9.0", "0.10.2"])?;
+        move_old_messages(source, target, "upgraded", &["0.9.0", "0.10.2", "2.4"])
     });
+}
+
+/// A compacted topic gets messages of each format with each codec. The next batch replaces the first and the last record of each.
+fn move_old_messages(source: &str, target: &Cluster, topic: &str, formats: &[&str]) -> anyhow::Result<()> {
+    let cli = Cli::bootstrap(source);
+    let mut client = Client::new(source);
+    let compacted = NewTopic::new(topic, 1, 1).config("cleanup.policy", "compact").config("segment.ms", 100);
+    client
+        .create_topic(&compacted.config("min.cleanable.dirty.ratio", 0).config("message.format.version", formats[0]))?;
+    for format in formats {
+        cli.ok(&format!("config set topic/{topic} message.format.version={format}"))?;
+        for codec in &CODECS[..4] {
+            let writer: BaseProducer =
+                config(source).set("compression.type", *codec).set("linger.ms", "100").create()?;
+            for key in ["first", &format!("{format}-{codec}"), &format!("{codec}-{format}"), "last"] {
+                let value = key.repeat(50);
+                writer.send(BaseRecord::to(topic).key(key).payload(&value)).map_err(|(error, _)| error)?;
+            }
+            writer.flush(LIMIT)?;
+        }
+    }
+    let read = |address| -> anyhow::Result<BTreeMap<_, _>> {
+        let facts =
+            |it: &OwnedMessage| (key(it), (it.offset(), it.timestamp().to_millis(), it.payload().map(<[u8]>::to_vec)));
+        Ok(committed(address, topic)?.iter().map(facts).collect())
+    };
+    wait_for("a compaction", LIMIT, || Ok((committed(source, topic)?[0].offset() > 0).then_some(())))?;
+    let expected = read(source)?;
+    ensure_eq!(expected.len(), 2 + 8 * formats.len());
+    // The second round compares the last batch, and fetches from a log that may have no leader epochs.
+    for command in ["pause", "resume"] {
+        wait_for("the converted records", LIMIT, || Ok((read(target.bootstrap())? == expected).then_some(())))?;
+        target.cli().ok(&format!("mirror {command} m"))?;
+    }
+    target.cli().says(&format!("mirror verify m --topics {topic}"), 0, "1 partition is equal")?;
+    target.cli().ok(&format!("mirror promote m --topics {topic} --wait 1m --execute")).map(drop)
 }

@@ -20,7 +20,7 @@ use crate::protocol::transactions::{producer, read, send};
 const TOPIC: &str = "orders";
 const HOUR_MS: i64 = 3_600_000;
 
-fn tiered(brokers: u16, store: &Path) -> Spec {
+pub(super) fn tiered(brokers: u16, store: &Path) -> Spec {
     small(brokers)
         .set("remote.log.storage.system.enable", true)
         .set("odradek.remote.url", format!("file://{}", store.display()))
@@ -29,7 +29,7 @@ fn tiered(brokers: u16, store: &Path) -> Spec {
 }
 
 /// Tiers the topic, and waits until no disk has the segment with this base offset.
-fn move_to_store(cluster: &Cluster, base: i64) -> anyhow::Result<()> {
+pub(super) fn move_to_store(cluster: &Cluster, base: i64) -> anyhow::Result<()> {
     cluster.cli().ok(&format!("config set topic/{TOPIC} remote.storage.enable=true local.retention.ms=1"))?;
     wait_for("all records are remote", LIMIT, || {
         let mut files =

@@ -51,7 +51,9 @@ fn topics_and_configs_follow_under_any_controller() {
         let plan = cli.json(&format!("{} --dry-run", creation(source.bootstrap())))?;
         let bytes =
             std::fs::metadata(source.broker(1).partition_dir("shop-orders-0").join(format!("{:020}.log", 0)))?.len();
-        ensure_eq!(plan["topics"], json!([{"name": "shop-orders", "partitions": 1, "bytes": bytes}]));
+        let sizes =
+            json!({"name": "shop-orders", "partitions": 1, "bytes": bytes, "tiered_offsets": 0, "tiered_bytes": 0});
+        ensure_eq!(plan["topics"], json!([sizes]));
         ensure_eq!([&plan["notes"][0]["topic"], &plan["notes"][1]["topic"]], ["shop-own", "typo"]);
         cli.says("mirror status m", 4, "no mirror m")?;
 

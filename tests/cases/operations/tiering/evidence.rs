@@ -156,17 +156,28 @@ fn a_move_erases_a_replica_only_if_the_store_has_its_uploaded_records() -> anyho
     Ok(())
 }
 
+/// Broker 2 deletes its segments as soon as they are uploaded, and broker 1 keeps them.
+fn uneven(store: &Path) -> Spec {
+    tiered(2, &url(store)).set_broker(2, "log.local.retention.ms", 1)
+}
+
+fn write_unevenly(cluster: &Cluster) -> anyhow::Result<Vec<Vec<u8>>> {
+    cluster.client().create_topic(&topic(&[1, 2]))?;
+    let mut written = Vec::new();
+    write(cluster, &mut written, 400)?;
+    wait_for("broker 2 has deleted segments", LIMIT, || {
+        Ok((super::local_segments(cluster, 2)?.first() >= Some(&300)).then_some(()))
+    })?;
+    Ok(written)
+}
+
 #[test]
 fn a_move_during_a_switch_off_keeps_both_copies() -> anyhow::Result<()> {
     let store = tempfile::tempdir()?;
-    tiered(2, &url(store.path())).set("follower.fetch.last.tiered.offset.enable", true).run(|cluster| {
+    uneven(store.path()).set("follower.fetch.last.tiered.offset.enable", true).run(|cluster| {
         let cli = cluster.cli();
-        cluster.client().create_topic(&topic(&[1]).config("local.retention.ms", 86_400_000))?;
-        let mut written = Vec::new();
-        write(cluster, &mut written, 300)?;
-        wait_uploaded(cluster, 200)?;
-        cli.ok(&format!("reassign run {TOPIC}:0=2,1 --watch"))?;
-        ensure!(super::local_segments(cluster, 2)?.first() > Some(&0), "the new replica has copied all records");
+        let written = write_unevenly(cluster)?;
+        configure(cluster, "local.retention.ms=86400000")?;
         configure(cluster, "remote.storage.enable=false remote.log.delete.on.disable=true")?;
         cli.ok(&format!("reassign run {TOPIC}:0=2 --watch"))?;
         wait_for("the log is set aside", LIMIT, || cli.says("broker strays", 0, TOPIC).map(Some))?;
@@ -179,11 +190,9 @@ fn a_move_during_a_switch_off_keeps_both_copies() -> anyhow::Result<()> {
 #[test]
 fn a_moved_log_with_a_lost_object_survives_a_deletion_and_is_named_in_the_ledger() -> anyhow::Result<()> {
     let store = tempfile::tempdir()?;
-    tiered(2, &url(store.path())).set("follower.fetch.last.tiered.offset.enable", true).run(|cluster| {
+    uneven(store.path()).run(|cluster| {
         let cli = cluster.cli();
-        cluster.client().create_topic(&topic(&[1]))?;
-        write(cluster, &mut Vec::new(), 400)?;
-        wait_uploaded(cluster, 300)?;
+        write_unevenly(cluster)?;
         let second = &files(store.path(), "segment")?[1];
         fs::write(second, vec![0; fs::metadata(second)?.len() as usize])?;
         cli.ok(&format!("reassign run {TOPIC}:0=2 --watch"))?;
@@ -194,7 +203,8 @@ fn a_moved_log_with_a_lost_object_survives_a_deletion_and_is_named_in_the_ledger
         wait_for("the ledger names the log", LIMIT, || {
             cluster.client().connection(&cluster.broker(2).address)?.fetch(TOPIC, 0, 100, FetchOptions::default())?;
             cli.says("loss show 1", 0, "-stray").map(Some)
-        })
+        })?;
+        cli.says(&format!("broker strays remove {TOPIC}"), 0, "the only copy of the records of loss 1")
     });
     Ok(())
 }

@@ -64,7 +64,7 @@ impl<T: 'static> RunningCommand<T> {
     }
 }
 
-fn mirror_of_everything(cluster: &mut Cluster<'_>) -> CreateMirrorRequest {
+pub fn mirror_of_everything(cluster: &mut Cluster<'_>) -> CreateMirrorRequest {
     let source = cluster.at(cluster.site().other(), |cluster| cluster.bootstrap());
     CreateMirrorRequest {
         name: MIRROR.to_owned(),

@@ -1,7 +1,8 @@
 //! Offsets that a mirror copies from its source.
 //!
 //! The coordinator is the guard, because only it sees commits and members in their order. It accepts a copy while that mirror writes
-//! the topic, and never lets one replace a position that consumers have reached in this cluster.
+//! the topic, and never lets one replace a position that consumers have reached in this cluster. Each partition is judged alone, because a
+//! group may have moved with some of its topics.
 
 use std::sync::Arc;
 
@@ -11,7 +12,6 @@ use odradek_wire::OffsetCommitRequest;
 
 use super::GroupShard;
 use crate::coordinator::Ticket;
-use crate::group::commit_api::CommitApi;
 use crate::group::messages::{GroupRefusal, GroupResponse};
 use crate::group::offsets::OffsetView;
 use crate::group::records::{CommittedOffset, OffsetKey};
@@ -28,14 +28,8 @@ impl GroupShard {
         request: &OffsetCommitRequest,
         turn: &mut GroupTurn<'_>,
     ) {
-        // A commit without a member passes only in an empty group.
-        let of_tool = OffsetCommitRequest {
-            group_id: request.group_id.clone(),
-            generation_id_or_member_epoch: -1,
-            ..Default::default()
-        };
-        if let Err(error) = self.check_commit(&of_tool, CommitApi::OffsetCommit { version: i16::MAX }) {
-            return turn.refuse(ticket, error);
+        if self.shares.contains_key(request.group_id.as_str()) {
+            return turn.refuse(ticket, ErrorCode::GroupIdNotFound);
         }
         self.now_ms = turn.wall().0;
         let response = self.record_offsets(request, Some(mirror), turn);
@@ -45,7 +39,7 @@ impl GroupShard {
     /// Whether a copy needs a record.
     ///
     /// # Errors
-    /// GROUP_SUBSCRIBED_TO_TOPIC: a client has committed an offset here since the mirroring began.
+    /// GROUP_SUBSCRIBED_TO_TOPIC: a member here reads the topic, or a client has committed this offset since the mirroring began.
     pub(super) fn check_copy(
         &self,
         mirror: MirrorId,
@@ -55,7 +49,7 @@ impl GroupShard {
         let since_ms = self.mirrored_since(mirror, copy.topic_id)?;
         let stored = self.offsets.find(key, copy.topic_id, OffsetView::Latest).map(|(_, stored)| stored);
         let is_local = stored.is_some_and(|stored| !stored.is_mirrored && stored.commit_timestamp >= since_ms);
-        if is_local || self.offsets.is_pending(key) {
+        if is_local || self.offsets.is_pending(key) || self.is_subscribed(&key.group, &key.topic) {
             return Err(ErrorCode::GroupSubscribedToTopic);
         }
         let fresh_from_ms = self.now_ms.saturating_sub(self.config.retention_ms / RENEWALS_PER_RETENTION);

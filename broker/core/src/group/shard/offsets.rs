@@ -257,7 +257,7 @@ impl GroupShard {
         turn.reply(ticket, GroupResponse::DeleteOffsets(response));
     }
 
-    fn is_subscribed(&self, group: &Arc<str>, topic: &str) -> bool {
+    pub(super) fn is_subscribed(&self, group: &Arc<str>, topic: &str) -> bool {
         self.groups.get(group).is_some_and(|group| group.is_subscribed(topic))
             || self.consumers.get(group).is_some_and(|group| group.is_subscribed(topic))
             || self.streams.get(group).is_some_and(|group| group.is_subscribed(topic))

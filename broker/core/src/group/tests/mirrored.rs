@@ -59,7 +59,18 @@ fn members_a_promotion_and_another_mirror_refuse_a_copy() {
     assert_eq!(bench.copy_as(MIRROR, MirroredState::Promoted(promotion), 5), ErrorCode::PolicyViolation);
     assert_eq!(bench.copy_as(Uuid([8; 16]), MirroredState::Mirroring, 5), ErrorCode::PolicyViolation);
     bench.stable(1);
-    assert_eq!((bench.copy(5), bench.committed()), (ErrorCode::UnknownMemberId, -1));
+    assert_eq!((bench.copy(5), bench.committed()), (ErrorCode::GroupSubscribedToTopic, -1));
+}
+
+#[test]
+fn a_member_that_reads_another_topic_hinders_no_copy() {
+    let mut bench = Bench::new(config());
+    let join = bench.join_with("", None, &[("range", &["moved"])], 3);
+    bench.pass_until(join);
+    assert_eq!(joined(bench.answer(join)).0, ErrorCode::None);
+    for offset in [10, 90] {
+        assert_eq!((bench.copy(offset), bench.committed()), (ErrorCode::None, offset));
+    }
 }
 
 #[test]

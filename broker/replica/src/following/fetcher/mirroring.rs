@@ -2,11 +2,12 @@
 //!
 //! 1. It compares each log with the source's before it fetches: on a new connection, in a new epoch of the source, and after every
 //!    error. Fetches name that epoch, so the source refuses them after its next election.
-//! 2. It appends the batches that pass the core's checks.
+//! 2. It converts messages of old formats, and appends the batches that pass the core's checks.
 //! 3. Whatever else happens pauses the partition, and is noted as its trouble.
 //!
 //! The fetcher asks for every cut that the source's log calls for. The partition refuses it unless the metadata permits it.
 
+mod compaction;
 mod link;
 mod lookups;
 
@@ -19,8 +20,9 @@ use odradek_broker_core::mirror_source::{
 };
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_broker_storage::AppendError;
-use odradek_common::{ErrorCode, Offset, TopicIdPartition};
+use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicIdPartition};
 use odradek_proto::broker::MirrorTroubleKind;
+use odradek_records::old_formats::{self, OldMessageError};
 use odradek_wire::fetch_response::PartitionData;
 
 pub(super) use self::link::SourceLink;
@@ -56,7 +58,8 @@ impl FetcherTask {
             }
         }
         let now = self.context.world.instant();
-        let Some(link) = &self.link else { return false };
+        let Some(link) = &mut self.link else { return false };
+        link.asked = now;
         let until = link.muted_until.max(now + source.throttle_wait(now));
         if until > now {
             self.wait_for_change(Some(until)).await;
@@ -87,7 +90,7 @@ impl FetcherTask {
     async fn compare_logs(&self, source: &MirrorSource, answers: Vec<LookedUp>) {
         let mut cuts = Vec::new();
         for ((partition, target), log) in answers {
-            match log.and_then(|log| self.needed_cut(source, partition.id, target, log)) {
+            match log.and_then(|log| self.needed_cut(source, &partition, target, log)) {
                 Ok(None) => self.fetcher.followed.lock().on_checked(partition.id, target),
                 Ok(Some(cut)) => cuts.push((partition, target.following, cut)),
                 Err(trouble) => self.hold(source, &partition, target, CopyFailure::Source(trouble)),
@@ -111,12 +114,16 @@ impl FetcherTask {
     fn needed_cut(
         &self,
         source: &MirrorSource,
-        id: TopicIdPartition,
+        partition: &Partition,
         target: FetchTarget,
         log: SourceLog,
     ) -> Result<Option<Cut>, SourceTrouble> {
         let FetchPosition { log_end, last_epoch, .. } = target.position;
+        let id = partition.id;
+        let is_emptying = partition.is_emptying();
         let cut = match compare(target.end(), log) {
+            _ if is_emptying && log_end > Offset::ZERO => Some(Cut::StartAt(Offset::ZERO)),
+            _ if is_emptying => return Err(SourceTrouble::of_log(&MirrorHold::Emptying.into(), log_end)),
             SourceVerdict::Continues => None,
             SourceVerdict::Diverges(leader) => Some(Cut::Diverging { fetched_from: target.fetched_from(), leader }),
             SourceVerdict::Lacks(from) => Some(Cut::To(from)),
@@ -152,7 +159,7 @@ impl FetcherTask {
         is_first: bool,
     ) {
         let Some((partition, target)) = self.fetcher.followed.lock().as_sent(id) else { return };
-        let (position, batches) = match self.append_usable(&partition, target, data, is_first).await {
+        let (position, batches) = match self.append_usable(source, &partition, target, data, is_first).await {
             Ok(appended) => appended,
             Err(failure) => return self.hold(source, &partition, target, failure),
         };
@@ -166,6 +173,15 @@ impl FetcherTask {
         };
         let followers_lag = source.update(id, target.following.epoch, |copy| {
             copy.on_offsets(offsets, position.log_end == offsets.high_watermark, now);
+            if let Some(link) = &self.link {
+                if target.position.last_epoch == LeaderEpoch::NONE {
+                    copy.deletions.on_empty(link.asked);
+                }
+                copy.deletions.on_answer(position.log_end, offsets.high_watermark, link.asked);
+                if position.log_end == offsets.high_watermark {
+                    copy.former_retention_ms = link.delete_retentions_ms.get(&partition.name.topic).copied();
+                }
+            }
             copy.on_copied(batches.bytes, self.link.as_ref().map(|link| link.pulse.clone()));
             copy.source_epoch = copy.source_epoch.max(position.last_epoch);
             if batches.bytes > 0 {
@@ -182,13 +198,17 @@ impl FetcherTask {
 
     async fn append_usable(
         &mut self,
+        source: &MirrorSource,
         partition: &Arc<Partition>,
         target: FetchTarget,
         data: &PartitionData,
         is_first_whole: bool,
     ) -> Result<(FetchPosition, UsableBatches), CopyFailure> {
         let fetch_offset = target.position.log_end;
-        let records = records_of(data, fetch_offset).map_err(CopyFailure::Source)?;
+        let mut records = records_of(data, fetch_offset).map_err(CopyFailure::Source)?;
+        if old_formats::is_old(&records) {
+            records = self.convert(partition.id, target, records, is_first_whole).await.map_err(CopyFailure::Source)?;
+        }
         let high_watermark = Offset(data.high_watermark);
         let bounds = LeaderBounds { high_watermark, log_start: Offset(data.log_start_offset).min(fetch_offset) };
         let mut limits = BatchLimits {
@@ -202,6 +222,7 @@ impl FetcherTask {
         loop {
             let batches = usable_batches(&records, limits).map_err(|fault| CopyFailure::Source(fault.into()))?;
             let usable = records.slice(..batches.bytes);
+            self.check_deletions(source, partition, target, &usable).await.map_err(CopyFailure::Source)?;
             match self.append(partition, target.following, target.fetched_from(), usable, bounds).await {
                 Ok((position, effects)) => {
                     self.context.flusher.carry_out(partition, effects);
@@ -210,6 +231,24 @@ impl FetcherTask {
                 Err(FollowError::Append(AppendError::Corrupt(_))) if !limits.checks_crcs => limits.checks_crcs = true,
                 Err(error) => return Err(CopyFailure::Log(error)),
             }
+        }
+    }
+
+    /// Old messages continue the copy's last epoch, which no later batch of the source is below.
+    async fn convert(
+        &mut self,
+        id: TopicIdPartition,
+        target: FetchTarget,
+        records: Bytes,
+        is_first_whole: bool,
+    ) -> Result<Bytes, SourceTrouble> {
+        if let Some(link) = &mut self.link {
+            link.without_epochs.insert(id);
+        }
+        let epoch = target.position.last_epoch.max(LeaderEpoch(0));
+        match self.context.world.on_disk(move || old_formats::convert(&records, epoch)).await {
+            Err(OldMessageError::Incomplete) if !is_first_whole => Ok(Bytes::new()),
+            converted => converted.map_err(|error| BatchFault::damaged_at(target.position.log_end, error).into()),
         }
     }
 

@@ -28,12 +28,14 @@ pub struct SourceTrouble {
     pub message: Arc<str>,
     /// Both are -1 if the kind names none.
     pub offsets: Range<Offset>,
+    /// Only a new copy of the whole log can mend it.
+    pub misses_deletions: bool,
 }
 
 impl SourceTrouble {
     pub fn new(kind: Kind, message: impl Display) -> Self {
         let message: String = message.to_string().chars().take(MESSAGE_CHARS_MAX).collect();
-        Self { kind, message: message.into(), offsets: Offset::NONE..Offset::NONE }
+        Self { kind, message: message.into(), offsets: Offset::NONE..Offset::NONE, misses_deletions: false }
     }
 
     fn at(self, offsets: Range<Offset>) -> Self {
@@ -45,7 +47,7 @@ impl SourceTrouble {
         if let Some(refusal) = DialRefusal::of(error) {
             Self::new(Kind::Refused, format_args!("{place}: {refusal}"))
         } else if error.kind() == io::ErrorKind::Unsupported {
-            Self::new(Kind::Refused, format_args!("{place}: {error}; a source needs Kafka 2.4 or later"))
+            Self::new(Kind::Refused, format_args!("{place}: {error}; a source needs the APIs of Kafka 2.4"))
         } else {
             Self::new(Kind::Unavailable, format_args!("{place} does not answer: {error}"))
         }
@@ -61,6 +63,15 @@ impl SourceTrouble {
         Self::new(Kind::Diverged, message).at(copied.base_offset..copied.next_offset())
     }
 
+    /// The source has compacted its log at this offset, and the copy may have missed a tombstone or a marker there.
+    pub fn compacted(offset: Offset) -> Self {
+        let message = format!(
+            "the source has compacted its log from offset {offset} on, while the copy was away or behind: it may lack \
+             tombstones and the ends of transactions"
+        );
+        Self { misses_deletions: true, ..Self::new(Kind::Diverged, message) }
+    }
+
     /// Of a failed append or cut of a log that ends at `log_end`.
     pub(crate) fn of_log(error: &FollowError, log_end: Offset) -> Self {
         match error {
@@ -70,6 +81,7 @@ impl SourceTrouble {
                 }
                 MirrorHold::Gap { from, to } => Self::new(Kind::Overtaken, hold).at(from..to),
                 MirrorHold::Epoch { .. } => Self::new(Kind::EpochAhead, hold),
+                MirrorHold::Emptying => Self::new(Kind::Storage, hold),
             },
             FollowError::Append(error) if !matches!(error, AppendError::Log(_)) => {
                 BatchFault::damaged_at(log_end, error).into()
@@ -111,10 +123,9 @@ impl From<AttemptFailure> for SourceTrouble {
 }
 
 impl From<BatchFault> for SourceTrouble {
-    fn from(BatchFault { offsets, is_old_format, reason }: BatchFault) -> Self {
-        let kind = if is_old_format { Kind::OldFormat } else { Kind::Damaged };
+    fn from(BatchFault { offsets, reason }: BatchFault) -> Self {
         let last = offsets.end.plus(-1);
         let message = format!("offsets {} to {last} are not copied: {reason}", offsets.start);
-        Self::new(kind, message).at(offsets)
+        Self::new(Kind::Damaged, message).at(offsets)
     }
 }

@@ -3,7 +3,7 @@
 //! The fetcher builds a follower's requests, with this cluster's topic ids. The link turns them into a consumer's, and turns the
 //! topics of the responses back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use odradek_broker_core::fetch_session::{ClientRequest, HIGH_WATERMARK_UNWANTED}
 use odradek_broker_core::mirror_source::response_bytes_max;
 use odradek_client::kafka::BrokerConnection;
 use odradek_common::time::Instant;
-use odradek_common::{ErrorCode, TopicId};
+use odradek_common::{ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Topic;
 use odradek_node::{Connection, World};
 use odradek_wire::fetch_request::{FetchRequest, ReplicaState};
@@ -37,6 +37,13 @@ pub struct SourceLink {
     pub(super) metadata_version: i16,
     pub(super) offsets_version: i16,
     pub(super) epochs_version: i16,
+    pub(super) configs_version: i16,
+    /// The `delete.retention.ms` of the topics that the source compacts, by name.
+    pub(super) delete_retentions_ms: BTreeMap<String, i64>,
+    /// The partitions whose last records have no epoch at the source. It would refuse a fetch that names one.
+    pub(super) without_epochs: BTreeSet<TopicIdPartition>,
+    /// No later than the last fetch was sent.
+    pub(super) asked: Instant,
     /// By local id. Topics stay until the connection ends, because a session names them once more to forget them.
     source_topics: BTreeMap<TopicId, WireTopic>,
     local_topics: BTreeMap<WireTopic, TopicId>,
@@ -74,6 +81,10 @@ impl SourceLink {
             metadata_version: broker.version(ApiKey::Metadata, 7, 12)?,
             offsets_version: broker.version(ApiKey::ListOffsets, 4, 7)?,
             epochs_version: broker.version(ApiKey::OffsetForLeaderEpoch, 2, 4)?,
+            configs_version: broker.version(ApiKey::DescribeConfigs, 1, 4)?,
+            delete_retentions_ms: BTreeMap::new(),
+            without_epochs: BTreeSet::new(),
+            asked: Instant::default(),
             source_topics: BTreeMap::new(),
             local_topics: BTreeMap::new(),
             served: 0,
@@ -120,11 +131,13 @@ impl SourceLink {
             (topic.topic_id, topic.topic) = wire(topic.topic_id);
         }
         for topic in &mut request.topics {
-            (topic.topic_id, topic.topic) = wire(topic.topic_id);
+            let topic_id = topic.topic_id;
+            (topic.topic_id, topic.topic) = wire(topic_id);
             for partition in &mut topic.partitions {
                 partition.log_start_offset = -1;
                 partition.high_watermark = HIGH_WATERMARK_UNWANTED.0;
-                if self.fetch_version < FETCH_WITH_LAST_EPOCH {
+                let id = TopicIdPartition { topic_id, partition: PartitionIndex(partition.partition) };
+                if self.fetch_version < FETCH_WITH_LAST_EPOCH || self.without_epochs.contains(&id) {
                     partition.last_fetched_epoch = -1;
                 }
             }
@@ -156,7 +169,7 @@ impl SourceLink {
     /// A response was applied. One that a quota has emptied confirms nothing.
     pub fn on_applied(&self, bytes: usize, now: Instant) {
         if self.muted_until <= now {
-            *self.pulse.lock() = LastResponse { at: now, is_empty: bytes == 0 };
+            *self.pulse.lock() = LastResponse { at: now, asked: self.asked, is_empty: bytes == 0 };
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Asks a leader of the source for the bounds and epochs of its logs: four requests for any number of partitions.
+//! Asks a leader of the source for the bounds, epochs and compaction of its logs: five requests for any number of partitions.
 //!
 //! These requests have topic names. So the last one is Metadata, which shows that the answers came from the mirror's cluster, and
 //! from topics that were not created again.
@@ -10,14 +10,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 
-use odradek_broker_core::mirror_source::{SourceLog, SourceVerdict, compare, is_same_history};
+use odradek_broker_core::mirror_source::{SourceLog, SourceVerdict, compare, is_same_conversion, is_same_history};
 use odradek_broker_core::partition::EpochEnd;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, TopicPartition};
 use odradek_metadata::Image;
 use odradek_metadata::mirrors::Mirror;
 use odradek_node::Connection;
 use odradek_node::world::DiskWork;
+use odradek_proto::admin::ConfigResourceType;
+use odradek_records::old_formats::{self, OldMessageError};
 use odradek_records::{BatchError, BatchHeader, slices};
+use odradek_wire::describe_configs_request::{DescribeConfigsRequest, DescribeConfigsResource};
 use odradek_wire::fetch_request::{FetchPartition, FetchRequest, FetchTopic};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use odradek_wire::metadata_request::MetadataRequestTopic;
@@ -42,6 +45,9 @@ const COMPARED_PARTITIONS_MAX: usize = 64;
 /// For a batch in the source's tiered storage.
 const COMPARED_WAIT_MS: i32 = 200;
 
+const CLEANUP_POLICY: &str = "cleanup.policy";
+const DELETE_RETENTION: &str = "delete.retention.ms";
+
 /// Ordered by id.
 type Asked = [(Arc<Partition>, FetchTarget)];
 /// Each with its error code.
@@ -50,12 +56,13 @@ type Answers<T> = BTreeMap<TopicPartition, (i16, T)>;
 impl SourceLink {
     /// The results are in the order of `asked`.
     pub(super) async fn look_up(
-        &self,
+        &mut self,
         connection: &mut Connection,
         mirror: &Mirror,
         image: &Image,
         asked: &Asked,
     ) -> Result<Vec<Result<SourceLog, SourceTrouble>>, PollError> {
+        self.learn_compaction(connection, asked).await?;
         let starts = self.list_offsets(connection, asked, timestamp::EARLIEST).await?;
         let ends = self.list_offsets(connection, asked, timestamp::LATEST).await?;
         let epoch_ends = self.epoch_ends(connection, asked).await?;
@@ -77,8 +84,37 @@ impl SourceLink {
             })
         };
         let mut logs: Vec<_> = asked.iter().map(|(partition, target)| log_of(partition, target)).collect();
+        for ((partition, target), log) in asked.iter().zip(&logs) {
+            if target.position.last_epoch != LeaderEpoch::NONE && log.as_ref().is_ok_and(|log| log.epoch_end.is_none())
+            {
+                self.without_epochs.insert(partition.id);
+            } else {
+                self.without_epochs.remove(&partition.id);
+            }
+        }
         self.compare_last_batches(connection, asked, &mut logs).await?;
         Ok(logs)
+    }
+
+    /// After an interruption, records may arrive before the controller has copied the configs that were changed meanwhile.
+    async fn learn_compaction(&mut self, connection: &mut Connection, asked: &Asked) -> io::Result<()> {
+        let resources = by_topic(asked).map(|(resource_name, _)| DescribeConfigsResource {
+            resource_type: ConfigResourceType::Topic as i8,
+            resource_name,
+            configuration_keys: Some(vec![CLEANUP_POLICY.into(), DELETE_RETENTION.into()]),
+            ..Default::default()
+        });
+        let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
+        for result in self.call(connection, self.configs_version, &request).await?.results {
+            let value = |name: &str| result.configs.iter().find(|it| it.name.as_str() == name)?.value.as_deref();
+            let is_compacted = value(CLEANUP_POLICY).is_some_and(|policy| policy.contains("compact"));
+            let name = result.resource_name.to_string();
+            match value(DELETE_RETENTION).and_then(|text| text.parse().ok()) {
+                Some(retention_ms) if is_compacted => self.delete_retentions_ms.insert(name, retention_ms),
+                _ => self.delete_retentions_ms.remove(&name),
+            };
+        }
+        Ok(())
     }
 
     /// Replaces by their trouble the logs that only seem to continue their copies.
@@ -112,9 +148,7 @@ impl SourceLink {
             let found = self.first_headers(connection, asked, &some).await?;
             for (position, (at, copied)) in some.into_iter().enumerate() {
                 match (answer(&found, &asked[at].0), &mut logs[at]) {
-                    (Ok(Some(header)), log) if !is_same_history(&copied, &header) => {
-                        *log = Err(SourceTrouble::replaced(&copied))
-                    }
+                    (Ok(Some(found)), log) if !found.continues(&copied) => *log = Err(SourceTrouble::replaced(&copied)),
                     // Damage to a batch that is copied already proves nothing, and hinders nothing.
                     (Ok(Some(_)) | Err(ErrorCode::CorruptMessage), _) => {}
                     (Ok(None), _) if position > 0 => pending.push_back((at, copied)),
@@ -131,7 +165,7 @@ impl SourceLink {
         connection: &mut Connection,
         asked: &Asked,
         copied: &[(usize, BatchHeader)],
-    ) -> io::Result<Answers<Option<BatchHeader>>> {
+    ) -> io::Result<Answers<Option<FoundBatch>>> {
         let mut request = FetchRequest {
             max_wait_ms: COMPARED_WAIT_MS,
             min_bytes: 1,
@@ -153,14 +187,13 @@ impl SourceLink {
         let mut answers = Answers::new();
         for topic in self.call(connection, self.fetch_version.min(FETCH_WITH_IDS - 1), &request).await?.responses {
             for found in topic.partitions {
-                let first = found.records.as_ref().and_then(|records| slices(records.as_bytes()?).next());
-                let answer = match first {
-                    None | Some(Err(BatchError::Incomplete { .. })) => (found.error_code, None),
-                    Some(Ok(batch)) if batch.header.check_crc(batch.bytes).is_ok() => {
-                        (found.error_code, Some(batch.header))
-                    }
-                    Some(_) => (ErrorCode::CorruptMessage.code(), None),
+                let records = found.records.as_ref().and_then(|it| it.as_bytes()).cloned().unwrap_or_default();
+                let first = if old_formats::is_old(&records) {
+                    self.world.on_disk(move || FoundBatch::first_converted(&records)).await
+                } else {
+                    FoundBatch::first_of(&records)
                 };
+                let answer = first.map_or_else(|code| (code.code(), None), |first| (found.error_code, first));
                 answers.insert(TopicPartition::new(&*topic.topic, found.partition_index), answer);
             }
         }
@@ -223,6 +256,38 @@ impl SourceLink {
         request: &R,
     ) -> io::Result<R::Response> {
         self.world.timeout(SOURCE_TIMEOUT, connection.call(version, request)).await?
+    }
+}
+
+/// The source's batch in the place of a copied one.
+#[derive(Clone, Copy)]
+struct FoundBatch {
+    header: BatchHeader,
+    is_converted: bool,
+}
+
+impl FoundBatch {
+    /// `None` without a complete batch.
+    fn first_of(records: &[u8]) -> Result<Option<Self>, ErrorCode> {
+        match slices(records).next() {
+            None | Some(Err(BatchError::Incomplete { .. })) => Ok(None),
+            Some(Ok(batch)) if batch.header.check_crc(batch.bytes).is_ok() => {
+                Ok(Some(Self { header: batch.header, is_converted: false }))
+            }
+            Some(_) => Err(ErrorCode::CorruptMessage),
+        }
+    }
+
+    fn first_converted(records: &[u8]) -> Result<Option<Self>, ErrorCode> {
+        match old_formats::convert(records, LeaderEpoch(0)) {
+            Ok(batches) => Ok(Self::first_of(&batches)?.map(|first| Self { is_converted: true, ..first })),
+            Err(OldMessageError::Incomplete) => Ok(None),
+            Err(_) => Err(ErrorCode::CorruptMessage),
+        }
+    }
+
+    fn continues(&self, copied: &BatchHeader) -> bool {
+        if self.is_converted { is_same_conversion(copied, &self.header) } else { is_same_history(copied, &self.header) }
     }
 }
 

@@ -1,0 +1,196 @@
+//! Decides whether the source's cleaner may have removed a tombstone or a marker before it was copied.
+//!
+//! A cleaner first removes the records that a tombstone or an abort marker ends, and `delete.retention.ms` later the tombstone or the
+//! marker (KIP-534). A copy that has those records and misses their end keeps a deleted value, or lets the producer's next commit make
+//! aborted records visible. So records that show compaction are copied only within that time after the copy was last *intact*: it was
+//! empty, or it had all that the source had.
+
+use std::time::Duration;
+
+use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_common::{Offset, ProducerEpoch, ProducerId};
+use odradek_records::{BatchHeader, slices};
+
+/// A new copy gets at least this time, unless it is interrupted. No topic that keeps its tombstones for milliseconds could be copied
+/// otherwise.
+const FIRST_PASS_MIN: Duration = Duration::from_secs(10);
+
+/// What one leader has seen. All times are those of requests, because a response may wait for a frozen process.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct DeletionWatch {
+    intact_at: Option<Instant>,
+    /// An end of the source that the copy has not reached, with its time.
+    awaited: Option<(Offset, Instant)>,
+    is_first_pass: bool,
+    /// Nothing has interrupted a copy that had caught up.
+    is_unbroken: bool,
+}
+
+impl DeletionWatch {
+    pub fn on_empty(&mut self, asked: Instant) {
+        *self = Self { intact_at: Some(asked), awaited: None, is_first_pass: true, is_unbroken: true };
+    }
+
+    /// A response was appended.
+    pub fn on_answer(&mut self, log_end: Offset, source_end: Offset, asked: Instant) {
+        if log_end >= source_end {
+            *self = Self { intact_at: Some(asked), awaited: None, is_first_pass: false, is_unbroken: true };
+            return;
+        }
+        if let Some((_, at)) = self.awaited.take_if(|(end, _)| log_end >= *end) {
+            self.intact_at = Some(at);
+        }
+        self.awaited.get_or_insert((source_end, asked));
+    }
+
+    /// The source has answered a poll without news of this partition.
+    pub fn on_unchanged(&mut self, asked: Instant) {
+        if self.awaited.is_none() {
+            self.intact_at = self.intact_at.map(|at| at.max(asked));
+        }
+    }
+
+    pub fn on_interrupted(&mut self) {
+        self.is_first_pass = false;
+        self.is_unbroken &= self.awaited.is_some();
+    }
+
+    /// Whether an open transaction may be continued across compacted records. After an interruption it may not, whatever the clocks and
+    /// the configs say: a lost marker would commit aborted records.
+    pub fn is_unbroken(&self) -> bool {
+        self.is_unbroken
+    }
+
+    /// Whether [`Self::is_safe`] needs no stored times.
+    pub fn is_known(&self) -> bool {
+        self.intact_at.is_some()
+    }
+
+    /// Whether the source still has every tombstone and marker that the copy needs. A new leader has only `stored` times: that at
+    /// which the copy was empty, and that of its last record.
+    pub fn is_safe(&self, retention: Duration, stored: [Option<Timestamp>; 2], now: Now) -> bool {
+        let past = stored.into_iter().flatten().filter(|at| (1..=now.wall.0).contains(&at.0));
+        let stored_age = past.max().map(|at| Duration::from_millis(now.wall.0.abs_diff(at.0)));
+        let age = self.intact_at.map(|at| now.instant.saturating_since(at)).or(stored_age);
+        let limit = if self.is_first_pass { retention.max(FIRST_PASS_MIN) } else { retention };
+        age.is_some_and(|age| age < limit)
+    }
+}
+
+/// The offset from which on `records` show compaction, if they continue a log at `next`.
+pub fn first_compacted(records: &[u8], mut next: Offset) -> Option<Offset> {
+    for header in headers(records) {
+        if header.base_offset > next || header.record_count <= header.last_offset_delta {
+            return Some(next);
+        }
+        next = header.next_offset();
+    }
+    None
+}
+
+/// Whether `records` prove that one of the copy's `open` transactions has lost its marker: only the empty batch of a marker is left, or
+/// the producer writes in a later epoch. This needs no clock, so it also holds if the source has changed its configs back and forth.
+pub fn lacks_marker(records: &[u8], mut open: Vec<(ProducerId, ProducerEpoch)>) -> bool {
+    for header in headers(records) {
+        let Some(at) = open.iter().position(|(producer, _)| *producer == header.producer_id) else { continue };
+        let is_control = header.attributes.is_control();
+        if is_control && header.record_count > 0 {
+            open.swap_remove(at);
+        } else if is_control || header.producer_epoch.0 > open[at].1.0 {
+            return true;
+        }
+    }
+    false
+}
+
+fn headers(records: &[u8]) -> impl Iterator<Item = BatchHeader> {
+    slices(records).map_while(Result::ok).map(|batch| batch.header)
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_records::{EndTxnMarker, RecordBatchBuilder, rewrite};
+
+    use super::*;
+
+    const PRODUCER: ProducerId = ProducerId(7);
+
+    fn at(seconds: u64) -> Instant {
+        Instant(0) + Duration::from_secs(seconds)
+    }
+
+    /// The first second at which the copy is not safe.
+    fn deadline(watch: &DeletionWatch, retention: u64, stored: [Option<i64>; 2], from: u64) -> Option<u64> {
+        let stored = stored.map(|seconds| seconds.map(|seconds| Timestamp(seconds * 1_000)));
+        let now = |seconds| Now { instant: at(seconds), wall: Timestamp(seconds as i64 * 1_000) };
+        (from..1_000).find(|seconds| !watch.is_safe(Duration::from_secs(retention), stored, now(*seconds)))
+    }
+
+    #[test]
+    fn the_time_counts_from_the_last_end_of_the_source_that_the_copy_has_reached() {
+        let mut watch = DeletionWatch::default();
+        watch.on_empty(at(10));
+        for (log_end, source_end, asked, expected) in
+            [(5, 20, 10, 110), (20, 30, 50, 110), (25, 40, 60, 110), (30, 50, 70, 150), (50, 50, 80, 180)]
+        {
+            watch.on_unchanged(at(asked));
+            watch.on_answer(Offset(log_end), Offset(source_end), at(asked));
+            assert_eq!(deadline(&watch, 100, [None; 2], asked), Some(expected), "at offset {log_end}");
+        }
+        watch.on_unchanged(at(500));
+        assert_eq!(deadline(&watch, 100, [Some(550); 2], 500), Some(600));
+    }
+
+    #[test]
+    fn only_an_uninterrupted_new_copy_outlasts_a_short_retention() {
+        let mut watch = DeletionWatch::default();
+        watch.on_empty(at(10));
+        assert_eq!((deadline(&watch, 1, [None; 2], 10), watch.is_unbroken()), (Some(20), true));
+        watch.on_interrupted();
+        assert!(!watch.is_unbroken() && !DeletionWatch::default().is_unbroken());
+        assert_eq!(deadline(&watch, 1, [None; 2], 10), Some(11));
+    }
+
+    #[test]
+    fn a_new_leader_trusts_only_stored_times_of_the_past() {
+        let mut watch = DeletionWatch::default();
+        watch.on_unchanged(at(200));
+        for (stored, expected) in
+            [([None, None], 200), ([Some(150), Some(5)], 250), ([Some(5), Some(180)], 280), ([None, Some(900)], 200)]
+        {
+            assert_eq!(deadline(&watch, 100, stored, 200), Some(expected), "{stored:?}");
+        }
+    }
+
+    fn data(offset: i64, epoch: i16) -> Vec<u8> {
+        let builder = RecordBatchBuilder::new().base_offset(Offset(offset)).transactional(true);
+        let mut builder = builder.producer(PRODUCER, ProducerEpoch(epoch), 0);
+        builder.append(Timestamp(1), Some(b"key"), None);
+        builder.build().unwrap().into()
+    }
+
+    fn emptied(batch: &[u8]) -> Vec<u8> {
+        rewrite::without_records(&BatchHeader::parse(batch).unwrap()).into()
+    }
+
+    #[test]
+    fn gaps_and_batches_without_all_their_records_show_compaction() {
+        let check = |second: Vec<u8>| first_compacted(&[data(4, 0), second].concat(), Offset(4));
+        assert_eq!([data(5, 0), data(6, 0), emptied(&data(5, 0))].map(check), [None, Some(Offset(5)), Some(Offset(5))]);
+    }
+
+    #[test]
+    fn an_open_transaction_must_meet_its_marker_before_the_next_one() {
+        let marker = EndTxnMarker { is_commit: false, coordinator_epoch: 0 };
+        let marker = Vec::from(marker.batch(PRODUCER, ProducerEpoch(4), Timestamp(1)));
+        for (records, expected) in [
+            (data(9, 3), false),
+            ([marker.clone(), data(9, 4), emptied(&marker)].concat(), false),
+            (emptied(&marker), true),
+            (data(9, 4), true),
+        ] {
+            assert_eq!(lacks_marker(&records, vec![(PRODUCER, ProducerEpoch(3))]), expected, "{records:?}");
+            assert!(!lacks_marker(&records, vec![(ProducerId(8), ProducerEpoch(3))]));
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Refuses the records of a source whose cleaner may have removed a tombstone or a marker that the copy needs.
+//!
+//! This module collects the facts, and the core's `DeletionWatch` decides. Records without a trace of compaction need none of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use odradek_broker_core::mirror_source::{DeletionWatch, first_compacted, lacks_marker};
+use odradek_common::LeaderEpoch;
+use odradek_common::time::Timestamp;
+use odradek_node::world::DiskWork;
+
+use crate::following::fetcher::task::FetcherTask;
+use crate::following::followed::FetchTarget;
+use crate::following::source::MirrorSource;
+use crate::following::source::trouble::SourceTrouble;
+use crate::partition::Partition;
+
+impl FetcherTask {
+    /// `records` are about to be appended at the position of `target`.
+    pub(super) async fn check_deletions(
+        &self,
+        source: &MirrorSource,
+        partition: &Arc<Partition>,
+        target: FetchTarget,
+        records: &[u8],
+    ) -> Result<(), SourceTrouble> {
+        if target.position.last_epoch == LeaderEpoch::NONE {
+            return Ok(());
+        }
+        let Some(offset) = first_compacted(records, target.position.log_end) else { return Ok(()) };
+        let known = source.update(partition.id, target.following.epoch, |copy| {
+            copy.leave_session();
+            (copy.deletions, copy.former_retention_ms)
+        });
+        let (watch, former_retention_ms) = known.unwrap_or_default();
+        let open = partition.mirror_sample().map(|sample| sample.open_transactions).unwrap_or_default();
+        let open = Vec::from_iter(open.iter().map(|producer| (producer.producer_id, producer.epoch)));
+        let may_lack_marker = !open.is_empty() && !watch.is_unbroken() || lacks_marker(records, open);
+        if may_lack_marker || !self.is_in_time(partition, target, watch, former_retention_ms).await {
+            return Err(SourceTrouble::compacted(offset));
+        }
+        Ok(())
+    }
+
+    /// The shortest retention counts that the source is known to have had. This cluster's own is a copy of an earlier one.
+    async fn is_in_time(
+        &self,
+        partition: &Arc<Partition>,
+        target: FetchTarget,
+        watch: DeletionWatch,
+        former_ms: Option<i64>,
+    ) -> bool {
+        let at_source = self.link.as_ref().and_then(|link| link.delete_retentions_ms.get(&partition.name.topic));
+        let known = [at_source.copied(), former_ms, partition.delete_retention_ms()];
+        let Some(retention_ms) = known.into_iter().flatten().min() else { return true };
+        let stored = if watch.is_known() { [None; 2] } else { self.stored_times(partition, target).await };
+        let retention = Duration::from_millis(u64::try_from(retention_ms).unwrap_or(0));
+        watch.is_safe(retention, stored, self.context.world.now())
+    }
+
+    async fn stored_times(&self, partition: &Arc<Partition>, target: FetchTarget) -> [Option<Timestamp>; 2] {
+        let image = self.context.registry.image();
+        let emptied_at = image.topic(partition.id.topic_id).and_then(|topic| topic.mirrored()?.emptied_at);
+        let read = partition.clone();
+        let last = target.position.log_end.plus(-1);
+        let header = self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.header_at(last)).await;
+        [emptied_at, header.map(|header| header.max_timestamp)]
+    }
+}

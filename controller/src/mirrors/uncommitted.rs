@@ -1,0 +1,167 @@
+//! Finds the committed transactions that a cut undoes: their records stay before the cut, and their marker goes with it.
+//!
+//! Only the source knows where such transactions begin, because it has aborted them or still has them open. The local log is read from
+//! there, until all of them have ended. A cleaner makes the source forget them, so a compacted log is read from its start.
+
+use std::collections::BTreeMap;
+
+use odradek_client::relay::Relay;
+use odradek_common::{ApiError, ErrorCode, TopicPartition};
+use odradek_proto::admin::{MirrorCut, MirrorUncommitted};
+use odradek_records::{Batch, Batches, EndTxnMarker};
+
+use super::queries::{BatchesQuery, FetchedBatches};
+use super::sides::{LAST_STABLE, MirrorSides, at_source};
+
+/// Each reads about a megabyte of one partition.
+const FETCHES_MAX: usize = 256;
+/// A leader may need several fetches to bring a batch from tiered storage.
+const ATTEMPTS_MAX: usize = 10;
+
+/// `start` is the first offset that stays.
+pub async fn find(
+    sides: &MirrorSides,
+    cut: &MirrorCut,
+    start: i64,
+    is_compacted: bool,
+) -> Result<Vec<MirrorUncommitted>, ApiError> {
+    let at = TopicPartition::new(&*cut.topic, cut.partition);
+    let stable = sides.source.ask_leaders([(at.clone(), LAST_STABLE)].into()).await.of(&at).map_err(at_source)?.offset;
+    let probed = cut.from_offset.min(stable - 1);
+    let mut aborted = BTreeMap::new();
+    if probed >= start {
+        let query = BatchesQuery { offset: probed, reads_committed: true, bytes_max: 1 };
+        let listed = fetch(&sides.source, &at, query).await.map_err(at_source)?.aborted;
+        let before = listed.iter().filter(|it| it.first_offset < cut.from_offset);
+        aborted.extend(before.map(|it| (it.producer_id, it.first_offset)));
+    }
+    let mut scan = TransactionScan::new(cut, if is_compacted { start } else { stable }, aborted);
+    scan.next = scan.next.max(start);
+    for _ in 0..FETCHES_MAX {
+        if scan.is_done() {
+            break;
+        }
+        let fetched = fetch(&sides.local, &at, BatchesQuery::at(scan.next)).await?;
+        if fetched.bytes.is_empty() {
+            break;
+        }
+        Batches::new(fetched.bytes).map_while(Result::ok).for_each(|batch| scan.read(&batch));
+    }
+    Ok(scan.finish())
+}
+
+/// Has no bytes only if compaction or the high watermark leaves none.
+async fn fetch(side: &Relay, at: &TopicPartition, query: BatchesQuery) -> Result<FetchedBatches, ApiError> {
+    for _ in 0..ATTEMPTS_MAX {
+        let fetched = side.ask_leaders([(at.clone(), query)].into()).await.of(at)?;
+        if !fetched.bytes.is_empty() || fetched.last_stable_offset <= query.offset {
+            return Ok(fetched);
+        }
+    }
+    let message = format!("{at} returns no records at offset {}; repeat the command", query.offset);
+    Err(ApiError::new(ErrorCode::RequestTimedOut, message))
+}
+
+struct TransactionScan<'a> {
+    cut: &'a MirrorCut,
+    /// The source does not tell the outcome of transactions from here on.
+    stable: i64,
+    /// The first offsets of the source's aborted transactions at the cut, by producer.
+    aborted: BTreeMap<i64, i64>,
+    next: i64,
+    /// By producer: the doubtful transactions that have not ended yet.
+    open: BTreeMap<i64, MirrorUncommitted>,
+    found: Vec<MirrorUncommitted>,
+}
+
+impl<'a> TransactionScan<'a> {
+    fn new(cut: &'a MirrorCut, stable: i64, aborted: BTreeMap<i64, i64>) -> Self {
+        let next = aborted.values().copied().fold(stable, i64::min);
+        Self { cut, stable, aborted, next, open: BTreeMap::new(), found: Vec::new() }
+    }
+
+    fn is_done(&self) -> bool {
+        self.next >= self.cut.end_offset || self.next >= self.cut.from_offset && self.open.is_empty()
+    }
+
+    fn read(&mut self, batch: &Batch) {
+        let header = batch.header;
+        let producer = header.producer_id.0;
+        let offset = header.base_offset.0;
+        self.next = self.next.max(header.next_offset().0);
+        if header.attributes.is_control() {
+            let is_abort = matches!(EndTxnMarker::of_batch(batch), Ok(Some((marker, _))) if !marker.is_commit);
+            self.aborted.remove(&producer);
+            let ended = self.open.remove(&producer);
+            if offset >= self.cut.from_offset && !is_abort {
+                self.found.extend(ended);
+            }
+            return;
+        }
+        let is_doubtful = offset >= self.stable || self.aborted.get(&producer).is_some_and(|first| *first <= offset);
+        if header.attributes.is_transactional() && offset < self.cut.from_offset && is_doubtful {
+            let begun = self.transaction(producer, offset);
+            let open = self.open.entry(producer).or_insert(begun);
+            open.end_offset = header.next_offset().0;
+            open.records = Some(open.records() + i64::from(header.record_count));
+        }
+    }
+
+    fn transaction(&self, producer_id: i64, from_offset: i64) -> MirrorUncommitted {
+        let MirrorCut { topic, partition, from_offset: end_offset, .. } = self.cut.clone();
+        MirrorUncommitted { topic, partition, producer_id, from_offset, end_offset, records: None }
+    }
+
+    /// A transaction that is open at the log's end was never committed. One whose end was not reached may have been.
+    fn finish(mut self) -> Vec<MirrorUncommitted> {
+        if !self.is_done() {
+            let mut unread = self.aborted.clone();
+            unread.extend(self.open.iter().map(|(producer, open)| (*producer, open.from_offset)));
+            let unread = Vec::from_iter(unread.into_iter().map(|(producer, first)| self.transaction(producer, first)));
+            self.found.extend(unread);
+        }
+        self.found.sort_by_key(|transaction| transaction.from_offset);
+        self.found
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::time::Timestamp;
+    use odradek_common::{Offset, ProducerEpoch, ProducerId};
+    use odradek_records::RecordBatchBuilder;
+
+    use super::*;
+
+    /// A digit is a record of that producer, and is followed by `+` or `-` for its marker. `|` is the cut.
+    fn check(log: &str, stable: i64, aborted: &[(i64, i64)], read: usize, expected: &[(i64, i64, i64, Option<i64>)]) {
+        let words = Vec::from_iter(log.split(' ').filter(|word| *word != "|"));
+        let from_offset = log.split(' ').position(|word| word == "|").unwrap() as i64;
+        let cut = MirrorCut { from_offset, end_offset: words.len() as i64, ..Default::default() };
+        let mut scan = TransactionScan::new(&cut, stable, aborted.iter().copied().collect());
+        for (offset, word) in (0_i64..).zip(words).take(read).skip(scan.next as usize) {
+            let producer = ProducerId(word[..1].parse().unwrap());
+            let bytes = if word.len() == 1 {
+                let builder = RecordBatchBuilder::new().base_offset(Offset(offset)).transactional(true);
+                let mut builder = builder.producer(producer, ProducerEpoch(0), 0);
+                builder.append(Timestamp(1), None, None);
+                builder.build().unwrap()
+            } else {
+                let marker = EndTxnMarker { is_commit: word.ends_with('+'), coordinator_epoch: 0 };
+                [&offset.to_be_bytes(), &marker.batch(producer, ProducerEpoch(0), Timestamp(1))[8..]].concat().into()
+            };
+            scan.read(&Batch::parse(&bytes).unwrap());
+        }
+        let found = scan.finish().into_iter().map(|it| (it.producer_id, it.from_offset, it.end_offset, it.records));
+        assert_eq!(Vec::from_iter(found), expected, "{log}");
+    }
+
+    #[test]
+    fn only_records_whose_commit_is_cut_off_are_listed() {
+        check("1 1+ 1 2 1 3 | 1 2- 1+", 20, &[(1, 2), (2, 3), (3, 5)], 99, &[(1, 2, 5, Some(2))]);
+        // The source has committed the transaction of producer 2 again.
+        check("1 2 | 2+ 1+", 20, &[(1, 0)], 99, &[(1, 0, 1, Some(1))]);
+        check("2 2+ 1 2 | 2+ 1+", 2, &[], 99, &[(1, 2, 3, Some(1)), (2, 3, 4, Some(1))]);
+        check("1 1 2 | 2 1+", 20, &[(1, 0), (2, 2)], 1, &[(1, 0, 3, None), (2, 2, 3, None)]);
+    }
+}

@@ -1,0 +1,140 @@
+//! A source whose cleaner removes markers and tombstones while its mirror is away.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Result, ensure};
+use odradek_common::time::Timestamp;
+use odradek_records::RecordBatchBuilder;
+use odradek_tests::client::NewTopic;
+use odradek_tests::wire::{batches, now_ms};
+use odradek_tests::{Cluster, ensure_eq, wait_for};
+use rdkafka::Message;
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+
+use super::applications::{committed, key};
+use super::{LIMIT, ServedLog, await_status, create, small, with_clusters};
+use crate::protocol::transactions::producer;
+
+const TOPIC: &str = "accounts";
+
+fn compacted(replicas: i16) -> NewTopic {
+    let topic = NewTopic::new(TOPIC, 1, replicas).config("cleanup.policy", "compact");
+    topic.config("segment.ms", 100).config("min.cleanable.dirty.ratio", 0)
+}
+
+fn write(cluster: &Cluster, key: &str, value: Option<&str>) -> Result<i64> {
+    let mut builder = RecordBatchBuilder::new();
+    builder.append(Timestamp(now_ms()), Some(key.as_bytes()), value.map(str::as_bytes));
+    cluster.client().produce_batch(TOPIC, 0, &builder.build()?)
+}
+
+fn begin(writer: &BaseProducer, key: &str, value: &str) -> Result<()> {
+    writer.begin_transaction()?;
+    writer.send(BaseRecord::to(TOPIC).key(key).payload(value)).map_err(|(error, _)| error)?;
+    Ok(writer.flush(LIMIT)?)
+}
+
+fn await_end(source: &Cluster, target: &Cluster) -> Result<i64> {
+    wait_for("the last record", LIMIT, || {
+        let end = source.client().end_offset(TOPIC, 0)?;
+        ensure_eq!(target.client().end_offset(TOPIC, 0)?, end);
+        Ok(Some(end))
+    })
+}
+
+/// Only a second compaction removes a tombstone or a marker, and it needs new records.
+fn await_removal(source: &Cluster, offset: i64) -> Result<()> {
+    wait_for("the removal of a batch", LIMIT, || {
+        write(source, "filler", Some("1"))?;
+        let bytes = ServedLog::read(&mut source.client(), TOPIC, 0)?.batches.concat();
+        Ok(batches(&bytes)?.iter().all(|batch| batch.base_offset != offset).then_some(()))
+    })
+}
+
+/// The last committed value of each key but the filler.
+fn state(address: &str) -> Result<String> {
+    let mut values = BTreeMap::new();
+    for record in committed(address, TOPIC)? {
+        values.insert(key(&record), record.payload().map(|value| String::from_utf8_lossy(value).into_owned()));
+    }
+    values.remove("filler");
+    Ok(Vec::from_iter(values.into_iter().filter_map(|(key, value)| Some(format!("{key}={}", value?)))).join(" "))
+}
+
+/// The status shows a leader's finding before the controller has stopped the topic.
+fn copy_again(target: &Cluster) -> Result<String> {
+    wait_for("the topic is stopped", LIMIT, || target.cli().ok("mirror resume m --truncate --execute").map(Some))
+}
+
+#[test]
+fn an_aborted_record_stays_aborted_although_its_marker_is_gone() {
+    with_clusters(small(1).set("log.cleaner.backoff.ms", 100), small(1), |source, target| {
+        let cli = target.cli();
+        source.client().create_topic(&compacted(1).config("delete.retention.ms", 1_000))?;
+        let writer = producer(source, "writer")?;
+        begin(&writer, "alice", "100")?;
+        writer.commit_transaction(LIMIT)?;
+        begin(&writer, "alice", "X")?;
+        create(target, source.bootstrap(), TOPIC)?;
+        let marker = await_end(source, target)?;
+        cli.ok("mirror pause m")?;
+        await_status(target, "paused")?;
+        writer.abort_transaction(LIMIT)?;
+        begin(&writer, "bob", "5")?;
+        writer.commit_transaction(LIMIT)?;
+        await_removal(source, marker)?;
+
+        // Neither a longer retention nor a plain resumption changes anything.
+        for cluster in [source, target] {
+            cluster.cli().ok("config set topic/accounts delete.retention.ms=1d")?;
+        }
+        for _ in 0..2 {
+            cli.ok("mirror resume m")?;
+            await_status(target, "copy it again with `odradek mirror resume m --truncate`")?;
+            ensure_eq!(
+                (state(target.bootstrap())?.as_str(), target.client().end_offset(TOPIC, 0)?),
+                ("alice=100", marker)
+            );
+        }
+        cli.says("mirror promote m --wait 0 --execute", 1, "topic accounts is stopped")?;
+        cli.says("mirror failover m", 0, "topic accounts is stopped")?;
+        cli.says("mirror resume m --truncate", 0, "would discard the records at 3 offsets")?;
+        copy_again(target)?;
+        cli.ok("mirror promote m --quiet-for 100ms --execute")?;
+        ensure_eq!(state(target.bootstrap())?, "alice=100 bob=5");
+        cli.says("mirror verify m", 0, "1 partition is equal")
+    });
+}
+
+#[test]
+fn every_replica_forgets_a_key_whose_tombstone_is_gone() {
+    with_clusters(small(2).set("log.cleaner.backoff.ms", 100), small(2), |source, target| {
+        let cli = target.cli();
+        source.client().create_topic(&compacted(2))?;
+        write(source, "alice", Some("100"))?;
+        write(source, "bob", Some("5"))?;
+        create(target, source.bootstrap(), TOPIC)?;
+        await_end(source, target)?;
+        let leader = target.client().wait_isr(TOPIC, 0, &[1, 2])?.leader;
+        cli.ok("mirror pause m")?;
+        target.broker(3 - leader).stop()?;
+        // A paused mirror does not copy this config.
+        source.cli().ok("config set topic/accounts delete.retention.ms=500")?;
+        await_removal(source, write(source, "alice", None)?)?;
+        cli.ok("mirror resume m")?;
+        await_status(target, "it may lack tombstones")?;
+
+        copy_again(target)?;
+        await_status(target, "as soon as all its replicas have discarded their records")?;
+        let preview = cli.ok("mirror promote m")?;
+        ensure!(preview.contains("is about to be copied again"), "{preview}");
+        target.broker(3 - leader).start()?;
+        await_end(source, target)?;
+        ensure_eq!(state(target.bootstrap())?, "bob=5");
+        let leader = target.client().wait_isr(TOPIC, 0, &[1, 2])?.leader;
+        target.broker(leader).stop()?;
+        await_end(source, target)?;
+        ensure_eq!(state(target.broker(3 - leader).advertised())?, "bob=5");
+        Ok(())
+    });
+}
