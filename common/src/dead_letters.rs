@@ -20,8 +20,40 @@ pub const TOPIC_ID_HEADER: &str = "odradek.dlq.topic.id";
 pub const TIMESTAMP_HEADER: &str = "odradek.dlq.timestamp";
 /// The original's timestamp in a letter without a copy. A restore or a failover keeps the topic's id, and may use an offset again.
 pub const EXPECTED_TIMESTAMP_HEADER: &str = "odradek.dlq.expected.timestamp";
+/// A [`TransactionOutcome`] of the original when the letter was written. Absent if the broker could not read the original.
+pub const TRANSACTION_HEADER: &str = "odradek.dlq.transaction";
 /// Precedes the name of each copied header, which could otherwise pass for one of the letter, or delay the letter.
 pub const COPIED_HEADER_PREFIX: &str = "odradek.dlq.header.";
+
+/// In a replayed record: the place of the job's first record. It tells that two letters are about one job.
+pub const REPLAY_HEADER: &str = "odradek.replay.of";
+
+/// What became of a record's transaction. A group that reads uncommitted records also gives up on aborted ones.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum TransactionOutcome {
+    /// The record was written without a transaction.
+    None,
+    Committed,
+    Aborted,
+    /// It lies behind the last stable offset.
+    Open,
+}
+
+impl TransactionOutcome {
+    /// The value of [`TRANSACTION_HEADER`].
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::None => "none",
+            Self::Committed => "committed",
+            Self::Aborted => "aborted",
+            Self::Open => "open",
+        }
+    }
+
+    pub fn of_name(name: &str) -> Option<Self> {
+        [Self::None, Self::Committed, Self::Aborted, Self::Open].into_iter().find(|outcome| outcome.name() == name)
+    }
+}
 
 /// Why a share group has given up on a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

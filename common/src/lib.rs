@@ -8,6 +8,7 @@ pub mod api_error;
 pub mod config;
 pub mod control_groups;
 pub mod dead_letters;
+pub mod delays;
 pub mod error_code;
 pub mod fs;
 pub mod meta_properties;

@@ -135,6 +135,8 @@ bugs! {
     ShareStartPassesUnfinished = "share-start-passes-unfinished", noticed by "queues";
     /// A snapshot of a share partition's state lacks a range.
     ShareSnapshotDropsRange = "share-snapshot-drops-range", noticed by "queues";
+    /// A share partition finishes deleted records without a word to the ledger.
+    DeletedJobsForgotten = "deleted-jobs-forgotten", noticed by "queues";
     /// The leader of a mirrored partition truncates its log to a diverged source's, as a follower would, without permission.
     MirrorCutsUnasked = "mirror-cuts-unasked", noticed by "diverged-source";
     /// The transactions that were open at the source stay open after a failover, and block `read_committed` forever.

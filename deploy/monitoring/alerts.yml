@@ -242,6 +242,16 @@ groups:
             Run `odradek group why` with the name of the group. Produce the records again if they are needed, lengthen the
             retention, and reset the group's offsets.
 
+      - alert: OdradekQueueGivesUp
+        expr: sum by (job, group, event) (increase(odradek_share_group_events_total{event=~"letter|dropped"}[15m])) > 0
+        for: 0m
+        labels: { severity: warning }
+        annotations:
+          summary: 'The share group {{ $labels.group }} has given up on records ({{ $labels.event }}).'
+          action: >-
+            Run `odradek group why` and `odradek dlq list` with the name of the group. Replay the letters when their cause is
+            fixed. A group without a topic for letters drops such records.
+
       - alert: OdradekRecordsLost
         expr: max by (job) (odradek_losses_unacknowledged) > 0
         for: 0m

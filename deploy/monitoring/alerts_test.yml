@@ -336,6 +336,18 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekQueueGivesUp
+    interval: 1m
+    input_series:
+      - series: odradek_share_group_events_total{job="odradek-sick", group="workers", event="letter"}
+        values: 0 0 3+0x20
+      - series: odradek_share_group_events_total{job="odradek-well", group="workers", event="retried"}
+        values: 0+5x20
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekQueueGivesUp", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekRecordsLost
     interval: 1m
     input_series:

@@ -15,6 +15,6 @@ pub mod reassignment;
 mod roll;
 mod share_state;
 mod strays;
-mod tiering;
+pub mod tiering;
 pub mod undelete;
 mod upgrades;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use odradek_broker_core::group::{GroupRequest, GroupResponse, TopicFilter};
+use odradek_broker_core::group::{GroupClient, GroupRequest, GroupResponse, TopicFilter};
 use odradek_common::ErrorCode;
 use odradek_wire::{ApiKey, ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
 
@@ -28,6 +28,18 @@ impl Api {
         is_named && self.cache.image().feature_level(feature) >= 1
     }
 
+    /// A member that learns only the topics that it may describe.
+    pub(super) fn describing_client(&self, context: &Arc<RequestContext>, version: i16) -> GroupClient {
+        let mut client = group_client(context, version);
+        if !self.authorizer.is_super_user(context) {
+            let authorizer = self.authorizer.clone();
+            let context = context.clone();
+            client.topics =
+                TopicFilter::new(move |name| authorizer.allows(&context, Operation::Describe, Resource::Topic(name)));
+        }
+        client
+    }
+
     pub(super) fn consumer_group_heartbeat(
         self: &Arc<Self>,
         client_request: ClientRequest<ConsumerGroupHeartbeatRequest>,
@@ -48,13 +60,7 @@ impl Api {
         }
         let group_id = request.group_id.clone();
         let subscriber = request.subscribed_topic_regex.is_some().then(|| (group_id.detached(), context.clone()));
-        let mut client = group_client(&context, version);
-        if !self.authorizer.is_super_user(&context) {
-            let authorizer = self.authorizer.clone();
-            let context = context.clone();
-            client.topics =
-                TopicFilter::new(move |name| authorizer.allows(&context, Operation::Describe, Resource::Topic(name)));
-        }
+        let client = self.describing_client(&context, version);
         let request = GroupRequest::ConsumerHeartbeat(client, self.cache.image(), request);
         let outcome: HandlerOutcome<_> = self.groups.request(&group_id, request).into();
         drop((permit, group_id));

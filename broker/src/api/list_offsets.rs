@@ -105,6 +105,8 @@ impl Api {
                         answer.unknown_tagged_fields.extend(self.refused_reads(topic, partition));
                         let delays = self.share_delays(&context, topic, partition, &mut unread_left).await;
                         answer.unknown_tagged_fields.extend(delays);
+                        let standing = self.share_standing(&context, topic, partition, &mut unread_left);
+                        answer.unknown_tagged_fields.extend(standing);
                     }
                     partitions.push(answer);
                 }

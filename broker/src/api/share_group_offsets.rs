@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use odradek_broker_core::share_state::{ShareKey, ShareStateSummary};
+use odradek_broker_core::share_state::{ShareKey, finished_of_fields, settled_fields};
 use odradek_common::{ApiError, ErrorCode, Offset, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::features::SHARE_VERSION;
@@ -24,13 +24,13 @@ use odradek_wire::describe_share_group_offsets_response::{
 };
 use odradek_wire::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, ApiKey, DeleteShareGroupOffsetsRequest,
-    DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, Str,
+    DeleteShareGroupOffsetsResponse, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, Str, own,
 };
 
 use super::dispatch::ClientRequest;
 use super::offset_commit::committing_mirror;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource};
-use odradek_broker_services::coordinators::LeaderOffsets;
+use odradek_broker_services::coordinators::{LeaderOffsets, ShareStart};
 
 /// The wait of a description for share coordinators, and then for leaders. Operators need a response while some are down.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -50,9 +50,11 @@ impl Api {
             }
             group
         }));
+        let with_settled =
+            request.groups.iter().any(|asked| own::field(&asked.unknown_tagged_fields, own::SHARE_FINISHED).is_some());
         let api = self.clone();
         HandlerOutcome::waiting(async move {
-            api.fill_in_share_offsets(&image, &mut groups).await;
+            api.fill_in_share_offsets(&image, &mut groups, with_settled).await;
             DescribeShareGroupOffsetsResponse { groups, ..DescribeShareGroupOffsetsResponse::default() }
         })
     }
@@ -89,27 +91,20 @@ impl Api {
 
     /// A state that cannot be read fails its group; Kafka reports it as absent. A leader that does not respond leaves only the
     /// lag unknown.
-    async fn fill_in_share_offsets(&self, image: &Image, groups: &mut [DescribedGroup]) {
+    async fn fill_in_share_offsets(&self, image: &Image, groups: &mut [DescribedGroup], with_settled: bool) {
         let mut keys = BTreeSet::new();
         for group in groups.iter_mut() {
             keys.extend(existing_partitions(image, group).into_iter().map(|(key, _)| key));
         }
-        let summaries = self.share_states.summaries(keys, DESCRIBE_TIMEOUT).await;
-        let positioned =
-            summaries.iter().filter(|(_, summary)| summary.as_ref().is_ok_and(ShareStateSummary::has_position));
+        let replies = self.share_states.survey(keys, with_settled, DESCRIBE_TIMEOUT).await;
+        let positioned = replies.iter().filter(|(_, reply)| reply.as_ref().is_ok_and(|it| it.summary.has_position()));
         let positioned = Vec::from_iter(positioned.map(|(key, _)| key.partition));
-        let leaders = LeaderOffsets {
-            world: &self.world,
-            local: self.broker_id,
-            replicas: &self.replicas,
-            peers: &self.peers,
-            image,
-            timeout: DESCRIBE_TIMEOUT,
-        };
-        let log_ends = leaders.log_ends(&positioned).await;
+        let log_ends = self.log_ends(image, &positioned).await;
         for group in groups {
             let filled = existing_partitions(image, group).into_iter().try_for_each(|(key, described)| {
-                let summary = summaries.get(&key).cloned().ok_or_else(unknown_partition)??;
+                let reply = replies.get(&key).cloned().ok_or_else(unknown_partition)??;
+                let summary = reply.summary;
+                described.unknown_tagged_fields = settled_fields(&reply.ranges);
                 let log_end = log_ends.get(&key.partition).filter(|_| summary.has_position());
                 described.start_offset = summary.start_offset.0;
                 described.leader_epoch = summary.leader_epoch.0;
@@ -121,6 +116,37 @@ impl Api {
                 (group.error_code, group.error_message) = fields(error);
             }
         }
+    }
+
+    async fn log_ends(&self, image: &Image, partitions: &[TopicIdPartition]) -> BTreeMap<TopicIdPartition, Offset> {
+        let leaders = LeaderOffsets {
+            world: &self.world,
+            local: self.broker_id,
+            replicas: &self.replicas,
+            peers: &self.peers,
+            image,
+            timeout: DESCRIBE_TIMEOUT,
+        };
+        leaders.log_ends(partitions).await
+    }
+
+    /// Cuts the finished ranges at the ends of their logs. Later records at those offsets would be other jobs, and would be skipped.
+    async fn cut_finished(
+        &self,
+        image: &Image,
+        starts: &mut BTreeMap<TopicIdPartition, ShareStart>,
+    ) -> Result<(), ApiError> {
+        let partitions =
+            Vec::from_iter(starts.iter().filter(|(_, start)| !start.finished.is_empty()).map(|(id, _)| *id));
+        let log_ends = self.log_ends(image, &partitions).await;
+        for (id, start) in starts.iter_mut().filter(|(_, start)| !start.finished.is_empty()) {
+            let unknown =
+                || ApiError::new(ErrorCode::CoordinatorNotAvailable, format!("The leader of {id} does not respond."));
+            let end = *log_ends.get(id).ok_or_else(unknown)?;
+            start.finished.retain(|range| range.first < end);
+            start.finished.iter_mut().for_each(|range| range.last = range.last.min(end.plus(-1)));
+        }
+        Ok(())
     }
 
     pub(super) fn alter_share_group_offsets(
@@ -157,13 +183,17 @@ impl Api {
                 let start = Offset(partition.start_offset);
                 match id.clone().and_then(|id| check_start(&image, partition_id(id, partition.partition_index), start))
                 {
-                    Ok(id) => _ = starts.insert(id, start),
+                    Ok(id) => {
+                        let finished = finished_of_fields(&partition.unknown_tagged_fields);
+                        starts.insert(id, ShareStart { offset: start, finished });
+                    }
                     Err(error) => (altered.error_code, altered.error_message) = fields(error),
                 }
                 topic.partitions.push(altered);
             }
             topics.push(topic);
         }
+        self.cut_finished(&image, &mut starts).await?;
         let mirror = committing_mirror(&request.unknown_tagged_fields);
         let results =
             self.groups.alter_share_offsets(&request.group_id, Vec::from_iter(starts.clone()), mirror).await?;

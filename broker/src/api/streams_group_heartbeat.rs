@@ -15,7 +15,6 @@ use odradek_wire::{ApiKey, Str, StreamsGroupHeartbeatRequest, StreamsGroupHeartb
 
 use super::consumer_group_describe::optional_message;
 use super::dispatch::ClientRequest;
-use super::join_group::group_client;
 use super::{Api, HandlerOutcome, Operation, RequestContext, Resource, topic_name};
 
 const API: ApiKey = ApiKey::StreamsGroupHeartbeat;
@@ -56,7 +55,7 @@ impl Api {
         if let Err(error) = admitted.and_then(|()| self.check_topics_of_topology(&context, &request)) {
             return HandlerOutcome::Done(refused(error.code, &error.message));
         }
-        let request = StreamsRequest::Heartbeat(group_client(&context, version), Box::new(request));
+        let request = StreamsRequest::Heartbeat(self.describing_client(&context, version), Box::new(request));
         let asked = self.groups.ask(&group, GroupRequest::Streams(group.clone(), self.cache.image(), request));
         let api = self.clone();
         HandlerOutcome::waiting(async move {

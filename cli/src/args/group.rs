@@ -58,6 +58,18 @@ ones that are not due yet. `odradek config get group/NAME --all` shows a group's
 The history begins when the group's current coordinator took over.")]
     #[command(aliases = ["show", "info", "desc"])]
     Describe(GroupDescribeArgs),
+    /// List the records of a share group that are not due yet, the next one first.
+    #[command(after_help = "\
+Example:
+  odradek group delayed workers -n 20
+
+It reads all unfinished records of the group, and needs READ on their topics.")]
+    Delayed {
+        group: String,
+        /// List this many records.
+        #[arg(long, short = 'n', value_name = "N", default_value = "100")]
+        limit: usize,
+    },
     /// Show a group's members with their partitions or tasks.
     #[command(after_help = "\
 Example:
@@ -204,7 +216,7 @@ pub struct ResetOffsetsArgs {
     /// Print the new offsets as CSV, for --from-file here or in Kafka's tool.
     #[arg(long)]
     pub export: bool,
-    /// Create a missing group as a share group. An existing one needs no flag.
+    /// Create a missing group as a share group. An existing one needs no flag, nor does a name with share configs.
     #[arg(long, conflicts_with = "all_groups")]
     pub share: bool,
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use clap::{Args as ClapArgs, ValueEnum};
 use odradek_client::text::time;
 
-pub use self::dlq::{DlqCommand, DlqReplayArgs, LetterRange, LetterSelection};
+pub use self::dlq::{DlqCommand, DlqReplayArgs, LetterSelection};
 pub use self::reading::{ConsumeArgs, CopyRate, FilterArgs, Isolation, SelectionArgs, TopicCopyArgs};
 pub use self::schemas::{DecodedFormat, DecodingArgs, EncodedFormat, EncodingArgs};
 pub use self::top::{TopArgs, TopView};

@@ -54,7 +54,7 @@ impl ClusterAccess {
             Produce(_) | Consume(_) | Dlq(_) | Perf(_) | Records(_) | Txn(_) | Top(_) => true,
             Topic(TopicCommand::Offsets { .. } | TopicCommand::Producers { .. } | TopicCommand::Copy(_)) => true,
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
-            Group(GroupCommand::Lag(_) | GroupCommand::Why { .. }) => true,
+            Group(GroupCommand::Lag(_) | GroupCommand::Why { .. } | GroupCommand::Delayed { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
             | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) | Loss(_) => false,
         };

@@ -167,6 +167,7 @@ fn of_group(command: &GroupCommand) -> String {
         GroupCommand::Lag(lag) => ("describe", named("group", &lag.groups), Some(Vec::new())),
         GroupCommand::Describe(describe) => ("describe", named("group", &describe.groups.groups), Some(Vec::new())),
         GroupCommand::Why { group, .. } => ("describe", named("group", [group]), Some(Vec::new())),
+        GroupCommand::Delayed { group, .. } => ("read", named("group", [group]), Some(Vec::new())),
         GroupCommand::Members { group } => ("describe", named("group", [group]), None),
         GroupCommand::RemoveMembers { group, .. } => ("read", named("group", [group]), None),
         GroupCommand::ResetOffsets(reset) => ("read", named("group", &reset.groups.groups), Some(reset.topic.clone())),

@@ -8,11 +8,11 @@ use odradek_client::error::ClientError;
 use odradek_client::kafka::leaders::{EARLIEST, LATEST};
 use odradek_client::text::json::{JsonField, JsonHeader};
 use odradek_client::text::time;
-use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG};
+use odradek_common::dead_letters::{DeadLetterCause, GROUP_TOPIC_CONFIG, TransactionOutcome};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, number};
 use serde::Serialize;
 
-use self::reader::LetterReader;
+use self::reader::SelectedLetters;
 use super::Context;
 use crate::args::records::{DlqCommand, LetterSelection};
 
@@ -85,6 +85,9 @@ struct LetterEntry {
     topic: String,
     partition: i32,
     offset: i64,
+    /// `committed`, `aborted` or `open`, if the original is known to be part of a transaction.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<&'static str>,
     /// `None` if the original is deleted, and the letter has no copy.
     record: Option<OriginalEntry>,
 }
@@ -102,9 +105,10 @@ struct OriginalEntry {
 
 impl LetterEntry {
     fn new(letter: DeadLetter, original: &LetterOriginal) -> Self {
+        let name = letter.name();
         let message = letter.message.unwrap_or_default();
         Self {
-            letter: format!("{}:{}", letter.partition, letter.record.offset.0),
+            letter: name,
             written_ms: letter.record.timestamp.0,
             cause: match DeadLetterCause::of_message(&message) {
                 Some(DeadLetterCause::Rejected) => "rejected".to_owned(),
@@ -115,6 +119,10 @@ impl LetterEntry {
             topic: letter.origin.topic,
             partition: letter.origin.partition,
             offset: letter.origin.offset,
+            transaction: letter
+                .transaction
+                .filter(|outcome| *outcome != TransactionOutcome::None)
+                .map(TransactionOutcome::name),
             record: original.record().map(|record| OriginalEntry {
                 timestamp_ms: matches!(original, LetterOriginal::Whole(_)).then_some(record.timestamp.0),
                 key: JsonField::key(record.key.clone()),
@@ -135,7 +143,7 @@ async fn print_letters(
     selection: &LetterSelection,
     page: fn(&Context, &LetterReport) -> Page,
 ) -> Result<(), ClientError> {
-    let mut reader = LetterReader::open(context, group, selection).await?;
+    let mut reader = SelectedLetters::open(context, group, selection).await?;
     let limit = selection.limit.unwrap_or(LETTERS_DEFAULT);
     let mut report = LetterReport {
         group: group.to_owned(),
@@ -161,13 +169,7 @@ async fn print_letters(
 
 fn table(context: &Context, report: &LetterReport) -> Page {
     let is_for_people = context.output == OutputFormat::Text;
-    let cell = |field| {
-        let text = content(field);
-        match text.char_indices().nth(CELL_CHARS_MAX).filter(|_| is_for_people) {
-            Some((end, _)) => format!("{}…", &text[..end]),
-            None => text,
-        }
-    };
+    let cell = |field| cell(context, field);
     let rows = report.letters.iter().map(|one| {
         let written = if is_for_people {
             time::brief(one.written_ms, context.world.timestamp().0)
@@ -194,6 +196,7 @@ fn details(context: &Context, report: &LetterReport) -> Page {
             ("deliveries", number(one.delivery_count)),
             ("record", one.origin()),
         ];
+        fields.extend(one.transaction.map(|outcome| ("transaction", outcome.to_owned())));
         if let Some(record) = &one.record {
             let lost = "unknown, like the headers: the record is deleted";
             fields.push(("timestamp", record.timestamp_ms.map_or(lost.to_owned(), |at| context.output.time(at))));
@@ -205,6 +208,15 @@ fn details(context: &Context, report: &LetterReport) -> Page {
         page = page.lines((index > 0).then(String::new)).fields(fields);
     }
     page
+}
+
+/// A key or a value in a table.
+pub(super) fn cell(context: &Context, field: &JsonField) -> String {
+    let text = content(field);
+    match text.char_indices().nth(CELL_CHARS_MAX).filter(|_| context.output == OutputFormat::Text) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
 }
 
 fn content(field: &JsonField) -> String {

@@ -1,19 +1,22 @@
 //! `odradek group`.
 
 mod csv;
+mod delayed;
 mod history;
 mod lag;
 mod offsets;
 mod removal;
 mod topology;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::ClusterAdmin;
 use odradek_client::cluster::groups::{self, check_complete, task_names};
 use odradek_client::cluster::selection;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::insight::lag::{longest_ms, total_delayed, total_records};
+use odradek_client::insight::queue::QueueTotals;
 use odradek_client::relay::groups::{SHARE, STREAMS};
 use odradek_client::text::names::NamePattern;
 use odradek_proto::admin::{
@@ -32,6 +35,7 @@ pub async fn execute(context: &Context, command: GroupCommand) -> Result<(), Cli
     match command {
         GroupCommand::List(command) => list(context, command).await,
         GroupCommand::Describe(command) => describe(context, command).await,
+        GroupCommand::Delayed { group, limit } => delayed::list(context, group, limit).await,
         GroupCommand::Members { group } => members(context, group).await,
         GroupCommand::ResetOffsets(command) => offsets::reset(context, command).await,
         GroupCommand::Lag(command) => lag::lag(context, command).await,
@@ -148,6 +152,8 @@ struct GroupReport {
     /// The records of a share group that are not due yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     delayed: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue: Option<QueueTotals>,
     partitions: Vec<GroupPartitionEntry>,
 }
 
@@ -229,6 +235,7 @@ async fn describe_one(
     let described = GroupReport {
         kind: answer.r#type,
         delayed: total_delayed(&answer.offsets),
+        queue: QueueTotals::of(&answer.offsets),
         state: answer.state,
         protocol_type: answer.protocol_type,
         assignor: (!answer.protocol.is_empty()).then_some(answer.protocol),
@@ -291,6 +298,9 @@ fn description(described: &GroupReport, format: OutputFormat) -> Page {
         head.insert(1, ("type", described.kind.clone()));
     }
     head.extend(described.delayed.map(|records| ("delayed", records.to_string())));
+    let present =
+        described.queue.iter().flat_map(|it| [("in flight", it.locked), ("retrying", it.retrying), ("held", it.held)]);
+    head.extend(present.filter(|(_, records)| *records > 0).map(|(name, records)| (name, records.to_string())));
     // TSV has the same columns for all groups.
     let is_shared = described.kind == SHARE && format != OutputFormat::Tsv;
     let row = |partition: &GroupPartitionEntry| {
@@ -434,12 +444,30 @@ struct GroupDeletionEntry {
     group: String,
     deleted: bool,
     error: Option<String>,
+    /// Only for a share group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unfinished: Option<UnfinishedCounts>,
+}
+
+/// The unfinished records of the share groups among these.
+async fn unfinished(context: &Context, groups: &[String]) -> BTreeMap<String, UnfinishedCounts> {
+    let request = ListGroupsRequest { types: vec![SHARE.to_owned()], ..Default::default() };
+    let listed = async { list_groups(&mut context.admin()?, request).await }.await.unwrap_or_default().groups;
+    let mut counts = BTreeMap::new();
+    for listing in
+        listed.into_iter().filter(|one| one.r#type.eq_ignore_ascii_case(SHARE) && groups.contains(&one.group))
+    {
+        let found = Backlog::count(context, &listing.group, |_| Some(i64::MAX)).await;
+        counts.insert(listing.group, found);
+    }
+    counts
 }
 
 /// With a `preview`, deletes nothing and ends the output with that line.
 async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>) -> Result<(), ClientError> {
     let validate_only = preview.is_some();
     let cluster = context.target()?.label();
+    let unfinished = unfinished(context, &groups).await;
     let outcomes = groups::delete(&mut context.admin()?, groups, validate_only).await?;
     let is_done = |outcome: &GroupOutcome| outcome.error.is_empty();
     let failed: Vec<&GroupOutcome> = outcomes.iter().filter(|outcome| !is_done(outcome)).collect();
@@ -447,6 +475,7 @@ async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>)
         group: outcome.group.clone(),
         deleted: is_done(outcome) && !validate_only,
         error: (!is_done(outcome)).then(|| outcome.error.clone()),
+        unfinished: unfinished.get(&outcome.group).copied().filter(|_| is_done(outcome)),
     });
     let deleted = GroupDeletionReport { groups: deleted.collect() };
     // For a single group that failed, the error message is enough.
@@ -462,7 +491,13 @@ async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>)
                 ]
             };
             let total = format!("{} on {cluster}", counted(deleted.groups.len(), "group"));
+            let verb = if validate_only { "would forget" } else { "has forgotten" };
+            let forgotten = deleted
+                .groups
+                .iter()
+                .filter_map(|one| Some(format!("{} {verb} {}", one.group, one.unfinished?.text()?)));
             Page::from(Table::new(&["GROUP", "RESULT"], deleted.groups.iter().map(row)))
+                .lines(forgotten)
                 .lines(preview.into_iter().flat_map(|hint| [total.clone(), hint]))
         })?;
     }

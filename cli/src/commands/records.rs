@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::topics::logs;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
@@ -25,6 +26,9 @@ struct RecordDeletionReport<'a> {
     topic: &'a str,
     dry_run: bool,
     partitions: Vec<RecordDeletionEntry>,
+    /// In a preview: the unfinished records that share groups lose, by group.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    unfinished: BTreeMap<String, UnfinishedCounts>,
 }
 
 /// The counts are those of offsets, which include markers and the gaps of compaction.
@@ -50,7 +54,12 @@ impl<'a> RecordDeletionReport<'a> {
                 error: Some(one.error.clone()).filter(|error| !error.is_empty()),
             }
         };
-        Self { topic: &command.topic, dry_run: command.dry_run, partitions: rows.iter().map(entry).collect() }
+        Self {
+            topic: &command.topic,
+            dry_run: command.dry_run,
+            partitions: rows.iter().map(entry).collect(),
+            unfinished: BTreeMap::new(),
+        }
     }
 
     fn deleted(&self) -> usize {
@@ -77,12 +86,16 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
     let mut brokers = context.brokers().await?;
     let plan = logs::plan_deletion(&mut brokers, &command.topic, wanted).await?;
     let mut report = RecordDeletionReport::new(&command, &plan, &ends);
+    let asks = !command.yes && report.deleted() > 0 && question::is_attended();
+    if command.dry_run || asks {
+        report.unfinished = unfinished(context, &command.topic, &plan).await;
+    }
     if command.dry_run {
         output::print(context.output, &report, |report| {
             preview(report).line("Nothing is deleted yet. Repeat without --dry-run.")
         })?;
     } else {
-        if !command.yes && report.deleted() > 0 && question::is_attended() {
+        if asks {
             output::print(OutputFormat::Text, &report, preview)?;
             question::confirm("Nothing takes this back. Delete them?", "nothing is deleted")?;
         }
@@ -101,6 +114,20 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
         }
         _ => error,
     })
+}
+
+async fn unfinished(context: &Context, topic: &str, plan: &[DeletedRecords]) -> BTreeMap<String, UnfinishedCounts> {
+    let backlogs = Backlog::of_topic(context, topic).await.unwrap_or_else(|error| {
+        output::note(&format!("warning: share groups may lose unfinished records, and cannot be read: {error}"));
+        BTreeMap::new()
+    });
+    let planned = plan.iter().filter(|one| one.error.is_empty());
+    let starts = BTreeMap::from_iter(planned.map(|one| (one.partition, one.log_start)));
+    let mut counts = BTreeMap::new();
+    for (group, backlog) in backlogs {
+        counts.insert(group, backlog.below(|at| starts.get(&at.partition.0).copied()).counts(context).await);
+    }
+    counts
 }
 
 /// The first offset that stays in each partition.
@@ -128,7 +155,11 @@ fn preview(report: &RecordDeletionReport<'_>) -> Page {
         [one.partition.to_string(), number(one.deleted), number(one.kept), start]
     };
     let table = Table::new(&["PARTITION", "DELETES", "KEEPS", "NEW LOG START"], report.partitions.iter().map(row));
-    Page::from(table).line(format!("This deletes {}.", report.extent()))
+    let losses = report
+        .unfinished
+        .iter()
+        .filter_map(|(group, counts)| Some(format!("Share group {group} loses {}.", counts.text()?)));
+    Page::from(table).line(format!("This deletes {}.", report.extent())).lines(losses)
 }
 
 fn text(deleted: &RecordDeletionReport<'_>) -> Page {

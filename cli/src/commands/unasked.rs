@@ -11,7 +11,6 @@ use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::producer::Producer;
 use odradek_client::text::names::suggestion;
 use odradek_client::text::{time, units};
-use odradek_common::time::Timestamp;
 use odradek_proto::admin::CreateTopicRequest;
 use odradek_terminal::output;
 
@@ -80,11 +79,7 @@ impl RetentionWarning {
     }
 
     pub fn check(&mut self, producer: &Producer) {
-        self.check_timestamp(producer.oldest_timestamp());
-    }
-
-    pub fn check_timestamp(&mut self, timestamp: Option<Timestamp>) {
-        let Some((oldest, retention)) = timestamp.zip(self.retention) else { return };
+        let Some((oldest, retention)) = producer.oldest_timestamp().zip(self.retention) else { return };
         if u128::try_from(self.now_ms.saturating_sub(oldest.0)).is_ok_and(|age_ms| age_ms > retention.as_millis()) {
             self.retention = None;
             output::note(&format!(

@@ -1,23 +1,30 @@
 //! Reads the dead letters of share groups (KIP-1191), and finds the records that they stand for.
 //!
 //! A letter with a whole copy needs nothing else. For any other one, including all of Kafka's, the original is read from its topic.
+//! `reader` returns the letters of a group, and `replay` appends their records again.
+
+mod reader;
+mod replay;
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 use std::str::FromStr;
 
-use odradek_common::dead_letters as names;
+use odradek_common::dead_letters::{self as names, TransactionOutcome};
 use odradek_common::time::Timestamp;
 use odradek_common::{Offset, Uuid};
 use odradek_proto::admin::{ConfigResourceType, ConfiguredResource, ListConfigsRequest};
-use odradek_records::{Record, RecordHeader};
+use odradek_records::{BatchHeader, Record, RecordHeader};
 
+pub use self::reader::{LetterRange, LetterReader};
+pub use self::replay::{LetterReplay, ReplayOptions, ReplayReport};
 use crate::Client;
 use crate::cluster::configs;
 use crate::error::{ClientError, ErrorKind};
-use crate::kafka::consumer::{Consumer, FetchLimits, FetchedRecords};
+use crate::kafka::consumer::{Consumer, FetchLimits, FetchedBatches};
 use crate::kafka::leaders::{EARLIEST, LATEST};
-use crate::kafka::{Isolation, TopicClient};
+use crate::kafka::{Isolation, TopicClient, batches};
 
 /// Neighbours often fail together, so a read goes a little beyond its record.
 const READ_LIMITS: FetchLimits = FetchLimits { bytes_max: 64 << 10, partition_bytes_max: 64 << 10 };
@@ -67,6 +74,8 @@ pub struct DeadLetter {
     pub origin: LetterOrigin,
     pub delivery_count: Option<i16>,
     pub message: Option<String>,
+    /// Of the original. `None` if neither the letter nor the log tells.
+    pub transaction: Option<TransactionOutcome>,
 }
 
 impl DeadLetter {
@@ -83,8 +92,15 @@ impl DeadLetter {
             },
             delivery_count: header(&record, names::DELIVERY_COUNT_HEADER),
             message: header(&record, names::MESSAGE_HEADER),
+            transaction: header::<String>(&record, names::TRANSACTION_HEADER)
+                .and_then(|name| TransactionOutcome::of_name(&name)),
             record,
         })
+    }
+
+    /// `0:17`, as commands name it.
+    pub fn name(&self) -> String {
+        format!("{}:{}", self.partition, self.record.offset.0)
     }
 
     /// The original, as far as the letter has it.
@@ -128,10 +144,22 @@ pub struct OriginalReader {
 }
 
 struct OriginTopic {
+    all: OriginLogs,
+    /// Opened for the first record of a transaction.
+    committed: Option<OriginLogs>,
+}
+
+struct OriginLogs {
     consumer: Consumer,
     /// The offsets that each partition has.
     logs: BTreeMap<i32, Range<i64>>,
-    last_reads: BTreeMap<i32, FetchedRecords>,
+    last_reads: BTreeMap<i32, OriginRead>,
+}
+
+struct OriginRead {
+    offsets: Range<i64>,
+    headers: Vec<BatchHeader>,
+    records: Vec<Record>,
 }
 
 impl OriginalReader {
@@ -139,70 +167,108 @@ impl OriginalReader {
         Self { client: client.clone(), topics: BTreeMap::new() }
     }
 
-    pub async fn find(&mut self, letter: &DeadLetter) -> Result<LetterOriginal, ClientError> {
+    /// Also completes the letter's `transaction`.
+    pub async fn find(&mut self, letter: &mut DeadLetter) -> Result<LetterOriginal, ClientError> {
         let own = &letter.record;
-        if let Some(timestamp) = header(own, names::TIMESTAMP_HEADER) {
-            return Ok(LetterOriginal::Whole(letter.copy(Timestamp(timestamp))));
-        }
+        let copied_at = header(own, names::TIMESTAMP_HEADER).map(Timestamp);
+        let is_decided = letter.transaction.is_some_and(|outcome| outcome != TransactionOutcome::Open);
         let has_copy = own.key.is_some() || own.value.is_some();
+        let found = match copied_at {
+            Some(_) if is_decided => None,
+            // A copy also serves those who may read only the letters.
+            Some(_) => self
+                .read(&letter.origin)
+                .await
+                .or_else(|error| if error.lacks_permission() { Ok(None) } else { Err(error) })?,
+            None => self.read(&letter.origin).await?,
+        };
         // The offset may have been used again: after a restore or a failover, or in a later topic of the same name.
-        let is_original = |found: &Record| match header(own, names::EXPECTED_TIMESTAMP_HEADER) {
-            Some(expected) => found.timestamp == Timestamp(expected),
+        let expected = copied_at.or(header(own, names::EXPECTED_TIMESTAMP_HEADER).map(Timestamp));
+        let found = found.filter(|(found, _)| match expected {
+            Some(expected) => found.timestamp == expected,
             None if has_copy => found.key == own.key && found.value == own.value,
             None => found.timestamp <= own.timestamp,
-        };
-        Ok(match self.read(&letter.origin).await? {
-            Some(found) if is_original(&found) => LetterOriginal::Whole(found),
-            _ if has_copy => LetterOriginal::KeyAndValue(letter.copy(own.timestamp)),
+        });
+        if !is_decided && let Some((_, outcome)) = &found {
+            letter.transaction = Some(*outcome);
+        }
+        Ok(match (copied_at, found) {
+            (Some(timestamp), _) => LetterOriginal::Whole(letter.copy(timestamp)),
+            (None, Some((found, _))) => LetterOriginal::Whole(found),
+            _ if has_copy => LetterOriginal::KeyAndValue(letter.copy(letter.record.timestamp)),
             _ => LetterOriginal::Deleted,
         })
     }
 
-    async fn read(&mut self, origin: &LetterOrigin) -> Result<Option<Record>, ClientError> {
+    async fn read(&mut self, origin: &LetterOrigin) -> Result<Option<(Record, TransactionOutcome)>, ClientError> {
         if !self.topics.contains_key(&origin.topic) {
             let topic = find_topic(&self.client, &origin.topic).await?;
-            self.topics.insert(origin.topic.clone(), topic.map(OriginTopic::new));
+            let open = |topic| OriginTopic { all: OriginLogs::new(topic, Isolation::ReadUncommitted), committed: None };
+            self.topics.insert(origin.topic.clone(), topic.map(open));
         }
-        match self.topics.get_mut(&origin.topic) {
-            Some(Some(topic)) if topic.has_partition_of(origin) => topic.read(origin.partition, origin.offset).await,
-            _ => Ok(None),
+        let Some(Some(topic)) = self.topics.get_mut(&origin.topic) else { return Ok(None) };
+        let Some((record, is_transactional)) = topic.all.read(origin).await? else { return Ok(None) };
+        if !is_transactional {
+            return Ok(Some((record, TransactionOutcome::None)));
         }
+        let committed = match &mut topic.committed {
+            Some(committed) => committed,
+            absent => absent.insert(OriginLogs::new(self.client.topic(&origin.topic).await?, Isolation::ReadCommitted)),
+        };
+        let outcome = match committed.read(origin).await? {
+            Some(_) => TransactionOutcome::Committed,
+            None if committed.logs.get(&origin.partition).is_some_and(|log| log.contains(&origin.offset)) => {
+                TransactionOutcome::Aborted
+            }
+            None => TransactionOutcome::Open,
+        };
+        Ok(Some((record, outcome)))
     }
 }
 
-impl OriginTopic {
-    fn new(topic: TopicClient) -> Self {
-        let mut consumer = Consumer::new(topic, Isolation::ReadUncommitted);
+impl OriginLogs {
+    fn new(topic: TopicClient, isolation: Isolation) -> Self {
+        let mut consumer = Consumer::new(topic, isolation);
         consumer.limit(READ_LIMITS);
         Self { consumer, logs: BTreeMap::new(), last_reads: BTreeMap::new() }
     }
 
-    fn has_partition_of(&self, origin: &LetterOrigin) -> bool {
-        let topic = &self.consumer.cluster;
-        origin.topic_id.is_none_or(|id| id == topic.topic_id) && topic.partitions.contains_key(&origin.partition)
-    }
-
-    async fn read(&mut self, partition: i32, offset: i64) -> Result<Option<Record>, ClientError> {
-        if !self.logs.contains_key(&partition) {
-            let start = self.consumer.cluster.offsets(&[partition], EARLIEST).await?[&partition];
-            let end = self.consumer.cluster.offsets(&[partition], LATEST).await?[&partition];
-            self.logs.insert(partition, start..end);
+    /// The record, and whether it is part of a transaction.
+    async fn read(&mut self, origin: &LetterOrigin) -> Result<Option<(Record, bool)>, ClientError> {
+        let LetterOrigin { topic_id, partition, offset, .. } = *origin;
+        let Consumer { cluster: topic, isolation, .. } = &mut self.consumer;
+        if topic_id.is_some_and(|id| id != topic.topic_id) || !topic.partitions.contains_key(&partition) {
+            return Ok(None);
+        }
+        if let Entry::Vacant(log) = self.logs.entry(partition) {
+            let start = topic.offsets(&[partition], EARLIEST).await?[&partition];
+            let end = topic.visible_offsets(*isolation, &[partition], LATEST).await?[&partition];
+            log.insert(start..end);
         }
         let Some(log) = self.logs.get(&partition).filter(|log| log.contains(&offset)) else { return Ok(None) };
         if self.last_reads.get(&partition).is_none_or(|read| !read.offsets.contains(&offset)) {
             self.consumer.assign([(partition, offset..log.end)].into());
-            let read = loop {
-                let Some(mut found) = self.consumer.next().await? else { return Ok(None) };
+            let FetchedBatches { batches, offsets, .. } = loop {
+                let Some(mut found) = self.consumer.next_batches().await? else { return Ok(None) };
                 if let Some(read) = found.pop() {
                     break read;
                 }
             };
+            let damaged =
+                |error| ClientError::failed(format!("{}-{partition}, from offset {offset}: {error}", origin.topic));
+            let records = batches::decode(&batches, &offsets).map_err(damaged)?;
             if self.last_reads.len() >= READS_KEPT_MAX {
                 self.last_reads.pop_first();
             }
-            self.last_reads.insert(partition, read);
+            self.last_reads.insert(
+                partition,
+                OriginRead { offsets, headers: batches.iter().map(|batch| batch.header).collect(), records },
+            );
         }
-        let records = &self.last_reads[&partition].records;
-        Ok(records.binary_search_by_key(&offset, |record| record.offset.0).ok().map(|index| records[index].clone()))
+        let OriginRead { headers, records, .. } = &self.last_reads[&partition];
+        let batch = headers.get(headers.partition_point(|header| header.last_offset().0 < offset));
+        let is_transactional = batch.is_some_and(|header| header.attributes.is_transactional());
+        let index = records.binary_search_by_key(&offset, |record| record.offset.0).ok();
+        Ok(index.map(|index| (records[index].clone(), is_transactional)))
     }
 }

@@ -16,6 +16,8 @@ use crate::{Image, ReplayError};
 
 /// Every node holds the ledger in memory, at about 300 bytes for each entry.
 pub const LOSSES_MAX: usize = 4_096;
+/// A longer name of a group or a mirror is cut.
+pub const READER_BYTES_MAX: usize = 256;
 
 /// One entry. `odradek.admin.v2.Loss` describes the fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,6 +70,11 @@ impl Loss {
     /// Whether the partition went on with a log that may lack committed records.
     pub fn is_of_election(&self) -> bool {
         matches!(self.cause, LossCause::UncleanElection | LossCause::LostReplicas)
+    }
+
+    /// Whether it names records that this group has missed. The ledger cuts a long name.
+    pub fn is_unread_by(&self, group: &str) -> bool {
+        self.cause == LossCause::Unread && self.reader == group[..group.floor_char_boundary(READER_BYTES_MAX)]
     }
 
     pub fn record(&self) -> Kind {

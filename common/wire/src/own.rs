@@ -4,6 +4,7 @@
 //! These tags are a contract between nodes of different versions: never change the number or meaning of one.
 
 use std::net::IpAddr;
+use std::ops::Range;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -62,6 +63,16 @@ pub const NODE_CONDITIONS: u32 = 10_031;
 /// numbers for each: the records that are known not to be due yet, or -1 for a group without delays; and the due time of its first
 /// other unfinished record, in the form of [`OLDEST_UNREAD`].
 pub const SHARE_DELAYS: u32 = 10_040;
+/// In a partition of ListOffsets: share groups, as for [`SHARE_DELAYS`]. The response has [`SHARE_STANDING_NUMBERS`] numbers for each,
+/// in the order of the fields of `odradek.admin.v2.QueueStanding`. All are -1 for a group that the client may not describe.
+pub const SHARE_STANDING: u32 = 10_041;
+pub const SHARE_STANDING_NUMBERS: usize = 8;
+/// The finished offsets behind a start offset, as [`ranges_field`] writes them. Without content, in a group of DescribeShareGroupOffsets
+/// or a partition of ReadShareGroupStateSummary, it asks for this field and [`SHARE_HELD`] in each partition of the response. In a
+/// partition of AlterShareGroupOffsets or InitializeShareGroupState, it sets them.
+pub const SHARE_FINISHED: u32 = 10_042;
+/// The offsets that wait for their dead letters, in the same form.
+pub const SHARE_HELD: u32 = 10_043;
 /// In a snapshot or an update of `__share_group_state` that is one part of a large snapshot: the number of parts that follow.
 pub const SHARE_SNAPSHOT_PARTS: u32 = 10_012;
 /// In a partition of InitializeShareGroupState, without content: existing state stays as it is.
@@ -105,6 +116,19 @@ pub fn numbers_field(tag: u32, numbers: impl IntoIterator<Item = i64>) -> RawTag
 /// Decodes the numbers of a field. Ignores an incomplete one at its end.
 pub fn numbers(field: &Bytes) -> impl Iterator<Item = i64> {
     field.as_chunks::<8>().0.iter().map(|chunk| i64::from_be_bytes(*chunk))
+}
+
+/// Creates a field with the start and the end of each range. `None` without any.
+pub fn ranges_field(tag: u32, ranges: impl IntoIterator<Item = Range<i64>>) -> Option<RawTaggedField> {
+    let field = numbers_field(tag, ranges.into_iter().flat_map(|range| [range.start, range.end]));
+    (!field.data.is_empty()).then_some(field)
+}
+
+/// Decodes the field with this tag. Ignores empty ranges and negative ones.
+pub fn ranges(fields: &[RawTaggedField], tag: u32) -> Vec<Range<i64>> {
+    let numbers = Vec::from_iter(field(fields, tag).into_iter().flat_map(numbers));
+    let ranges = numbers.as_chunks::<2>().0.iter().map(|[start, end]| *start..*end);
+    ranges.filter(|range| range.start >= 0 && !range.is_empty()).collect()
 }
 
 /// Creates the field [`ON_BEHALF_OF`].

@@ -7,7 +7,7 @@
 use odradek_common::api_error::ApiError;
 use odradek_common::remote::RemoteHeadKind;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, TopicIdPartition};
-use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy};
+use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy, READER_BYTES_MAX};
 use odradek_metadata::{Image, PartitionRegistration};
 
 use crate::decider::{Context, Decider, Decision, Draft, Event};
@@ -15,8 +15,6 @@ use crate::losses::LogEnd;
 
 /// Of one entry. The tails of further ones stay on their brokers, and `odradek broker strays` lists them.
 const COPIES_MAX: usize = 8;
-/// A group's name may have 32 KiB.
-const READER_BYTES_MAX: usize = 256;
 
 impl Decider {
     /// Takes in a broker's findings. Those of unknown partitions are ignored.

@@ -176,7 +176,8 @@ impl OffsetCopier {
             let changed = Vec::from_iter(wanted.filter(|(at, position)| copied.accepted.get(at) != Some(position)));
             // A commit without a response may have taken effect.
             changed.iter().for_each(|(at, _)| drop(copied.accepted.remove(at)));
-            let metadata_bytes = changed.iter().map(|(_, position)| position.metadata.len()).max().unwrap_or(0);
+            let size = |position: &GroupPosition| position.metadata.len() + size_of_val(&*position.finished);
+            let metadata_bytes = changed.iter().map(|(_, position)| size(position)).max().unwrap_or(0);
             let chunks = changed.chunks(COMMIT_BYTES_MAX.div_ceil(OFFSET_BYTES + name.len() + metadata_bytes));
             copies.extend(chunks.map(|chunk| GroupCopy {
                 mirror,
@@ -210,6 +211,10 @@ impl ArrivedLog {
             offset: position.offset.min(self.high_watermark),
             leader_epoch: if is_fitting { position.leader_epoch } else { -1 },
             metadata: position.metadata.clone(),
+            finished: (position.finished.iter())
+                .map(|range| range.start..range.end.min(self.high_watermark))
+                .filter(|range| !range.is_empty())
+                .collect(),
         }
     }
 }
@@ -276,7 +281,10 @@ impl GroupCopy {
             let partitions = rows.iter().map(|(at, position)| AlterShareGroupOffsetsRequestPartition {
                 partition_index: at.partition.0,
                 start_offset: position.offset,
-                ..Default::default()
+                unknown_tagged_fields: Vec::from_iter(own::ranges_field(
+                    own::SHARE_FINISHED,
+                    position.finished.clone(),
+                )),
             });
             let topic_name = (&*image.topic(topic_id)?.name).into();
             Some(AlterShareGroupOffsetsRequestTopic {
@@ -319,7 +327,8 @@ mod tests {
     fn an_offset_keeps_its_epoch_only_if_both_fit_the_local_log() {
         let log = ArrivedLog { high_watermark: 10, leader_epoch: 50 };
         for ((offset, leader_epoch), expected) in [((10, 3), (10, 3)), ((11, 3), (10, -1)), ((4, 50), (4, -1))] {
-            let fitted = log.fit(&GroupPosition { offset, leader_epoch, metadata: "note".into() });
+            let fitted =
+                log.fit(&GroupPosition { offset, leader_epoch, metadata: "note".into(), finished: Vec::new() });
             assert_eq!(((fitted.offset, fitted.leader_epoch), &*fitted.metadata), (expected, "note"));
         }
     }

@@ -4,6 +4,7 @@
 //! problem, and never counts as one without offsets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use odradek_client::relay::groups::{SHARE, list_groups};
@@ -14,7 +15,7 @@ use odradek_metadata::mirrors::NamePatterns;
 use odradek_proto::admin::{GroupListing, ListGroupsRequest};
 use odradek_wire::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
-use odradek_wire::{ApiKey, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest, OffsetFetchRequest, Str};
+use odradek_wire::{ApiKey, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest, OffsetFetchRequest, Str, own};
 
 use super::sides::{MirrorSides, at_source};
 
@@ -31,6 +32,8 @@ pub struct GroupPosition {
     pub offset: i64,
     pub leader_epoch: i32,
     pub metadata: Box<str>,
+    /// The ranges behind the offset that a share group has finished. Only Odradek tells them.
+    pub finished: Vec<Range<i64>>,
 }
 
 /// By the ids of the local topics.
@@ -190,17 +193,25 @@ impl<'a> SourceGroupReader<'a> {
     async fn read_shared(&self, peer: &Peer, names: Vec<Str>) -> Result<BTreeMap<String, SourceGroup>, ApiError> {
         let groups = names
             .into_iter()
-            .map(|group_id| DescribeShareGroupOffsetsRequestGroup { group_id, topics: None, ..Default::default() })
+            .map(|group_id| DescribeShareGroupOffsetsRequestGroup {
+                group_id,
+                topics: None,
+                unknown_tagged_fields: vec![own::numbers_field(own::SHARE_FINISHED, [])],
+            })
             .collect();
         let request = DescribeShareGroupOffsetsRequest { groups, ..Default::default() };
         let mut read = BTreeMap::new();
         for described in self.source.ask(peer, DESCRIBE_SHARE_OFFSETS, &request).await?.groups {
             let group = read.entry(described.group_id.into()).or_insert(SourceGroup::new(described.error_code));
             for topic in described.topics {
-                let rows = topic
-                    .partitions
-                    .iter()
-                    .map(|it| (it.partition_index, it.error_code, position(it.start_offset, -1, None)));
+                let rows = topic.partitions.iter().map(|it| {
+                    let finished = own::ranges(&it.unknown_tagged_fields, own::SHARE_FINISHED);
+                    (
+                        it.partition_index,
+                        it.error_code,
+                        GroupPosition { finished, ..position(it.start_offset, -1, None) },
+                    )
+                });
                 self.add_topic(group, &topic.topic_name, rows);
             }
         }
@@ -251,7 +262,12 @@ fn is_share(listing: &GroupListing) -> bool {
 }
 
 fn position(offset: i64, leader_epoch: i32, metadata: Option<Str>) -> GroupPosition {
-    GroupPosition { offset, leader_epoch, metadata: metadata.as_deref().unwrap_or_default().into() }
+    GroupPosition {
+        offset,
+        leader_epoch,
+        metadata: metadata.as_deref().unwrap_or_default().into(),
+        finished: Vec::new(),
+    }
 }
 
 fn refusal(code: ErrorCode) -> ApiError {

@@ -1,6 +1,9 @@
 //! `odradek consume --share` and `odradek dlq`, with the brokers' dead letters. `docs/guide/queues.md` has the ordinary path.
 
+mod accounts;
 mod kafka;
+mod replays;
+mod stores;
 
 use std::fs::File;
 use std::io::Write;
@@ -8,6 +11,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use odradek_common::dead_letters::REPLAY_HEADER;
 use odradek_tests::console::Console;
 use odradek_tests::secure::{Login, Security};
 use odradek_tests::wire::now_ms;
@@ -63,6 +67,8 @@ fn a_record_is_held_through_a_restart_until_the_remedies_are_followed() {
         cli.says("consume jobs --share g -n 1 --ack reject", 0, "poison")?;
         let rename = "config set group/g errors.deadletterqueue.topic.name=dlq.failed";
         alarm(rename)?;
+        cli.says("group why g", 0, "1 record held until dead letters can be written")?;
+        cli.says("group delete g --dry-run", 0, "g would forget 1 unfinished record (1 held for dead letters)")?;
         has_metric("odradek_dead_letters_held_partitions 1")?;
         let console = Console::start(cluster, &["--interval", "200ms"])?;
         console.wait_for("/", "a problem with a queue")?.expect(rename)?;
@@ -186,6 +192,18 @@ fn configure(cli: &Cli, group: &str, topic: &str, more: &str) -> Result<String> 
     ))
 }
 
+fn jobs(count: usize) -> impl Iterator<Item = Value> {
+    (0..count).map(|n| json!({"value": n.to_string()}))
+}
+
+fn delayed(value: &str, at: impl ToString) -> Value {
+    json!({"value": value, "headers": [{"name": "odradek.deliver.at", "value": at.to_string()}]})
+}
+
+fn wait_said(cli: &Cli, line: &str, code: i32, words: &str) -> Result<()> {
+    wait_for(words, LIMIT, || cli.says(line, code, words).map(Some))
+}
+
 fn produce(cli: &Cli, topic: &str, records: impl IntoIterator<Item = Value>) -> Result<()> {
     let mut input = tempfile::NamedTempFile::new()?;
     records.into_iter().try_for_each(|record| writeln!(input, "{record}"))?;
@@ -204,10 +222,16 @@ fn records(cli: &Cli, selection: &str) -> Result<Vec<Value>> {
     Ok(records)
 }
 
-/// All of the records but their offsets.
+/// All of the records but their offsets, and the header of a replay.
 fn contents(cli: &Cli, selection: &str) -> Result<Vec<Value>> {
     let mut records = records(cli, selection)?;
-    records.iter_mut().for_each(|record| record["offset"] = Value::Null);
+    for record in &mut records {
+        record["offset"] = Value::Null;
+        record["headers"]
+            .as_array_mut()
+            .into_iter()
+            .for_each(|all| all.retain(|header| header["name"] != REPLAY_HEADER));
+    }
     Ok(records)
 }
 

@@ -82,7 +82,7 @@ fn wait_all_remote(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 /// The files with this extension at any depth, by name.
-fn files(dir: &Path, extension: &str) -> anyhow::Result<Vec<PathBuf>> {
+pub fn files(dir: &Path, extension: &str) -> anyhow::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();

@@ -60,7 +60,7 @@ pub struct GroupClient {
     /// As Java prints an address: `/10.0.0.1`.
     pub host: String,
     pub api_version: i16,
-    /// Not stored. Only ConsumerGroupHeartbeat needs it.
+    /// Not stored. Only ConsumerGroupHeartbeat and StreamsGroupHeartbeat need it.
     pub topics: TopicFilter,
 }
 

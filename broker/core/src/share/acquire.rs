@@ -60,6 +60,8 @@ struct Selection {
 impl SharePartition {
     /// The offsets to read for up to `records_max` records from `from` on. They may lie beyond the log's end.
     pub fn wanted(&self, from: Offset, records_max: i64) -> Option<RangeInclusive<Offset>> {
+        let first = self.available.within(from.0, i64::MAX).next();
+        let from = first.map_or(from, |first| Offset(self.outage.pass(first.first)));
         let mut left = self.records_allowed(records_max);
         let unread =
             self.takes_unread().then(|| Span { first: self.end, last: i64::MAX - 1, value: Deliveries::default() });
@@ -89,6 +91,7 @@ impl SharePartition {
         let takes_unread = self.takes_unread();
         let mut selection =
             Selection { limits: AcquireLimits { records_max, ..*limits }, spans: Vec::new(), only: None };
+        self.outage.on_read(from);
         let mut next = from.0;
         for batch in batches {
             if selection.limits.records_max <= 0 {
@@ -160,7 +163,7 @@ impl SharePartition {
     /// that crashes its consumer does not take its neighbours along.
     fn shrunken_size(&self, Deliveries { count, first_size }: Deliveries) -> Option<i64> {
         let limit = self.policy.settings.delivery_count_max;
-        let threshold = (limit - limit / 2).max(2);
+        let threshold = (limit - limit / 2).max(1);
         let halvings = u32::try_from(count - threshold).ok()? + 1;
         Some(if count >= limit - 1 { 1 } else { first_size.unbounded_shr(halvings).max(1).into() })
     }

@@ -3,10 +3,11 @@
 //! The shell scans the log ahead of the members. Due times follow from the records alone, so a new leader finds them again by
 //! scanning the undelivered offsets.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use odradek_common::Offset;
-use odradek_common::config::{DELIVER_AFTER_HEADER, DELIVER_AT_HEADER};
+use odradek_common::delays::{self, MalformedDelay};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_records::{Batch, DECOMPRESSED_BYTES_MAX, Record};
 
@@ -20,24 +21,21 @@ const AVAILABLE_SPANS_MAX: usize = 4096;
 const DUE_BLOCKS_AT_ONCE: usize = 64;
 /// The scan pauses at this many waiting records, which take about 90 MB.
 const WAITING_MAX: i64 = 10_000_000;
+/// The longest delays that are remembered, so that the next one is known when the longest ends.
+const LONGEST_KEPT: usize = 16;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a delay header is no decimal number of milliseconds, or its record has no timestamp")]
-pub struct MalformedDelay;
+/// Delays in ms from a record's timestamp to its due time, each with the record's offset.
+pub(super) type LongestDelays = BTreeSet<(i64, Offset)>;
 
-/// The latest time that a record's headers name. A malformed header counts only if no other is valid; such a record is due at once.
+fn keep_longest(longest: &mut LongestDelays, delay: (i64, Offset)) {
+    longest.insert(delay);
+    if longest.len() > LONGEST_KEPT {
+        longest.pop_first();
+    }
+}
+
 pub fn due_time(record: &Record) -> Result<Option<Timestamp>, MalformedDelay> {
-    let times = record.headers.iter().filter_map(|header| {
-        let origin = match &header.key {
-            key if key == DELIVER_AT_HEADER => 0,
-            key if key == DELIVER_AFTER_HEADER => record.timestamp.0,
-            _ => return None,
-        };
-        let text = header.value.as_deref().and_then(|value| str::from_utf8(value).ok());
-        let millis = text.and_then(|text| text.trim().parse::<i64>().ok()).filter(|_| origin >= 0);
-        Some(millis.map(|millis| Timestamp(origin.saturating_add(millis))))
-    });
-    times.max().map(|latest| latest.ok_or(MalformedDelay)).transpose()
+    delays::due_time(record.timestamp, record.headers.iter().map(|header| (&*header.key, header.value.as_deref())))
 }
 
 /// The due times in a stretch of the log.
@@ -48,8 +46,8 @@ pub struct DelayScan {
     pub batches: Vec<LogBatch>,
     /// The records that were not due, ascending.
     pub due_times: Vec<(Offset, Timestamp)>,
-    /// The longest time from the timestamp of one of them to its due time.
-    pub delay_ms_max: i64,
+    /// The longest delays among them.
+    pub longest: LongestDelays,
     pub malformed: Vec<Offset>,
 }
 
@@ -66,7 +64,7 @@ impl DelayScan {
                 Ok(Some(due)) if due > now => {
                     let written = if record.timestamp.0 < 0 { now } else { record.timestamp };
                     self.due_times.push((record.offset, due));
-                    self.delay_ms_max = self.delay_ms_max.max(due.0.saturating_sub(written.0));
+                    keep_longest(&mut self.longest, (due.0.saturating_sub(written.0), record.offset));
                 }
                 Ok(_) => {}
                 Err(MalformedDelay) => self.malformed.push(record.offset),
@@ -79,7 +77,7 @@ impl SharePartition {
     /// The offset from which due times are needed. `None`: the members have enough records.
     pub fn next_scan(&self) -> Option<Offset> {
         let settings = &self.policy.settings;
-        let is_needed = settings.delay_enable && self.available.offsets() < settings.locks_max as i64;
+        let is_needed = settings.delay_enable && self.reachable().1 < settings.locks_max as i64;
         (is_needed && !self.is_full_of_waiting()).then(|| self.first_unscanned())
     }
 
@@ -87,15 +85,29 @@ impl SharePartition {
         self.waiting.count() >= WAITING_MAX
     }
 
+    /// The longest delay in ms among the waiting records, with the record's offset.
+    pub fn longest_delay(&self) -> Option<(i64, Offset)> {
+        self.longest_delays.iter().rfind(|(_, offset)| self.waiting.contains(offset.0)).copied()
+    }
+
     fn first_unscanned(&self) -> Offset {
-        Offset(self.unscanned.first().unwrap_or(self.end))
+        let from = self.outage.pass(self.unscanned.first().unwrap_or(self.end));
+        Offset(self.unscanned.within(from, i64::MAX).next().map_or(self.end, |span| span.first))
+    }
+
+    /// The ranges and the offsets that are available, and not set aside.
+    fn reachable(&self) -> (usize, i64) {
+        let aside = self.available.within(self.outage.aside.start, self.outage.aside.end - 1);
+        let all = (self.available.span_count(), self.available.offsets());
+        aside.fold(all, |(spans, offsets), span| (spans - 1, offsets - span.offsets()))
     }
 
     pub fn on_scanned(&mut self, scan: &DelayScan) {
         // The group's configs may have changed during the scan.
-        if !self.policy.settings.delay_enable || self.first_unscanned() < scan.from {
+        if !self.policy.settings.delay_enable {
             return;
         }
+        self.outage.on_read(scan.from);
         let mut due_times = scan.due_times.iter().peekable();
         let mut next = scan.from.0;
         for batch in &scan.batches {
@@ -104,26 +116,34 @@ impl SharePartition {
                 while let Some((offset, due)) = due_times.next_if(|(offset, _)| offset.0 <= last) {
                     if offset.0 >= first {
                         self.offer(first, offset.0 - 1);
-                        self.waiting.push(offset.0, *due);
+                        self.waiting.insert(offset.0, *due);
                         first = offset.0 + 1;
                     }
                 }
                 self.offer(first, last);
             }
         }
+        self.longest_delays.retain(|(_, offset)| self.waiting.contains(offset.0));
+        scan.longest.iter().for_each(|delay| keep_longest(&mut self.longest_delays, *delay));
+        self.events.malformed_delays += scan.malformed.len() as u64;
+        self.events.last_malformed = scan.malformed.last().copied().or(self.events.last_malformed);
     }
 
     pub(super) fn offer_due(&mut self, now: Timestamp) {
         for _ in 0..DUE_BLOCKS_AT_ONCE {
-            if self.available.span_count() >= AVAILABLE_SPANS_MAX || !self.offer_block(now) {
+            if !self.has_room_for_due() || !self.offer_block(now) {
                 return;
             }
         }
     }
 
     pub(super) fn next_due(&self, now: Now) -> Option<Instant> {
-        let due = self.waiting.next_due().filter(|_| self.available.span_count() < AVAILABLE_SPANS_MAX)?;
+        let due = self.waiting.next_due().filter(|_| self.has_room_for_due())?;
         Some(now.instant + Duration::from_millis(u64::try_from(due.0 - now.wall.0).unwrap_or(0)))
+    }
+
+    fn has_room_for_due(&self) -> bool {
+        self.available.span_count() < AVAILABLE_SPANS_MAX || self.reachable().0 < AVAILABLE_SPANS_MAX
     }
 
     /// Undelivered records are scanned if delays are now on, and are available otherwise.

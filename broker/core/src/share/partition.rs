@@ -7,19 +7,26 @@
 //!                                    ^-- backing off --'
 //! ```
 //!
+//! A record that is deleted from the log before it is finished is *lost*. It counts as unfinished in the stored state until the ledger
+//! of losses names it, so that a new leader finds it again.
+//!
 //! A change applies at once and is never rolled back. The shell stores it with [`SharePartition::take_write`], repeats that write until
 //! it succeeds, and answers an acknowledgement when its [`StateRevision`] is committed. Locks and due times are not stored.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::config::ShareGroupSettings;
 use odradek_common::seeded_bugs::{Bug, active};
-use odradek_common::time::{Instant, Now};
+use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{LeaderEpoch, Offset};
 
+use super::delays::LongestDelays;
+use super::outage::StoreOutage;
 use super::range_map::{RangeMap, Span};
+use super::tally::ShareEvents;
 use super::waiting::WaitingRecords;
 use crate::share_state::{DeliveryState, ShareStateWrite, StateRange, StoredShareState};
 
@@ -106,14 +113,6 @@ pub struct ShareCounts {
     pub archiving: i64,
 }
 
-/// Numbers of records since the last [`SharePartition::take_events`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct ShareEvents {
-    pub locks_expired: u64,
-    pub limit_reached: u64,
-    pub deleted_before_due: u64,
-}
-
 /// Separates the records that wait on purpose from those that are late.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DelayStanding {
@@ -132,8 +131,9 @@ pub struct SharePartition {
     pub(super) end: i64,
     /// Undelivered offsets below `end` whose due times are unknown. Empty without delays.
     pub(super) unscanned: RangeMap<()>,
-    /// Invariant: all are below `unscanned`.
     pub(super) waiting: WaitingRecords,
+    pub(super) longest_delays: LongestDelays,
+    pub(super) outage: StoreOutage,
     pub(super) available: RangeMap<Deliveries>,
     /// By member. Invariant: no map is empty.
     pub(super) locks: BTreeMap<Arc<str>, RangeMap<RecordLock>>,
@@ -143,6 +143,8 @@ pub struct SharePartition {
     /// The end of each backoff, with its first and last offset.
     backoff_ends: BTreeSet<(Instant, i64, i64)>,
     archiving: RangeMap<PendingLetter>,
+    /// With their delivery counts.
+    lost: RangeMap<i16>,
     /// States and delivery counts for the next write.
     unwritten: RangeMap<(DeliveryState, i16)>,
     has_changes: bool,
@@ -162,12 +164,15 @@ impl SharePartition {
             end: stored.start_offset.0.clamp(0, OFFSET_MAX),
             unscanned: RangeMap::default(),
             waiting: WaitingRecords::default(),
+            longest_delays: LongestDelays::new(),
+            outage: StoreOutage::default(),
             available: RangeMap::default(),
             locks: BTreeMap::new(),
             next_expiry: None,
             backing_off: RangeMap::default(),
             backoff_ends: BTreeSet::new(),
             archiving: RangeMap::default(),
+            lost: RangeMap::default(),
             unwritten: RangeMap::default(),
             has_changes: false,
             written: StateRevision::default(),
@@ -216,21 +221,19 @@ impl SharePartition {
         if self.policy.settings.retry_backoff.is_zero() {
             self.end_backoffs(Instant(u64::MAX));
         }
+        if !self.policy.holds_records_back() {
+            self.outage = StoreOutage::default();
+        }
     }
 
-    /// Applies the passing of time, and the deletion of the records below `log_start`. A deleted record keeps its lock, and is
-    /// archived if it is released.
+    /// Applies the passing of time, and the deletion of the records below `log_start`. A deleted record keeps its lock, and is lost
+    /// if it is released.
     pub fn advance(&mut self, log_start: Offset, now: Now) {
         if self.next_expiry.is_some_and(|expiry| expiry <= now.instant) {
             self.expire_locks(now.instant);
         }
         self.end_backoffs(now.instant);
-        self.log_start = self.log_start.max(log_start.0);
-        if self.waiting.first().is_some_and(|first| first < self.log_start) {
-            self.events.deleted_before_due += self.waiting.drop_below(self.log_start, now.wall);
-            self.has_changes = true;
-        }
-        self.discard(0, self.log_start - 1);
+        self.lose_deleted(log_start.0.min(OFFSET_MAX), now.wall);
         self.offer_due(now.wall);
     }
 
@@ -272,6 +275,13 @@ impl SharePartition {
         }
     }
 
+    /// The unfinished records that have had a failed delivery.
+    pub fn retrying(&self) -> i64 {
+        let available = self.available.iter().filter(|span| span.value.count > 0).map(|span| span.offsets());
+        let locked = self.locks.values().flat_map(RangeMap::iter).filter(|span| span.value.deliveries.count > 1);
+        available.chain(locked.map(|span| span.offsets())).sum::<i64>() + self.backing_off.offsets()
+    }
+
     pub fn delay_standing(&self) -> DelayStanding {
         DelayStanding { waiting: self.counts().waiting, first_ready: Offset(self.first_ready()) }
     }
@@ -284,7 +294,7 @@ impl SharePartition {
     pub fn is_idle(&self) -> bool {
         let is_retrying = self.policy.holds_records_back() && self.available.iter().any(|span| span.value.count > 0);
         let ShareCounts { locked, waiting, archiving, .. } = self.counts();
-        locked + waiting + archiving == 0 && !is_retrying && self.is_committed(self.revision())
+        locked + waiting + archiving == 0 && self.lost.is_empty() && !is_retrying && self.is_committed(self.revision())
     }
 }
 
@@ -311,7 +321,7 @@ impl SharePartition {
         }
         self.written = self.revision();
         self.has_changes = false;
-        let start_offset = self.start_offset();
+        let start_offset = Offset(self.lost.first().unwrap_or(i64::MAX)).min(self.start_offset());
         let unwritten = std::mem::take(&mut self.unwritten);
         let ranges = unwritten.within(start_offset.0, i64::MAX).map(|Span { first, last, value }| StateRange {
             first: Offset(first),
@@ -319,8 +329,9 @@ impl SharePartition {
             state: value.0,
             delivery_count: value.1,
         });
-        let ShareCounts { in_flight, locked, waiting, archiving } = self.counts();
-        let complete = in_flight - locked - waiting - archiving - self.available.offsets() - self.unscanned.offsets();
+        let ShareCounts { locked, waiting, archiving, .. } = self.counts();
+        let undelivered = self.available.offsets() + self.unscanned.offsets() + self.lost.offsets();
+        let complete = self.end - start_offset.0 - locked - waiting - archiving - undelivered;
         Some(ShareStateWrite {
             state_epoch: self.state_epoch,
             leader_epoch: self.leader_epoch,
@@ -359,6 +370,46 @@ impl SharePartition {
         }
         self.unwritten.insert(span);
         self.has_changes = true;
+    }
+}
+
+// ---- losses ----
+
+impl SharePartition {
+    fn lose_deleted(&mut self, log_start: i64, now: Timestamp) {
+        let former_start = self.log_start;
+        self.log_start = former_start.max(log_start);
+        let last = self.log_start - 1;
+        let known = self.lost.offsets();
+        while let Some(deleted) = self.waiting.take_below(self.log_start) {
+            for (offset, due) in deleted {
+                self.events.deleted_before_due += u64::from(due > now);
+                self.lost.insert(Span { first: offset, last: offset, value: 0 });
+            }
+        }
+        // A member may still reject a record that was deleted under its lock. That one gets its letter.
+        while let Some(span) = self.archiving.take_first(former_start, last) {
+            self.lost.insert(span.with(span.value.count));
+        }
+        while let Some(span) = self.take_open(0, last) {
+            self.lost.insert(span);
+        }
+        self.events.lost += (self.lost.offsets() - known) as u64;
+        if active(Bug::DeletedJobsForgotten) {
+            self.on_loss_recorded(Offset::ZERO..Offset(self.log_start));
+        }
+    }
+
+    /// The offsets from the first lost record to the last one, of those that the ledger does not name yet.
+    pub fn unrecorded_loss(&self) -> Option<Range<Offset>> {
+        Some(Offset(self.lost.first()?)..Offset(self.lost.last()? + 1))
+    }
+
+    /// The ledger names these offsets.
+    pub fn on_loss_recorded(&mut self, offsets: Range<Offset>) {
+        while let Some(span) = self.lost.take_first(offsets.start.0, offsets.end.0.saturating_sub(1)) {
+            self.store(span.with((DeliveryState::Archived, span.value)));
+        }
     }
 }
 
@@ -413,6 +464,7 @@ impl SharePartition {
             self.give_up(span, false);
         } else {
             self.store(span.with((DeliveryState::Available, span.value.count)));
+            self.events.retried += span.offsets() as u64;
             self.offer_again(span, now);
         }
     }
@@ -443,19 +495,26 @@ impl SharePartition {
             self.archiving.insert(span.with(PendingLetter { count, is_rejected, revision: self.revision() }));
         } else {
             self.store(span.with((DeliveryState::Archived, count)));
+            let dropped = span.offsets() as u64;
+            self.events.dropped += dropped;
+            if !is_rejected {
+                let exhausted_among = Some(Offset(span.first)..=Offset(span.last));
+                self.events += &ShareEvents { exhausted: dropped, exhausted_among, ..ShareEvents::default() };
+            }
         }
     }
 
     /// Archives offsets at which the log has nothing to deliver. Locked ones are left to their members.
     pub(super) fn discard(&mut self, first: i64, last: i64) {
-        while let Some(span) =
-            self.available.take_first(first, last).or_else(|| self.backing_off.take_first(first, last))
-        {
-            self.store(span.with((DeliveryState::Archived, span.value.count)));
+        while let Some(span) = self.take_open(first, last) {
+            self.store(span.with((DeliveryState::Archived, span.value)));
         }
-        while let Some(span) = self.take_unread(first, last) {
-            self.store(span.with((DeliveryState::Archived, 0)));
-        }
+    }
+
+    /// Removes and returns a span between two offsets that is available, backing off or unread, with its delivery count.
+    fn take_open(&mut self, first: i64, last: i64) -> Option<Span<i16>> {
+        let offered = self.available.take_first(first, last).or_else(|| self.backing_off.take_first(first, last));
+        offered.map(|span| span.with(span.value.count)).or_else(|| Some(self.take_unread(first, last)?.with(0)))
     }
 
     /// Removes and returns the first span between two offsets that is unscanned, or begins at the end.

@@ -58,6 +58,10 @@ impl<V: Copy + PartialEq> RangeMap<V> {
         Some(self.chunks.front()?.first()?.first)
     }
 
+    pub fn last(&self) -> Option<i64> {
+        Some(self.chunks.back()?.last()?.last)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Span<V>> {
         self.chunks.iter().flatten().copied()
     }

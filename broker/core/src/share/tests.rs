@@ -10,6 +10,7 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition, Uuid};
 
 use super::range_map::{RangeMap, Span};
+use super::waiting::WaitingRecords;
 use super::*;
 use crate::share_state::StoredShareState;
 
@@ -131,6 +132,26 @@ fn a_range_map_equals_a_table_of_offsets() {
         map.span_count(),
         table.iter().filter(|(offset, value)| table.get(&(*offset - 1)) != Some(value)).count()
     );
+}
+
+#[test]
+fn waiting_records_may_be_added_in_any_order() {
+    let mut rng = SplitMix64::new(1);
+    let mut waiting = WaitingRecords::default();
+    let mut table = BTreeMap::new();
+    for now in 0..5_000 {
+        let offset = rng.below(2_000) as i64;
+        assert_eq!(waiting.contains(offset), table.contains_key(&offset), "{offset}");
+        table.entry(offset).or_insert_with(|| {
+            let due = Timestamp(now + rng.below(1_000) as i64);
+            waiting.insert(offset, due);
+            due
+        });
+        let mut taken = Vec::from_iter(std::iter::from_fn(|| waiting.take_due(Timestamp(now))).flatten());
+        taken.sort();
+        assert_eq!(taken, Vec::from_iter(table.extract_if(.., |_, due| due.0 <= now)));
+        assert_eq!((waiting.first(), waiting.count()), (table.keys().next().copied(), table.len() as i64));
+    }
 }
 
 #[test]

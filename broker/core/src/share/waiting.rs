@@ -52,14 +52,29 @@ impl WaitingRecords {
         self.schedule.first().map(|(due, _)| *due)
     }
 
-    /// `offset` must be above all others.
-    pub fn push(&mut self, offset: i64, due: Timestamp) {
-        let due = Timestamp(due.0.clamp(0, DUE_MAX));
-        let open = self.blocks.last_key_value().filter(|(base, block)| {
-            assert!(**base < offset, "waiting records are added in the order of their offsets");
-            block.entries.len() < BLOCK_ENTRIES_MAX && offset - **base <= OFFSET_MASK as i64
-        });
-        let base = open.map_or(offset, |(base, _)| *base);
+    pub fn contains(&self, offset: i64) -> bool {
+        let block = self.blocks.range(..=offset).next_back();
+        block.is_some_and(|(base, block)| block.entries.iter().any(|entry| decode(*base, *entry).0 == offset))
+    }
+
+    /// `offset` must not wait yet. One that lies within a block splits it.
+    pub fn insert(&mut self, offset: i64, due: Timestamp) {
+        let around = self.blocks.range(..=offset).next_back();
+        let around =
+            around.filter(|(base, block)| block.entries.last().is_some_and(|last| decode(**base, *last).0 > offset));
+        if let Some(base) = around.map(|(base, _)| *base) {
+            let later = self.take_from(base, |other, _| other > offset);
+            let base = later[0].0;
+            later.into_iter().for_each(|(offset, due)| self.append(base, offset, due));
+        }
+        let open =
+            self.blocks.range(..=offset).next_back().filter(|(base, block)| {
+                block.entries.len() < BLOCK_ENTRIES_MAX && offset - **base <= OFFSET_MASK as i64
+            });
+        self.append(open.map_or(offset, |(base, _)| *base), offset, Timestamp(due.0.clamp(0, DUE_MAX)));
+    }
+
+    fn append(&mut self, base: i64, offset: i64, due: Timestamp) {
         let block =
             self.blocks.entry(base).or_insert(WaitingBlock { earliest: Timestamp(i64::MAX), entries: Vec::new() });
         block.entries.push((due.0 as u64) << OFFSET_BITS | (offset - base) as u64);
@@ -77,15 +92,11 @@ impl WaitingRecords {
         Some(self.take_from(base, |_, due| due <= now))
     }
 
-    /// Removes the records below an offset. Returns the number of those that were not due.
-    pub fn drop_below(&mut self, end: i64, now: Timestamp) -> u64 {
-        let mut early = 0;
-        while self.first().is_some_and(|first| first < end)
-            && let Some(base) = self.blocks.keys().next().copied()
-        {
-            early += self.take_from(base, |offset, _| offset < end).iter().filter(|(_, due)| *due > now).count() as u64;
-        }
-        early
+    /// Removes the first block's records below an offset. `None`: there are none.
+    pub fn take_below(&mut self, end: i64) -> Option<Vec<(i64, Timestamp)>> {
+        self.first().filter(|first| *first < end)?;
+        let base = *self.blocks.keys().next()?;
+        Some(self.take_from(base, |offset, _| offset < end))
     }
 
     fn take_from(&mut self, base: i64, is_taken: impl Fn(i64, Timestamp) -> bool) -> Vec<(i64, Timestamp)> {

@@ -15,6 +15,7 @@ use odradek_wire::EncodeError;
 use super::entry::{ShareStateEntry, divide, record_count};
 use super::ranges::StateRanges;
 use super::records::{self, ShareSnapshotHeader, ShareStateRecord, ShareStateValue};
+use super::settled::settled_among;
 use super::types::{ShareKey, ShareStateSummary, ShareStateWrite, StateRange};
 use crate::coordinator::{AppendOutcome, EncodedRecord, Origin, Shard, ShardTurn, SkipReason, Ticket};
 
@@ -38,11 +39,20 @@ pub struct ShareStateConfig {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ShareStateOperation {
-    Initialize { state_epoch: i32, start_offset: Offset, keeps_existing: bool },
+    /// `finished` are ranges behind the start offset.
+    Initialize {
+        state_epoch: i32,
+        start_offset: Offset,
+        finished: Vec<StateRange>,
+        keeps_existing: bool,
+    },
     Read(LeaderEpoch),
     Write(ShareStateWrite),
     Delete,
-    Summary,
+    /// `with_settled`: also the ranges that are finished, or wait for their dead letters.
+    Summary {
+        with_settled: bool,
+    },
 }
 
 #[derive(Clone, Debug)]
@@ -53,7 +63,7 @@ pub enum ShareStateRequest {
     RemoveTopics(Arc<BTreeSet<TopicId>>),
 }
 
-/// The state before an operation. Only a read returns the ranges.
+/// The state before an operation. Only a read returns all ranges.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShareStateReply {
     pub summary: ShareStateSummary,
@@ -107,7 +117,7 @@ impl ShareStateShard {
         let mut ranges = Vec::new();
         match (operation, entry) {
             (Initialize { keeps_existing: true, .. }, Some(entry)) => append(key, [entry.unchanged()], turn),
-            (Initialize { state_epoch, start_offset, .. }, _) => {
+            (Initialize { state_epoch, start_offset, finished, .. }, _) => {
                 let value = ShareStateValue {
                     snapshot: Some(ShareSnapshotHeader { state_epoch, created: turn.wall(), written: turn.wall() }),
                     snapshot_epoch: entry.map_or(0, |entry| entry.snapshot_epoch.wrapping_add(1)),
@@ -117,7 +127,8 @@ impl ShareStateShard {
                     ranges: Vec::new(),
                     parts_left: None,
                 };
-                append(key, [value], turn);
+                let updates = self.finishing(&value, finished);
+                append(key, [value].into_iter().chain(updates), turn);
             }
             (Read(leader_epoch), Some(entry)) => {
                 append(key, [ShareStateValue { leader_epoch, ..entry.unchanged() }], turn);
@@ -125,9 +136,27 @@ impl ShareStateShard {
             }
             (Write(write), Some(entry)) => append(key, self.values_of_write(entry, write, turn.wall()), turn),
             (Delete, _) => turn.record(ShareStateRecord { key: key.clone(), value: None }),
-            (Summary | Read(_) | Write(_), _) => {}
+            (Summary { with_settled: true }, Some(entry)) => ranges = settled_among(&entry.ranges),
+            (Summary { .. } | Read(_) | Write(_), _) => {}
         }
         ShareStateReply { summary: entry.map_or(ShareStateSummary::ABSENT, |entry| entry.summary), ranges }
+    }
+
+    /// The updates that finish these ranges in a new state. Each counts only those so far, because a crash may follow any of them.
+    fn finishing(&self, snapshot: &ShareStateValue, finished: Vec<StateRange>) -> Vec<ShareStateValue> {
+        let mut finished = StateRanges::from(finished);
+        finished.drop_below(snapshot.start_offset);
+        if finished.is_empty() || snapshot.start_offset == Offset::NONE {
+            return Vec::new();
+        }
+        let template = ShareStateValue { snapshot: None, ..snapshot.clone() };
+        let mut updates = divide(&template, &finished, self.config.record_ranges_max);
+        let mut complete = 0;
+        for update in &mut updates {
+            complete += update.ranges.iter().map(|range| range.last.0 - range.first.0 + 1).sum::<i64>();
+            update.delivery_complete_count = i32::try_from(complete).unwrap_or(i32::MAX);
+        }
+        updates
     }
 
     /// A snapshot that is due has the state before the write, which saves a merged copy of all ranges.
@@ -198,7 +227,7 @@ fn check(
         Initialize { state_epoch, .. } => (None, Some(*state_epoch)),
         Read(leader_epoch) => (Some(leader_epoch.0), None),
         Write(write) => (Some(write.leader_epoch.0), Some(write.state_epoch)),
-        Delete | Summary => (None, None),
+        Delete | Summary { .. } => (None, None),
     };
     let index = Some(key.partition.partition.0);
     for (name, number) in [("partition id", index), ("leader epoch", leader_epoch), ("state epoch", state_epoch)] {

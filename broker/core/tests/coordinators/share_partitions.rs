@@ -5,13 +5,15 @@
 //! | `start OFFSET` | a new group, and an empty log from this offset on |
 //! | `set NAME=VALUE...` | configs of the group |
 //! | `produce COUNT...`, `void COUNT` | batches of these sizes; a control batch, or an aborted one |
-//! | `delayed HEADERS...` | one batch, with a record for each word: `at=5`, `after=5`, both with a comma, or `plain` |
+//! | `delayed HEADERS...` | one batch, with a record for each word: `at=T+5`, `after=5`, both with a comma, or `plain` |
 //! | `compact OFFSET...`, `delete OFFSET` | removes the batches that begin there; moves the log's start |
 //! | `fetch MEMBER [MAX [exact \| BATCH_SIZE]]` | acquires |
 //! | `ack MEMBER FIRST-LAST=TYPE,...` | acknowledges |
 //! | `close MEMBER`, `wait MS`, `failover`, `letters` | ends a session; lets time pass; loads again; writes the dead letters |
+//! | `ledger down`, `ledger up` | whether losses are recorded |
+//! | `store lacks FROM END`, `store whole` | reads fail from this offset up to the start of the local log; they work again |
 //!
-//! `=` is a result, `+` a write to the share coordinator, and `!` an event. `x2` is a delivery count. The clock starts at 1000.
+//! `=` is a result, `+` a write to the share coordinator, and `!` an event. `x2` is a delivery count. The clock starts at T+1000.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,6 +28,7 @@ use odradek_common::{LeaderEpoch, Offset};
 use odradek_records::{Batch, RecordBatchBuilder};
 
 const TYPES: [&str; 5] = ["gap", "accept", "release", "reject", "renew"];
+const T: i64 = 1_700_000_000_000;
 
 #[derive(Default)]
 struct ScriptedShare {
@@ -37,6 +40,9 @@ struct ScriptedShare {
     stored_start: Offset,
     stored: StateRanges,
     millis: i64,
+    is_ledger_down: bool,
+    unreadable: std::ops::Range<i64>,
+    probed: Offset,
     output: Vec<String>,
 }
 
@@ -96,6 +102,13 @@ impl ScriptedShare {
             ["ack", member, batches @ ..] => self.acknowledge(member, batches),
             ["close", member] => self.partition().release_member(member, now),
             ["wait", millis] => self.millis += number(millis),
+            ["ledger", state] => self.is_ledger_down = *state == "down",
+            ["store", "lacks", from, end] => self.unreadable = number(from)..number(end),
+            ["store", "whole"] => self.unreadable = 0..0,
+            ["longest"] => {
+                let longest = self.partition().longest_delay();
+                self.output.push(format!("= {:?}", longest.map(|(delay_ms, offset)| (delay_ms, offset.0))));
+            }
             ["failover"] => self.load(),
             ["letters"] => {
                 for range in self.partition().dead_letters().collect::<Vec<_>>() {
@@ -113,7 +126,7 @@ impl ScriptedShare {
     }
 
     fn now(&self) -> Now {
-        Now { instant: Instant(self.millis as u64 * 1_000_000), wall: Timestamp(self.millis) }
+        Now { instant: Instant(self.millis as u64 * 1_000_000), wall: Timestamp(T + self.millis) }
     }
 
     fn policy(&self) -> Arc<SharePolicy> {
@@ -132,9 +145,17 @@ impl ScriptedShare {
         for record in records {
             let headers = record.split(',').filter_map(|header| header.split_once('=')).map(|(name, value)| {
                 let name = if name == "at" { DELIVER_AT_HEADER } else { DELIVER_AFTER_HEADER };
-                (name.as_bytes(), (value != "null").then_some(value.as_bytes()))
+                (
+                    name,
+                    value
+                        .strip_prefix("T+")
+                        .map_or_else(|| value.to_owned(), |millis| (T + number(millis)).to_string()),
+                )
             });
-            builder.append_with_headers(self.now().wall, None, None, &headers.collect::<Vec<_>>());
+            let headers = Vec::from_iter(headers);
+            let headers =
+                headers.iter().map(|(name, value)| (name.as_bytes(), (value != "null").then_some(value.as_bytes())));
+            builder.append_with_headers(self.now().wall, None, None, &Vec::from_iter(headers));
         }
         let batch = Batch::parse(&builder.build().expect("a small batch")).expect("a whole batch");
         self.log_end = batch.header.next_offset();
@@ -144,8 +165,14 @@ impl ScriptedShare {
         ));
     }
 
-    fn read(&self, from: Offset) -> Vec<(LogBatch, Batch)> {
-        self.log.iter().filter(|(batch, _)| batch.last >= from).cloned().collect()
+    fn read(&mut self, from: Offset) -> Option<Vec<(LogBatch, Batch)>> {
+        if self.unreadable.contains(&from.0) {
+            let local_start = Offset(self.unreadable.end);
+            let now = self.now().instant;
+            self.partition().on_unreadable(from, local_start, now);
+            return None;
+        }
+        Some(self.log.iter().filter(|(batch, _)| batch.last >= from).cloned().collect())
     }
 
     fn fetch(&mut self, member: &str, options: &[&str]) {
@@ -154,9 +181,9 @@ impl ScriptedShare {
         let mut limits =
             AcquireLimits { records_max, batch_size, is_exact: options.contains(&"exact"), has_records: false };
         let now = self.now().instant;
-        let acquired = self.partition().wanted(Offset::ZERO, records_max).map(|wanted| {
-            let batches = self.read(*wanted.start()).into_iter().map(|(batch, _)| batch);
-            self.partition().acquire(&member.into(), *wanted.start(), batches, &mut limits, now)
+        let acquired = self.partition().wanted(Offset::ZERO, records_max).and_then(|wanted| {
+            let batches = self.read(*wanted.start())?.into_iter().map(|(batch, _)| batch);
+            Some(self.partition().acquire(&member.into(), *wanted.start(), batches, &mut limits, now))
         });
         let ranges = acquired.iter().flatten().map(|range| offsets(range.first, range.last, range.delivery_count));
         self.output.push(format!("= {}", list(ranges)));
@@ -183,15 +210,36 @@ impl ScriptedShare {
         let now = self.now();
         let log_start = self.log_start;
         self.partition().advance(log_start, now);
-        if let Some(from) = self.partition().next_scan() {
+        if !self.is_ledger_down
+            && let Some(offsets) = self.partition().unrecorded_loss()
+        {
+            self.output.push(format!("! the ledger names {} to {}", offsets.start, offsets.end.plus(-1)));
+            self.partition().on_loss_recorded(offsets);
+        }
+        let probed = self.probed;
+        if let Some(offset) = self.partition().next_probe(probed) {
+            self.probed = offset;
+            if !self.unreadable.contains(&offset.0) {
+                self.partition().on_readable(offset);
+            }
+        }
+        if let Some(from) = self.partition().next_scan()
+            && let Some(batches) = self.read(from)
+        {
             let mut scan = DelayScan { from, ..DelayScan::default() };
-            self.read(from).iter().for_each(|(outline, batch)| scan.add(*outline, batch, now.wall));
+            batches.iter().for_each(|(outline, batch)| scan.add(*outline, batch, now.wall));
             self.partition().on_scanned(&scan);
             self.output.extend(scan.malformed.iter().map(|offset| format!("! the delay of {offset} is malformed")));
         }
-        let ShareEvents { locks_expired, limit_reached, deleted_before_due } = self.partition().take_events();
-        let events =
-            [(locks_expired, "expired"), (limit_reached, "at the limit"), (deleted_before_due, "deleted before due")];
+        let ShareEvents { locks_expired, limit_reached, exhausted, lost, deleted_before_due, .. } =
+            self.partition().take_events();
+        let events = [
+            (locks_expired, "expired"),
+            (limit_reached, "at the limit"),
+            (exhausted, "dropped"),
+            (lost, "lost"),
+            (deleted_before_due, "deleted before due"),
+        ];
         self.output
             .extend(events.iter().filter(|(count, _)| *count > 0).map(|(count, event)| format!("! {count} {event}")));
         let Some(write) = self.partition().take_write() else { return };

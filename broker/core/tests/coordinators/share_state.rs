@@ -94,7 +94,7 @@ impl Bench {
             self.committed = Offset(self.log.end);
             done.extend(self.runtime.on_high_watermark(self.committed, self.now, &mut self.rng, &mut self.log));
         }
-        self.output(done, matches!(words[0], "read" | "summary"))
+        self.output(done, matches!(words[0], "read" | "summary" | "settled"))
     }
 
     fn load(&mut self) {
@@ -150,7 +150,13 @@ fn request(words: &[&str]) -> ShareStateRequest {
     let start_offset = Offset(value("start", -1));
     let operation = match words[0] {
         "init" | "ensure" => {
-            ShareStateOperation::Initialize { state_epoch, start_offset, keeps_existing: words[0] == "ensure" }
+            let finished = words.iter().filter(|word| word.contains(':')).map(|word| range(word)).collect();
+            ShareStateOperation::Initialize {
+                state_epoch,
+                start_offset,
+                finished,
+                keeps_existing: words[0] == "ensure",
+            }
         }
         "read" => ShareStateOperation::Read(leader_epoch),
         "write" => ShareStateOperation::Write(ShareStateWrite {
@@ -161,7 +167,7 @@ fn request(words: &[&str]) -> ShareStateRequest {
             ranges: words.iter().filter(|word| word.contains(':')).map(|word| range(word)).collect(),
         }),
         "delete" => ShareStateOperation::Delete,
-        "summary" => ShareStateOperation::Summary,
+        "summary" | "settled" => ShareStateOperation::Summary { with_settled: words[0] == "settled" },
         "remove" => return ShareStateRequest::RemoveTopics(Arc::new(BTreeSet::from([topic_id(words[1])]))),
         other => panic!("no command `{other}`"),
     };

@@ -209,7 +209,8 @@ impl LagWatch {
         let groups = positions.iter().filter_map(|(of, position)| {
             let group = position.map(|at| GroupUse {
                 position: at.read,
-                is_assigned: assigned.contains(of),
+                is_assigned: assigned.contains(of)
+                    || at.share.is_some() && self.groups.is_share_in_use(&of.group, now_ms),
                 idle_ms: at.committed_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             });
             Some((of, locate(image, of)?, group))

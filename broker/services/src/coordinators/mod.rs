@@ -32,7 +32,7 @@ pub use marker_writer::MarkerWriter;
 pub use markers::MarkerSender;
 pub use peers::Peers;
 pub use producer_ids::{AllocationError, ProducerIdBlocks, ProducerIds};
-pub use share_states::{ShareStateApi, ShareStates};
+pub use share_states::{ShareStart, ShareStateApi, ShareStates};
 pub use transactions::TransactionCoordinators;
 
 /// The largest batch of a coordinator. Topics accept this size by default (`message.max.bytes`).

@@ -16,7 +16,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use odradek_broker_core::share_state::{
     SHARE_STATE_TOPIC, ShareKey, ShareStateOperation, ShareStateReply, ShareStateResult, ShareStateSummary,
-    ShareStateWrite, StoredShareState,
+    ShareStateWrite, StateRange, StoredShareState,
 };
 use odradek_common::config::BrokerConfig;
 use odradek_common::{ApiError, BrokerId, ErrorCode, LeaderEpoch, Offset, PartitionIndex};
@@ -31,6 +31,13 @@ use odradek_broker_replica::ReplicaManager;
 
 /// A new group's first record waits for the first attempts, while the topic's logs are opened.
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(50));
+
+/// The place at which an operator, a restore or a mirror lets a share partition go on.
+#[derive(Clone, Debug)]
+pub struct ShareStart {
+    pub offset: Offset,
+    pub finished: Vec<StateRange>,
+}
 
 /// All methods may be called from any task.
 pub struct ShareStates {
@@ -79,13 +86,15 @@ impl ShareStates {
     /// Creates the state unless it exists. Without `start`, the leader applies `share.auto.offset.reset`.
     pub async fn ensure(&self, key: &ShareKey, state_epoch: i32, start: Option<Offset>) -> Result<(), ApiError> {
         let start_offset = start.unwrap_or(Offset::NONE);
-        let operation = ShareStateOperation::Initialize { state_epoch, start_offset, keeps_existing: true };
+        let operation =
+            ShareStateOperation::Initialize { state_epoch, start_offset, finished: Vec::new(), keeps_existing: true };
         self.call(key, operation).await.map(drop)
     }
 
     /// Replaces the state, unless its epoch is higher.
-    pub async fn initialize(&self, key: &ShareKey, state_epoch: i32, start_offset: Offset) -> Result<(), ApiError> {
-        let operation = ShareStateOperation::Initialize { state_epoch, start_offset, keeps_existing: false };
+    pub async fn initialize(&self, key: &ShareKey, state_epoch: i32, start: ShareStart) -> Result<(), ApiError> {
+        let ShareStart { offset: start_offset, finished } = start;
+        let operation = ShareStateOperation::Initialize { state_epoch, start_offset, finished, keeps_existing: false };
         self.call(key, operation).await.map(drop)
     }
 
@@ -109,7 +118,7 @@ impl ShareStates {
     }
 
     pub async fn summary(&self, key: &ShareKey) -> Result<ShareStateSummary, ApiError> {
-        Ok(self.call(key, ShareStateOperation::Summary).await?.summary)
+        Ok(self.call(key, ShareStateOperation::Summary { with_settled: false }).await?.summary)
     }
 
     /// The summaries of many keys. Those that take longer than `timeout` are COORDINATOR_NOT_AVAILABLE.
@@ -118,8 +127,20 @@ impl ShareStates {
         keys: BTreeSet<ShareKey>,
         timeout: Duration,
     ) -> BTreeMap<ShareKey, Result<ShareStateSummary, ApiError>> {
+        let replies = self.survey(keys, false, timeout).await.into_iter();
+        replies.map(|(key, reply)| (key, reply.map(|reply| reply.summary))).collect()
+    }
+
+    /// As [`Self::summaries`]. `with_settled` adds the ranges that are finished, or wait for their dead letters.
+    pub async fn survey(
+        &self,
+        keys: BTreeSet<ShareKey>,
+        with_settled: bool,
+        timeout: Duration,
+    ) -> BTreeMap<ShareKey, ShareStateResult> {
         let calls = keys.into_iter().map(|key| async move {
-            let summary = self.world.timeout(timeout, self.summary(&key)).await;
+            let summary =
+                self.world.timeout(timeout, self.call(&key, ShareStateOperation::Summary { with_settled })).await;
             let late = |_| Err(unavailable(format!("{SHARE_STATE_TOPIC}-{} is not served", self.partition_for(&key))));
             let summary = summary.unwrap_or_else(late);
             (key, summary)
@@ -188,7 +209,7 @@ impl ShareStates {
     }
 
     async fn without_topic(&self, operation: &ShareStateOperation) -> ShareStateResult {
-        if matches!(operation, ShareStateOperation::Summary | ShareStateOperation::Delete) {
+        if matches!(operation, ShareStateOperation::Summary { .. } | ShareStateOperation::Delete) {
             return Ok(ShareStateReply::ABSENT);
         }
         self.topic_creator.begin(None, SHARE_STATE_TOPIC);

@@ -3,6 +3,8 @@
 //! The leader of the record's partition calls [`DeadLetters::write`], and keeps the record as Archiving until that returns. Kafka drops
 //! the record if its letter cannot be written. Here the attempts go on, and `holds` names the cause to operators.
 //!
+//! A letter gets no letter of its own, because a group that reads its own letters would fill the disks.
+//!
 //! `pending` builds the letters. They have no producer id, so a lost response or a new leader may repeat one.
 
 mod holds;
@@ -13,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use odradek_broker_core::share_state::ShareKey;
-use odradek_common::config::ShareGroupSettings;
+use odradek_common::config::{ShareGroupSettings, TopicConfig};
 pub use odradek_common::dead_letters::DeadLetterCause;
 use odradek_common::dead_letters::TOPIC_ENABLE_CONFIG;
 use odradek_common::{BrokerId, ErrorCode, Offset, PartitionIndex, TopicIdPartition};
@@ -79,8 +81,8 @@ impl DeadLetters {
     }
 
     /// Returns when each offset of the ranges has a committed letter, or the group has turned its dead letters off.
-    /// Drop the future when the leadership ends.
-    pub async fn write(&self, key: &ShareKey, ranges: Vec<DeadLetterRange>) {
+    /// Drop the future when the leadership ends. `count` receives the numbers of records with a new letter, and of those that get none.
+    pub async fn write(&self, key: &ShareKey, ranges: Vec<DeadLetterRange>, count: impl Fn(u64, u64)) {
         let world = &self.parts.world;
         let mut pending = PendingLetters::new(ranges);
         let mut backoff = Backoff::PEER;
@@ -88,15 +90,21 @@ impl DeadLetters {
         while let Some(next) = pending.next_offset() {
             let image = self.parts.cache.image();
             let settings = self.settings(&image, &key.group);
-            let Some(topic) = settings.dead_letter_topic else { return };
+            let Some(topic) = settings.dead_letter_topic else { return count(0, pending.count()) };
             // A deleted topic may be restored, so its records must not count as done. Its leadership ends soon.
             let Some(source) = image.topic(key.partition.topic_id) else {
                 world.back_off(&mut backoff).await;
                 continue;
             };
-            let format = LetterFormat { key, source: &source.name, copies: settings.dead_letter_copies_record };
+            let format = LetterFormat {
+                key,
+                source: &source.name,
+                source_has_letters: self.topic_config(&image, &source.name).dead_letters_enable,
+                copies: settings.dead_letter_copies_record,
+            };
             match self.write_batch(&topic, &format, next, &mut pending).await {
-                Ok(()) => {
+                Ok((letters, passed)) => {
+                    count(letters, passed);
                     hold.end();
                     backoff.reset();
                 }
@@ -125,13 +133,19 @@ impl DeadLetters {
         settings
     }
 
+    fn topic_config(&self, image: &Image, name: &str) -> TopicConfig {
+        let own = image.resource_configs(&ConfigResource::topic(name)).into_iter().flat_map(|own| own.iter());
+        self.parts.live.current().topics.effective_config(own.map(|(name, value)| (&**name, &**value))).config
+    }
+
+    /// Returns the numbers of letters, and of records that are letters themselves.
     async fn write_batch(
         &self,
         topic: &str,
         format: &LetterFormat<'_>,
         next: Offset,
         pending: &mut PendingLetters,
-    ) -> Result<(), DeadLetterError> {
+    ) -> Result<(u64, u64), DeadLetterError> {
         let source = format.key.partition;
         self.provide_topic(topic).await?;
         let destination = self.destination(topic, source.partition)?;
@@ -145,10 +159,19 @@ impl DeadLetters {
         }
         let batch = pending.batch(format, self.parts.world.timestamp(), destination.batch_bytes_max);
         let count = batch.letters.count() as u64;
-        let records = batch.letters.build().map_err(|_| DeadLetterError::Refused(ErrorCode::MessageTooLarge))?;
-        match self.produce(&destination, records).await {
-            ErrorCode::None => {}
-            code => return Err(DeadLetterError::Refused(code)),
+        if count > 0 {
+            let records = batch.letters.build().map_err(|_| DeadLetterError::Refused(ErrorCode::MessageTooLarge))?;
+            match self.produce(&destination, records).await {
+                ErrorCode::None => {}
+                code => return Err(DeadLetterError::Refused(code)),
+            }
+        }
+        if batch.passed > 0 {
+            tracing::warn!(
+                event = "share.letter_given_up", recurring = "", group = %format.key.group, topic = format.source,
+                remedy = "check that the group is meant to read this topic; the letters stay there",
+                "a share group has given up on dead letters, which get no letters of their own"
+            );
         }
         if batch.without_copy > 0 {
             tracing::warn!(
@@ -159,7 +182,7 @@ impl DeadLetters {
         }
         self.written.add(count);
         pending.advance_to(batch.end);
-        Ok(())
+        Ok((count, batch.passed))
     }
 
     /// Checks the topic's name, and creates the topic if it is missing and the cluster allows that.
@@ -201,9 +224,7 @@ impl DeadLetters {
         if topic.mirrored().is_some() {
             return Err(DeadLetterError::Mirrored);
         }
-        let own = image.resource_configs(&ConfigResource::topic(name)).into_iter().flat_map(|own| own.iter());
-        let config =
-            self.parts.live.current().topics.effective_config(own.map(|(name, value)| (&**name, &**value))).config;
+        let config = self.topic_config(&image, name);
         if !config.dead_letters_enable {
             return Err(DeadLetterError::NotEnabled);
         }
@@ -224,7 +245,11 @@ impl DeadLetters {
         pending: &PendingLetters,
     ) -> Result<OriginalRecords, ErrorCode> {
         let replicas = &self.parts.replicas;
-        let found = replicas.read_as_consumer(partition, Isolation::ReadUncommitted, from, READ_BYTES_MAX).await;
+        let stable = replicas.leader_bounds(partition, Isolation::ReadCommitted).map_err(|error| error.code)?;
+        let is_stable = from < stable.end;
+        let isolation = if is_stable { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+        let found = replicas.read_as_consumer(partition, isolation, from, READ_BYTES_MAX).await;
+        let aborted = is_stable.then(|| found.aborted.unwrap_or_default());
         let range = match found.error {
             ErrorCode::None => found.records.ok_or(ErrorCode::OffsetNotAvailable)?,
             ErrorCode::OffsetOutOfRange => {
@@ -237,7 +262,7 @@ impl DeadLetters {
         let read = move || {
             let mut bytes = vec![0; range.len];
             range.file.read_exact_at(&mut bytes, range.position).map_err(|_| ErrorCode::KafkaStorageError)?;
-            Some(OriginalRecords::among(bytes.into(), &wanted))
+            Some(OriginalRecords::among(bytes.into(), &wanted, aborted.as_deref()))
                 .filter(|found| found.end > from)
                 .ok_or(ErrorCode::CorruptMessage)
         };

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use odradek_broker_core::share_state::ShareKey;
+use odradek_broker_storage::AbortedTxn;
 use odradek_common::Offset;
-use odradek_common::dead_letters::{self as names, DeadLetterCause};
+use odradek_common::dead_letters::{self as names, DeadLetterCause, TransactionOutcome};
 use odradek_common::time::Timestamp;
-use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX, HEADER_BYTES, Record, RecordBatchBuilder};
+use odradek_records::{BatchHeader, Batches, DECOMPRESSED_BYTES_MAX, HEADER_BYTES, Record, RecordBatchBuilder};
 
 /// Only a batch with a single letter is larger.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -36,9 +37,14 @@ pub(super) struct PendingLetters {
 
 /// The result of one read of the log.
 pub(super) struct OriginalRecords {
-    records: BTreeMap<Offset, Record>,
+    records: BTreeMap<Offset, OriginalRecord>,
     /// A pending offset before this one that is not in `records` has no original any more.
     pub end: Offset,
+}
+
+struct OriginalRecord {
+    record: Record,
+    transaction: TransactionOutcome,
 }
 
 /// What the letters of one share partition have in common.
@@ -46,6 +52,8 @@ pub(super) struct LetterFormat<'a> {
     pub key: &'a ShareKey,
     /// The name of the originals' topic.
     pub source: &'a str,
+    /// That topic accepts dead letters.
+    pub source_has_letters: bool,
     pub copies: bool,
 }
 
@@ -55,6 +63,8 @@ pub(super) struct LetterBatch {
     pub end: Offset,
     /// The letters that should have a copy, and have none.
     pub without_copy: usize,
+    /// The records that are letters, and get none.
+    pub passed: u64,
 }
 
 impl PendingLetters {
@@ -72,16 +82,29 @@ impl PendingLetters {
         offsets_from(&self.ranges, self.written_until).next().map(|(offset, _)| offset)
     }
 
+    /// The number of offsets without a letter.
+    pub fn count(&self) -> u64 {
+        let sizes = self.ranges.iter().map(|range| range.last.0 - range.first.max(self.written_until).0 + 1);
+        sizes.map(|size| size.max(0) as u64).sum()
+    }
+
     pub fn advance_to(&mut self, end: Offset) {
         self.written_until = end;
     }
 
     /// The next letters. The batch ends where `originals` end.
     pub fn batch(&self, format: &LetterFormat<'_>, now: Timestamp, bytes_max: usize) -> LetterBatch {
-        let mut batch = LetterBatch { letters: RecordBatchBuilder::new(), end: self.written_until, without_copy: 0 };
+        let mut batch =
+            LetterBatch { letters: RecordBatchBuilder::new(), end: self.written_until, without_copy: 0, passed: 0 };
         let offsets = offsets_from(&self.ranges, self.written_until);
         for (offset, range) in offsets.take_while(|(offset, _)| *offset < self.originals.end) {
             let original = self.originals.records.get(&offset);
+            // A record that cannot be read may be a letter.
+            if format.source_has_letters && original.is_none_or(OriginalRecord::is_letter) {
+                batch.passed += 1;
+                batch.end = offset.plus(1);
+                continue;
+            }
             let size_alone = |copies| {
                 let mut alone = RecordBatchBuilder::new();
                 LetterFormat { copies, ..*format }.append(&mut alone, now, offset, range, original);
@@ -110,6 +133,24 @@ fn offsets_from(ranges: &[DeadLetterRange], from: Offset) -> impl Iterator<Item 
     later.flat_map(move |range| (range.first.max(from).0..=range.last.0).map(move |offset| (Offset(offset), range)))
 }
 
+impl OriginalRecord {
+    fn is_letter(&self) -> bool {
+        self.record.headers.iter().any(|header| header.key == names::GROUP_HEADER)
+    }
+}
+
+fn transaction_of(header: &BatchHeader, aborted: Option<&[AbortedTxn]>) -> TransactionOutcome {
+    let has_batch = |txn: &AbortedTxn| {
+        txn.producer_id == header.producer_id && (txn.first_offset..=txn.last_offset).contains(&header.base_offset)
+    };
+    match aborted {
+        _ if !header.attributes.is_transactional() => TransactionOutcome::None,
+        None => TransactionOutcome::Open,
+        Some(aborted) if aborted.iter().any(has_batch) => TransactionOutcome::Aborted,
+        Some(_) => TransactionOutcome::Committed,
+    }
+}
+
 impl Default for OriginalRecords {
     fn default() -> Self {
         Self::none_before(Offset::ZERO)
@@ -121,8 +162,8 @@ impl OriginalRecords {
         Self { records: BTreeMap::new(), end }
     }
 
-    /// The wanted records of these batches.
-    pub fn among(batches: Bytes, wanted: &[DeadLetterRange]) -> Self {
+    /// The wanted records of these batches. `aborted` is `None` behind the last stable offset.
+    pub fn among(batches: Bytes, wanted: &[DeadLetterRange], aborted: Option<&[AbortedTxn]>) -> Self {
         let is_wanted = |first, last| offsets_from(wanted, first).next().is_some_and(|(offset, _)| offset <= last);
         let mut found = Self::default();
         for batch in Batches::new(batches).map_while(Result::ok) {
@@ -135,7 +176,9 @@ impl OriginalRecords {
                 continue;
             }
             let records = batch.records(DECOMPRESSED_BYTES_MAX).into_iter().flatten().map_while(Result::ok);
-            found.records.extend(records.filter(|one| is_wanted(one.offset, one.offset)).map(|one| (one.offset, one)));
+            let transaction = transaction_of(&header, aborted);
+            let records = records.filter(|record| is_wanted(record.offset, record.offset));
+            found.records.extend(records.map(|record| (record.offset, OriginalRecord { record, transaction })));
             // Each record keeps its whole decompressed batch in memory.
             if header.attributes.is_compressed() {
                 break;
@@ -152,7 +195,7 @@ impl LetterFormat<'_> {
         now: Timestamp,
         offset: Offset,
         range: &DeadLetterRange,
-        original: Option<&Record>,
+        original: Option<&OriginalRecord>,
     ) {
         let mut facts = vec![
             (names::TOPIC_HEADER, self.source.to_owned()),
@@ -163,6 +206,8 @@ impl LetterFormat<'_> {
             (names::MESSAGE_HEADER, range.cause.message().to_owned()),
             (names::TOPIC_ID_HEADER, self.key.partition.topic_id.to_string()),
         ];
+        facts.extend(original.map(|original| (names::TRANSACTION_HEADER, original.transaction.name().to_owned())));
+        let original = original.map(|original| &original.record);
         let timestamp_header = if self.copies { names::TIMESTAMP_HEADER } else { names::EXPECTED_TIMESTAMP_HEADER };
         facts.extend(original.map(|record| (timestamp_header, record.timestamp.0.to_string())));
         let original = original.filter(|_| self.copies);
@@ -197,12 +242,12 @@ mod tests {
         let mut pending = PendingLetters::new(ranges.iter().map(range).collect());
         let mut log = RecordBatchBuilder::new().base_offset(Offset(10));
         sizes.iter().for_each(|size| log.append(Timestamp(7), None, Some(&vec![0; *size])));
-        pending.originals = OriginalRecords::among(log.build().unwrap(), &pending.ranges());
+        pending.originals = OriginalRecords::among(log.build().unwrap(), &pending.ranges(), None);
         let key = ShareKey {
             group: "g".into(),
             partition: TopicIdPartition { topic_id: Uuid::ZERO, partition: PartitionIndex(0) },
         };
-        let format = LetterFormat { key: &key, source: "t", copies: true };
+        let format = LetterFormat { key: &key, source: "t", source_has_letters: false, copies: true };
         let mut batches = Vec::new();
         while pending.next_offset().is_some_and(|next| next < pending.originals.end) {
             let batch = pending.batch(&format, Timestamp(9), bytes_max);
@@ -231,7 +276,7 @@ mod tests {
     #[test]
     fn batches_keep_the_topics_limit_and_only_an_oversized_copy_is_left_out() {
         assert_eq!(letters(&[(10, 13)], &[1000, 1000, 1900, 1], 2000), ["10=1000", "11=1000 12=- 13=1"]);
-        for bytes_max in 320..900 {
+        for bytes_max in 350..900 {
             assert_eq!(letters(&[(10, 12)], &[90; 3], bytes_max).join(" ").split(' ').count(), 3);
         }
     }

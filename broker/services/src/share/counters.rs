@@ -1,12 +1,18 @@
-//! The metrics of share sessions and share partitions, as sums over the broker.
+//! The metrics of share sessions and share partitions, as sums over the broker and by group.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use odradek_broker_core::share::{AcknowledgeType, ShareCounts, ShareEvents};
 use odradek_node::metrics::{Counter, Metric};
 
+use super::tallies::ShareTallies;
+
 #[derive(Default)]
 pub struct ShareCounters {
     pub sessions_dropped: Counter,
-    pub malformed_delays: Counter,
+    pub tallies: ShareTallies,
+    malformed_delays: Counter,
     acknowledged: [Counter; AcknowledgeType::ALL.len()],
     locks_expired: Counter,
     limit_reached: Counter,
@@ -21,10 +27,8 @@ impl ShareCounters {
     }
 
     /// `partition` names the share partition for the log.
-    pub fn count_events(&self, events: ShareEvents, partition: impl Fn() -> String) {
-        if events == ShareEvents::default() {
-            return;
-        }
+    pub fn count_events(&self, events: &ShareEvents, partition: impl Fn() -> String) {
+        self.malformed_delays.add(events.malformed_delays);
         self.locks_expired.add(events.locks_expired);
         self.limit_reached.add(events.limit_reached);
         self.deleted_before_due.add(events.deleted_before_due);
@@ -39,8 +43,8 @@ impl ShareCounters {
     }
 
     /// `session_sizes` has the number of partitions of each session.
-    pub fn metrics(&self, session_sizes: &[usize], partitions: &[ShareCounts]) -> Vec<Metric> {
-        let sum = |of: fn(&ShareCounts) -> i64| partitions.iter().fold(0.0, |sum, counts| sum + of(counts) as f64);
+    pub fn metrics(&self, session_sizes: &[usize], partitions: &[(Arc<str>, ShareCounts)]) -> Vec<Metric> {
+        let sum = |of: fn(&ShareCounts) -> i64| partitions.iter().fold(0.0, |sum, (_, counts)| sum + of(counts) as f64);
         let label = |name, value: &str| vec![(name, value.to_owned())];
         let mut acknowledged = Metric::counter(
             "kafka_server_sharegroupmetrics_recordacknowledgements_total",
@@ -51,6 +55,8 @@ impl ShareCounters {
         }
         vec![
             acknowledged,
+            records_by_group(partitions),
+            self.tallies.metric(partitions.iter().map(|(group, _)| group)),
             Metric::gauge("kafka_server_sharesessioncache_sharesessionscount", "Open share sessions.")
                 .of(session_sizes.len() as f64),
             Metric::gauge("kafka_server_sharesessioncache_sharepartitionscount", "Partitions in share sessions.")
@@ -82,4 +88,19 @@ impl ShareCounters {
                 .of(self.malformed_delays.get() as f64),
         ]
     }
+}
+
+fn records_by_group(partitions: &[(Arc<str>, ShareCounts)]) -> Metric {
+    let mut sums = BTreeMap::<_, i64>::new();
+    for (group, ShareCounts { locked, waiting, archiving, .. }) in partitions {
+        for (state, count) in [("locked", locked), ("waiting", waiting), ("archiving", archiving)] {
+            *sums.entry((group, state)).or_default() += count;
+        }
+    }
+    let mut metric =
+        Metric::gauge("odradek_share_group_records", "Records of a share group that members cannot acquire now.");
+    for ((group, state), sum) in sums {
+        metric.push(vec![("group", group.to_string()), ("state", state.to_owned())], sum as f64);
+    }
+    metric
 }

@@ -206,11 +206,16 @@ impl ShareFetch {
                     break;
                 }
             };
-            let Some((stretch, batches)) = self.read(partition, &wanted, &policy).await? else {
+            let read = self.read(partition, &wanted, &policy).await;
+            // With other records in hand, the read has had little time.
+            if !matches!(read, Ok(Some(_))) && self.gather_until.is_none() && policy.holds_records_back() {
+                Box::pin(partition.on_unreadable(*wanted.start())).await;
+            }
+            let Some((stretch, batches)) = read? else {
                 self.must_retry = true;
                 break;
             };
-            let outlines = batches.iter().map(|batch| batch.outline);
+            let outlines = stretch.runs(&self.parts.world, &batches).await?;
             let acquired = partition.change(|core, now| {
                 // Checked under the partition's lock, because a closing session releases its records only once.
                 let is_open = !self.signal.is_closed.load(Ordering::SeqCst);

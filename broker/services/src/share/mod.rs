@@ -1,7 +1,8 @@
 //! Delivers the records of this broker's partitions to share groups (KIP-932). `odradek_broker_core::share` decides.
 //!
 //! [`ShareManager`] has the sessions, and the share partitions that they use. `partition` is one of those behind its lock, and `task`
-//! loads it, stores its changes, and runs its timers. `fetch` acquires records, which `reading` finds in the log.
+//! loads it, stores its changes, and runs its timers. `fetch` acquires records, which `reading` finds in the log. `tallies`
+//! remembers what became of them.
 //!
 //! **Invariant:** locks are taken in this order: the manager's table, one share partition, its replica. No request continues under
 //! them: it is only woken (KAFKA-20505).
@@ -10,6 +11,7 @@ mod counters;
 mod fetch;
 mod partition;
 mod reading;
+mod tallies;
 mod task;
 
 use std::collections::BTreeMap;
@@ -18,15 +20,18 @@ use std::time::Duration;
 
 use odradek_broker_core::partition::Isolation;
 use odradek_broker_core::share::{
-    Acknowledgement, DelayStanding, SHARE_EPOCH_OPEN, ShareMemberKey, SharePolicy, ShareSession, ShareSessions,
+    Acknowledgement, DelayStanding, RecentEvents, SHARE_EPOCH_OPEN, ShareMemberKey, SharePolicy, ShareSession,
+    ShareSessions,
 };
 use odradek_broker_core::share_state::ShareKey;
 use odradek_common::config::BrokerConfig;
 use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_node::World;
+use odradek_node::log::{self, LogWatch};
 use odradek_node::metrics::Metric;
 use odradek_node::world::TaskHandle;
+use odradek_proto::admin::QueueStanding;
 use parking_lot::Mutex;
 
 use self::counters::ShareCounters;
@@ -61,6 +66,7 @@ pub struct ShareManager {
     parts: Arc<ShareParts>,
     counters: Arc<ShareCounters>,
     table: Mutex<ShareTable>,
+    _findings: LogWatch,
 }
 
 struct ShareTable {
@@ -99,7 +105,11 @@ impl ShareManager {
     pub fn new(parts: ShareParts) -> Arc<Self> {
         let sessions = ShareSessions::new(parts.config.share.sessions_max);
         let table = Mutex::new(ShareTable { sessions, partitions: BTreeMap::new(), is_stopped: false });
-        Arc::new(Self { parts: Arc::new(parts), counters: Arc::default(), table })
+        let parts = Arc::new(parts);
+        let counters = Arc::<ShareCounters>::default();
+        let watched = (counters.clone(), parts.clone());
+        let _findings = log::watch(move || watched.0.tallies.report(&watched.1));
+        Arc::new(Self { parts, counters, table, _findings })
     }
 
     /// Checks a request's epoch, and ends the wait of the session's earlier fetch. A ShareAcknowledge has no `change`.
@@ -171,13 +181,32 @@ impl ShareManager {
         self.loaded(key)?.inspect(|core| core.delay_standing())
     }
 
+    /// The present numbers are 0 while the share partition is not loaded here.
+    pub fn standing(&self, key: &ShareKey) -> QueueStanding {
+        let present = self.loaded(key).and_then(|partition| partition.inspect(|core| (core.counts(), core.retrying())));
+        let (counts, retrying) = present.unwrap_or_default();
+        let now = self.parts.world.instant();
+        let short = self.counters.tallies.within(key, RecentEvents::SHORT, now);
+        let long = self.counters.tallies.within(key, RecentEvents::LONG, now);
+        QueueStanding {
+            locked: counts.locked,
+            retrying,
+            held: counts.archiving,
+            retried: short.retried as i64,
+            expired: short.locks_expired as i64,
+            letters: short.letters as i64,
+            dropped: long.dropped as i64,
+            lost: long.lost as i64,
+        }
+    }
+
     pub fn metrics(&self) -> Vec<Metric> {
         let table = self.table.lock();
         let session_sizes: Vec<_> = table.sessions.iter().map(ShareSession::partition_count).collect();
         let partitions: Vec<_> = table.partitions.values().map(|(partition, _)| partition.clone()).collect();
         drop(table);
-        let counts: Vec<_> =
-            partitions.iter().filter_map(|partition| partition.inspect(|core| core.counts())).collect();
+        let counts = partitions.iter().filter_map(|one| one.inspect(|core| (one.key.group.clone(), core.counts())));
+        let counts = Vec::from_iter(counts);
         let mut metrics = self.counters.metrics(&session_sizes, &counts);
         metrics.extend(self.parts.dead_letters.metrics());
         metrics

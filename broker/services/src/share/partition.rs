@@ -7,11 +7,12 @@ use std::ops::RangeInclusive;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use odradek_broker_core::partition::Isolation;
+use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_broker_core::share::{
-    AcknowledgeError, AcknowledgeType, Acknowledgement, SharePartition, SharePolicy, StateRevision,
+    AcknowledgeError, AcknowledgeType, Acknowledgement, ShareEvents, SharePartition, SharePolicy, StateRevision,
 };
 use odradek_broker_core::share_state::{ShareKey, StoredShareState};
+use odradek_broker_replica::timestamp;
 use odradek_common::time::{Instant, Now};
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset};
 use parking_lot::Mutex;
@@ -33,6 +34,8 @@ pub struct LedSharePartition {
     pub has_earlier_deadline: Notify,
     pub has_unscanned: Notify,
     pub has_dead_letters: Notify,
+    pub has_losses: Notify,
+    pub has_outage: Notify,
     state: Mutex<LedShareState>,
 }
 
@@ -100,6 +103,8 @@ impl LedSharePartition {
             has_earlier_deadline: Notify::new(),
             has_unscanned: Notify::new(),
             has_dead_letters: Notify::new(),
+            has_losses: Notify::new(),
+            has_outage: Notify::new(),
             state: Mutex::new(LedShareState { latest_leader_epoch: leader_epoch, ..LedShareState::default() }),
         })
     }
@@ -201,7 +206,11 @@ impl LedSharePartition {
 
     fn wake_task(&self, state: &mut LedShareState, now: Now) {
         let Some(core) = &mut state.core else { return };
-        self.counters.count_events(core.take_events(), || self.describe());
+        let events = core.take_events();
+        self.count(&events, now.instant);
+        if events.lost > 0 {
+            self.has_losses.notify_one();
+        }
         if core.has_changes() {
             self.has_writes.notify_one();
         }
@@ -210,6 +219,25 @@ impl LedSharePartition {
         }
         if state.next_scan().is_some() {
             self.has_unscanned.notify_one();
+        }
+    }
+
+    pub fn count(&self, events: &ShareEvents, now: Instant) {
+        if *events != ShareEvents::default() {
+            self.counters.count_events(events, || self.describe());
+            self.counters.tallies.add(&self.key, events, now);
+        }
+    }
+
+    /// A read at `offset` has failed, or has found nothing in time.
+    pub async fn on_unreadable(&self, offset: Offset) {
+        let reader = Reader::Client(Isolation::ReadUncommitted);
+        let replicas = &self.parts.replicas;
+        let local =
+            replicas.look_up_offset(self.key.partition, reader, LeaderEpoch::NONE, timestamp::EARLIEST_LOCAL, None);
+        if let Ok(local) = local.await {
+            self.change(|core, now| core.on_unreadable(offset, local.offset, now.instant));
+            self.has_outage.notify_one();
         }
     }
 

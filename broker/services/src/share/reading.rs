@@ -11,7 +11,10 @@ use odradek_broker_storage::AbortedTxn;
 use odradek_common::{ErrorCode, Offset};
 use odradek_node::World;
 use odradek_node::world::{DiskWork, Lane};
-use odradek_records::{BatchHeader, BatchSlice, Batches, Compression, HEADER_BYTES, raw_records, rewrite, slices};
+use odradek_records::{
+    Batch, BatchHeader, BatchSlice, Batches, Compression, DECOMPRESSED_BYTES_MAX, HEADER_BYTES, raw_records, rewrite,
+    slices,
+};
 
 use odradek_broker_replica::{FetchResult, FileRange};
 
@@ -49,6 +52,8 @@ pub struct PlacedBatch {
     pub outline: LogBatch,
     pub position: u64,
     pub size: usize,
+    /// Compaction has removed some of its records.
+    has_gaps: bool,
 }
 
 impl LogStretch {
@@ -96,13 +101,34 @@ impl LogStretch {
             }
             let header = BatchHeader::parse(&buffer[at - buffer_start..]).ok();
             let Some(header) = header.filter(|header| at + header.size <= self.range.len) else { break };
-            batches.push(PlacedBatch { outline: self.outline(&header), position, size: header.size });
+            let outline = self.outline(&header);
+            let has_gaps = outline.is_deliverable && header.record_count <= header.last_offset_delta;
+            batches.push(PlacedBatch { outline, position, size: header.size, has_gaps });
             at += header.size;
             if header.last_offset() >= last {
                 break;
             }
         }
         if batches.is_empty() { Err(ErrorCode::CorruptMessage) } else { Ok(batches) }
+    }
+
+    /// The batches, with those that have gaps split into their runs of records. A member that gets only a gap may never acknowledge it,
+    /// and the offset would become a dead letter.
+    pub async fn runs(&self, world: &World, batches: &[PlacedBatch]) -> Result<Vec<LogBatch>, ErrorCode> {
+        if !batches.iter().any(|batch| batch.has_gaps) {
+            return Ok(batches.iter().map(|batch| batch.outline).collect());
+        }
+        let range = |batch: &PlacedBatch| FileRange { position: batch.position, len: batch.size, ..self.range.clone() };
+        let batches = Vec::from_iter(batches.iter().map(|batch| (batch.outline, batch.has_gaps.then(|| range(batch)))));
+        let split = move || {
+            let mut runs = Vec::new();
+            for (outline, range) in batches {
+                let bytes = range.as_ref().map(load).transpose()?;
+                runs.extend(bytes.and_then(|bytes| runs_of(outline, &bytes.into())).unwrap_or_else(|| vec![outline]));
+            }
+            Ok(runs)
+        };
+        world.on_lane(lane(&self.range), split).await
     }
 
     /// Reads the due times of the records from `from` on.
@@ -130,6 +156,22 @@ impl LogStretch {
         let is_deliverable = header.record_count > 0 && !header.attributes.is_control() && !is_aborted;
         LogBatch { first: header.base_offset, last: header.last_offset(), is_deliverable }
     }
+}
+
+/// `None`: the batch is damaged, which its consumer reports.
+fn runs_of(outline: LogBatch, bytes: &Bytes) -> Option<Vec<LogBatch>> {
+    let batch = Batch::parse(bytes).ok().filter(|batch| batch.check_crc().is_ok())?;
+    let mut runs: Vec<LogBatch> = Vec::new();
+    for record in batch.records(DECOMPRESSED_BYTES_MAX).ok()? {
+        let offset = record.ok()?.offset;
+        match runs.last_mut().filter(|run| run.last.plus(1) == offset) {
+            Some(run) => run.last = offset,
+            None => runs.push(LogBatch { first: offset, last: offset, is_deliverable: true }),
+        }
+    }
+    let first = runs.last()?.last.plus(1);
+    runs.extend((first <= outline.last).then_some(LogBatch { first, last: outline.last, is_deliverable: false }));
+    Some(runs)
 }
 
 /// Copies the batches of `pieces` that have acquired records. Both lists ascend.

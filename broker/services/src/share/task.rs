@@ -1,6 +1,7 @@
 //! The task of a share partition, from its load to the end of its leadership or its use.
 //!
-//! Four loops run beside each other: the timer, the writes to the share coordinator, the dead letters, and the scan for due times.
+//! Its loops run beside each other: the timer, the writes to the share coordinator, the dead letters, the scan for due times, the
+//! reports to the ledger of losses, and the probes of records that are set aside.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -8,13 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use odradek_broker_core::partition::{Isolation, Reader};
-use odradek_broker_core::share::{ArchivingRange, DelayScan};
-use odradek_broker_core::share_state::ShareStateWrite;
+use odradek_broker_core::share::{ArchivingRange, DelayScan, ShareEvents};
+use odradek_broker_core::share_state::{ShareKey, ShareStateWrite};
 use odradek_common::config::ShareOffsetReset;
-use odradek_common::time::Timestamp;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset};
+use odradek_metadata::losses::{Loss, LossCause};
 use odradek_node::world::Backoff;
-use parking_lot::Mutex;
 
 use super::partition::LedSharePartition;
 use super::reading::LogStretch;
@@ -25,6 +25,8 @@ use odradek_broker_replica::timestamp;
 /// How often a share partition without other events looks at its log's start, its configs and its sessions.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 const SCAN_BYTES_MAX: usize = 256 * 1024;
+/// The pause between two reports of a loss, and between two probes.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 enum ShareTaskEnd {
     Unloaded,
@@ -40,8 +42,6 @@ struct ShareTask<'a> {
     parts: &'a ShareParts,
     /// The group had no session here at the last review, so it may be reset or deleted at any time.
     is_deserted: AtomicBool,
-    /// The longest delay in ms among the waiting records, and the time by which that record is due.
-    longest_delay: Mutex<(i64, Timestamp)>,
 }
 
 /// What the share coordinator must have, if only this leader has changed the state.
@@ -59,7 +59,6 @@ pub async fn run(manager: Arc<ShareManager>, partition: Arc<LedSharePartition>) 
             partition: &partition,
             parts: &partition.parts,
             is_deserted: AtomicBool::new(false),
-            longest_delay: Mutex::default(),
         };
         let Err(end) = tokio::select! {
             biased;
@@ -87,6 +86,8 @@ impl ShareTask<'_> {
             end = self.store_changes(position) => end,
             never = self.write_dead_letters() => Ok(never),
             never = self.scan_delays() => Ok(never),
+            never = self.report_losses() => Ok(never),
+            never = self.probe_store() => Ok(never),
         }
     }
 
@@ -260,11 +261,78 @@ impl ShareTask<'_> {
         loop {
             let ranges: Vec<_> = partition.inspect(|core| core.dead_letters().collect()).unwrap_or_default();
             if !ranges.is_empty() {
-                Box::pin(self.parts.dead_letters.write(&partition.key, ranges.iter().map(dead_letters).collect()))
-                    .await;
+                let count = |letters, dropped| {
+                    partition
+                        .count(&ShareEvents { letters, dropped, ..ShareEvents::default() }, self.parts.world.instant());
+                };
+                let pending = ranges.iter().map(dead_letters).collect();
+                Box::pin(self.parts.dead_letters.write(&partition.key, pending, count)).await;
                 partition.change(|core, _| ranges.iter().for_each(|range| core.on_dead_letters_written(range)));
             }
             partition.has_dead_letters.notified().await;
+        }
+    }
+
+    async fn report_losses(&self) -> Infallible {
+        loop {
+            self.partition.has_losses.notified().await;
+            while self.report_loss() {
+                self.parts.world.sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Finishes the lost records that the ledger names, and reports the others. `false`: none is left.
+    fn report_loss(&self) -> bool {
+        let ShareKey { group, partition: at } = &self.partition.key;
+        let image = self.parts.cache.image();
+        let named = image.losses().of_partition(*at).filter(|loss| loss.is_unread_by(group));
+        let left = self.partition.change(|core, _| {
+            named.filter_map(|loss| Some(loss.from?..loss.to?)).for_each(|offsets| core.on_loss_recorded(offsets));
+            core.unrecorded_loss()
+        });
+        let Some(offsets) = left.flatten() else { return false };
+        if image.records_losses() {
+            let loss = Loss::of_range(LossCause::Unread, *at, offsets.clone());
+            self.parts.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
+        }
+        // Without a ledger, or without a place in it, no entry will come.
+        if !image.records_losses() || image.losses().overflow().is_some() {
+            tracing::error!(
+                event = "queue.records_lost", recurring = "",
+                reason = %format_args!("{} has lost offsets {} to {}", self.partition.describe(), offsets.start, offsets.end.plus(-1)),
+                remedy = "raise the topic's retention.ms and retention.bytes, and produce the records again",
+                "records were deleted before a share group had finished them"
+            );
+            self.partition.change(|core, _| core.on_loss_recorded(offsets));
+        }
+        true
+    }
+
+    async fn probe_store(&self) -> Infallible {
+        let mut probed = Offset::NONE;
+        loop {
+            let next = self.partition.inspect(|core| core.next_probe(probed)).flatten();
+            let Some(offset) = next else {
+                self.partition.change(|core, _| core.on_readable(Offset::ZERO));
+                self.partition.has_outage.notified().await;
+                continue;
+            };
+            let at = self.partition.key.partition;
+            let found = Box::pin(self.parts.replicas.read_as_consumer(at, Isolation::ReadUncommitted, offset, 1)).await;
+            if found.records.is_some() {
+                self.partition.change(|core, _| core.on_readable(offset));
+                probed = Offset::NONE;
+            } else {
+                tracing::warn!(
+                    event = "queue.records_unreachable", recurring = "",
+                    reason = %format_args!("{} cannot read offset {offset}", self.partition.describe()),
+                    remedy = "repair the object store; the records are then delivered",
+                    "a share group passes over records that only the object store has"
+                );
+                probed = offset;
+            }
+            self.parts.world.sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -277,7 +345,10 @@ impl ShareTask<'_> {
             };
             match Box::pin(self.scan(from, isolation)).await {
                 Ok(Some(scan)) => {
-                    self.on_scanned(&scan);
+                    self.partition.change(|core, _| core.on_scanned(&scan));
+                    if !scan.due_times.is_empty() {
+                        self.report_delays();
+                    }
                     backoff.reset();
                     continue;
                 }
@@ -289,6 +360,7 @@ impl ShareTask<'_> {
                     "a share group with delays gets no new records, because their headers cannot be read"
                 ),
             }
+            Box::pin(self.partition.on_unreadable(from)).await;
             self.parts.world.back_off(&mut backoff).await;
         }
     }
@@ -300,36 +372,17 @@ impl ShareTask<'_> {
         stretch.scan(&self.parts.world, from).await.map(Some)
     }
 
-    fn on_scanned(&self, scan: &DelayScan) {
-        self.partition.change(|core, _| core.on_scanned(scan));
-        if let Some(offset) = scan.malformed.first() {
-            self.partition.counters.malformed_delays.add(scan.malformed.len() as u64);
-            tracing::warn!(
-                event = "share.delay_malformed", recurring = "", partition = %self.partition.describe(), %offset,
-                remedy = "make the producer write the header as text: a decimal number of milliseconds",
-                "records with a malformed delay header are delivered at once"
-            );
-        }
-        let Some(last_due) = scan.due_times.iter().map(|(_, due)| *due).max() else { return };
-        let (longest_ms, due) = *self.longest_delay.lock();
-        if scan.delay_ms_max >= longest_ms || due <= self.parts.world.timestamp() {
-            *self.longest_delay.lock() = (scan.delay_ms_max, last_due);
-            self.report_delays();
-        }
-    }
-
     fn report_delays(&self) {
-        let waiting = self.partition.inspect(|core| (core.counts().waiting, core.is_full_of_waiting()));
-        let Some((1.., is_full)) = waiting else { return };
-        let (delay_ms, due) = *self.longest_delay.lock();
-        if let Some(retention_ms) = self.parts.replicas.retention_ms(self.partition.key.partition)
+        let waiting = self.partition.inspect(|core| (core.longest_delay(), core.is_full_of_waiting()));
+        let Some((longest, is_full)) = waiting else { return };
+        if let Some((delay_ms, offset)) = longest
+            && let Some(retention_ms) = self.parts.replicas.retention_ms(self.partition.key.partition)
             && delay_ms > retention_ms
-            && due > self.parts.world.timestamp()
         {
             let name = self.partition.describe();
             tracing::warn!(
                 event = "queue.delay_exceeds_retention", recurring = "",
-                reason = %format_args!("{name} has a delay of {delay_ms} ms, and retention.ms is {retention_ms}"),
+                reason = %format_args!("{name} has a delay of {delay_ms} ms at offset {offset}, and retention.ms is {retention_ms}"),
                 remedy = "raise the topic's retention.ms above the longest delay",
                 "retention may delete delayed records before they are due"
             );

@@ -1,4 +1,5 @@
-//! The field [`own::SHARE_DELAYS`], by which observers tell the records that wait on purpose from those that are late.
+//! The field [`own::SHARE_DELAYS`], by which observers tell the records that wait on purpose from those that are late, and the field
+//! [`own::SHARE_STANDING`], by which they learn why.
 //!
 //! Only a partition's leader knows the due times. Before a member has fetched from it, it knows only the record at the start offset.
 
@@ -7,6 +8,7 @@ use odradek_broker_core::share::{DelayStanding, due_time};
 use odradek_broker_core::share_state::ShareKey;
 use odradek_common::{ErrorCode, Offset, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
+use odradek_proto::admin::QueueStanding;
 use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX};
 use odradek_wire::list_offsets_request::ListOffsetsPartition;
 use odradek_wire::{RawTaggedField, own};
@@ -52,6 +54,30 @@ impl Api {
             numbers.extend([standing.waiting, due_ms.unwrap_or(own::NOT_KNOWN)]);
         }
         Some(own::numbers_field(own::SHARE_DELAYS, numbers))
+    }
+
+    /// Answers for as many groups as the request has look-ups `left`.
+    pub(super) fn share_standing(
+        &self,
+        context: &RequestContext,
+        topic: &Topic,
+        asked: &ListOffsetsPartition,
+        left: &mut usize,
+    ) -> Option<RawTaggedField> {
+        let groups = Vec::from_iter(
+            own::share_delays(own::field(&asked.unknown_tagged_fields, own::SHARE_STANDING)?).take(*left),
+        );
+        *left -= groups.len();
+        let partition = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        let numbers = groups.into_iter().flat_map(|(group, _)| {
+            if !self.allows(context, Operation::Describe, Resource::Group(group)) {
+                return [-1; own::SHARE_STANDING_NUMBERS];
+            }
+            let QueueStanding { locked, retrying, held, retried, expired, letters, dropped, lost } =
+                self.shares.standing(&ShareKey { group: group.into(), partition });
+            [locked, retrying, held, retried, expired, letters, dropped, lost]
+        });
+        Some(own::numbers_field(own::SHARE_STANDING, numbers))
     }
 
     async fn due_time_from(&self, partition: TopicIdPartition, mut from: Offset) -> Option<i64> {

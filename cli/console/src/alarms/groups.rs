@@ -12,7 +12,11 @@ use crate::watch::{ClusterSnapshot, GroupSummary};
 /// `None` while the value may lie on either side of the threshold.
 pub fn value(rule: &AlarmRule, group: &GroupSummary) -> Option<f64> {
     let lag = Some(&group.lag).filter(|_| group.is_fresh)?;
-    let value = if rule.kind == RuleKind::Lost { lost(lag) } else { age_ms(lag, rule.threshold as i64) };
+    let value = match rule.kind {
+        RuleKind::Lost => lost(lag),
+        RuleKind::Letters => lag.queue.map(|queue| queue.letters),
+        _ => age_ms(lag, rule.threshold as i64),
+    };
     value.map(|value| value as f64)
 }
 

@@ -90,7 +90,7 @@ impl RuleReadings {
                 snapshot.is_fresh(ClusterPart::Disks)
             }
             // One silent coordinator leaves the groups of the others readable.
-            RuleKind::Lag | RuleKind::Lost => {
+            RuleKind::Lag | RuleKind::Lost | RuleKind::Letters => {
                 snapshot.is_fresh(ClusterPart::Groups)
                     || is_reachable && snapshot.groups.iter().any(|group| group.is_fresh)
                     || kind == RuleKind::Lost && snapshot.open_losses().is_some()
@@ -130,6 +130,10 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
         RuleKind::Lag | RuleKind::Lost => {
             let groups = snapshot.groups.iter().map(|group| named(group.name.clone(), groups::value(rule, group)));
             groups.chain((rule.kind == RuleKind::Lost).then(|| ledger(snapshot))).collect()
+        }
+        RuleKind::Letters => {
+            let queues = snapshot.groups.iter().filter(|group| group.lag.is_share);
+            queues.map(|group| named(group.name.clone(), groups::value(rule, group))).collect()
         }
         RuleKind::RateAbove | RuleKind::RateBelow => topics(snapshot, |topic| topic.rates.records_in),
         RuleKind::Security | RuleKind::Store | RuleKind::Queue => {

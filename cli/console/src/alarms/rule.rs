@@ -66,8 +66,10 @@ pub enum RuleKind {
     Security,
     /// A broker cannot use the object store, or writes no backups to it.
     Store,
-    /// A broker cannot write dead letters, or retention threatens delayed records.
+    /// A share group drops records or cannot write dead letters, or its delayed records are in trouble.
     Queue,
+    /// A share group has written dead letters within the last 10 minutes.
+    Letters,
     /// A mirror has stopped, cannot copy, or falls behind.
     Mirror,
 }
@@ -111,7 +113,7 @@ impl RuleKind {
             Self::Security | Self::Store | Self::Queue => SubjectKind::Node,
             Self::DiskOffline | Self::DiskUsed | Self::DiskFull => SubjectKind::Disk,
             Self::Mirror => SubjectKind::Mirror,
-            Self::Lag | Self::Lost => SubjectKind::Group,
+            Self::Lag | Self::Lost | Self::Letters => SubjectKind::Group,
             Self::Offline | Self::BelowMinIsr | Self::UnderReplicated => SubjectKind::Topic,
             Self::RateAbove | Self::RateBelow | Self::TopicSize => SubjectKind::Topic,
         }
@@ -214,6 +216,7 @@ impl AlarmRule {
             (RuleKind::Store, 0, 1, Critical),
             (RuleKind::Queue, 0, 1, Critical),
             (RuleKind::Mirror, 0, 1, Critical),
+            (RuleKind::Letters, 0, 0, Warning),
         ];
         let rule = |(id, (kind, threshold, minutes, level)): (u64, (RuleKind, i64, i64, AlarmLevel))| Self {
             id,

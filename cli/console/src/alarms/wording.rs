@@ -124,6 +124,9 @@ impl MessageLanguage {
             RuleKind::DiskFull => (format!("will be full in {amount}"), format!("将在 {amount}后写满")),
             RuleKind::Lag => (format!("is {amount} behind"), format!("落后 {amount}")),
             RuleKind::Lost => (format!("has lost {amount} unread"), format!("有 {amount}未读即被删除")),
+            RuleKind::Letters => {
+                (format!("has written {amount} within 10 min"), format!("在 10 分钟内写入了 {amount}"))
+            }
             RuleKind::RateAbove | RuleKind::RateBelow => (format!("receives {amount}"), format!("写入速率为 {amount}")),
             RuleKind::Security | RuleKind::Store | RuleKind::Queue | RuleKind::Mirror => {
                 (format!("has {amount}"), format!("有 {amount}"))
@@ -164,6 +167,7 @@ impl MessageLanguage {
                 ("a broker has a problem with the object store".into(), "Broker 的对象存储出现问题".into())
             }
             RuleKind::Queue => ("a broker has a problem with a queue".into(), "Broker 上的队列出现问题".into()),
+            RuleKind::Letters => ("a share group has new dead letters".into(), "共享组产生了新的死信".into()),
             RuleKind::Mirror => ("a mirror has a problem".into(), "镜像出现问题".into()),
             RuleKind::TopicSize => (format!("a topic is larger than {limit}"), format!("主题大小超过 {limit}")),
         };
@@ -252,6 +256,10 @@ impl MessageLanguage {
                 "Follow the remedy that the overview and odradek status show, before retention deletes the records.",
                 "请在记录因保留策略被删除之前，按照概览页或 odradek status 给出的方法处理。",
             ),
+            RuleKind::Letters => self.pick(
+                "Read the letters on the group's page or with odradek dlq list. Replay them when their cause is fixed.",
+                "请在消费组页面或用 odradek dlq list 查看死信，排除原因后再重放。",
+            ),
             RuleKind::Mirror => self.pick(
                 "Follow the remedy that odradek mirror status shows, before the source's retention deletes records.",
                 "请在源集群因保留策略删除记录之前，按照 odradek mirror status 给出的方法处理。",
@@ -283,6 +291,7 @@ impl MessageLanguage {
             RuleKind::Queue => {
                 self.pick(output::counted(value as usize, "queue problem"), format!("{count} 个队列问题"))
             }
+            RuleKind::Letters => self.pick(output::counted(value as usize, "dead letter"), format!("{count} 条死信")),
             RuleKind::Mirror => self.pick(output::counted(value as usize, "problem"), format!("{count} 个问题")),
             RuleKind::TopicSize => output::bytes(value as u64),
             _ => self.pick(output::counted(value as usize, "partition"), format!("{count} 个分区")),

@@ -3,7 +3,9 @@
 mod detail;
 pub mod findings;
 mod journal;
+mod letters;
 mod list;
+pub mod queue;
 mod reasons;
 mod removal;
 mod reset;
@@ -23,6 +25,7 @@ pub fn routes(routes: &mut Routes) {
     routes.page("/groups", list::show);
     routes.page("/groups/group", detail::show);
     routes.action::<reset::ResetOffsets>();
+    routes.action::<letters::ReplayLetters>();
     routes.action::<removal::DeleteGroup>();
     routes.action::<removal::DeleteOffsets>();
     routes.action::<removal::RemoveMember>();

@@ -1,9 +1,8 @@
 //! Arguments of `odradek dlq`.
 
-use std::ops::Range;
-
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args as ClapArgs, Subcommand};
+use odradek_client::dead_letters::LetterRange;
 use odradek_client::kafka::consumer::ENDLESS;
 
 use super::reading::{copy_rate, partition};
@@ -48,7 +47,8 @@ Examples:
   odradek dlq replay workers 0:17 0:20-29 --execute
   odradek dlq replay workers --to-topic jobs-retry --execute
 
-Every group that reads the topic receives the records again. The letters stay, so a second run repeats them.")]
+Every group that reads the topic receives the records again. The letters stay, so a second run repeats them. One run
+writes each job once, and no record of an aborted transaction.")]
     Replay(DlqReplayArgs),
 }
 
@@ -100,12 +100,6 @@ pub struct LetterSelection {
     pub dlq_topic: Option<String>,
     #[command(flatten)]
     pub filter: FilterArgs,
-}
-
-#[derive(Clone, Debug)]
-pub struct LetterRange {
-    pub partition: i32,
-    pub offsets: Range<i64>,
 }
 
 fn letters(text: &str) -> Result<LetterRange, ArgError> {

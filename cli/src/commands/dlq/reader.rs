@@ -1,41 +1,34 @@
-//! Returns the selected dead letters of one group with their originals, one partition after another.
+//! Selects the dead letters of one group by the arguments of a command.
 //!
 //! It ends where the topic ended at its start, so a replay never meets the letters of its own records. Filters apply to the originals.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use odradek_client::dead_letters::{self, DeadLetter, LetterOriginal, OriginalReader};
+use odradek_client::dead_letters::{self, DeadLetter, LetterOriginal, LetterRange, LetterReader};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::kafka::Isolation;
 use odradek_client::kafka::consumer::{Consumer, ENDLESS, PartitionRanges};
 use odradek_client::text::names::suggestion;
 use odradek_common::dead_letters::{GROUP_TOPIC_CONFIG, TOPIC_ENABLE_CONFIG};
-use odradek_records::Record;
 use odradek_terminal::output::{self, counted, quote};
 
 use crate::args::StartPosition;
-use crate::args::records::{LetterRange, LetterSelection};
+use crate::args::records::LetterSelection;
 use crate::commands::Context;
 use crate::commands::consume::filter::ConsumeFilter;
 use crate::commands::consume::window::ReadWindow;
 
-pub struct LetterReader {
-    group: String,
-    consumer: Consumer,
-    originals: OriginalReader,
+pub struct SelectedLetters {
+    reader: LetterReader,
     filter: Option<ConsumeFilter>,
     /// Ascending, and without overlaps.
     selected: Vec<LetterRange>,
-    /// The parts of `selected` that exist, and that the consumer has not begun.
-    unread: VecDeque<LetterRange>,
-    fetched: VecDeque<(i32, Record)>,
     /// The first offset of the window in each partition.
-    pub starts: BTreeMap<i32, i64>,
-    other_records: usize,
+    starts: BTreeMap<i32, i64>,
     unfiltered: usize,
 }
 
-impl LetterReader {
+impl SelectedLetters {
     pub async fn open(context: &Context, group: &str, selection: &LetterSelection) -> Result<Self, ClientError> {
         let filter = Some(ConsumeFilter::new(&selection.filter)?).filter(|_| !selection.filter.is_empty());
         let window = ReadWindow {
@@ -70,28 +63,29 @@ impl LetterReader {
             merged(selection.letters.clone())
         };
         Ok(Self {
-            group: group.to_owned(),
-            consumer,
-            originals: OriginalReader::new(context),
+            reader: LetterReader::new(
+                context,
+                group,
+                consumer,
+                selected.iter().map(|range| within(range, &present)).collect(),
+            ),
             filter,
-            unread: selected.iter().map(|range| within(range, &present)).collect(),
             selected,
-            fetched: VecDeque::new(),
             starts: present.iter().map(|(partition, offsets)| (*partition, offsets.start)).collect(),
-            other_records: 0,
             unfiltered: 0,
         })
     }
 
     pub fn topic(&self) -> &str {
-        &self.consumer.cluster.topic
+        self.reader.topic()
     }
 
     pub async fn next(&mut self) -> Result<Option<(DeadLetter, LetterOriginal)>, ClientError> {
-        while let Some((partition, record)) = self.next_record().await? {
-            let found = self.select(partition, record).await?;
-            if found.is_some() {
-                return Ok(found);
+        while let Some((letter, original)) = self.reader.next().await? {
+            let Some(filter) = &self.filter else { return Ok(Some((letter, original))) };
+            self.unfiltered += usize::from(original.record().is_none());
+            if original.record().is_some_and(|record| filter.matches(record)) {
+                return Ok(Some((letter, original)));
             }
         }
         Ok(None)
@@ -100,7 +94,7 @@ impl LetterReader {
     /// The arguments that select the letters from these positions on.
     pub fn remainder(&self, positions: &BTreeMap<i32, i64>) -> Vec<String> {
         let words = self.selected.iter().filter_map(|LetterRange { partition, offsets }| {
-            let first = offsets.start.max(positions[partition]);
+            let first = offsets.start.max(*positions.get(partition).unwrap_or(&self.starts[partition]));
             let last = if offsets.end == ENDLESS { String::new() } else { (offsets.end - 1).to_string() };
             (first < offsets.end).then(|| format!("{partition}:{first}-{last}"))
         });
@@ -108,43 +102,15 @@ impl LetterReader {
     }
 
     pub fn note_skipped(&self) {
-        if self.other_records > 0 {
+        if self.reader.other_records > 0 {
             output::note(&format!(
                 "skipped {} without the headers of a dead letter",
-                counted(self.other_records, "record")
+                counted(self.reader.other_records, "record")
             ));
         }
         if self.unfiltered > 0 {
             output::note(&format!("the filter skipped {} whose record is deleted", counted(self.unfiltered, "letter")));
         }
-    }
-
-    async fn select(
-        &mut self,
-        partition: i32,
-        record: Record,
-    ) -> Result<Option<(DeadLetter, LetterOriginal)>, ClientError> {
-        let letter = DeadLetter::parse(partition, record);
-        self.other_records += usize::from(letter.is_none());
-        let Some(letter) = letter.filter(|letter| letter.group == self.group) else { return Ok(None) };
-        let original = self.originals.find(&letter).await?;
-        let Some(filter) = &self.filter else { return Ok(Some((letter, original))) };
-        self.unfiltered += usize::from(original.record().is_none());
-        Ok(original.record().is_some_and(|record| filter.matches(record)).then_some((letter, original)))
-    }
-
-    async fn next_record(&mut self) -> Result<Option<(i32, Record)>, ClientError> {
-        while self.fetched.is_empty() {
-            let Some(found) = self.consumer.next().await? else {
-                let Some(range) = self.unread.pop_front() else { break };
-                self.consumer.assign([(range.partition, range.offsets)].into());
-                continue;
-            };
-            for fetched in found {
-                self.fetched.extend(fetched.records.into_iter().map(|record| (fetched.partition, record)));
-            }
-        }
-        Ok(self.fetched.pop_front())
     }
 }
 

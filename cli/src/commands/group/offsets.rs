@@ -3,10 +3,12 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
+use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::ClusterAdmin;
 use odradek_client::error::{ClientError, MissingName};
 use odradek_client::reset::{SHARE_RESET_NOTE, reset_offsets};
 use odradek_client::text::input::read_text_or_stdin;
+use odradek_common::TopicPartition;
 use odradek_proto::admin::{
     DeleteOffsetsRequest, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
 };
@@ -32,6 +34,9 @@ struct ResetReport {
     is_share: bool,
     /// The argument of `odradek undo`. Absent unless a controller has recorded the reset.
     change_offset: Option<i64>,
+    /// In the preview for a share group: the unfinished records before the new offsets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    skipped: Option<UnfinishedCounts>,
     offsets: Vec<ResetEntry>,
 }
 
@@ -122,7 +127,18 @@ async fn reset_one(
         }
     }
     let failed: Vec<&ResetOffset> = offsets.iter().filter(|offset| !offset.error.is_empty()).collect();
+    let mut skipped = None;
+    if is_share && !is_new && !command.execute && !command.export {
+        let new_offset = |at: &TopicPartition| {
+            offsets
+                .iter()
+                .find(|one| one.topic == at.topic && one.partition == at.partition.0)
+                .map(|one| one.new_offset)
+        };
+        skipped = Some(Backlog::count(context, group, new_offset).await);
+    }
     let reset = ResetReport {
+        skipped,
         executed: command.execute && failed.is_empty() && !offsets.is_empty(),
         is_new,
         is_share,
@@ -233,13 +249,19 @@ fn text(page: Page, reset: &ResetReport) -> Page {
     let end = match reset.executed {
         true => format!("group {} goes on from there", reset.group),
         false if reset.is_new => {
-            format!("nothing is changed: there is no group {}, and --execute makes it so", reset.group)
+            let kind = if reset.is_share { " as a share group" } else { "" };
+            format!("nothing is changed: there is no group {}, and --execute makes it so{kind}", reset.group)
         }
         false => "nothing is changed: this is what --execute does".to_owned(),
     };
     let forgets = (reset.is_share && !reset.is_new).then(|| SHARE_RESET_NOTE.to_owned());
+    let skips =
+        reset.skipped.and_then(|skipped| skipped.text()).map(|records| format!("The share group skips {records}."));
     // Failures are reported as the command's error.
-    page.table(rows).lines(forgets).lines(reset.offsets.iter().all(|offset| offset.error.is_none()).then_some(end))
+    page.table(rows)
+        .lines(skips)
+        .lines(forgets)
+        .lines(reset.offsets.iter().all(|offset| offset.error.is_none()).then_some(end))
 }
 
 // ---------------------------------------------------------------- delete
@@ -340,6 +362,7 @@ mod tests {
             executed: false,
             is_new: false,
             change_offset: None,
+            skipped: None,
             offsets: vec![offset(0, Some(12), 2), offset(1, None, 5)],
         };
         assert_eq!(

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::evidence::HealthVerdict;
 use super::group_watch::{GroupWatch, PartitionStanding, has_commits};
+use super::queue::QueueTotals;
 use super::{ReaderClock, span};
 use crate::relay::groups::SHARE;
 use crate::text::units::count;
@@ -89,6 +90,18 @@ pub enum LagReason {
     },
     Unassigned,
     OpenTransaction(OpenTransaction),
+    /// Records of a share group wait for dead letters that cannot be written.
+    Held {
+        records: i64,
+    },
+    /// The members of a share group do not acknowledge in time.
+    LocksExpire {
+        locks: i64,
+    },
+    /// The members of a share group release records, or lose their connections.
+    Redelivered {
+        records: i64,
+    },
     /// The lag is that of an ordinary interval between commits.
     Reading,
     SlowMember {
@@ -164,6 +177,9 @@ pub struct GroupLag {
     /// The records of a share group that are not due yet. They are no part of `lag`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delayed: Option<i64>,
+    /// `None` for a group of another type, and if no leader tells.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<QueueTotals>,
     /// Unread records. `None` if unknown.
     pub lag: Option<i64>,
     /// The age of the oldest unread record of the partition that `reason` explains. `None` if unknown.
@@ -260,6 +276,7 @@ impl GroupFacts<'_> {
             is_share: group.r#type == SHARE,
             members: group.members.len(),
             delayed: total_delayed(&group.offsets),
+            queue: QueueTotals::of(&group.offsets),
             reason: if self.is_not_ready() { LagReason::NotReady } else { LagReason::NoCommits },
             ..Default::default()
         };
@@ -314,12 +331,15 @@ impl GroupFacts<'_> {
         let blocks = |open: &&OpenTransaction| {
             worst.committed.is_some_and(|offset| (open.first_offset - 1..=open.first_offset).contains(&offset))
         };
+        let queue = QueueTotals::of(&self.group.offsets).unwrap_or_default();
         if worst.log_end.is_none() {
             LagReason::Unavailable { partition: worst.partition, error: worst.error.clone() }
         } else if self.is_not_ready() {
             LagReason::NotReady
         } else if standing.waiting == 0 {
             LagReason::CaughtUp
+        } else if queue.held > 0 && (queue.letters == 0 || is_late(standing)) {
+            LagReason::Held { records: queue.held }
         } else if let Some(open) = transaction.filter(blocks) {
             LagReason::OpenTransaction(open.clone())
         } else if let Some(repeated) = self.rebalance_loop(now_ms).filter(|_| is_late(standing)) {
@@ -330,6 +350,8 @@ impl GroupFacts<'_> {
             LagReason::Rebalancing { since_ms: since("open") }
         } else if worst.member_id.is_empty() {
             LagReason::Unassigned
+        } else if let Some(failing) = queue.failing(worst, is_late(standing)) {
+            failing
         } else if !is_late(standing) {
             LagReason::Reading
         } else if worst.committed.is_none() {
@@ -482,6 +504,7 @@ impl GroupLag {
     /// Whether the group is known to be less than a second behind.
     pub fn is_current(&self) -> bool {
         self.reason != LagReason::NotReady
+            && self.queue.is_none_or(|queue| !queue.has_given_up())
             && self.verdict(1_000) == HealthVerdict::Good
             && self.lag_ms.is_some_and(|age| age < 1_000)
     }
@@ -519,7 +542,8 @@ impl GroupLag {
             || self.reason == LagReason::Uncommitted && doubt.is_some();
         let reason = (!is_told).then(|| self.reason_text(clock));
         let delayed = self.delayed.map(|records| format!("{} not due yet", counted(records as usize, "record")));
-        [loss, doubt, reason, delayed].into_iter().flatten().collect::<Vec<_>>().join("; ")
+        let events = self.queue.iter().flat_map(|queue| queue.events(&self.reason)).map(|event| event.text());
+        [loss, doubt, reason, delayed].into_iter().flatten().chain(events).collect::<Vec<_>>().join("; ")
     }
 
     fn reason_text(&self, clock: ReaderClock) -> String {
@@ -559,6 +583,21 @@ impl GroupLag {
                 let age = open.started_ms.map(|started| format!(" for {}", span(clock.now_ms - started)));
                 format!("open transaction of {owner}{}", age.unwrap_or_default())
             }
+            LagReason::Held { records } => {
+                format!("{} held until dead letters can be written", counted(*records as usize, "record"))
+            }
+            LagReason::LocksExpire { locks } => {
+                format!(
+                    "members do not acknowledge in time: {} expired within 10 min",
+                    counted(*locks as usize, "lock")
+                )
+            }
+            LagReason::Redelivered { records } => {
+                format!(
+                    "members have failed at {}, which the group delivers again",
+                    counted(*records as usize, "record")
+                )
+            }
             LagReason::Reading => "normal between two commits".to_owned(),
             LagReason::SlowMember { member, rate: Some(rate), others_rate: Some(others) } => {
                 format!("one slow member: {member} {}", compared(rate, others))
@@ -582,6 +621,13 @@ impl GroupLag {
         match &self.reason {
             _ if self.loss.is_some() => command("group describe", &self.group),
             LagReason::NotReady => command("group describe --topology", &self.group),
+            LagReason::Held { .. } => "odradek status".to_owned(),
+            LagReason::LocksExpire { .. } => {
+                format!("odradek config get {} --all", quote(&format!("group/{}", self.group)))
+            }
+            LagReason::CaughtUp | LagReason::Reading | LagReason::Redelivered { .. } if self.is_share => {
+                self.next_for_queue()
+            }
             LagReason::Unavailable { .. } => command("topic describe", topic),
             LagReason::OpenTransaction(OpenTransaction { transactional_id: Some(id), .. }) => {
                 command("txn describe", id)
@@ -590,6 +636,15 @@ impl GroupLag {
             LagReason::NoMembers { since_ms: Some(_) }
             | LagReason::Rebalancing { since_ms: Some(_) }
             | LagReason::RebalanceLoop { .. } => command("group describe --history", &self.group),
+            _ => command("group describe", &self.group),
+        }
+    }
+
+    fn next_for_queue(&self) -> String {
+        match self.queue.unwrap_or_default() {
+            QueueTotals { lost: 1.., .. } => "odradek loss list".to_owned(),
+            QueueTotals { letters: 1.., .. } => command("dlq list", &self.group),
+            _ if self.delayed.is_some() => command("group delayed", &self.group),
             _ => command("group describe", &self.group),
         }
     }
@@ -630,6 +685,45 @@ mod tests {
             });
         }
         group
+    }
+
+    #[test]
+    fn a_queue_has_causes_of_its_own_and_tells_what_it_has_given_up() {
+        use odradek_proto::admin::QueueStanding as Standing;
+        let quiet = Standing::default();
+        for (start, age, queue, expected) in [
+            (10, 0, quiet, "caught up"),
+            (5, 1, Standing { held: 2, ..quiet }, "2 records held until dead letters can be written"),
+            (
+                5,
+                60,
+                Standing { retrying: 1, expired: 3, retried: 3, ..quiet },
+                "members do not acknowledge in time: 3 locks expired within 10 min",
+            ),
+            (
+                5,
+                1,
+                Standing { retrying: 5, retried: 9, ..quiet },
+                "members have failed at 5 records, which the group delivers again",
+            ),
+            (
+                5,
+                1,
+                Standing { retrying: 1, retried: 1, ..quiet },
+                "normal between delivery and acknowledgement; 1 record retried within 10 min",
+            ),
+            (10, 0, Standing { dropped: 7, ..quiet }, "caught up; 7 records dropped without a dead letter within 1 h"),
+            (
+                10,
+                0,
+                Standing { lost: 4, letters: 1, ..quiet },
+                "caught up; 4 unfinished records deleted within 1 h; 1 dead letter within 10 min",
+            ),
+        ] {
+            let mut jobs = DescribeGroupResponse { r#type: SHARE.to_owned(), ..group(&[("a", start, 10, age)]) };
+            jobs.offsets[0].queue = Some(queue);
+            assert_eq!(why(&jobs, None), expected);
+        }
     }
 
     /// A transaction is open at offset 700 of partition 0.

@@ -10,6 +10,7 @@ pub mod group_watch;
 pub mod health;
 pub mod lag;
 pub mod node_troubles;
+pub mod queue;
 pub mod quorum;
 pub mod skew;
 

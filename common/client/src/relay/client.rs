@@ -133,6 +133,11 @@ impl Relay {
         self.peers.lock().values_mut().for_each(|state| state.silence = None);
     }
 
+    /// Such a relay is a controller's, and its image has all metadata.
+    pub(crate) fn acts_for_operator(&self) -> bool {
+        self.operator.is_some()
+    }
+
     /// Checks the operator's permission on a resource that the request names.
     pub(crate) fn authorize(&self, operation: Operation, resource: Resource<'_>) -> Result<(), ApiError> {
         self.operator.as_ref().map_or(Ok(()), |operator| operator.authorize(&self.image(), operation, resource))?;

@@ -6,7 +6,7 @@ mod newer;
 mod offsets;
 mod removal;
 mod reset;
-mod share;
+pub(crate) mod share;
 pub mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,7 +104,7 @@ pub async fn describe_group(
         asked.map(|at| (at.clone(), OffsetQuery { unread_from: unread_from(&at), ..OffsetQuery::LATEST })).collect();
     let ends = relay.ask_leaders(asked).await;
     let mut response = coordinated.with_ends(&ends, relay.now_ms());
-    share::add_delays(relay, vec![&mut response]).await;
+    share::ask_leaders(relay, vec![&mut response]).await;
     Ok(proto::DescribeGroupResponse { failures: ends.silent.into_iter().map(Into::into).collect(), ..response })
 }
 
@@ -161,6 +161,7 @@ impl CoordinatedGroup {
                 member_id: members.first().copied().unwrap_or_default().to_owned(),
                 members: members.len() as i32,
                 delayed: None,
+                queue: None,
                 error: outcome(&end).0,
             }
         });

@@ -249,6 +249,8 @@ pub(super) fn share_groups(cluster: &Cluster) -> anyhow::Result<()> {
         ("kafka_server_sharegroupmetrics_recordacknowledgements_total{acktype=Reject}", 1.0),
         ("kafka_server_sharesessioncache_sharesessionscount", 1.0),
         ("odradek_share_records{state=locked}", 2.0),
+        ("odradek_share_group_records{group=workers,state=locked}", 2.0),
+        ("odradek_share_group_events_total{group=workers,event=dropped}", 1.0),
     ];
     expect(cluster, 1, &expected)?;
     member.leave()

@@ -57,7 +57,7 @@ fn delayed_records_block_no_others_and_are_not_early_at_a_new_leader() {
         ensure_eq!(take(&mut member, 1)?, [(301, 2)]);
         ensure!(now_ms() >= released + BACKOFF_MS, "the record returned before the end of its backoff");
         member.acknowledge(301, 301, ACCEPT)?;
-        wait_logged(cluster, "share.delay_malformed")?;
+        wait_logged(cluster, "queue.delay_malformed")?;
         wait_logged(cluster, "queue.delay_exceeds_retention")?;
 
         configure_group(cluster.bootstrap(), "plain", &[("share.auto.offset.reset", "earliest")])?;

@@ -1,9 +1,10 @@
 //! Logs that do not simply have every offset on a local disk: compaction, transactions, retention and tiered storage.
 
+use odradek_common::config::DELIVER_AFTER_HEADER;
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::{FetchOptions, NewTopic};
-use odradek_tests::share::{ACCEPT, GAP, RELEASE, ShareMember, configure_group, delivered};
+use odradek_tests::share::{ACCEPT, RELEASE, ShareMember, configure_group, delivered};
 use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, ensure_eq, wait_for};
 use rdkafka::producer::Producer;
@@ -25,7 +26,7 @@ fn every_record_that_a_log_still_has_is_delivered() -> anyhow::Result<()> {
         .set("log.retention.check.interval.ms", 100)
         .set("log.cleaner.backoff.ms", 100);
     spec.run(|cluster| {
-        [compaction, transactions, retention, tiers, start_offsets].iter().try_for_each(|story| {
+        [compaction, compacted_delays, transactions, retention, tiers, start_offsets].iter().try_for_each(|story| {
             story(cluster)?;
             // Each start offset has passed everything.
             wait_value(cluster.broker(1), "kafka_server_sharepartitionmetrics_inflightmessagecount", 0.0)
@@ -58,11 +59,32 @@ fn compaction(cluster: &Cluster) -> anyhow::Result<()> {
     wait_for("the topic is compacted", TIMEOUT, || {
         Ok((cluster.client().read_all("compacted", 0, 0)?.len() == 4).then_some(()))
     })?;
-    let found: Vec<_> =
-        member.take(5)?.iter().map(|delivered| (delivered.offset, delivered.record.is_some())).collect();
-    ensure_eq!(found, [(1, true), (2, false), (3, true), (5, true), (6, true)]);
-    ensure_eq!(member.try_acknowledge(&[(1, 3, &[ACCEPT, GAP, ACCEPT]), (5, 6, &[ACCEPT])])?.code(), 0);
+    ensure_eq!(take(&mut member, 4)?, [(1, 1), (3, 1), (5, 1), (6, 1)]);
+    ensure_eq!(member.try_acknowledge(&[(1, 1, &[ACCEPT]), (3, 3, &[ACCEPT]), (5, 6, &[ACCEPT])])?.code(), 0);
     Ok(())
+}
+
+/// The first and the last record of a batch wait for their time, and are compacted meanwhile.
+fn compacted_delays(cluster: &Cluster) -> anyhow::Result<()> {
+    let topic = segmented("replaced").config("cleanup.policy", "compact").config("min.cleanable.dirty.ratio", 0);
+    let mut member = queue(cluster, &topic, &[("odradek.share.delay.enable", "true")])?;
+    let mut builder = RecordBatchBuilder::new();
+    let delay = (24 * HOUR_MS).to_string();
+    for (key, delay) in [("a", &*delay), ("b", "0"), ("c", &delay)] {
+        let headers = [(DELIVER_AFTER_HEADER.as_bytes(), Some(delay.as_bytes()))];
+        builder.append_with_headers(Timestamp(now_ms() - 5 * HOUR_MS), Some(key.as_bytes()), Some(b"job"), &headers);
+    }
+    cluster.client().produce_batch("replaced", 0, &builder.build()?)?;
+    ensure_eq!(take(&mut member, 1)?, [(1, 1)]);
+    member.acknowledge(1, 1, ACCEPT)?;
+    produce_old(cluster, "replaced", 3, &["a", "c"])?;
+    produce_old(cluster, "replaced", 1, &["d"])?;
+    wait_for("the topic is compacted", TIMEOUT, || {
+        Ok((cluster.client().read_all("replaced", 0, 0)?.len() == 4).then_some(()))
+    })?;
+    configure_group(cluster.bootstrap(), "replaced", &[("odradek.share.delay.enable", "false")])?;
+    ensure_eq!(take(&mut member, 3)?, [(3, 1), (4, 1), (5, 1)]);
+    member.acknowledge(3, 5, ACCEPT)
 }
 
 fn transactions(cluster: &Cluster) -> anyhow::Result<()> {

@@ -4,6 +4,10 @@
 //! 2. A record that any disk has after one of the operator's acts is on a disk until the next act, and in the end.
 //! 3. A record that was always in a replica's log stays readable, unless the operator has given it up. The ledger is no excuse.
 //!
+//! For a queue, the first part reads: each acknowledged job is accepted, or has a dead letter, or is named in the ledger as unread by
+//! its group. Here a deletion on request is no excuse. [`JobConservation`] judges the jobs that the log no longer has, and `deliveries`
+//! the others.
+//!
 //! An object in the store counts as a replica's log.
 //!
 //! The disks and the objects are searched for the records' values, so that no metadata and no reader of the product is believed.
@@ -19,7 +23,7 @@ use odradek_remote::{BackupKey, Manifest, ObjectKey, ObjectKind};
 use crate::client::{Admin, Client, EARLIEST, FetchPosition, LATEST};
 use crate::cluster::Cluster;
 use crate::scripts::ask;
-use crate::workload::{AcknowledgedRecord, History};
+use crate::workload::{AcknowledgedRecord, History, JobContext};
 
 const MARK: &str = "conserved#";
 const ATTEMPTS: u32 = 20;
@@ -219,6 +223,49 @@ impl Conservation {
     }
 }
 
+/// The acknowledged jobs of a queue whose topic and group have one name, by partition and offset.
+#[derive(Default)]
+pub(crate) struct JobConservation(RefCell<BTreeSet<(i32, i64)>>);
+
+impl JobConservation {
+    pub fn acknowledge(&self, partition: i32, offsets: Range<i64>) {
+        self.0.borrow_mut().extend(offsets.map(|offset| (partition, offset)));
+    }
+
+    /// Call it when the group has no lag. `is_done`: a member has accepted the job, or it has a dead letter.
+    pub async fn judge(
+        &self,
+        context: &JobContext,
+        name: &str,
+        partition: i32,
+        log_start: i64,
+        is_done: impl Fn(i64) -> bool,
+    ) {
+        let deleted =
+            Vec::from_iter(self.0.borrow().range((partition, 0)..(partition, log_start)).map(|(_, offset)| *offset));
+        if deleted.is_empty() {
+            return;
+        }
+        let ledger = match read_ledger(context.client()).await {
+            Ok(ledger) => ledger,
+            Err(status) => return context.history.broken(format!("liveness: no ledger: {status}")),
+        };
+        context.history.count_checked(deleted.len() as u64);
+        for offset in deleted.into_iter().filter(|offset| !is_done(*offset)) {
+            let names_it = |loss: &Loss| {
+                (&*loss.cause, &*loss.topic, &*loss.reader, loss.partition) == ("unread", name, name, partition)
+                    && (loss.from_offset()..loss.to_offset()).contains(&offset)
+            };
+            if !ledger.iter().any(names_it) {
+                return context
+                    .history
+                    .broken(format!("rule 18: job {name}-{partition}/{offset} is lost, and not in the ledger"));
+            }
+            context.history.count_work("lost jobs in the ledger");
+        }
+    }
+}
+
 /// Such an entry names all later offsets of its time.
 fn is_open_ended(loss: &Loss) -> bool {
     matches!(loss.cause.as_str(), "unclean_election" | "lost_replicas")
@@ -294,10 +341,12 @@ fn read_on(cluster: &mut Cluster<'_>, topic: &'static str, offsets: Range<i64>) 
 
 fn ledger(cluster: &mut Cluster<'_>) -> Vec<Loss> {
     let bootstrap = cluster.bootstrap();
-    let listed = ask(cluster, "the ledger is read", move |world| async move {
-        let request = ListLossesRequest { include_acknowledged: true, ..Default::default() };
-        let list = |mut admin: Admin| async move { admin.list_losses(request).await };
-        Client::new(world, bootstrap).ask_controller(usize::MAX, list).await
-    });
-    listed.unwrap_or_else(|status| cluster.fail(&format!("liveness: no ledger: {status}"))).into_inner().losses
+    let listed = ask(cluster, "the ledger is read", move |world| read_ledger(Client::new(world, bootstrap)));
+    listed.unwrap_or_else(|status| cluster.fail(&format!("liveness: no ledger: {status}")))
+}
+
+async fn read_ledger(mut client: Client) -> Result<Vec<Loss>, tonic::Status> {
+    let request = ListLossesRequest { include_acknowledged: true, ..Default::default() };
+    let list = |mut admin: Admin| async move { admin.list_losses(request).await };
+    Ok(client.ask_controller(usize::MAX, list).await?.into_inner().losses)
 }

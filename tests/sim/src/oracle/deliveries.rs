@@ -119,8 +119,18 @@ impl Deliveries {
         self.locks.lock().retain(|_, (holder, _)| holder.member != member);
     }
 
-    /// Compares the fates with the final committed records of a partition, and the offsets that have dead letters.
-    pub fn check(&self, context: &JobContext, partition: i32, records: &[FetchedRecord], dead: &BTreeSet<i64>) {
+    pub fn is_accepted(&self, partition: i32, offset: i64) -> bool {
+        self.fates.lock().get(&(partition, offset)).is_some_and(|fate| fate.acceptances > 0)
+    }
+
+    /// Compares the fates with the final committed records of a partition from `log_start` on, and the offsets that have dead letters.
+    pub fn check(
+        &self,
+        context: &JobContext,
+        (partition, log_start): (i32, i64),
+        records: &[FetchedRecord],
+        dead: &BTreeSet<i64>,
+    ) {
         let fates = self.fates.lock();
         let offsets = BTreeSet::from_iter(records.iter().map(|record| record.offset));
         context.history.count_checked(offsets.len() as u64);
@@ -136,7 +146,7 @@ impl Deliveries {
             }
         }
         let is_compacted = self.topic.configs.contains(&("cleanup.policy", "compact"));
-        for (at @ (_, offset), _) in fates.range((partition, 0)..(partition + 1, 0)) {
+        for (at @ (_, offset), _) in fates.range((partition, log_start)..(partition + 1, 0)) {
             if !is_compacted && !offsets.contains(offset) {
                 self.broken(context, *at, "was delivered, and is no committed record".to_owned());
             }

@@ -1,5 +1,6 @@
 //! A share group whose members accept, release and reject records, let their locks run out, leave and vanish. The group has dead
-//! letters, reads committed records, and may have delays. `oracle::deliveries` checks what the members see.
+//! letters, reads committed records, and may have delays. `oracle::deliveries` checks what the members see. An operator deletes
+//! records of the queue with delays, whether they are finished or not, and `oracle::conservation` accounts for those.
 //!
 //! A member reads its partitions in turn, each in a session of its own. After a failure a member with a new id takes its place.
 
@@ -20,6 +21,7 @@ use crate::client::{
     AcknowledgeType, Acknowledgements, AcquiredOffset, BatchOptions, Client, EARLIEST, FetchPosition, LATEST,
     Membership, RecordToSend, RequestFailure, ShareSession,
 };
+use crate::oracle::conservation::JobConservation;
 use crate::oracle::deliveries::{Deliveries, LOCK_DURATION, Recipient, header};
 
 /// The dead letters of all groups.
@@ -32,6 +34,7 @@ pub const LETTERS: Topic = Topic {
 };
 
 const DELAY_MS_MAX: u64 = 10_000;
+const DELETION_PAUSE_MS_MAX: u64 = 15_000;
 /// The time in which one member finishes all records after the last fault.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// A session ends after this time, so that its member's next heartbeat is in time.
@@ -43,6 +46,7 @@ pub struct Queue {
     members: usize,
     has_delays: bool,
     deliveries: Deliveries,
+    produced: JobConservation,
     joined: Cell<usize>,
 }
 
@@ -54,7 +58,14 @@ struct QueueMember {
 impl Queue {
     /// With `has_delays` it also produces the records.
     pub fn new(topic: Topic, members: usize, has_delays: bool) -> Rc<Self> {
-        Rc::new(Self { topic, members, has_delays, deliveries: Deliveries::new(topic), joined: Cell::new(0) })
+        Rc::new(Self {
+            topic,
+            members,
+            has_delays,
+            deliveries: Deliveries::new(topic),
+            produced: JobConservation::default(),
+            joined: Cell::new(0),
+        })
     }
 
     /// Must end before the first member joins.
@@ -84,10 +95,31 @@ impl Queue {
             let records = vec![RecordToSend::of_value("job"); 1 + context.below(3) as usize];
             let batch = BatchOptions { acks: -1, records, first_header, ..Default::default() };
             let partition = context.below(self.topic.partitions as u64) as i32;
-            if client.send(self.topic.name, partition, &batch).await.is_err() {
-                let _ = client.refresh(self.topic.name).await;
+            match client.send(self.topic.name, partition, &batch).await {
+                Ok(first) => self.produced.acknowledge(partition, first..first + batch.records.len() as i64),
+                Err(_) => drop(client.refresh(self.topic.name).await),
             }
             context.world.sleep(Duration::from_millis(80)).await;
+        }
+    }
+
+    /// Now and then deletes all but the last records of a partition, once the group has a start offset in each.
+    async fn delete_records(self: Rc<Self>, context: JobContext) {
+        let name = self.topic.name;
+        while !context.history.is_calm() {
+            context.world.sleep(Duration::from_millis(context.below(DELETION_PAUSE_MS_MAX))).await;
+            let mut client = context.client();
+            let partition = context.below(self.topic.partitions as u64) as i32;
+            let _ = client.refresh(name).await;
+            let started =
+                client.share_offsets(name).await.into_iter().flatten().filter(|(start, _)| *start >= 0).count();
+            if started == self.topic.partitions as usize
+                && let Ok(end) = client.offset_of(name, partition, LATEST).await
+            {
+                let below = (end - context.below(200) as i64).max(0);
+                let result = client.delete_records(name, partition, below).await;
+                context.history.note(format_args!("{name}-{partition} is deleted below {below}: {result:?}"));
+            }
         }
     }
 
@@ -263,12 +295,27 @@ impl Queue {
             context.read_in_the_end(&mut context.client(), LETTERS.name, 0, from).await.unwrap_or_default();
         letters.retain(|letter| header::<String>(&letter.headers, TOPIC_HEADER).as_deref() == Some(name));
         for partition in 0..self.topic.partitions {
+            let log_start = if self.has_delays { log_start(&context, name, partition).await } else { 0 };
+            let from = FetchPosition::committed(log_start);
             let records =
                 context.read_in_the_end(&mut context.client(), name, partition, from).await.unwrap_or_default();
             let own = letters.iter().filter(|letter| header(&letter.headers, PARTITION_HEADER) == Some(partition));
             let dead = BTreeSet::from_iter(own.filter_map(|letter| header(&letter.headers, OFFSET_HEADER)));
-            self.deliveries.check(&context, partition, &records, &dead);
+            self.deliveries.check(&context, (partition, log_start), &records, &dead);
+            let is_done = |offset| dead.contains(&offset) || self.deliveries.is_accepted(partition, offset);
+            self.produced.judge(&context, name, partition, log_start, is_done).await;
         }
+    }
+}
+
+async fn log_start(context: &JobContext, topic: &str, partition: i32) -> i64 {
+    let mut client = context.client();
+    loop {
+        let _ = client.refresh(topic).await;
+        if let Ok(start) = client.offset_of(topic, partition, EARLIEST).await {
+            return start;
+        }
+        context.pause().await;
     }
 }
 
@@ -302,6 +349,7 @@ impl Workload for Queue {
             jobs.push(Box::pin(async move { this.staff(&context, || context.history.stops()).await }));
         }
         if self.has_delays {
+            jobs.push(Box::pin(self.clone().delete_records(context.clone())));
             jobs.push(Box::pin(self.produce_delayed(context.clone())));
         }
         jobs

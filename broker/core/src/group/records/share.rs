@@ -37,6 +37,7 @@ impl ShareRecord {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ShareTopics {
     pub initializing: BTreeMap<TopicId, ShareTopic>,
+    /// Further partitions of these topics start at offset 0. A topic that is newer than the group's subscription is here without any.
     pub initialized: BTreeMap<TopicId, ShareTopic>,
     /// With their names.
     pub deleting: BTreeMap<TopicId, Arc<str>>,
@@ -211,14 +212,16 @@ fn current_assignment(value: &wire::ShareGroupCurrentMemberAssignmentValue) -> C
 
 fn share_topics(value: &wire::ShareGroupStatePartitionMetadataValue) -> ShareTopics {
     let by_id = |topics: &[TopicPartitionsInfo]| {
-        let topics = topics.iter().filter(|topic| !topic.partitions.is_empty()).map(|topic| {
+        let topics = topics.iter().map(|topic| {
             let partitions = topic.partitions.iter().copied().collect();
             (topic.topic_id, ShareTopic { name: text(&topic.topic_name), partitions })
         });
-        topics.collect()
+        BTreeMap::from_iter(topics)
     };
+    let mut initializing = by_id(&value.initializing_topics);
+    initializing.retain(|_, topic| !topic.partitions.is_empty());
     ShareTopics {
-        initializing: by_id(&value.initializing_topics),
+        initializing,
         initialized: by_id(&value.initialized_topics),
         deleting: value.deleting_topics.iter().map(|topic| (topic.topic_id, text(&topic.topic_name))).collect(),
     }

@@ -51,7 +51,7 @@ impl GroupShard {
             ShareRequest::Completed(done) => {
                 if let Some(group) = self.shares.get_mut(id) {
                     group.is_verified |= done.verifies;
-                    change_topics(group, turn, |topics| topics.complete(&done));
+                    change_topics(group, turn, |next| group.complete(next, &done, &self.topics));
                 }
                 GroupResponse::Done
             }

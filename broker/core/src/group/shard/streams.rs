@@ -7,13 +7,18 @@ use odradek_wire::{StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse};
 
 use super::GroupShard;
 use super::consumer::leave_for_a_while;
-use crate::coordinator::CoordinatorEvent;
+use crate::coordinator::{CoordinatorEvent, Shard};
 use crate::group::classic::ClassicState;
 use crate::group::journal::{Cause, CauseKind};
 use crate::group::messages::{GroupClient, GroupKind, GroupRefusal, GroupResponse, StreamsRequest};
 use crate::group::records::{AWAY_EPOCH, GroupRecord, StreamsRecord};
 use crate::group::streams::{StreamsGroup, StreamsHeartbeat};
 use crate::group::turn::{GroupTimer, GroupTurn, millis};
+
+/// What a batch of the default size can take.
+const BATCH_BYTES_MAX: usize = 1_000_000;
+/// The framing of a record in its batch, rounded up.
+const RECORD_BYTES: usize = 32;
 
 impl GroupShard {
     pub(super) fn streams_request(
@@ -69,6 +74,15 @@ impl GroupShard {
         let is_gathering = self.gathering.contains(id) || (group.members.is_empty() && !delay.is_zero());
         let heartbeat = StreamsHeartbeat { group, client, request, settings, topics: &self.topics, is_gathering };
         let mut decision = heartbeat.decide(turn)?;
+        if decision
+            .records
+            .iter()
+            .any(|record| size(&GroupRecord::Streams(id.clone(), record.clone())) > BATCH_BYTES_MAX)
+        {
+            let message =
+                "The topology, the member or its tasks take more than 1 MB in a record. Split the application.";
+            return Err(GroupRefusal::new(ErrorCode::StreamsInvalidTopology, message));
+        }
         let member: Arc<str> = request.member_id.as_str().into();
         let session = GroupTimer::Session { group: id.clone(), member: member.clone() };
         turn.schedule(session, millis(settings.session_timeout_ms));
@@ -76,7 +90,7 @@ impl GroupShard {
             turn.schedule(GroupTimer::FirstAssignment(id.clone()), delay);
         }
         match self.streams.get_mut(id) {
-            Some(group) => group.remember(request, &decision.response),
+            Some(group) => group.remember(request, &decision.response, &self.topics),
             // The records create the group, with the first epoch of its endpoints.
             None => decision.response.endpoint_information_epoch = 0,
         }
@@ -127,11 +141,25 @@ impl GroupShard {
     }
 }
 
+fn size(record: &GroupRecord) -> usize {
+    GroupShard::encode(record).map_or(0, |(key, value)| RECORD_BYTES + key.len() + value.map_or(0, |value| value.len()))
+}
+
+/// The assignment of a large topology takes several batches. If only the first ones are stored, the target's epoch or the member's is
+/// behind, and the next heartbeat writes the rest.
 pub(super) fn write(group: &Arc<str>, records: impl IntoIterator<Item = StreamsRecord>, turn: &mut GroupTurn<'_>) {
+    let mut batch_bytes = 0;
     for record in records {
         if matches!(record, StreamsRecord::Epoch(..)) {
             turn.count(CoordinatorEvent::StreamsRebalance);
         }
-        turn.record(GroupRecord::Streams(group.clone(), record));
+        let record = GroupRecord::Streams(group.clone(), record);
+        let bytes = size(&record);
+        if batch_bytes > 0 && batch_bytes + bytes > BATCH_BYTES_MAX {
+            turn.seal();
+            batch_bytes = 0;
+        }
+        batch_bytes += bytes;
+        turn.record(record);
     }
 }

@@ -147,7 +147,9 @@ impl ShareHeartbeat<'_> {
         for topic in names.iter().filter_map(|name| self.topics.image().topic_by_name(name)) {
             let all = 0..topic.partition_count();
             if known.initialized_count(topic.id) < all.len() {
-                next.get_or_insert_with(|| known.clone()).initialize(topic, all);
+                let next = next.get_or_insert_with(|| known.clone());
+                next.await_topic(topic, self.group.members.is_subscribed(&topic.name));
+                next.initialize(topic, all);
             }
         }
         decision.is_waiting = next.is_some();

@@ -17,6 +17,7 @@ mod state;
 use std::sync::Arc;
 
 use odradek_common::time::Instant;
+use odradek_common::unread::ABANDONED_MS;
 use odradek_wire::Str;
 use odradek_wire::share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions};
 
@@ -49,6 +50,11 @@ impl ShareGroup {
 
     pub fn state(&self) -> ConsumerState {
         if self.members.is_empty() { ConsumerState::Empty } else { ConsumerState::Stable }
+    }
+
+    /// The workers of a queue come and go, so it is in use for a while after the last one.
+    pub fn is_in_use(&self, now_ms: i64) -> bool {
+        !self.members.is_empty() || now_ms.saturating_sub(self.members.raised_ms) < ABANDONED_MS
     }
 
     /// A rebalance lasts until the new partitions are assigned.

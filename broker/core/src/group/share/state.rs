@@ -23,6 +23,15 @@ impl ShareGroup {
         !self.is_verified && !self.members.is_empty()
     }
 
+    /// Members that joined during a deletion get new state at once. At their next heartbeat, the topic would pass for a new one.
+    pub(in crate::group) fn complete(&self, next: &mut ShareTopics, done: &ShareStateWork, topics: &GroupTopics) {
+        next.complete(done);
+        let deleted = done.delete.iter().filter_map(|(id, _)| topics.topic(*id));
+        for topic in deleted.filter(|topic| self.members.is_subscribed(&topic.name)) {
+            next.initialize(topic, 0..topic.partition_count());
+        }
+    }
+
     pub(in crate::group) fn has_work(&self, topics: &GroupTopics) -> bool {
         self.needs_verification() || self.topics.is_changing(topics)
     }
@@ -30,7 +39,7 @@ impl ShareGroup {
     pub(in crate::group) fn work(&self, topics: &GroupTopics) -> ShareStateWork {
         let ShareTopics { initializing, initialized, deleting } = &self.topics;
         let verifies = self.needs_verification();
-        // All records of an added partition are newer than the group, whatever `share.auto.offset.reset` says.
+        // All records of an added partition or an awaited topic are newer than the group, whatever `share.auto.offset.reset` says.
         let new = partitions(initializing).map(|one| (one, initialized.get(&one.topic_id).map(|_| Offset::ZERO)));
         let old = partitions(initialized).filter(|_| verifies).map(|one| (one, None));
         let exists = |one: &TopicIdPartition| topics.image().partition(one.topic_id, one.partition).is_some();
@@ -77,6 +86,16 @@ impl ShareTopics {
         true
     }
 
+    /// Notes that a topic without state starts at offset 0, if the group has waited for it: its members subscribed before it existed, or
+    /// it replaces a topic of its name. A restored or mirrored topic may bring records that are older than that.
+    pub(super) fn await_topic(&mut self, topic: &Topic, was_subscribed: bool) {
+        let is_replacement = self.initialized.values().any(|known| known.name == topic.name);
+        let is_empty_at_first = topic.restored_epoch.is_none() && topic.mirror.is_none();
+        if (was_subscribed || is_replacement) && is_empty_at_first && !self.ids().any(|id| id == topic.id) {
+            self.initialized.insert(topic.id, ShareTopic { name: topic.name.clone(), partitions: BTreeSet::new() });
+        }
+    }
+
     /// Notes that the state of a topic has to be deleted. False if it has none.
     pub(in crate::group) fn delete(&mut self, id: TopicId) -> bool {
         if let Some(topic) = self.initializing.remove(&id).or(self.initialized.remove(&id)) {
@@ -93,7 +112,7 @@ impl ShareTopics {
     }
 
     /// Needs no metadata: a topic may have been deleted since the work began (KAFKA-19198).
-    pub(in crate::group) fn complete(&mut self, done: &ShareStateWork) {
+    fn complete(&mut self, done: &ShareStateWork) {
         for (TopicIdPartition { topic_id, partition }, _) in &done.create {
             if let Some(topic) = self.initializing.get_mut(topic_id)
                 && topic.partitions.remove(&partition.0)

@@ -77,9 +77,16 @@ impl StreamsHeartbeat<'_> {
             decision.write([ConsumerRecord::Member(id, Some(member.info.clone()))]);
         }
         let topology = self.topology(&mut decision)?;
+        // The broker has checked only the topics in the request. Statuses and endpoints name those of the group's topology.
+        let is_stale = member.info.streams.topology_epoch < topology.epoch;
+        if is_stale && !topology.topic_names().all(|name| self.client.topics.accepts(name)) {
+            let message =
+                "The group's topology is newer, and uses topics that the client is not authorized to describe.";
+            return Err(GroupRefusal::new(ErrorCode::TopicAuthorizationFailed, message));
+        }
         let layout = self.layout(&topology, &mut decision)?;
         let epoch = self.revise_group(&before.info, &member, &topology, &mut decision, turn);
-        let (target_epoch, target) = self.assign(&member, epoch, &layout, &mut decision, turn);
+        let (target_epoch, target) = self.assign(&member, epoch, &topology, &layout, &mut decision, turn);
         if !before.current.is_reconciled_to(target_epoch) {
             member.current = group.reconcile(&member, known.replaced.as_ref(), target_epoch, target, claimed)?;
             decision.write(group.members.record_step(&before.current, &member, turn));
@@ -189,6 +196,7 @@ impl StreamsHeartbeat<'_> {
         &self,
         member: &StreamsMember,
         epoch: i32,
+        topology: &StreamsTopology,
         layout: &TaskLayout,
         decision: &mut StreamsDecision,
         turn: &mut GroupTurn<'_>,
@@ -204,7 +212,7 @@ impl StreamsHeartbeat<'_> {
             return (members.target_epoch(), members.target_of(member));
         }
         let change = MemberChange { updated: Some(member), gone: decision.replaced.as_slice() };
-        let offsets = self.request.task_offsets.as_deref().map(task_offsets);
+        let offsets = self.request.task_offsets.as_deref().map(|offsets| task_offsets(offsets, topology, layout));
         let mut target = self.group.assign(epoch, change, offsets.as_ref(), layout, self.settings, turn);
         let own = target.take(&member.id);
         decision.write(target.records);

@@ -16,8 +16,8 @@ use odradek_wire::streams_group_topology_value::{Subtopology, TopicInfo};
 use crate::group::records::StreamsTopology;
 use crate::group::topics::GroupTopics;
 
-/// Bounds the work of the assignor. The assignment of more tasks would not fit into a batch of the default size.
-const TASKS_MAX: i64 = 100_000;
+/// Bounds the work of the assignor. A member's record with many more tasks would not fit into a batch of the default size.
+pub(super) const TASKS_MAX: i64 = 100_000;
 
 /// Names in a status; further ones are counted.
 const NAMES_MAX: usize = 3;
@@ -66,6 +66,12 @@ impl StreamsTopology {
 
     fn source_topics(&self) -> impl Iterator<Item = &str> {
         self.subtopologies.values().flat_map(|one| &one.source_topics).map(Str::as_str)
+    }
+
+    /// All topics that the topology names.
+    pub(super) fn topic_names(&self) -> impl Iterator<Item = &str> {
+        let sinks = self.subtopologies.values().flat_map(|one| &one.repartition_sink_topics).map(Str::as_str);
+        self.source_topics().chain(sinks).chain(self.internal_topics().map(|topic| &*topic.name))
     }
 
     /// A hash of everything in the metadata that the layout depends on.

@@ -158,11 +158,15 @@ impl StreamsGroup {
         &mut self,
         request: &StreamsGroupHeartbeatRequest,
         response: &StreamsGroupHeartbeatResponse,
+        topics: &GroupTopics,
     ) {
         self.endpoint_epoch = response.endpoint_information_epoch;
         self.note_shutdown(request);
-        if request.task_offsets.is_some() || request.task_end_offsets.is_some() {
-            self.progress.entry(request.member_id.as_str().into()).or_default().update(request);
+        if (request.task_offsets.is_some() || request.task_end_offsets.is_some())
+            && let Some(topology) = &self.topology
+        {
+            let layout = topology.layout(topics).unwrap_or_default();
+            self.progress.entry(request.member_id.as_str().into()).or_default().update(request, topology, &layout);
         }
     }
 

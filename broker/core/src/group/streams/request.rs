@@ -7,11 +7,15 @@ use odradek_common::ErrorCode;
 use odradek_wire::streams_group_heartbeat_request::{Subtopology, TaskOffset, TopicInfo, Topology};
 use odradek_wire::{Str, StreamsGroupHeartbeatRequest, streams_group_topology_value as stored};
 
+use super::layout::{TASKS_MAX, TaskLayout};
 use crate::group::consumer::check_names;
 use crate::group::messages::{GroupClient, GroupRefusal};
 use crate::group::records::{
     AWAY_EPOCH, MemberInfo, Partitions, StreamsTopology, TaskSet, partitions_of, tasks_with_roles,
 };
+
+/// The offsets that are kept of a member while the topology has no tasks.
+const UNCHECKED_OFFSETS_MAX: usize = 1_000;
 
 pub(in crate::group) fn check_heartbeat(request: &StreamsGroupHeartbeatRequest) -> Result<(), GroupRefusal> {
     let invalid = |what: &str| Err(GroupRefusal::new(ErrorCode::InvalidRequest, what));
@@ -19,6 +23,10 @@ pub(in crate::group) fn check_heartbeat(request: &StreamsGroupHeartbeatRequest) 
         return invalid("Regular expressions for source topics are not supported yet.");
     }
     check_names(Some(&request.member_id), &request.group_id, request.instance_id.as_ref(), request.rack_id.as_ref())?;
+    if [&request.task_offsets, &request.task_end_offsets].into_iter().flatten().any(|all| all.len() as i64 > TASKS_MAX)
+    {
+        return invalid(&format!("A heartbeat has the offsets of at most {TASKS_MAX} tasks."));
+    }
     let lists =
         [("Active", &request.active_tasks), ("Standby", &request.standby_tasks), ("Warmup", &request.warmup_tasks)];
     match request.member_epoch {
@@ -136,8 +144,14 @@ pub(super) fn update_info(info: &mut MemberInfo, client: &GroupClient, request: 
 /// For each task, by subtopology and number: the sum of offsets in its changelogs.
 pub(super) type TaskOffsets = BTreeMap<(Arc<str>, i32), i64>;
 
-pub(super) fn task_offsets(offsets: &[TaskOffset]) -> TaskOffsets {
-    offsets.iter().map(|one| ((one.subtopology_id.as_str().into(), one.partition), one.offset)).collect()
+/// Leaves out tasks that do not exist, so that a member's offsets are bounded by its topology. `layout` is empty until that is ready.
+pub(super) fn task_offsets(offsets: &[TaskOffset], topology: &StreamsTopology, layout: &TaskLayout) -> TaskOffsets {
+    let existing = offsets.iter().filter_map(|one| {
+        let (id, _) = topology.subtopologies.get_key_value(one.subtopology_id.as_str())?;
+        let count = layout.get(id).map_or(i32::MAX, |tasks| tasks.count);
+        (0..count).contains(&one.partition).then(|| ((id.clone(), one.partition), one.offset))
+    });
+    existing.take(if layout.is_empty() { UNCHECKED_OFFSETS_MAX } else { usize::MAX }).collect()
 }
 
 /// How far the local state of a member has come.
@@ -148,12 +162,12 @@ pub(super) struct TaskProgress {
 }
 
 impl TaskProgress {
-    pub fn update(&mut self, request: &StreamsGroupHeartbeatRequest) {
+    pub fn update(&mut self, request: &StreamsGroupHeartbeatRequest, topology: &StreamsTopology, layout: &TaskLayout) {
         if let Some(offsets) = &request.task_offsets {
-            self.offsets = task_offsets(offsets);
+            self.offsets = task_offsets(offsets, topology, layout);
         }
         if let Some(offsets) = &request.task_end_offsets {
-            self.end_offsets = task_offsets(offsets);
+            self.end_offsets = task_offsets(offsets, topology, layout);
         }
     }
 }

@@ -183,6 +183,55 @@ pub(super) fn check(own: &GroupShard, loaded: &GroupShard) {
     }
 }
 
+#[test]
+fn the_largest_topology_is_assigned_in_batches_that_a_log_accepts() {
+    let mut bench = Bench::new();
+    for line in [
+        "topic t 50000",
+        "topic c 50000",
+        "config streams.initial.rebalance.delay.ms 0",
+        "config streams.assignment.interval.ms 0",
+        "streams join a t,$c/t",
+    ] {
+        bench.run(line);
+    }
+    assert_eq!(
+        bench.runtime.shard().streams_groups()["g"].members.members().flat_map(|it| it.current.held()).count(),
+        100_000
+    );
+    let largest = bench.log.batches.iter().map(Bytes::len).max();
+    assert!(largest <= Some(1 << 20), "{largest:?}");
+}
+
+#[test]
+fn only_the_offsets_of_existing_tasks_are_kept() {
+    let mut bench = Bench::new();
+    ["topic t 2", "streams join a t"].into_iter().for_each(|line| bench.run(line));
+    let mut report = |tasks: Vec<(&str, i32)>| {
+        let words = Words::of("streams join a t");
+        let offset = |(id, partition): (&str, i32)| sent::TaskOffset {
+            subtopology_id: id.into(),
+            partition,
+            ..Default::default()
+        };
+        let task_offsets = Some(tasks.into_iter().map(offset).collect());
+        let request = Box::new(StreamsGroupHeartbeatRequest { task_offsets, ..heartbeat(&words, 0, Some("-")) });
+        bench.request(GroupRequest::Streams(
+            "g".into(),
+            Arc::new(bench.image.clone()),
+            StreamsRequest::Heartbeat(words.client(), request),
+        ));
+        if let Some(GroupResponse::Refused(refusal)) = bench.last.take() {
+            return Err(refusal.code);
+        }
+        bench.run_streams(&Words::of("streams describe"));
+        let Some(GroupResponse::StreamsDescribe(group)) = bench.last.take() else { panic!("no description") };
+        Ok(Vec::from_iter(group.members[0].task_offsets.iter().map(|one| one.partition)))
+    };
+    assert_eq!(report(vec![("0", 1), ("0", 2), ("0", -1), ("other", 0)]), Ok(vec![1]));
+    assert_eq!(report(vec![("0", 0); 100_001]), Err(ErrorCode::InvalidRequest));
+}
+
 /// What a member has learned from the responses that reached it.
 #[derive(Clone, Default, Debug)]
 struct StreamsThread {

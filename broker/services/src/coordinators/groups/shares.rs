@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use odradek_broker_core::group::{GroupRequest, GroupResponse, GroupShard, ShareRequest, ShareStateWork};
 use odradek_broker_core::share_state::ShareKey;
-use odradek_common::{ApiError, ErrorCode, Offset, PartitionIndex, TopicId, TopicIdPartition};
+use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicId, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::features::SHARE_VERSION;
 use odradek_metadata::mirrors::MirrorId;
@@ -19,16 +19,16 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use super::{GroupCoordinators, accepted};
-use crate::coordinators::ShareStates;
 use crate::coordinators::counters::CoordinatorPhase;
 use crate::coordinators::driver::{CoordinatorReply, Driver, EffectSink};
+use crate::coordinators::{ShareStart, ShareStates};
 
 impl GroupCoordinators {
     /// Sets the start offsets of a share group without members. Returns a result for each, in order.
     pub async fn alter_share_offsets(
         &self,
         group: &str,
-        offsets: Vec<(TopicIdPartition, Offset)>,
+        offsets: Vec<(TopicIdPartition, ShareStart)>,
         mirror: Option<MirrorId>,
     ) -> Result<Vec<Result<(), ApiError>>, ApiError> {
         let worker = self.worker(group).await?;
@@ -39,9 +39,9 @@ impl GroupCoordinators {
         };
         let GroupResponse::ShareAltering { epoch } = worker.ask(request).await? else { return Err(unexpected()) };
         let results =
-            join_all(offsets.iter().map(|(partition, start)| worker.replace(*partition, epoch, *start))).await;
+            join_all(offsets.iter().map(|(partition, start)| worker.replace(*partition, epoch, start.clone()))).await;
         let replaced = offsets.iter().zip(&results).filter(|(_, result)| result.is_ok());
-        let create = replaced.map(|((partition, start), _)| (*partition, Some(*start))).collect();
+        let create = replaced.map(|((partition, start), _)| (*partition, Some(start.offset))).collect();
         worker.ask(ShareRequest::Completed(ShareStateWork { create, ..ShareStateWork::default() })).await?;
         Ok(results)
     }
@@ -108,6 +108,13 @@ impl GroupCoordinators {
             });
         }
         keys
+    }
+
+    pub fn is_share_in_use(&self, group: &str, now_ms: i64) -> bool {
+        let Ok(driver) = self.led.driver(group) else { return false };
+        let mut is_in_use = false;
+        driver.inspect(|shard| is_in_use = shard.share_groups().get(group).is_some_and(|own| own.is_in_use(now_ms)));
+        is_in_use
     }
 
     /// Waits until no other task works for the group.
@@ -226,7 +233,7 @@ impl ShareStateWorker {
     }
 
     /// The state's epoch always rises, which fences a leader that still has the former state.
-    async fn replace(&self, partition: TopicIdPartition, group_epoch: i32, start: Offset) -> Result<(), ApiError> {
+    async fn replace(&self, partition: TopicIdPartition, group_epoch: i32, start: ShareStart) -> Result<(), ApiError> {
         let key = self.key(partition);
         let former = self.keeper.states.summary(&key).await?;
         self.keeper.states.initialize(&key, group_epoch.max(former.state_epoch.saturating_add(1)), start).await

@@ -61,7 +61,7 @@ impl ShareStateOutbox {
             ShareStateOperation::Read(_) => Self::enqueue::<ReadShareGroupStateRequest>,
             ShareStateOperation::Write(_) => Self::enqueue::<WriteShareGroupStateRequest>,
             ShareStateOperation::Delete => Self::enqueue::<DeleteShareGroupStateRequest>,
-            ShareStateOperation::Summary => Self::enqueue::<ReadShareGroupStateSummaryRequest>,
+            ShareStateOperation::Summary { .. } => Self::enqueue::<ReadShareGroupStateSummaryRequest>,
         };
         let result = enqueue(self, broker, key, operation).await;
         result.unwrap_or_else(|_| Err(unavailable(format!("the response of broker {broker} lacks the partition"))))

@@ -6,10 +6,10 @@
 
 use odradek_broker_core::share_state::{
     DeliveryState, ShareStateOperation, ShareStateReply, ShareStateResult, ShareStateSummary, ShareStateWrite,
-    StateRange,
+    StateRange, finished_of_fields, settled_fields, settled_of_fields,
 };
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
-use odradek_wire::{Request, own};
+use odradek_wire::{RawTaggedField, Request, own};
 
 pub trait ShareStateApi: Request<Response: Send> + Send + Sync + 'static {
     /// The operations must be those of this API.
@@ -65,6 +65,10 @@ fn range(first: i64, last: i64, state: i8, delivery_count: i16) -> Result<StateR
         ApiError::new(ErrorCode::InvalidRequest, message)
     })?;
     Ok(StateRange { first: Offset(first), last: Offset(last), state, delivery_count })
+}
+
+fn flag(tag: u32, is_set: bool) -> Vec<RawTaggedField> {
+    Vec::from_iter(is_set.then(|| own::numbers_field(tag, [])))
 }
 
 /// Implements an API from the four conversions of one partition.
@@ -142,14 +146,15 @@ macro_rules! state_api {
 
 state_api! {
     InitializeShareGroupStateRequest in initialize_share_group_state_request, initialize_share_group_state_response;
-    request: ShareStateOperation::Initialize { state_epoch: epoch, start_offset, keeps_existing } => {
+    request: ShareStateOperation::Initialize { state_epoch: epoch, start_offset, finished, keeps_existing } => {
         state_epoch: epoch,
         start_offset: start_offset.0,
-        unknown_tagged_fields: Vec::from_iter(keeps_existing.then(|| own::numbers_field(own::SHARE_STATE_IF_ABSENT, []))),
+        unknown_tagged_fields: [flag(own::SHARE_STATE_IF_ABSENT, keeps_existing), settled_fields(&finished)].concat(),
     };
     operation: asked => Ok(ShareStateOperation::Initialize {
         state_epoch: asked.state_epoch,
         start_offset: Offset(asked.start_offset),
+        finished: finished_of_fields(&asked.unknown_tagged_fields),
         keeps_existing: own::field(&asked.unknown_tagged_fields, own::SHARE_STATE_IF_ABSENT).is_some(),
     });
     response: _ => {};
@@ -205,13 +210,16 @@ state_api! {
 
 state_api! {
     ReadShareGroupStateSummaryRequest in read_share_group_state_summary_request, read_share_group_state_summary_response;
-    request: ShareStateOperation::Summary => {};
-    operation: _ => Ok(ShareStateOperation::Summary);
+    request: ShareStateOperation::Summary { with_settled } => { unknown_tagged_fields: flag(own::SHARE_FINISHED, with_settled) };
+    operation: asked => Ok(ShareStateOperation::Summary {
+        with_settled: own::field(&asked.unknown_tagged_fields, own::SHARE_FINISHED).is_some(),
+    });
     response: reply => {
         state_epoch: reply.summary.state_epoch,
         leader_epoch: reply.summary.leader_epoch.0,
         start_offset: reply.summary.start_offset.0,
         delivery_complete_count: reply.summary.delivery_complete_count,
+        unknown_tagged_fields: settled_fields(&reply.ranges),
     };
     reply: result => ShareStateReply {
         summary: ShareStateSummary {
@@ -220,6 +228,6 @@ state_api! {
             start_offset: Offset(result.start_offset),
             delivery_complete_count: result.delivery_complete_count,
         },
-        ranges: Vec::new(),
+        ranges: settled_of_fields(&result.unknown_tagged_fields),
     };
 }

@@ -14,7 +14,9 @@ use odradek_proto::admin::{DescribeGroupResponse, GroupMember, GroupOffset};
 use super::reasons::{predicate, remedy, why};
 use super::removal::{DeleteGroup, DeleteOffsets, RemoveMember};
 use super::reset::ResetOffsets;
-use super::{findings, group_error, group_name, journal, member_name, offset_title, settings, topology};
+use super::{
+    findings, group_error, group_name, journal, letters, member_name, offset_title, queue, settings, topology,
+};
 use crate::history::{SeriesMeasure, SeriesSubject};
 use crate::pages::charts::SubjectCharts;
 use crate::pages::timeline::{self, ChangeSubject};
@@ -46,6 +48,11 @@ pub async fn show(v: &Visit) -> PageResult {
         (next_step(v, group, &lag, late_ms))
         (charts(v, group, lag.verdict(late_ms) == HealthVerdict::Bad).await)
         (partitions(v, group, &survey.watches[name], late_ms))
+        @if lag.is_share {
+            (queue::deliveries(v, &lag))
+            (letters::section(v, name).await)
+            (queue::delayed(v, group).await)
+        }
         (members(v, group))
         (topology::section(v, &mut brokers, group).await)
         (settings::section(v, &mut brokers, group).await)

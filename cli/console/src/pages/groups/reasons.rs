@@ -1,6 +1,7 @@
 //! "Why is it late?": the findings of `insight::lag` as sentences in the reader's language.
 
 use odradek_client::insight::lag::{DoubtCause, GroupLag, LagDoubt, LagReason, RecordLoss};
+use odradek_client::insight::queue::{QueueEvent, QueueTotals};
 
 use crate::prelude::*;
 
@@ -9,6 +10,17 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
     if let Some(loss) = &lag.loss {
         let records = v.counted(loss.records, "record", "条记录");
         return tr!(v, "has lost {records} that it had not read", "丢失了 {records}，它们尚未被读取");
+    }
+    match lag.queue.filter(|_| matches!(lag.reason, LagReason::CaughtUp | LagReason::Reading)) {
+        Some(QueueTotals { lost: lost @ 1.., .. }) => {
+            let records = v.counted(lost, "record", "条记录");
+            return tr!(v, "has lost {records} that it had not finished", "丢失了 {records}，它们尚未处理完");
+        }
+        Some(QueueTotals { dropped: dropped @ 1.., .. }) => {
+            let records = v.counted(dropped, "record", "条记录");
+            return tr!(v, "has dropped {records}", "丢弃了 {records}");
+        }
+        _ => {}
     }
     let cause = match &lag.reason {
         LagReason::CaughtUp if lag.delayed.is_some() => {
@@ -40,6 +52,9 @@ pub(super) fn predicate(v: &Reader, lag: &GroupLag) -> String {
         LagReason::RebalanceLoop { .. } => v.t(" because it rebalances again and again", "，因为它在反复再均衡"),
         LagReason::Unassigned => v.t(" on a topic that no member reads", "，所涉主题没有成员在读"),
         LagReason::OpenTransaction(_) => v.t(" because a transaction is open", "，因为有事务尚未结束"),
+        LagReason::Held { .. } => v.t(" because dead letters cannot be written", "，因为死信无法写入"),
+        LagReason::LocksExpire { .. } => v.t(" because locks expire", "，因为记录锁不断过期"),
+        LagReason::Redelivered { .. } => v.t(" because deliveries fail", "，因为投递失败"),
         LagReason::SlowMember { .. } => v.t(" because one member is slow", "，因为有一个成员很慢"),
         LagReason::BusyMember { .. } => {
             v.t(" because one member receives most records", "，因为大部分记录都落在一个成员上")
@@ -72,7 +87,38 @@ pub fn why(v: &Reader, lag: &GroupLag) -> String {
     let sentences = sentences.into_iter().flatten().chain(Some(reason(v, lag)).filter(|text| !text.is_empty()));
     let delayed = lag.delayed.map(|records| v.counted(records, "record is|records are", "条记录"));
     let delayed = delayed.map(|records| tr!(v, "{records} not due yet.", "{records}尚未到期。"));
-    sentences.chain(delayed).collect::<Vec<_>>().join(v.t(" ", ""))
+    let events = lag.queue.iter().flat_map(|queue| queue.events(&lag.reason)).map(|it| event(v, it));
+    sentences.chain(delayed).chain(events).collect::<Vec<_>>().join(v.t(" ", ""))
+}
+
+fn event(v: &Reader, event: QueueEvent) -> String {
+    let records = |count: i64| v.counted(count, "record was|records were", "条记录");
+    match event {
+        QueueEvent::Lost(count) => {
+            let records = records(count);
+            tr!(v, "In the last hour, {records} deleted unfinished.", "最近一小时有 {records}在处理完之前被删除。")
+        }
+        QueueEvent::Dropped(count) => {
+            let records = records(count);
+            tr!(
+                v,
+                "In the last hour, {records} dropped without a dead letter.",
+                "最近一小时有 {records}被丢弃，且没有死信。"
+            )
+        }
+        QueueEvent::Letters(count) => {
+            let letters = v.counted(count, "dead letter was|dead letters were", "条死信");
+            tr!(v, "In the last 10 minutes, {letters} written.", "最近 10 分钟写入了 {letters}。")
+        }
+        QueueEvent::Expired(count) => {
+            let locks = v.counted(count, "lock", "个记录锁");
+            tr!(v, "In the last 10 minutes, {locks} expired.", "最近 10 分钟有 {locks}过期。")
+        }
+        QueueEvent::Retried(count) => {
+            let records = records(count);
+            tr!(v, "In the last 10 minutes, {records} retried.", "最近 10 分钟有 {records}被重试。")
+        }
+    }
 }
 
 fn loss(v: &Reader, loss: &RecordLoss) -> String {
@@ -228,6 +274,19 @@ fn reason(v: &Reader, lag: &GroupLag) -> String {
                 "该组停在 {topic} 的位移 {offset}，等待 {owner} 的事务结束{age}。"
             )
         }
+        LagReason::Held { records } => {
+            let records = v.counted(*records, "record is|records are", "条记录");
+            tr!(v, "{records} held until dead letters can be written.", "{records}被保留，直到死信可以写入。")
+        }
+        LagReason::LocksExpire { locks } => event(v, QueueEvent::Expired(*locks)),
+        LagReason::Redelivered { records } => {
+            let records = v.counted(*records, "record", "条记录");
+            tr!(
+                v,
+                "The members have failed at {records}, which the group delivers again.",
+                "成员处理 {records}失败，该组会再次投递。"
+            )
+        }
         _ => speed(v, &lag.reason),
     }
 }
@@ -300,6 +359,27 @@ pub(super) fn remedy(v: &Reader, lag: &GroupLag) -> Option<(&'static str, &'stat
         LagReason::TooSlow { .. } | LagReason::Behind { .. } if lag.is_share => v.t(
             ("Add consumers, or make them faster", "A share group can use more members than partitions."),
             ("增加消费者，或提高其速度", "共享组的成员数可以多于分区数。"),
+        ),
+        LagReason::Held { .. } => v.t(
+            (
+                "Let the brokers write the dead letters",
+                "The overview and odradek status name the cause and its remedy.",
+            ),
+            ("让 Broker 能够写入死信", "概览页和 odradek status 会给出原因和处理方法。"),
+        ),
+        LagReason::LocksExpire { .. } => v.t(
+            (
+                "Raise share.record.lock.duration.ms, or renew the locks",
+                "Members that fetch fewer records at once also finish sooner.",
+            ),
+            ("调高 share.record.lock.duration.ms，或为记录锁续期", "成员每次拉取更少的记录也能更快完成。"),
+        ),
+        LagReason::Redelivered { .. } => v.t(
+            (
+                "Read the members' logs for their failures",
+                "With odradek.share.retry.backoff.ms, an outage does not use up the deliveries.",
+            ),
+            ("查看成员的日志，找出失败原因", "设置 odradek.share.retry.backoff.ms 后，短暂故障不会耗尽投递次数。"),
         ),
         LagReason::NotReady => v.t(
             (

@@ -1,5 +1,6 @@
 //! Deletes a group or its offsets of one topic, and removes a member.
 
+use odradek_client::backlog::Backlog;
 use odradek_client::cluster::groups;
 use odradek_client::insight::lag::{longest_ms, total_delayed, total_records};
 use odradek_client::relay::groups::SHARE;
@@ -7,7 +8,7 @@ use odradek_proto::admin::{
     DeleteOffsetsRequest, DescribeGroupResponse, GroupOffset, RemoveGroupMembersRequest, TopicPartitions,
 };
 
-use super::{describe, member_name, reset_config, topics_of};
+use super::{describe, member_name, queue, reset_config, topics_of};
 use crate::prelude::*;
 
 /// Adds the effect of losing these offsets, and the way to save them.
@@ -52,6 +53,18 @@ fn with_lost_offsets<P>(v: &Visit, mut preview: Preview<P>, group: &DescribeGrou
         { "位移不会被保留。可先用此命令导出为 CSV：" code { (export) } }))
 }
 
+/// The effect on the records that a share group has not finished in the topics of these offsets.
+async fn unfinished(v: &Visit, group: &DescribeGroupResponse) -> PageResult<Option<ActionEffect>> {
+    if group.r#type != SHARE {
+        return Ok(None);
+    }
+    let topics = topics_of(group);
+    let counts =
+        Backlog::count(&v.cluster().await?, &group.group, |at| topics.contains(&at.topic.as_str()).then_some(i64::MAX))
+            .await;
+    Ok(queue::discarded(v, &group.group, counts))
+}
+
 fn positions(offsets: &[GroupOffset]) -> Vec<(String, i32, Option<i64>)> {
     offsets.iter().map(|one| (one.topic.clone(), one.partition, one.committed)).collect()
 }
@@ -75,7 +88,9 @@ impl Action for DeleteGroup {
         let shown = ui::name(&group.group);
         let headline = say!(v, { "Delete the group "(shown) }, { "删除消费组 "(shown) });
         let preview = Preview::new(name.to_owned(), headline, format!("group {name}"));
+        let unfinished = unfinished(v, &group).await?;
         let preview = with_lost_offsets(v, preview, &group)
+            .effects(unfinished)
             .command(v.console.command_on(&["group", "delete"], &[name], &[]))
             .facts(positions(&group.offsets))
             .destructive(name)
@@ -145,7 +160,9 @@ impl Action for DeleteOffsets {
         let headline =
             say!(v, { "Delete the offsets of " (shown) " in " (of) }, { "删除 " (shown) " 在 " (of) " 上的位移" });
         let preview = Preview::new(request, headline, format!("group {name}: topic {topic}"));
+        let unfinished = unfinished(v, &group).await?;
         let preview = with_lost_offsets(v, preview, &group)
+            .effects(unfinished)
             .command(v.console.command_on(&["group", "delete-offsets"], &[name], &[&format!("--topic={topic}")]))
             .facts(positions(&group.offsets))
             .destructive(name)

@@ -1,9 +1,11 @@
 //! Resets the offsets of a group. The preview counts the records and the time that the group skips or reads again, and the
 //! confirmation commits exactly the previewed offsets.
 
+use odradek_client::backlog::Backlog;
 use odradek_client::error::ErrorKind;
 use odradek_client::relay::groups::SHARE;
 use odradek_client::reset::{OffsetMove, RecordStretch, ResetPreview, SHARE_RESET_NOTE};
+use odradek_common::TopicPartition;
 use odradek_proto::admin::{OffsetReset, ResetKind};
 
 use super::{describe, offset_title, reset_config, topics_of};
@@ -93,7 +95,15 @@ impl Action for ResetOffsets {
         let flags: Vec<&str> = [&selection].into_iter().chain(&position.flags).map(String::as_str).collect();
         let audit = format!("group {name}: {}; {} partitions", flags.join(" "), plan.changes().count());
         let before = Vec::from_iter(plan.moves.iter().map(|one| (one.topic_id, one.partition, one.old_offset)));
+        let mut unfinished = None;
+        if plan.is_share {
+            let new_offset = |at: &TopicPartition| {
+                plan.moves.iter().find(|one| one.topic == at.topic && one.partition == at.partition.0)?.new_offset
+            };
+            unfinished = super::queue::discarded(v, name, Backlog::count(&v.cluster().await?, name, new_offset).await);
+        }
         let preview = with_moves(v, Preview::new(plan.clone(), headline, audit), &plan)
+            .effects(unfinished)
             .undo(undo_note(v).await)
             .command(v.console.command_on(&["group", "reset-offsets"], &[name], &[&flags[..], &["--execute"]].concat()))
             .facts(before)

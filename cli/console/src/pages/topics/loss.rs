@@ -5,11 +5,15 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::lag::LagSurvey;
 use odradek_client::cluster::topics::logs::{self, TopicOffsets};
+use odradek_client::relay::groups::SHARE;
+use odradek_common::TopicPartition;
 use odradek_proto::admin::{DescribeGroupResponse, GroupOffset, OffsetPosition};
 
 use super::selection::TopicSelection;
+use crate::pages::groups::queue::discarded;
 use crate::prelude::*;
 use crate::watch::{ClusterPart, TopicSummary};
 
@@ -67,10 +71,7 @@ impl PartitionCut {
             Some(age_ms) => (lag_ms.max(0) as u64).saturating_sub(age_ms),
             None => share(lag_ms.max(0) as u64, lost, (self.end - next) as u64),
         });
-        // A share group has finished some records behind its offset.
-        let unfinished =
-            offset.lag.zip(offset.log_end).map(|(lag, end)| lag + offset.delayed() + (self.end - end).max(0));
-        Some((unfinished.map_or(lost, |records| lost.min(records.max(0) as u64)), span))
+        Some((lost, span))
     }
 }
 
@@ -85,6 +86,8 @@ pub struct RecordLoss {
     bytes: Option<u64>,
     /// The longest time first.
     unread: Vec<UnreadRecords>,
+    /// Those of share groups, which are not in `unread`.
+    unfinished: Vec<(String, UnfinishedCounts)>,
     /// The partitions whose leaders did not respond.
     pub unknown_partitions: usize,
     has_unknown_groups: bool,
@@ -132,7 +135,13 @@ impl RecordLoss {
             if groups.is_empty() { None } else { LagSurvey::read(&mut from.brokers, &groups, None).await.ok() };
         let described: Vec<_> = groups.iter().filter_map(|group| survey.as_ref()?.description(group)).collect();
         let has_unknown_groups = described.len() < groups.len() || !from.snapshot.is_fresh(ClusterPart::Groups);
-        Ok(Self { unknown_partitions, has_unknown_groups, ..Self::of(&cuts, &described) })
+        let (queues, others): (Vec<_>, Vec<_>) = described.into_iter().partition(|group| group.r#type == SHARE);
+        let first_kept = |at: &TopicPartition| Some(cuts.get(&(at.topic.clone(), at.partition.0))?.first_kept);
+        let mut unfinished = Vec::new();
+        for queue in queues {
+            unfinished.push((queue.group.clone(), Backlog::count(&v.cluster().await?, &queue.group, first_kept).await));
+        }
+        Ok(Self { unknown_partitions, has_unknown_groups, unfinished, ..Self::of(&cuts, &others) })
     }
 
     fn of(cuts: &BTreeMap<(String, i32), PartitionCut>, groups: &[&DescribeGroupResponse]) -> Self {
@@ -161,6 +170,7 @@ impl RecordLoss {
             });
             effects.push(ActionEffect::bad(v.t("unread", "未读"), text));
         }
+        effects.extend(self.unfinished.iter().filter_map(|(group, counts)| discarded(v, group, *counts)));
         effects.extend(self.amount(v, is_upper_limit));
         if self.unknown_partitions > 0 {
             let count = v.counted(self.unknown_partitions, "partition", "个分区");

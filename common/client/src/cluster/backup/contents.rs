@@ -153,6 +153,9 @@ pub struct OffsetEntry {
     /// Only in the object store: the offset at the header's `safe_at`, if it was lower.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safe_offset: Option<i64>,
+    /// The ranges behind `offset` that a share group has finished, each as its first offset and the one behind its last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub finished: Vec<(i64, i64)>,
 }
 
 /// The numbers of items, as commands report them.
@@ -240,11 +243,14 @@ impl ClusterContents {
 
     pub(super) fn add_offsets(&mut self, offsets: Vec<TopicOffsets>) {
         let topics: BTreeMap<&str, &TopicEntry> = self.topics.iter().map(|topic| (topic.id.as_str(), topic)).collect();
-        for TopicOffsets { group, is_share, topic_id, partitions, .. } in offsets {
+        for TopicOffsets { group, is_share, topic_id, partitions, finished, .. } in offsets {
             let Some(topic) = topics.get(topic_id.to_string().as_str()) else { continue };
             let partitions = partitions.into_iter().filter(|(partition, _)| topic.has_partition(*partition));
             let partitions: Vec<_> = partitions
-                .map(|(partition, (offset, metadata))| OffsetEntry { partition, offset, metadata, safe_offset: None })
+                .map(|(partition, (offset, metadata))| {
+                    let finished = finished.get(&partition).into_iter().flatten().map(|range| (range.start, range.end));
+                    OffsetEntry { partition, offset, metadata, safe_offset: None, finished: finished.collect() }
+                })
                 .collect();
             if !partitions.is_empty() {
                 self.offsets.push(OffsetsEntry {

@@ -89,7 +89,10 @@ pub async fn restore(
     warn: impl Fn(&str),
 ) -> Result<RestoreOutcome, ClientError> {
     if options.zero_offsets {
-        saved.offsets.iter_mut().flat_map(|entry| &mut entry.partitions).for_each(|one| one.offset = 0);
+        saved.offsets.iter_mut().flat_map(|entry| &mut entry.partitions).for_each(|one| {
+            one.offset = 0;
+            one.finished.clear();
+        });
     }
     let is_unknown = |pattern: &&String| !saved.offsets.iter().any(|entry| matches_pattern(pattern, &entry.group));
     if let Some(pattern) = options.rewind.iter().filter(|pattern| *pattern != "*").find(is_unknown) {
@@ -278,6 +281,9 @@ impl ClusterRestorer {
                     .partitions
                     .iter()
                     .map(|one| (one.partition, (one.offset, one.metadata.clone())))
+                    .collect(),
+                finished: (entry.partitions.iter())
+                    .map(|one| (one.partition, one.finished.iter().map(|(start, end)| *start..*end).collect()))
                     .collect(),
             });
             let offsets: Vec<_> = offsets.collect();

@@ -124,7 +124,13 @@ mod tests {
             is_share: false,
             topic: "inputs".to_owned(),
             topic_id: "inputs".to_owned(),
-            partitions: vec![OffsetEntry { partition: 0, offset: done, metadata: String::new(), safe_offset: None }],
+            partitions: vec![OffsetEntry {
+                partition: 0,
+                offset: done,
+                metadata: String::new(),
+                safe_offset: None,
+                finished: Vec::new(),
+            }],
         };
         ClusterContents { topics: vec![outputs], offsets: vec![offsets], ..Default::default() }
     }

@@ -1,8 +1,9 @@
-//! Reads and writes the committed offsets of all groups, and the start offsets of share groups, for a backup.
+//! Reads and writes the committed offsets of all groups, and the start offsets and finished ranges of share groups, for a backup.
 //!
 //! Topics are named by their ids, so that no offset passes from a deleted topic to a new one of the same name.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use futures::future::join_all;
 use odradek_common::ApiError;
@@ -11,7 +12,7 @@ use odradek_proto::admin::{GroupListing, ListGroupsRequest};
 use odradek_wire::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseTopic;
 use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_response::OffsetFetchResponseGroup;
-use odradek_wire::{OffsetCommitRequest, Str};
+use odradek_wire::{OffsetCommitRequest, Str, own};
 
 use super::survey::ask_committed;
 use super::{SHARE, group_error, list_groups, share};
@@ -26,6 +27,8 @@ const GROUPS_AT_ONCE: usize = 100;
 const COMMIT_BYTES_MAX: usize = 256 << 10;
 /// The size of an offset's record without its texts, rounded up.
 const OFFSET_BYTES: usize = 80;
+/// The finished ranges in one request, unless one partition has more.
+const RANGES_AT_ONCE: usize = 100_000;
 
 /// The committed offsets of one group in one topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub struct TopicOffsets {
     pub topic_id: TopicId,
     /// The offset and its text, by partition.
     pub partitions: BTreeMap<i32, (i64, String)>,
+    /// The offsets behind its start offsets that a share group has finished, by partition.
+    pub finished: BTreeMap<i32, Vec<Range<i64>>>,
 }
 
 /// The offsets of all groups, with a few requests to each coordinator.
@@ -93,7 +98,8 @@ async fn read_batch(relay: &Relay, peer: &Peer, batch: &[GroupListing]) -> Resul
         let chosen = batch.iter().filter(|one| one.r#type.eq_ignore_ascii_case(SHARE) == is_share);
         Vec::from_iter(chosen.map(|one| one.group.as_str()))
     });
-    let mut starts = share::ask_offsets(relay, peer, &shared).await.map_err(|silent| unavailable(silent.message))?;
+    let mut starts =
+        share::ask_offsets(relay, peer, &shared, true).await.map_err(|silent| unavailable(silent.message))?;
     let response =
         ask_committed(relay, peer, TOPIC_IDS, &others).await.map_err(|silent| unavailable(silent.message))?;
     let fetched: BTreeMap<&str, _> = response.groups.iter().map(|group| (group.group_id.as_str(), group)).collect();
@@ -109,12 +115,17 @@ async fn read_batch(relay: &Relay, peer: &Peer, batch: &[GroupListing]) -> Resul
 
 fn starts_in(group: &str, topic: &DescribeShareGroupOffsetsResponseTopic) -> TopicOffsets {
     let starts = topic.partitions.iter().map(|one| (one.partition_index, (one.start_offset, String::new())));
+    let finished = topic
+        .partitions
+        .iter()
+        .map(|one| (one.partition_index, own::ranges(&one.unknown_tagged_fields, own::SHARE_FINISHED)));
     TopicOffsets {
         group: group.to_owned(),
         is_share: true,
         topic: topic.topic_name.to_string(),
         topic_id: topic.topic_id,
         partitions: starts.collect(),
+        finished: finished.collect(),
     }
 }
 
@@ -138,6 +149,7 @@ fn offsets_of(relay: &Relay, group: &str, fetched: &OffsetFetchResponseGroup) ->
             topic: name,
             topic_id,
             partitions: committed.collect(),
+            finished: BTreeMap::new(),
         })
     });
     Ok(topics.collect())
@@ -159,15 +171,19 @@ pub async fn write_offsets(relay: &Relay, offsets: &[TopicOffsets]) -> Result<()
 }
 
 async fn set_starts(relay: &Relay, of_group: &[TopicOffsets]) -> Result<(), ApiError> {
-    for TopicOffsets { group, topic, partitions, .. } in of_group {
-        let starts =
-            Vec::from_iter(partitions.iter().map(|(index, (offset, _))| (TopicPartition::new(topic, *index), *offset)));
-        loop {
-            let outcomes = share::alter(relay, group, &starts).await?;
-            if is_written(relay, group, first_code(outcomes.values().map(|code| code.code())))? {
-                break;
+    for TopicOffsets { group, topic, partitions, finished, .. } in of_group {
+        let starts = Vec::from_iter(partitions.iter().map(|(index, (offset, _))| {
+            (TopicPartition::new(topic, *index), *offset, finished.get(index).map_or(&[][..], Vec::as_slice))
+        }));
+        let ranges_max = finished.values().map(Vec::len).max().unwrap_or(0).max(1);
+        for starts in starts.chunks(RANGES_AT_ONCE.div_ceil(ranges_max)) {
+            loop {
+                let outcomes = share::alter(relay, group, starts).await?;
+                if is_written(relay, group, first_code(outcomes.values().map(|code| code.code())))? {
+                    break;
+                }
+                relay.pause().await;
             }
-            relay.pause().await;
         }
     }
     Ok(())

@@ -53,7 +53,9 @@ impl RelayedChange for proto::ResetOffsetsRequest {
             relay.authorize(Operation::Delete, Resource::Group(group))?;
         }
         let described = ask_description(relay, group, GroupDetails::default()).await?.response;
-        let is_share = self.is_share || described.kind == SHARE;
+        // A classic group of this name would lock the members of the share group out.
+        let is_missing = described.code == ErrorCode::GroupIdNotFound;
+        let is_share = self.is_share || described.kind == SHARE || is_missing && share::has_configs(relay, group).await;
         let is_new = match described.code {
             ErrorCode::None if is_share && described.kind != SHARE => {
                 let message =
@@ -213,8 +215,9 @@ async fn set_starts(relay: &Relay, group: &str, offsets: Vec<&mut proto::ResetOf
     if offsets.is_empty() {
         return Ok(());
     }
-    let starts =
-        Vec::from_iter(offsets.iter().map(|one| (TopicPartition::new(&one.topic, one.partition), one.new_offset)));
+    let starts = Vec::from_iter(
+        offsets.iter().map(|one| (TopicPartition::new(&one.topic, one.partition), one.new_offset, &[][..])),
+    );
     enter_outcomes(offsets, &share::alter(relay, group, &starts).await?)
 }
 

@@ -1,11 +1,12 @@
-//! Reads, sets and deletes the start offsets of share groups (KIP-932), and asks leaders for the records that are not due yet.
+//! Reads, sets and deletes the start offsets of share groups (KIP-932), and asks leaders what they know of the deliveries.
 //!
 //! A start offset stands where other groups have their committed offset, so lag, resets and backups treat both alike.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use odradek_common::{ApiError, ErrorCode, TopicPartition};
-use odradek_proto::admin::{DescribeGroupResponse, GroupOffset};
+use odradek_proto::admin::{self as proto, DescribeGroupResponse, GroupOffset, QueueStanding};
 use odradek_wire::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -15,12 +16,14 @@ use odradek_wire::describe_share_group_offsets_response::{
     DescribeShareGroupOffsetsResponseGroup, DescribeShareGroupOffsetsResponseTopic,
 };
 use odradek_wire::{
-    AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, Str, own,
+    AlterShareGroupOffsetsRequest, DeleteShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequest, RawTaggedField,
+    Str, own,
 };
 
 use super::survey::FieldQuery;
 use super::{CommittedOffset, CommittedOffsets, SHARE, group_error};
 use crate::relay::client::{Peer, Relay, SilentBroker};
+use crate::relay::configs::describe_configs;
 use crate::relay::coordinators::{CoordinatorKey, first_code, is_passing};
 use crate::relay::leaders::by_topic;
 use crate::relay::status::omitted;
@@ -34,11 +37,16 @@ const DELETE_OFFSETS: i16 = 0;
 type StartedTopics = Result<Vec<DescribeShareGroupOffsetsResponseTopic>, ApiError>;
 
 pub(super) async fn start_offsets(relay: &Relay, group: &str) -> Result<CommittedOffsets, ApiError> {
-    let request = offsets_request(&[group]);
+    started_topics(relay, group, false).await.map(by_partition)
+}
+
+/// `with_settled`: each partition has the fields [`own::SHARE_FINISHED`] and [`own::SHARE_HELD`]. Apache Kafka returns neither.
+pub(crate) async fn started_topics(relay: &Relay, group: &str, with_settled: bool) -> StartedTopics {
+    let request = offsets_request(&[group], with_settled);
     let answer = relay.ask_coordinator(CoordinatorKey::Group(group), DESCRIBE_OFFSETS, &request, |response| {
         response.groups.first().map_or(ErrorCode::None, failure)
     });
-    started(answer.await?.response.groups.pop().ok_or_else(|| omitted(group))?).map(by_partition)
+    started(answer.await?.response.groups.pop().ok_or_else(|| omitted(group))?)
 }
 
 /// Asks one coordinator for several groups, once.
@@ -46,19 +54,37 @@ pub(super) async fn ask_offsets(
     relay: &Relay,
     peer: &Peer,
     groups: &[&str],
+    with_settled: bool,
 ) -> Result<BTreeMap<String, StartedTopics>, SilentBroker> {
     if groups.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let response = relay.ask(peer, DESCRIBE_OFFSETS, &offsets_request(groups)).await?;
+    let response = relay.ask(peer, DESCRIBE_OFFSETS, &offsets_request(groups, with_settled)).await?;
     Ok(response.groups.into_iter().map(|group| (group.group_id.to_string(), started(group))).collect())
 }
 
-fn offsets_request(groups: &[&str]) -> DescribeShareGroupOffsetsRequest {
+/// Whether the name of a group has configs that only a share group uses. `false` if the caller may not read them.
+pub(super) async fn has_configs(relay: &Relay, group: &str) -> bool {
+    let is_of_shares = |name: &str| {
+        ["share.", "odradek.share.", "errors.deadletterqueue."].iter().any(|prefix| name.starts_with(prefix))
+    };
+    if relay.acts_for_operator() {
+        let image = relay.image();
+        let own = image.resource_configs(&odradek_metadata::ConfigResource::group(group));
+        return own.is_some_and(|own| own.iter().any(|(name, _)| is_of_shares(name)));
+    }
+    let resource =
+        proto::ConfigResource { r#type: proto::ConfigResourceType::Group.into(), name: Some(group.to_owned()) };
+    let described = describe_configs(relay, vec![resource], &Default::default()).await;
+    let mut configs = described.iter().flat_map(|described| &described.configs);
+    configs.any(|config| config.source() == proto::ConfigSource::DynamicGroupConfig && is_of_shares(&config.name))
+}
+
+fn offsets_request(groups: &[&str], with_settled: bool) -> DescribeShareGroupOffsetsRequest {
     let all_topics = |group: &&str| DescribeShareGroupOffsetsRequestGroup {
         group_id: Str::from(*group),
         topics: None,
-        ..Default::default()
+        unknown_tagged_fields: Vec::from_iter(with_settled.then(|| own::numbers_field(own::SHARE_FINISHED, []))),
     };
     DescribeShareGroupOffsetsRequest { groups: groups.iter().map(all_topics).collect(), ..Default::default() }
 }
@@ -109,17 +135,20 @@ fn check(group: &str, code: i16, said: Option<&Str>) -> Result<(), ApiError> {
     Err(ApiError::new(code, message))
 }
 
+/// A start offset, and the finished ranges behind it.
+pub(super) type ShareStart<'a> = (TopicPartition, i64, &'a [Range<i64>]);
+
 /// Sets start offsets, and returns the outcome of each partition. With the offset -1, `share.auto.offset.reset` decides again.
 pub(super) async fn alter(
     relay: &Relay,
     group: &str,
-    offsets: &[(TopicPartition, i64)],
+    offsets: &[ShareStart<'_>],
 ) -> Result<BTreeMap<TopicPartition, ErrorCode>, ApiError> {
-    let named = offsets.iter().map(|(at, offset)| {
+    let named = offsets.iter().map(|(at, offset, finished)| {
         let partition = AlterShareGroupOffsetsRequestPartition {
             partition_index: at.partition.0,
             start_offset: *offset,
-            ..Default::default()
+            unknown_tagged_fields: Vec::from_iter(own::ranges_field(own::SHARE_FINISHED, finished.iter().cloned())),
         };
         (at.topic.as_str(), partition)
     });
@@ -163,14 +192,38 @@ pub(super) async fn delete(
     Ok(response.responses.iter().map(|topic| (topic.topic_name.to_string(), code(topic.error_code))).collect())
 }
 
-/// Takes the records that are not due out of the lag of share groups with delays. Apache Kafka reports none.
-pub(super) async fn add_delays(relay: &Relay, groups: Vec<&mut DescribeGroupResponse>) {
-    let mut unfinished = Vec::new();
+/// Adds what leaders know of share groups, and takes the records that are not due out of their lag. Apache Kafka reports nothing.
+pub(super) async fn ask_leaders(relay: &Relay, groups: Vec<&mut DescribeGroupResponse>) {
+    let mut started = Vec::new();
     for DescribeGroupResponse { group, offsets, .. } in groups.into_iter().filter(|group| group.r#type == SHARE) {
         let group = group.as_str();
-        unfinished.extend(offsets.iter_mut().filter(|one| one.lag > Some(0)).map(|one| (group, one)));
+        started.extend(offsets.iter_mut().filter(|one| one.lag.is_some()).map(|one| (group, one)));
     }
-    for batch in unfinished.chunks_mut(own::OLDEST_UNREAD_OFFSETS_MAX) {
+    let add_standing = |one: &mut GroupOffset, numbers: [i64; own::SHARE_STANDING_NUMBERS]| {
+        let [locked, retrying, held, retried, expired, letters, dropped, lost] = numbers;
+        one.queue =
+            (locked >= 0).then_some(QueueStanding { locked, retrying, held, retried, expired, letters, dropped, lost });
+    };
+    ask_field(relay, own::SHARE_STANDING, &mut started, add_standing).await;
+    started.retain(|(_, one)| one.lag > Some(0));
+    let add_delays = |one: &mut GroupOffset, [delayed, due_ms]: [i64; 2]| {
+        if delayed >= 0 {
+            one.delayed = Some(delayed);
+            one.lag = one.lag.map(|lag| (lag - delayed).max(0));
+            one.lag_ms = own::age_ms(due_ms, relay.now_ms());
+        }
+    };
+    ask_field(relay, own::SHARE_DELAYS, &mut started, add_delays).await;
+}
+
+/// `add` receives the numbers of each offset whose leader responds.
+async fn ask_field<const N: usize>(
+    relay: &Relay,
+    tag: u32,
+    offsets: &mut [(&str, &mut GroupOffset)],
+    add: impl Fn(&mut GroupOffset, [i64; N]),
+) {
+    for batch in offsets.chunks_mut(own::OLDEST_UNREAD_OFFSETS_MAX) {
         let mut readers = BTreeMap::<TopicPartition, Vec<(&str, &mut GroupOffset)>>::new();
         for (group, one) in batch {
             readers.entry(TopicPartition::new(&one.topic, one.partition)).or_default().push((*group, &mut **one));
@@ -178,17 +231,13 @@ pub(super) async fn add_delays(relay: &Relay, groups: Vec<&mut DescribeGroupResp
         let mut queries = BTreeMap::new();
         for (at, readers) in &readers {
             let starts = readers.iter().map(|(group, one)| (*group, one.committed()));
-            queries.insert(at.clone(), FieldQuery(own::share_delays_field(starts)));
+            queries.insert(at.clone(), FieldQuery(RawTaggedField { tag, ..own::share_delays_field(starts) }));
         }
         let answers = relay.ask_leaders(queries).await;
         for (at, readers) in readers {
             let numbers = answers.of(&at).unwrap_or_default();
-            for ((_, one), &[delayed, due_ms]) in readers.into_iter().zip(numbers.as_chunks::<2>().0) {
-                if delayed >= 0 {
-                    one.delayed = Some(delayed);
-                    one.lag = one.lag.map(|lag| (lag - delayed).max(0));
-                    one.lag_ms = own::age_ms(due_ms, relay.now_ms());
-                }
+            for ((_, one), numbers) in readers.into_iter().zip(numbers.as_chunks::<N>().0) {
+                add(one, *numbers);
             }
         }
     }

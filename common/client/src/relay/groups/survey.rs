@@ -57,7 +57,7 @@ pub async fn describe_all(
         .map(|(name, outcome)| (name, outcome.map(|group| group.with_ends(&ends, now_ms))))
         .collect();
     let groups = described.values_mut().flatten().collect();
-    share::add_delays(relay, groups).await;
+    share::ask_leaders(relay, groups).await;
     described
 }
 
@@ -121,7 +121,7 @@ async fn ask_batch(relay: &Relay, peer: &Peer, batch: &[GroupListing]) -> Result
     let mut descriptions = ask_descriptions(relay, peer, batch).await?;
     let is_share = |group: &&str| descriptions.get(*group).is_some_and(|described| described.kind == SHARE);
     let (shared, others): (Vec<_>, Vec<_>) = batch.iter().map(|one| one.group.as_str()).partition(is_share);
-    let mut starts = share::ask_offsets(relay, peer, &shared).await?;
+    let mut starts = share::ask_offsets(relay, peer, &shared, false).await?;
     let response = ask_committed(relay, peer, OFFSET_FETCH, &others).await?;
     let fetched: BTreeMap<&str, _> = response.groups.iter().map(|group| (group.group_id.as_str(), group)).collect();
     let mut outcome = |group: &str| {
@@ -271,7 +271,8 @@ impl LeaderQuery for FieldQuery {
         for topic in response.topics {
             for one in topic.partitions {
                 let field = |tag| own::field(&one.unknown_tagged_fields, tag);
-                let numbers = field(own::OLDEST_UNREAD).or(field(own::SHARE_DELAYS)).into_iter().flat_map(own::numbers);
+                let found = [own::OLDEST_UNREAD, own::SHARE_DELAYS, own::SHARE_STANDING].into_iter().find_map(field);
+                let numbers = found.into_iter().flat_map(own::numbers);
                 report(&topic.name, one.partition_index, one.error_code, numbers.collect());
             }
         }

@@ -258,12 +258,23 @@ impl RestorePlan {
                     self.moved_groups.insert(entry.group.clone());
                 }
                 let is_due = present.is_none_or(|present| present.offset == one.offset && offset != one.offset);
-                is_due.then(|| OffsetEntry { offset, ..one.clone() })
+                // The store may lack the outputs of finished records too.
+                let finished = if rewinds { Vec::new() } else { one.finished.clone() };
+                is_due.then(|| OffsetEntry { offset, finished, ..one.clone() })
             });
             let partitions = Vec::from_iter(partitions);
             if !partitions.is_empty() {
                 self.missing.offsets.push(OffsetsEntry { partitions, ..entry.clone() });
             }
+        }
+        let has_finished = |entry: &&OffsetsEntry| entry.partitions.iter().any(|one| !one.finished.is_empty());
+        let finishing = BTreeSet::from_iter(self.missing.offsets.iter().filter(has_finished).map(|entry| &entry.group));
+        if !finishing.is_empty() && options.source.is_none() {
+            self.notes.push(format!(
+                "A share group keeps its finished records only as far as the logs reach now: {}. It receives those again that are \
+                 copied later.",
+                some_of(finishing)
+            ));
         }
         let of_new_logs = self.missing.offsets.iter().filter(|entry| !self.stray_epochs.contains_key(&entry.topic_id));
         let beyond =
