@@ -209,9 +209,10 @@ impl PlannedCuts {
             let start = start.max(source_start);
             searched.extend(cut.filter(|cut| start < cut.from_offset).map(|cut| (cut, start)));
         }
-        let compacted = &sides.compacted_topics(&topics).await?;
+        let compaction = &sides.compaction(&topics).await?;
         let found = each(searched, |(cut, start)| async move {
-            uncommitted::find(sides, &cut, start, compacted.contains(&cut.topic)).await
+            let is_compacted = compaction.get(&cut.topic).is_some_and(|it| it.source || it.local);
+            uncommitted::find(sides, &cut, start, is_compacted).await
         });
         for found in found.await {
             self.preview.uncommitted.extend(found?);

@@ -3,7 +3,7 @@
 //! The source's relay takes its brokers and leaders from the source's last Metadata response. That response is used only if it has
 //! the mirror's cluster id, and a topic only if it has the mirrored topic's id.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use odradek_client::kafka::{AttemptFailure, BrokerClient};
 use odradek_client::relay::records::{OffsetQuery, PartitionOffset};
 use odradek_client::relay::{LeaderAnswers, Relay};
 use odradek_common::{ApiError, ErrorCode, TopicPartition};
+use odradek_controller_core::mirrors::readiness::CompactingSides;
 use odradek_metadata::mirrors::Mirror;
 use odradek_metadata::{Image, Topic};
 use odradek_node::World;
@@ -110,13 +111,16 @@ impl MirrorSides {
         Ok(())
     }
 
-    /// The topics that either side compacts. A source that refuses to tell counts as equal to this cluster.
-    pub async fn compacted_topics(&self, topics: &[Arc<Topic>]) -> Result<BTreeSet<String>, ApiError> {
+    /// By the name of the topic. A source that refuses to tell counts as equal to this cluster.
+    pub async fn compaction(&self, topics: &[Arc<Topic>]) -> Result<BTreeMap<String, CompactingSides>, ApiError> {
         let names = Vec::from_iter(topics.iter().map(|topic| &*topic.name));
         let here = topic_configs(&self.local, &names, &["cleanup.policy"]).await?;
         let there = topic_configs(&self.source, &names, &["cleanup.policy"]).await.map_err(at_source)?;
-        let compacted = here.into_iter().chain(there).filter(|(_, policy)| policy.contains("compact"));
-        Ok(compacted.map(|((topic, _), _)| topic).collect())
+        let sides = here.into_iter().map(|(key, policy)| {
+            let source = there.get(&key).unwrap_or(&policy).contains("compact");
+            (key.0, CompactingSides { source, local: policy.contains("compact") })
+        });
+        Ok(sides.collect())
     }
 }
 

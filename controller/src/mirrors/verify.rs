@@ -68,7 +68,7 @@ impl MirrorVerifier {
         offsets_max: i64,
     ) -> Result<Self, ApiError> {
         sides.refresh(&mirror, &topics).await?;
-        let compacted = sides.compacted_topics(&topics).await?;
+        let compaction = sides.compaction(&topics).await?;
         let positions = async |side: &Relay| {
             let list = |query| list_offsets(side, &topics, query);
             [list(OffsetQuery::EARLIEST).await, list(OffsetQuery::LATEST).await, list(LAST_STABLE).await]
@@ -86,7 +86,9 @@ impl MirrorVerifier {
             let own_from = promoted.partitions.get(at).cloned().transpose()?.map(|it| it.end_offset);
             let local_end = end?.min(own_from.filter(|offset| *offset >= 0).unwrap_or(i64::MAX));
             let source_end = source_end?;
-            let is_compacted = compacted.contains(&at.topic);
+            // What only the cleaner here has removed is a difference, until the topic is this cluster's own.
+            let is_own = promoted.partitions.contains_key(at);
+            let is_compacted = compaction.get(&at.topic).is_some_and(|it| it.source || it.local && is_own);
             let end = local_end.min(source_end).min(if is_compacted { stable?.min(source_stable?) } else { i64::MAX });
             let wanted = source_start?.max(end - offsets_max).min(end);
             let start = start?.clamp(wanted, end);

@@ -119,6 +119,7 @@ fn report(
         copied_bytes: copy.copied_bytes as i64,
         agrees: is_current && copy.agrees,
         is_emptied: log.is_empty_everywhere,
+        is_cleaned: log.is_cleaned,
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) struct MirrorSample {
     /// Of the last record below the high watermark.
     pub last_epoch: LeaderEpoch,
     pub is_empty_everywhere: bool,
+    pub is_cleaned: bool,
     /// The oldest first.
     pub open_transactions: Vec<ActiveProducer>,
     /// The latest first.
@@ -40,6 +41,7 @@ impl Partition {
             log_end: log.log_end(),
             last_epoch: log.epoch_at(high_watermark.plus(-1)).or(tiered_epoch).unwrap_or(LeaderEpoch::NONE),
             is_empty_everywhere: log.log_end() == Offset::ZERO && leader.is_empty_everywhere(),
+            is_cleaned: log.cleaned_to() > Some(log.log_start()),
             open_transactions,
             recent_producers: log.copied_producers().to_vec(),
         })
@@ -52,5 +54,13 @@ impl Partition {
         let mut bytes = [0; HEADER_BYTES];
         slice.file?.read_exact_at(&mut bytes, slice.position).ok()?;
         BatchHeader::parse(&bytes).ok()
+    }
+
+    /// The time of the leader's batch at `offset`. A producer's clock may be ahead, so it is at most that of the file's last write.
+    /// Call it on the disk pool.
+    pub fn time_at(&self, offset: Offset) -> Option<Timestamp> {
+        let stamped = self.header_at(offset)?.max_timestamp;
+        let slice = self.first_batch(LeaderEpoch::NONE, offset, Reader::Debugger).ok()??;
+        Some(slice.file?.modified().map_or(stamped, |written| written.min(stamped)))
     }
 }

@@ -19,7 +19,9 @@ use odradek_common::security::{AclPermission, ResourceKind};
 use odradek_metadata::mirrors::{Mirror, NamePatterns, is_pattern};
 use odradek_metadata::{ConfigResource, Image, Topic};
 
-pub use self::facts::{GroupFacts, KeptOffset, LeaderFacts, PartitionFacts, SharedHistory, SourceFacts, TopicFacts};
+pub use self::facts::{
+    CompactingSides, GroupFacts, KeptOffset, LeaderFacts, PartitionFacts, SharedHistory, SourceFacts, TopicFacts,
+};
 use super::access::{acl_in_words, covers_any};
 
 /// What an operator asks for.
@@ -125,6 +127,8 @@ pub enum PartitionObstacle {
 pub enum CopyDifference {
     /// This cluster has deleted records that the source keeps.
     OnlyAtSource(TopicPartition, Range<i64>),
+    /// This cluster compacts the topic or has done so, and the source does not.
+    CompactedHere { topic: String },
     /// The group would read records again that it has processed at the source.
     GroupBehind { group: String, is_share: bool, offset: KeptOffset },
 }
@@ -234,6 +238,10 @@ impl PromotionJudge<'_> {
         };
         if facts.partitions.len() < topic.partition_count().max(facts.source_partition_count) as usize {
             self.obstacles.push(PromotionObstacle::NewPartitions { topic: name() });
+        }
+        let is_cleaned = facts.partitions.iter().flatten().flat_map(|it| &it.leader).any(|leader| leader.is_cleaned);
+        if !facts.compaction.source && (facts.compaction.local || is_cleaned) {
+            self.difference(CopyDifference::CompactedHere { topic: name() });
         }
         let mut writers = BTreeMap::<i64, usize>::new();
         for (index, partition) in (0..).zip(&facts.partitions) {

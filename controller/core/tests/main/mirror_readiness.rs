@@ -30,7 +30,8 @@ fn complete() -> PartitionFacts {
 
 /// The second partition is complete.
 fn facts(first: PartitionFacts, group: GroupFacts) -> SourceFacts {
-    let topic = TopicFacts { source_partition_count: 2, partitions: vec![Ok(first), Ok(complete())] };
+    let topic =
+        TopicFacts { source_partition_count: 2, partitions: vec![Ok(first), Ok(complete())], ..Default::default() };
     SourceFacts {
         topics: [("orders".to_owned(), Ok(topic))].into(),
         groups: [("billing".to_owned(), group)].into(),
@@ -87,7 +88,10 @@ fn a_difference_is_an_obstacle_until_it_is_accepted() {
     let shortened = |is_missing_expired| {
         facts(PartitionFacts { local: 570..600, is_missing_expired, ..complete() }, Default::default())
     };
+    let cleaned = LeaderFacts { agrees: true, is_cleaned: true, ..Default::default() };
+    let mut compacted = facts(PartitionFacts { leader: Some(cleaned), ..complete() }, Default::default());
     for (facts, difference) in [
+        (compacted.clone(), CopyDifference::CompactedHere { topic: "orders".to_owned() }),
         (shortened(false), CopyDifference::OnlyAtSource(first(), 0..570)),
         (of_group(Some(10)), behind(Some(10))),
         (of_group(None), behind(None)),
@@ -97,6 +101,8 @@ fn a_difference_is_an_obstacle_until_it_is_accepted() {
         let accepted = PromotionVerdict { obstacles: vec![], warnings: vec![PromotionWarning::Accepted(difference)] };
         assert_eq!([false, true].map(|accepts| judge(&site, Ok(&facts), accepts)), [refused, accepted]);
     }
+    compacted.topics.values_mut().flatten().for_each(|topic| topic.compaction.source = true);
+    assert_eq!(judge(&site, Ok(&compacted), false), PromotionVerdict::default());
     for (facts, warning) in [
         (shortened(true), PromotionWarning::Expired(first(), 0..570)),
         (of_group(Some(90)), PromotionWarning::LocalGroup { group: "billing".to_owned(), furthest: kept(Some(90)) }),

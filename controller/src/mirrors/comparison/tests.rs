@@ -27,7 +27,7 @@ impl WrittenLog {
         let producer = ProducerId(self.end);
         let mut builder = RecordBatchBuilder::new()
             .base_offset(Offset(self.end))
-            .producer(producer, ProducerEpoch(0), 0)
+            .producer(producer, ProducerEpoch(0), if is_aborted { 0 } else { -1 })
             .transactional(is_aborted)
             .compression(Codec::Lz4);
         for (key, value) in words.iter().map(|word| word.as_bytes().split_at(1)) {

@@ -50,9 +50,10 @@ async fn topics(
     let topics = &last.topics;
     // In this order, a start that the copy has followed never seems to be its own.
     let starts = list_offsets(&sides.local, topics, OffsetQuery::EARLIEST).await;
-    let (source_starts, stable, reports) = futures::join!(
+    let (source_starts, stable, compaction, reports) = futures::join!(
         list_offsets(&sides.source, topics, OffsetQuery::EARLIEST),
         list_offsets(&sides.source, topics, LAST_STABLE),
+        sides.compaction(topics),
         PartitionReports::read(&sides.local, mirror.id)
     );
     let expired = expired_starts(sides, &starts, &source_starts).await;
@@ -78,9 +79,10 @@ async fn topics(
     };
     let source = sides.source.image();
     let facts = topics.iter().map(|topic| {
-        let facts = match sides.unknown_topics.get(&topic.name) {
-            Some(error) => Err(error.message.clone()),
-            None => Ok(TopicFacts {
+        let facts = match (sides.unknown_topics.get(&topic.name), &compaction) {
+            (Some(error), _) | (None, Err(error)) => Err(error.message.clone()),
+            (None, Ok(compaction)) => Ok(TopicFacts {
+                compaction: compaction.get(&*topic.name).copied().unwrap_or_default(),
                 source_partition_count: source.topic_by_name(&topic.name).map_or(0, |it| it.partition_count()),
                 partitions: partitions_of(topic).map(|at| partition(topic, at).map_err(|it| it.message)).collect(),
             }),
@@ -109,6 +111,7 @@ fn leader(report: &MirrorPartitionReport) -> LeaderFacts {
     LeaderFacts {
         agrees: report.agrees && report.trouble.is_none(),
         has_diverged: report.trouble.as_ref().is_some_and(|trouble| trouble.kind() == MirrorTroubleKind::Diverged),
+        is_cleaned: report.is_cleaned,
         trouble: report.trouble.as_ref().map(|trouble| trouble.message.clone()),
         oldest_transaction: report.open_transactions.iter().map(|it| (it.transaction_start, it.producer_id)).min(),
         writers: writers.map(|producer| producer.producer_id).collect(),

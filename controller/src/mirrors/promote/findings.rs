@@ -151,6 +151,14 @@ impl PromotionFindings {
                 let message = format!("{at}: only the source has {}, which this cluster has deleted", offsets(&range));
                 self.add_range("source_only", &at, message, range)
             }
+            CopyDifference::CompactedHere { topic } => {
+                let message = format!(
+                    "topic {topic} is or was compacted here, and is not at the source, which may have records that it lacks"
+                );
+                let finding = self.add("source_only", message);
+                finding.topic = topic;
+                finding
+            }
             CopyDifference::GroupBehind { group, offset: KeptOffset { at, here, at_source }, .. } => {
                 let here = here.map_or("has no known offset".to_owned(), |here| format!("is at offset {here}"));
                 let message =
@@ -199,7 +207,9 @@ impl PromotionFindings {
             }
             LocalGroup { group, furthest: KeptOffset { at, here, at_source } } => {
                 let lead = here.filter(|here| *here > at_source);
-                let lead = lead.map(|here| format!(": {here} in {at}, where the source has {at_source}"));
+                let lead = lead.map(|here| {
+                    format!(": {here} in {at}, where the source has {at_source}, so it skips the records in between")
+                });
                 let lead = lead.unwrap_or_default();
                 let message = format!("group {group} has consumed in this cluster, and keeps its own offsets{lead}");
                 self.add_on_group("local_group", &group, message);
@@ -225,7 +235,7 @@ impl PromotionFindings {
     /// Repeats the mirror's notes that matter when clients move.
     pub(super) fn add_notes(&mut self, scope: &PromotionScope<'_>, notes: &[MirrorRemark]) {
         let matters = |note: &&MirrorRemark| match note.kind.as_str() {
-            "defaults" => true,
+            "defaults" | "acl" | "quota" => true,
             "skipped" => scope.selects(&note.topic),
             _ => false,
         };
@@ -235,10 +245,12 @@ impl PromotionFindings {
 
 fn remedy_of(difference: &CopyDifference, mirror: &Mirror) -> String {
     match difference {
-        CopyDifference::OnlyAtSource(at, _) => format!(
-            "to copy them again, delete the topic here and add {} to `odradek mirror alter {} --topics`",
-            at.topic, mirror.name
-        ),
+        CopyDifference::OnlyAtSource(TopicPartition { topic, .. }, _) | CopyDifference::CompactedHere { topic } => {
+            format!(
+                "to copy them again, delete the topic here and add {topic} to `odradek mirror alter {} --topics`",
+                mirror.name
+            )
+        }
         CopyDifference::GroupBehind { group, is_share, offset: KeptOffset { at, at_source, .. } } => format!(
             "let it catch up, stop its members here and run `odradek group reset-offsets {}{} --topic {}:{} --to-offset {at_source} \
              --execute`",

@@ -18,7 +18,11 @@ use crate::protocol::transactions::producer;
 const TOPIC: &str = "accounts";
 
 fn compacted(replicas: i16) -> NewTopic {
-    let topic = NewTopic::new(TOPIC, 1, replicas).config("cleanup.policy", "compact");
+    rolling(replicas).config("cleanup.policy", "compact")
+}
+
+fn rolling(replicas: i16) -> NewTopic {
+    let topic = NewTopic::new(TOPIC, 1, replicas);
     topic.config("segment.ms", 100).config("min.cleanable.dirty.ratio", 0)
 }
 
@@ -136,5 +140,48 @@ fn every_replica_forgets_a_key_whose_tombstone_is_gone() {
         await_end(source, target)?;
         ensure_eq!(state(target.broker(3 - leader).advertised())?, "bob=5");
         Ok(())
+    });
+}
+
+#[test]
+fn records_that_only_the_cleaner_here_has_removed_are_a_difference() {
+    with_clusters(small(1), small(1).set("log.cleaner.backoff.ms", 100), |source, target| {
+        let cli = target.cli();
+        source.client().create_topic(&rolling(1))?;
+        write(source, "alice", Some("1"))?;
+        write(source, "alice", Some("2"))?;
+        create(target, source.bootstrap(), TOPIC)?;
+        await_end(source, target)?;
+        cli.ok("config set topic/accounts cleanup.policy=compact")?;
+        wait_for("the compaction", LIMIT, || {
+            write(source, "filler", Some("1"))?;
+            cli.says("mirror verify m", 1, "1 partition is different").map(Some)
+        })?;
+
+        let promotion = "mirror promote m --quiet-for 100ms --wait 0 --execute";
+        cli.says(promotion, 1, "topic accounts is or was compacted here")?;
+        cli.ok("config set topic/accounts cleanup.policy=delete")?;
+        cli.says(promotion, 1, "topic accounts is or was compacted here")?;
+        cli.says("mirror promote m --quiet-for 100ms --accept-differences --execute", 0, "compacted here")
+    });
+}
+
+#[test]
+fn a_record_from_the_future_hides_no_missed_tombstone_after_a_restart() {
+    with_clusters(small(1).set("log.cleaner.backoff.ms", 100), small(1), |source, target| {
+        const AHEAD_MS: i64 = 4_000;
+        source.client().create_topic(&compacted(1).config("delete.retention.ms", 3_000))?;
+        write(source, "alice", Some("100"))?;
+        let mut ahead = RecordBatchBuilder::new();
+        ahead.append(Timestamp(now_ms() + AHEAD_MS), Some(b"bob"), Some(b"5"));
+        source.client().produce_batch(TOPIC, 0, &ahead.build()?)?;
+        create(target, source.bootstrap(), TOPIC)?;
+        await_end(source, target)?;
+        let copied_ms = now_ms();
+        target.broker(1).stop()?;
+        await_removal(source, write(source, "alice", None)?)?;
+        wait_for("the record's time", LIMIT, || Ok((now_ms() > copied_ms + AHEAD_MS).then_some(())))?;
+        target.broker(1).start()?;
+        await_status(target, "it may lack tombstones").map(drop)
     });
 }

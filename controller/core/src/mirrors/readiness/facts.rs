@@ -20,8 +20,16 @@ pub struct SourceFacts {
 #[derive(Clone, Debug, Default)]
 pub struct TopicFacts {
     pub source_partition_count: i32,
+    pub compaction: CompactingSides,
     /// By index.
     pub partitions: Vec<Result<PartitionFacts, String>>,
+}
+
+/// Where the `cleanup.policy` of a topic has `compact` now.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CompactingSides {
+    pub source: bool,
+    pub local: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -59,6 +67,8 @@ pub struct LeaderFacts {
     /// It has compared its log with the source's in its present epoch.
     pub agrees: bool,
     pub has_diverged: bool,
+    /// The cleaner has compacted a part of its log, under whatever config.
+    pub is_cleaned: bool,
     pub trouble: Option<String>,
     /// The first offset and the producer.
     pub oldest_transaction: Option<(i64, i64)>,

@@ -64,7 +64,6 @@ impl FetcherTask {
         let emptied_at = image.topic(partition.id.topic_id).and_then(|topic| topic.mirrored()?.emptied_at);
         let read = partition.clone();
         let last = target.position.log_end.plus(-1);
-        let header = self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.header_at(last)).await;
-        [emptied_at, header.map(|header| header.max_timestamp)]
+        [emptied_at, self.context.world.on_lane(partition.lane(DiskWork::Request), move || read.time_at(last)).await]
     }
 }
