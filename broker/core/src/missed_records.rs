@@ -20,7 +20,7 @@ pub struct GroupUse {
     pub position: ReadPosition,
     /// A member holds the partition.
     pub is_assigned: bool,
-    /// The time since the commit. `None` for a share group.
+    /// The time since the commit. `None` if a mirror has made it.
     pub idle_ms: Option<i64>,
 }
 

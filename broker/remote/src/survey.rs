@@ -209,8 +209,13 @@ fn settle_safe_offsets(
     for entry in &mut contents.offsets {
         for committed in &mut entry.partitions {
             let start = starts.get(&(entry.topic.as_str(), committed.partition)).copied().unwrap_or(0);
-            let safe = if is_known { committed.safe_offset.unwrap_or(committed.offset).max(start) } else { start };
-            committed.safe_offset = (is_behind && safe < committed.offset).then_some(safe);
+            let mut safe = if is_known { committed.safe() } else { Default::default() };
+            safe.offset = safe.offset.max(start);
+            committed.safe_offset = None;
+            if is_behind && committed.is_ahead_of(&safe) {
+                committed.safe_offset = Some(safe.offset.min(committed.offset));
+                committed.safe_finished = safe.finished;
+            }
             rewinds.extend(committed.safe_offset.map(|safe_offset| GroupRewind {
                 group: entry.group.clone(),
                 topic: entry.topic.clone(),

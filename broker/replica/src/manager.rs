@@ -42,7 +42,7 @@ use super::upkeep::Upkeep;
 use super::upkeep::cleaner::LogCleaner;
 use super::upkeep::disks::DiskWatcher;
 use super::upkeep::kept_review::KeptLogReview;
-use super::upkeep::ledger::LedgerReporter;
+use super::upkeep::ledger::{LedgerReporter, first_lost};
 use super::upkeep::moves::LogMoves;
 use super::upkeep::retention::Retention;
 
@@ -321,6 +321,11 @@ impl ReplicaManager {
             tasks.spawn("log write-back", super::upkeep::write_back::run(world.clone(), dir.clone()));
             tasks.spawn("log moves", moves.clone().run_moves(dir.id));
         }
+    }
+
+    /// The first offset that an election has lost. Its leader knows that before the ledger does.
+    pub fn first_lost(&self, election: &Loss) -> Option<Offset> {
+        election.from.or_else(|| first_lost(&self.registry, election))
     }
 
     /// Passes a finding on to the ledger of losses.

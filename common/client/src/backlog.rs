@@ -170,13 +170,23 @@ impl Backlog {
             let Some(end) = open.last().map(|range| range.end) else { continue };
             let mut consumer = Consumer::new(client.topic(&at.topic).await?, Isolation::ReadUncommitted);
             let mut next = 0;
+            // A leader answers without records while an object of its store is missing.
+            let mut deadline = client.world.instant() + client.options.timeout;
             while let Some(first) = first_open(open, next) {
                 if bytes >= bytes_max {
                     return Ok(DelayedRecords { is_partial: true, ..found });
                 }
                 consumer.assign([(at.partition.0, first..end)].into());
-                let records = consumer.next().await?.into_iter().flatten().flat_map(|fetched| fetched.records);
+                let fetched = client.world.timeout(deadline.saturating_since(client.world.instant()), consumer.next());
+                let Ok(fetched) = fetched.await else {
+                    let message = format!("{at} returns no records at offset {first}; `odradek status` may say why");
+                    return Err(ClientError::failed(message));
+                };
+                let records = fetched?.into_iter().flatten().flat_map(|fetched| fetched.records);
                 next = consumer.unread().get(&at.partition.0).map_or(end, |unread| unread.start);
+                if next > first {
+                    deadline = client.world.instant() + client.options.timeout;
+                }
                 let records = Vec::from_iter(records);
                 bytes += records.iter().map(size_of_record).sum::<usize>();
                 let unfinished = records.into_iter().filter(|one| first_open(open, one.offset.0) == Some(one.offset.0));

@@ -50,6 +50,7 @@ pub struct Delta {
     pub remote: bool,
     /// A mirror itself. A topic whose mirrored state has changed is in `topics`, with all its partitions.
     pub mirrors: bool,
+    pub losses: bool,
 }
 
 impl Delta {
@@ -67,6 +68,7 @@ impl Delta {
             && !self.credentials
             && !self.remote
             && !self.mirrors
+            && !self.losses
     }
 
     /// Compares two images. Parts that they share are skipped.
@@ -80,6 +82,7 @@ impl Delta {
             credentials: !before.security.has_same_credentials(&after.security),
             remote: before.remote != after.remote,
             mirrors: before.mirrors != after.mirrors,
+            losses: before.losses != after.losses,
             ..Delta::default()
         };
         for topic in after.topics.values() {
@@ -130,6 +133,7 @@ pub struct DeltaTracker {
     producer_ids: bool,
     credentials: bool,
     mirrors: bool,
+    losses: bool,
 }
 
 impl DeltaTracker {
@@ -186,6 +190,7 @@ impl DeltaTracker {
             credentials: std::mem::take(&mut self.credentials),
             remote: before.remote != after.remote,
             mirrors: std::mem::take(&mut self.mirrors),
+            losses: std::mem::take(&mut self.losses),
             before,
             after,
         }
@@ -235,7 +240,8 @@ impl DeltaTracker {
             Kind::Acl(_) | Kind::RemoveAcl(_) | Kind::ClientQuota(_) => {}
             // The publication compares the images.
             Kind::RemoteClaim(_) | Kind::RemotePurge(_) | Kind::RemoteBackups(_) => {}
-            Kind::Cluster(_) | Kind::SecurityInUse(_) | Kind::Loss(_) => {}
+            Kind::Loss(_) => self.losses = true,
+            Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
         }
     }
 

@@ -109,10 +109,20 @@ pub struct MirroredTopic {
     pub since: Timestamp,
     /// No record was copied before this time. `None`: unknown, as after a take-over.
     pub emptied_at: Option<Timestamp>,
+    pub former_retention: Option<FormerDeleteRetention>,
+    /// At some time, this cluster has compacted the topic and the source has not.
+    pub is_compacted_alone: bool,
     /// The configs that the mirror has set. An operator may have changed them since.
     pub copied_configs: Configs,
     /// Only the partitions with a gap or a cut.
     pub partitions: BTreeMap<PartitionIndex, MirroredPartition>,
+}
+
+/// The lowest `delete.retention.ms` that a mirrored topic had before its last raise.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct FormerDeleteRetention {
+    pub ms: i64,
+    pub until: Timestamp,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -61,7 +61,8 @@ pub const DIVERGED_BROKERS: u32 = 10_030;
 pub const NODE_CONDITIONS: u32 = 10_031;
 /// In a partition of ListOffsets: share groups with their start offsets, as [`share_delays_field`] writes them. The response has two
 /// numbers for each: the records that are known not to be due yet, or -1 for a group without delays; and the due time of its first
-/// other unfinished record, in the form of [`OLDEST_UNREAD`].
+/// other unfinished record, in the form of [`OLDEST_UNREAD`]. From a broker that asks for the log's start, it also makes the leader load
+/// those share partitions, and so find their deleted records.
 pub const SHARE_DELAYS: u32 = 10_040;
 /// In a partition of ListOffsets: share groups, as for [`SHARE_DELAYS`]. The response has [`SHARE_STANDING_NUMBERS`] numbers for each,
 /// in the order of the fields of `odradek.admin.v2.QueueStanding`. All are -1 for a group that the client may not describe.
@@ -73,6 +74,9 @@ pub const SHARE_STANDING_NUMBERS: usize = 8;
 pub const SHARE_FINISHED: u32 = 10_042;
 /// The offsets that wait for their dead letters, in the same form.
 pub const SHARE_HELD: u32 = 10_043;
+/// In a partition of a response of ReadShareGroupStateSummary that has those two: the time at which the state was last initialised, or
+/// a leader's write made a snapshot.
+pub const SHARE_STATE_CREATED: u32 = 10_044;
 /// In a snapshot or an update of `__share_group_state` that is one part of a large snapshot: the number of parts that follow.
 pub const SHARE_SNAPSHOT_PARTS: u32 = 10_012;
 /// In a partition of InitializeShareGroupState, without content: existing state stays as it is.

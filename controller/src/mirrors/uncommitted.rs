@@ -35,6 +35,11 @@ pub async fn find(
         let before = listed.iter().filter(|it| it.first_offset < cut.from_offset);
         aborted.extend(before.map(|it| (it.producer_id, it.first_offset)));
     }
+    let mut is_compacted = is_compacted;
+    if !is_compacted && cut.from_offset < stable {
+        let query = BatchesQuery { reads_committed: true, ..BatchesQuery::at(cut.from_offset) };
+        is_compacted = was_cleaned(fetch(&sides.source, &at, query).await.map_err(at_source)?, cut.from_offset);
+    }
     let mut scan = TransactionScan::new(cut, if is_compacted { start } else { stable }, aborted);
     scan.next = scan.next.max(start);
     for _ in 0..FETCHES_MAX {
@@ -48,6 +53,14 @@ pub async fn find(
         Batches::new(fetched.bytes).map_while(Result::ok).for_each(|batch| scan.read(&batch));
     }
     Ok(scan.finish())
+}
+
+/// A failover writes its markers at the cut. Under whatever config, a cleaner has been there if they are gone, or end no transaction.
+fn was_cleaned(at_cut: FetchedBatches, cut: i64) -> bool {
+    let headers = Vec::from_iter(Batches::new(at_cut.bytes).map_while(Result::ok).map(|batch| batch.header));
+    let mut markers = headers.iter().take_while(|header| header.attributes.is_control());
+    headers.first().is_none_or(|first| first.base_offset.0 > cut)
+        || markers.any(|marker| at_cut.aborted.iter().all(|aborted| aborted.producer_id != marker.producer_id.0))
 }
 
 /// Has no bytes only if compaction or the high watermark leaves none.

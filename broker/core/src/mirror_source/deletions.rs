@@ -22,7 +22,7 @@ pub struct DeletionWatch {
     /// An end of the source that the copy has not reached, with its time.
     awaited: Option<(Offset, Instant)>,
     is_first_pass: bool,
-    /// Nothing has interrupted a copy that had caught up.
+    /// Nothing has interrupted the copy since its open transactions were known to have their markers.
     is_unbroken: bool,
 }
 
@@ -52,7 +52,12 @@ impl DeletionWatch {
 
     pub fn on_interrupted(&mut self) {
         self.is_first_pass = false;
-        self.is_unbroken &= self.awaited.is_some();
+        self.is_unbroken = false;
+    }
+
+    /// The source has just shown a batch of each transaction that is open in the copy. A cleaner keeps a marker for as long as that.
+    pub fn on_transactions_found(&mut self) {
+        self.is_unbroken = true;
     }
 
     /// Whether an open transaction may be continued across compacted records. After an interruption it may not, whatever the clocks and
@@ -67,13 +72,23 @@ impl DeletionWatch {
     }
 
     /// Whether the source still has every tombstone and marker that the copy needs. A new leader has only `stored` times: that at
-    /// which the copy was empty, and that of its last record.
-    pub fn is_safe(&self, retention: Duration, stored: [Option<Timestamp>; 2], now: Now) -> bool {
+    /// which the copy was empty, and that of its last record. `former` is a shorter retention that held until some time.
+    pub fn is_safe(
+        &self,
+        retention: Duration,
+        former: Option<(Duration, Timestamp)>,
+        stored: [Option<Timestamp>; 2],
+        now: Now,
+    ) -> bool {
         let past = stored.into_iter().flatten().filter(|at| (1..=now.wall.0).contains(&at.0));
         let stored_age = past.max().map(|at| Duration::from_millis(now.wall.0.abs_diff(at.0)));
-        let age = self.intact_at.map(|at| now.instant.saturating_since(at)).or(stored_age);
-        let limit = if self.is_first_pass { retention.max(FIRST_PASS_MIN) } else { retention };
-        age.is_some_and(|age| age < limit)
+        let Some(age) = self.intact_at.map(|at| now.instant.saturating_since(at)).or(stored_age) else { return false };
+        let intact_ms = now.wall.0.saturating_sub(age.as_millis() as i64);
+        let retention = match former {
+            Some((shorter, until)) if intact_ms < until.0 => retention.min(shorter),
+            _ => retention,
+        };
+        age < if self.is_first_pass { retention.max(FIRST_PASS_MIN) } else { retention }
     }
 }
 
@@ -123,7 +138,7 @@ mod tests {
     fn deadline(watch: &DeletionWatch, retention: u64, stored: [Option<i64>; 2], from: u64) -> Option<u64> {
         let stored = stored.map(|seconds| seconds.map(|seconds| Timestamp(seconds * 1_000)));
         let now = |seconds| Now { instant: at(seconds), wall: Timestamp(seconds as i64 * 1_000) };
-        (from..1_000).find(|seconds| !watch.is_safe(Duration::from_secs(retention), stored, now(*seconds)))
+        (from..1_000).find(|seconds| !watch.is_safe(Duration::from_secs(retention), None, stored, now(*seconds)))
     }
 
     #[test]
@@ -149,6 +164,27 @@ mod tests {
         watch.on_interrupted();
         assert!(!watch.is_unbroken() && !DeletionWatch::default().is_unbroken());
         assert_eq!(deadline(&watch, 1, [None; 2], 10), Some(11));
+    }
+
+    #[test]
+    fn a_lagging_copy_continues_a_transaction_after_an_interruption_only_if_the_source_shows_it() {
+        let mut watch = DeletionWatch::default();
+        watch.on_empty(at(10));
+        watch.on_answer(Offset(5), Offset(20), at(10));
+        watch.on_interrupted();
+        assert!(!watch.is_unbroken());
+        watch.on_transactions_found();
+        assert!(watch.is_unbroken());
+    }
+
+    #[test]
+    fn a_raised_retention_counts_only_for_a_copy_that_was_intact_afterwards() {
+        let now = Now { instant: at(200), wall: Timestamp(200_000) };
+        let former = Some((Duration::from_secs(10), Timestamp(150_000)));
+        let is_safe = |copied_ms| {
+            DeletionWatch::default().is_safe(Duration::from_secs(900), former, [None, Some(Timestamp(copied_ms))], now)
+        };
+        assert_eq!([140_000, 160_000].map(is_safe), [false, true]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ mod types;
 
 pub use ranges::StateRanges;
 pub use records::{ShareSnapshotHeader, ShareStateRecord, ShareStateValue};
-pub use settled::{finished_of_fields, settled_fields, settled_of_fields};
+pub use settled::{finished_of_fields, rewound, settled_fields, settled_of_fields};
 pub use shard::{
     ShareStateConfig, ShareStateEffect, ShareStateOperation, ShareStateReply, ShareStateRequest, ShareStateResult,
     ShareStateShard,

@@ -31,6 +31,16 @@ pub(super) fn settled_among(stored: &StateRanges) -> Vec<StateRange> {
     settled.iter().take(SETTLED_RANGES_MAX).collect()
 }
 
+/// The start offset and the settled ranges of a state whose log has lost its records from `lost` on. New records take those offsets, and
+/// must not pass for finished. `None`: the state says nothing about them.
+pub fn rewound(start: Offset, settled: &[StateRange], lost: Offset) -> Option<(Offset, Vec<StateRange>)> {
+    if start <= lost && settled.iter().all(|range| range.last < lost) {
+        return None;
+    }
+    let kept = settled.iter().filter(|range| range.first < lost);
+    Some((start.min(lost), kept.map(|range| StateRange { last: range.last.min(lost.plus(-1)), ..*range }).collect()))
+}
+
 /// The fields [`own::SHARE_FINISHED`] and [`own::SHARE_HELD`].
 pub fn settled_fields(settled: &[StateRange]) -> Vec<RawTaggedField> {
     let field = |(tag, state)| own::ranges_field(tag, settled.iter().filter(|range| range.state == state).map(offsets));
@@ -46,4 +56,18 @@ pub fn settled_of_fields(fields: &[RawTaggedField]) -> Vec<StateRange> {
 pub fn finished_of_fields(fields: &[RawTaggedField]) -> Vec<StateRange> {
     let finished = own::ranges(fields, own::SHARE_FINISHED).into_iter().take(SETTLED_RANGES_MAX);
     finished.map(|offsets| settled_range(offsets, false)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_forgets_the_offsets_that_its_log_has_lost() {
+        let settled = [settled_range(12..20, false), settled_range(25..30, true)];
+        let after = |lost| rewound(Offset(10), &settled, Offset(lost));
+        assert_eq!(after(30), None);
+        assert_eq!(after(15), Some((Offset(10), vec![settled_range(12..15, false)])));
+        assert_eq!(after(4), Some((Offset(4), Vec::new())));
+    }
 }

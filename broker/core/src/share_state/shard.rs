@@ -68,10 +68,12 @@ pub enum ShareStateRequest {
 pub struct ShareStateReply {
     pub summary: ShareStateSummary,
     pub ranges: Vec<StateRange>,
+    /// With the settled ranges: the time of the last initialisation, or of a later snapshot after a write.
+    pub created: Option<Timestamp>,
 }
 
 impl ShareStateReply {
-    pub const ABSENT: Self = Self { summary: ShareStateSummary::ABSENT, ranges: Vec::new() };
+    pub const ABSENT: Self = Self { summary: ShareStateSummary::ABSENT, ranges: Vec::new(), created: None };
 }
 
 pub type ShareStateResult = Result<ShareStateReply, ApiError>;
@@ -136,10 +138,17 @@ impl ShareStateShard {
             }
             (Write(write), Some(entry)) => append(key, self.values_of_write(entry, write, turn.wall()), turn),
             (Delete, _) => turn.record(ShareStateRecord { key: key.clone(), value: None }),
-            (Summary { with_settled: true }, Some(entry)) => ranges = settled_among(&entry.ranges),
+            (Summary { with_settled: true }, Some(entry)) => {
+                let created = Some(entry.snapshot.created);
+                return ShareStateReply { summary: entry.summary, ranges: settled_among(&entry.ranges), created };
+            }
             (Summary { .. } | Read(_) | Write(_), _) => {}
         }
-        ShareStateReply { summary: entry.map_or(ShareStateSummary::ABSENT, |entry| entry.summary), ranges }
+        ShareStateReply {
+            summary: entry.map_or(ShareStateSummary::ABSENT, |entry| entry.summary),
+            ranges,
+            created: None,
+        }
     }
 
     /// The updates that finish these ranges in a new state. Each counts only those so far, because a crash may follow any of them.

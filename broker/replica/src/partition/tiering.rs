@@ -31,6 +31,7 @@ impl TieringConfig {
 #[derive(Clone, Debug)]
 pub(crate) struct LedTiers {
     pub epoch: LeaderEpoch,
+    pub replica_count: usize,
     pub head: Option<RemoteHead>,
     pub config: Option<TieringConfig>,
     /// `delete.retention.ms`, if the store gets backups of the log.
@@ -325,6 +326,7 @@ impl PartitionState {
         let is_ahead = |start: &Offset| self.starts_by_head() && head.is_some_and(|head| head.start < *start);
         Some(LedTiers {
             epoch: leader.leader_epoch(),
+            replica_count: self.registration.replicas.len(),
             head,
             config: self.config.tiering,
             backup_tombstone_ms: is_backed_up.then_some(self.config.log.delete_retention_ms),

@@ -67,6 +67,8 @@ struct ScheduledPartition {
     /// DeleteRecords has left objects, or a read has missed one. They are to be swept at this time.
     sweep_at: Option<Instant>,
     damaged: BTreeSet<RemoteObjectId>,
+    /// At the last scan.
+    replica_count: usize,
     waits: PartitionWaits,
     /// As of its last turn.
     deletion_lag: DeletionLag,
@@ -171,6 +173,10 @@ impl RemoteTier {
             if std::mem::replace(&mut memory.inherited, inherited) != inherited {
                 memory.sweep_at = memory.sweep_at.min(scan.now + self.sweep_delay(count));
             }
+            // A replica that has left may have set its log aside for a lost object, and only a leader reports that.
+            if std::mem::replace(&mut known.replica_count, tiers.replica_count) > tiers.replica_count {
+                memory.sweep_at = memory.sweep_at.min(scan.now);
+            }
             memory.watch_active_segment(&tiers, &scan);
             if known.paused_until <= scan.now && memory.has_work(&tiers, &scan) {
                 queue.push(partition.id);
@@ -226,6 +232,7 @@ impl RemoteTier {
             timer: None,
             sweep_at: None,
             damaged: BTreeSet::new(),
+            replica_count: 0,
             waits: PartitionWaits::default(),
             deletion_lag: DeletionLag::default(),
         });

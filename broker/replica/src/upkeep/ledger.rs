@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_broker_storage::{LogDirs, StrayLog};
-use odradek_common::{LeaderEpoch, TopicIdPartition};
+use odradek_common::{LeaderEpoch, Offset, TopicIdPartition};
 use odradek_metadata::Image;
 use odradek_metadata::losses::{LOSSES_MAX, Loss, LossCause, LossCopy};
 use odradek_node::World;
@@ -36,6 +36,12 @@ impl PendingLosses {
             pending.push(loss);
         }
     }
+}
+
+/// The first offset that an election has lost. `None` unless this broker leads the partition.
+pub fn first_lost(registry: &PartitionRegistry, election: &Loss) -> Option<Offset> {
+    let (last_epoch, end) = registry.get(election.partition)?.end_as_leader_before(election.leader_epoch)?;
+    Some(registry.image().losses().first_lost(election.partition, last_epoch, end))
 }
 
 pub struct LedgerReporter {
@@ -107,8 +113,7 @@ impl LedgerReporter {
     fn of_elections(&self, image: &Image) -> Vec<Loss> {
         let waiting = image.losses().all().filter(|loss| loss.is_of_election() && loss.from.is_none());
         let located = waiting.filter_map(|loss| {
-            let (last_epoch, end) = self.registry.get(loss.partition)?.end_as_leader_before(loss.leader_epoch)?;
-            let from = image.losses().first_lost(loss.partition, last_epoch, end);
+            let from = first_lost(&self.registry, loss)?;
             Some(Loss { from: Some(from), leader_epoch: loss.leader_epoch, ..Loss::new(loss.cause, loss.partition) })
         });
         located.collect()

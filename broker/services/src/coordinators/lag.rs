@@ -190,6 +190,7 @@ impl LagWatch {
             let assigned = self.groups.assigned();
             let positions = self.positions(&image, &assigned).await;
             self.report_losses(&image, &assigned, &positions, &mut missed).await;
+            self.have_queues_checked(&image, &positions).await;
             if let Some(board) = &self.board {
                 let round = self.look(&image, &assigned, positions, &mut watches).await;
                 *board.0.lock() = Some(round);
@@ -206,11 +207,11 @@ impl LagWatch {
     ) {
         let assigned = BTreeSet::from_iter(assigned);
         let now_ms = self.world.timestamp().0;
-        let groups = positions.iter().filter_map(|(of, position)| {
+        let committing = positions.iter().filter(|(_, position)| position.is_none_or(|at| at.share.is_none()));
+        let groups = committing.filter_map(|(of, position)| {
             let group = position.map(|at| GroupUse {
                 position: at.read,
-                is_assigned: assigned.contains(of)
-                    || at.share.is_some() && self.groups.is_share_in_use(&of.group, now_ms),
+                is_assigned: assigned.contains(of),
                 idle_ms: at.committed_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms)),
             });
             Some((of, locate(image, of)?, group))
@@ -227,6 +228,20 @@ impl LagWatch {
             let loss = Loss::of_range(LossCause::Unread, partition, Offset(offsets.start)..Offset(offsets.end));
             self.replicas.report_loss(Loss { reader: group.to_string(), ..loss });
         }
+    }
+
+    /// Only its leader knows which deleted records a share group had not finished, and only while it has the share partition loaded.
+    async fn have_queues_checked(&self, image: &Image, positions: &GroupPositions) {
+        let now_ms = self.world.timestamp().0;
+        let overtaken = positions.iter().filter_map(|(of, position)| {
+            let GroupPosition { read: at, share, .. } = (*position)?;
+            let is_overtaken = share.is_some() && at.committed? < at.log_start;
+            if !(is_overtaken && self.groups.is_share_in_use(&of.group, now_ms)) {
+                return None;
+            }
+            Some(((), locate(image, of)?, UnreadQuery { offset: at.log_start, delayed_group: Some(of.group.clone()) }))
+        });
+        self.leaders(image).ask_each(EARLIEST, overtaken.collect()).await;
     }
 
     async fn look(

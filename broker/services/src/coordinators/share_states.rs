@@ -100,7 +100,7 @@ impl ShareStates {
 
     /// Fences the writes of earlier leaders. INVALID_REQUEST: there is no state.
     pub async fn read(&self, key: &ShareKey, leader_epoch: LeaderEpoch) -> Result<StoredShareState, ApiError> {
-        let ShareStateReply { summary, ranges } = self.call(key, ShareStateOperation::Read(leader_epoch)).await?;
+        let ShareStateReply { summary, ranges, .. } = self.call(key, ShareStateOperation::Read(leader_epoch)).await?;
         Ok(StoredShareState { state_epoch: summary.state_epoch, start_offset: summary.start_offset, ranges })
     }
 
@@ -119,6 +119,11 @@ impl ShareStates {
 
     pub async fn summary(&self, key: &ShareKey) -> Result<ShareStateSummary, ApiError> {
         Ok(self.call(key, ShareStateOperation::Summary { with_settled: false }).await?.summary)
+    }
+
+    /// The summary, with the ranges that are finished or wait for their dead letters.
+    pub async fn settled(&self, key: &ShareKey) -> ShareStateResult {
+        self.call(key, ShareStateOperation::Summary { with_settled: true }).await
     }
 
     /// The summaries of many keys. Those that take longer than `timeout` are COORDINATOR_NOT_AVAILABLE.

@@ -176,6 +176,12 @@ impl ShareManager {
         }
     }
 
+    /// Loads a share partition without a member, so that it reports the records that were deleted. It leaves the memory by itself.
+    pub fn look_for_losses(self: &Arc<Self>, key: ShareKey) {
+        // Its group's coordinator asks again, and then the present leader.
+        let _ = self.load(key, false);
+    }
+
     /// `None`: the share partition is not loaded here.
     pub fn delay_standing(&self, key: &ShareKey) -> Option<DelayStanding> {
         self.loaded(key)?.inspect(|core| core.delay_standing())

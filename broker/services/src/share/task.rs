@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use odradek_broker_core::partition::{Isolation, Reader};
 use odradek_broker_core::share::{ArchivingRange, DelayScan, ShareEvents};
-use odradek_broker_core::share_state::{ShareKey, ShareStateWrite};
+use odradek_broker_core::share_state::{ShareKey, ShareStateReply, ShareStateWrite, rewound};
 use odradek_common::config::ShareOffsetReset;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset};
 use odradek_metadata::losses::{Loss, LossCause};
@@ -19,6 +19,7 @@ use odradek_node::world::Backoff;
 use super::partition::LedSharePartition;
 use super::reading::LogStretch;
 use super::{ShareManager, ShareParts};
+use crate::coordinators::ShareStart;
 use crate::dead_letters::{DeadLetterCause, DeadLetterRange};
 use odradek_broker_replica::timestamp;
 
@@ -94,6 +95,7 @@ impl ShareTask<'_> {
     async fn load(&self) -> Result<StoredPosition, ShareTaskEnd> {
         let LedSharePartition { key, leader_epoch, .. } = self.partition;
         let states = &self.parts.states;
+        self.rewind_to_loss().await?;
         let mut stored = self.ask_coordinator(|| states.read(key, *leader_epoch)).await?;
         if stored.start_offset < Offset::ZERO {
             // Stored before the first delivery, because the next leader would find a later `latest`.
@@ -110,6 +112,26 @@ impl ShareTask<'_> {
         self.partition.on_loaded(&stored);
         self.report_position();
         Ok(StoredPosition { state_epoch: stored.state_epoch, start_offset: stored.start_offset, complete_count: None })
+    }
+
+    /// Takes the state back to the first offset that an election has lost since the state was last loaded or reset. This comes before the
+    /// read, which stores the present epoch.
+    async fn rewind_to_loss(&self) -> Result<(), ShareTaskEnd> {
+        let ShareParts { cache, replicas, states, .. } = self.parts;
+        let key = &self.partition.key;
+        let image = cache.image();
+        let elections = Vec::from_iter(image.losses().of_partition(key.partition).filter(|loss| loss.is_of_election()));
+        if elections.is_empty() {
+            return Ok(());
+        }
+        let ShareStateReply { summary, ranges, created } = self.ask_coordinator(|| states.settled(key)).await?;
+        let later = elections.iter().filter(|it| it.leader_epoch > summary.leader_epoch && created < Some(it.last_at));
+        let lost = later.filter_map(|loss| replicas.first_lost(loss)).min();
+        let Some((offset, finished)) = lost.and_then(|lost| rewound(summary.start_offset, &ranges, lost)) else {
+            return Ok(());
+        };
+        let start = ShareStart { offset, finished };
+        self.ask_coordinator(|| states.initialize(key, summary.state_epoch, start.clone())).await
     }
 
     /// Applies `share.auto.offset.reset`.

@@ -14,7 +14,7 @@ use odradek_wire::list_offsets_request::ListOffsetsPartition;
 use odradek_wire::{RawTaggedField, own};
 
 use crate::api::{Api, Operation, RequestContext, Resource};
-use odradek_broker_replica::FileRange;
+use odradek_broker_replica::{FileRange, timestamp};
 
 const WITHOUT_DELAYS: [i64; 2] = [-1, own::NOT_KNOWN];
 /// Enough for some transaction markers. A larger first batch is read whole.
@@ -41,8 +41,13 @@ impl Api {
         *left -= groups.len();
         let image = self.cache.image();
         let partition = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(asked.partition_index) };
+        let looks_for_losses =
+            asked.timestamp == timestamp::EARLIEST && self.allows(context, Operation::ClusterAction, Resource::Cluster);
         let mut numbers = Vec::new();
         for (group, start_offset) in groups {
+            if looks_for_losses {
+                self.shares.look_for_losses(ShareKey { group: group.into(), partition });
+            }
             let has_delays = self.config.group_limits.share(image.group_configs(self.broker_id, group)).delay_enable;
             if !(has_delays && self.allows(context, Operation::Describe, Resource::Group(group))) {
                 numbers.extend(WITHOUT_DELAYS);

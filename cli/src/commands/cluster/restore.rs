@@ -101,7 +101,11 @@ fn rewind_lines(report: &BucketRestoreReport) -> Vec<String> {
     for of_group in report.safe_offsets.chunk_by(|a, b| a.group == b.group) {
         let group = &of_group[0].group;
         let places = some_of(of_group.iter().map(|GroupRewind { topic, partition, offset, safe_offset, .. }| {
-            format!("{topic}-{partition} at {safe_offset} instead of {offset}")
+            if safe_offset == offset {
+                format!("{topic}-{partition} at {offset} without its last finished records")
+            } else {
+                format!("{topic}-{partition} at {safe_offset} instead of {offset}")
+            }
         }));
         let is_rewound = report.rewound_groups.binary_search(group).is_ok();
         has_other |= !is_rewound;

@@ -145,6 +145,7 @@ impl LetterReplay {
         record.timestamp.take_if(|_| self.options.new_timestamps);
         let mut content = DefaultHasher::new();
         (&record.key, &record.value).hash(&mut content);
+        record.headers.iter().filter(|(name, _)| name != REPLAY_HEADER).for_each(|header| header.hash(&mut content));
         if !self.seen.insert((job, content.finish())) {
             self.report.repeated += 1;
             return Ok(false);

@@ -106,6 +106,11 @@ impl MirroredTopic {
             state,
             since_timestamp_ms: self.since.0,
             emptied_timestamp_ms: self.emptied_at.map(|at| at.0),
+            former_retention: self.former_retention.map(|former| proto::FormerDeleteRetention {
+                retention_ms: former.ms,
+                until_timestamp_ms: former.until.0,
+            }),
+            is_compacted_alone: self.is_compacted_alone,
             copied_configs: configs.map(|(name, value)| (name.to_string(), value.to_string())).collect(),
             partitions: partitions.collect(),
             raised_leader_epoch: raised_epoch.map(|epoch| epoch.0),

@@ -118,6 +118,11 @@ fn mirrored_topic(record: &proto::MirroredTopicRecord) -> Result<MirroredTopic, 
         state,
         since: Timestamp(record.since_timestamp_ms),
         emptied_at: record.emptied_timestamp_ms.map(Timestamp),
+        former_retention: record.former_retention.map(|former| super::FormerDeleteRetention {
+            ms: former.retention_ms,
+            until: Timestamp(former.until_timestamp_ms),
+        }),
+        is_compacted_alone: record.is_compacted_alone,
         copied_configs: configs.map(|(name, value)| (name.as_str().into(), value.as_str().into())).collect(),
         partitions: partitions.collect(),
     })

@@ -51,6 +51,8 @@ fn mirrored(state: MirroredState) -> MirroredTopic {
         state,
         since: Timestamp(6),
         emptied_at: None,
+        former_retention: None,
+        is_compacted_alone: false,
         copied_configs: [("retention.ms".into(), "7".into())].into(),
         partitions: [(PartitionIndex(1), MirroredPartition { gaps, cut })].into(),
     }

@@ -80,6 +80,7 @@ proptest! {
             prop_assert!(!compared.producer_ids || delta.producer_ids);
             prop_assert!(!compared.credentials || delta.credentials);
             prop_assert!(!compared.mirrors || delta.mirrors);
+            prop_assert!(!compared.losses || delta.losses);
             let [before, after] = [&delta.before, &delta.after];
             let has_same_claim = before.remote_incarnation() == after.remote_incarnation();
             prop_assert_eq!(delta.remote, !has_same_claim || !before.remote_purges().eq(after.remote_purges()));

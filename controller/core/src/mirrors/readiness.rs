@@ -240,7 +240,8 @@ impl PromotionJudge<'_> {
             self.obstacles.push(PromotionObstacle::NewPartitions { topic: name() });
         }
         let is_cleaned = facts.partitions.iter().flatten().flat_map(|it| &it.leader).any(|leader| leader.is_cleaned);
-        if !facts.compaction.source && (facts.compaction.local || is_cleaned) {
+        let was_alone = topic.mirrored().is_some_and(|mirrored| mirrored.is_compacted_alone);
+        if !facts.compaction.source && (facts.compaction.local || is_cleaned || was_alone) {
             self.difference(CopyDifference::CompactedHere { topic: name() });
         }
         let mut writers = BTreeMap::<i64, usize>::new();

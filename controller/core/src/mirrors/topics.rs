@@ -9,7 +9,9 @@ use std::sync::Arc;
 use odradek_common::api_error::ApiError;
 use odradek_common::config::validate_topic_config;
 use odradek_common::{LeaderEpoch, PartitionIndex, TopicId};
-use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic};
+use odradek_metadata::mirrors::{
+    FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic,
+};
 use odradek_metadata::proto::{TopicRecord, record::Kind};
 use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, Topic, partition_record};
 
@@ -28,6 +30,8 @@ const SOURCE_EPOCH_MAX: i32 = 2_000_000_000;
 const PARTITIONS_MAX: i32 = 10_000;
 /// More than the records of one topic beside its partitions.
 const RECORDS_PER_TOPIC: usize = 100;
+/// Kafka's. A controller does not know the default of its brokers.
+const DELETE_RETENTION_MS_DEFAULT: i64 = 86_400_000;
 
 /// A topic as the source describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -148,7 +152,13 @@ impl TopicRound<'_> {
         let epoch = epoch_above(source.leader_epoch)?;
         // An upgrade of the source gives its topics ids.
         mirrored.source_topic_id = mirrored.source_topic_id.or(source.id);
+        let former_ms = self.delete_retention_ms(source);
         self.follow_configs(source, &mut mirrored.copied_configs);
+        if former_ms < self.delete_retention_ms(source) {
+            let ms = mirrored.former_retention.map_or(former_ms, |earlier| earlier.ms.min(former_ms));
+            mirrored.former_retention = Some(FormerDeleteRetention { ms, until: context.now.wall });
+        }
+        mirrored.is_compacted_alone |= self.is_compacted_alone(source);
         self.draft.update_mirrored(topic, &mirrored, Some(epoch));
         let replicas = topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().len() as i16);
         self.note_fewer_replicas(source, replicas);
@@ -157,6 +167,18 @@ impl TopicRound<'_> {
             self.push_partitions(topic.id, topic.partition_count(), &partitions);
         }
         Ok(())
+    }
+
+    fn delete_retention_ms(&self, source: &SourceTopic) -> i64 {
+        let own = self.draft.image.topic_config(&source.name, "delete.retention.ms");
+        own.and_then(|text| text.parse().ok()).unwrap_or(DELETE_RETENTION_MS_DEFAULT)
+    }
+
+    fn is_compacted_alone(&self, source: &SourceTopic) -> bool {
+        let Some(configs) = &source.configs else { return false };
+        let compacts = |policy: Option<&str>| policy.is_some_and(|policy| policy.contains("compact"));
+        compacts(self.draft.image.topic_config(&source.name, "cleanup.policy"))
+            && !compacts(configs.get("cleanup.policy").map(String::as_str))
     }
 
     fn missing_partitions(

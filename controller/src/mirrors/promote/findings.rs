@@ -82,7 +82,7 @@ impl PromotionFindings {
             }
             Stopped { detail } => _ = self.add("stopped", format!("the mirror is stopped: {detail}")),
             TopicStopped { topic, detail } => {
-                let message = format!("topic {topic} is stopped: {detail}; resume it, delete it, or fail it over");
+                let message = format!("topic {topic} is stopped: {detail}; `odradek mirror status` has the remedy");
                 self.add_on_topic("stopped", &topic, message);
             }
             Emptying { topic } => {

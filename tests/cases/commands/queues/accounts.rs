@@ -42,6 +42,79 @@ fn the_backlog_of_a_group_whose_workers_have_just_left_is_in_the_ledger() {
 }
 
 #[test]
+fn only_a_deleted_job_that_nobody_holds_is_a_loss_even_if_it_is_the_only_one() {
+    Spec::new(1, 1).small_internal_topics().set("odradek.group.lag.interval.ms", 100).run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok("topic create jobs")?;
+        cli.ok("config set group/g share.auto.offset.reset=earliest")?;
+        produce(&cli, "jobs", jobs(3))?;
+        let mut member = ShareMember::join(cluster.bootstrap(), "g", "slow", "jobs")?;
+        member.take(3)?;
+        cli.ok("records delete jobs --before 3 --yes")?;
+        std::thread::sleep(Duration::from_millis(500));
+        member.acknowledge(0, 2, ACCEPT)?;
+        member.leave()?;
+        cluster.broker(1).stop()?;
+        cluster.broker(1).start()?;
+        cluster.wait_served()?;
+        produce(&cli, "jobs", jobs(1))?;
+        cli.ok("records delete jobs --before 4 --yes")?;
+        wait_for("the entry", LIMIT, || {
+            let listed: Value = serde_json::from_str(&cli.run("loss list --output json")?.out)?;
+            let losses = listed["losses"].as_array().context("a list")?;
+            ensure_eq!(
+                Vec::from_iter(losses.iter().map(|it| json!([it["from_offset"], it["to_offset"]]))),
+                [json!([3, 4])]
+            );
+            Ok(Some(()))
+        })
+    });
+}
+
+#[test]
+fn new_jobs_at_the_offsets_of_lost_ones_are_delivered_unless_the_group_was_reset() {
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok("topic create jobs")?;
+        produce(&cli, "jobs", jobs(4))?;
+        for group in ["g", "reset"] {
+            cli.ok(&format!("config set group/{group} share.auto.offset.reset=earliest"))?;
+            cli.ok(&format!("consume jobs --share {group} -n 4"))?;
+        }
+        cluster.broker(1).stop()?;
+        std::fs::remove_dir_all(cluster.broker(1).partition_dir("jobs-0"))?;
+        cluster.broker(1).start()?;
+        wait_said(&cli, "status", 1, "jobs:0 lost")?;
+        produce(&cli, "jobs", jobs(6))?;
+        cli.ok("group reset-offsets reset --topic jobs:0 --to-offset 5 --execute")?;
+        ensure_eq!(cli.ok("consume jobs --share g -n 2")?, "0\n1\n");
+        ensure_eq!(cli.ok("consume jobs --share reset -n 1")?, "5\n");
+        cluster.broker(1).stop()?;
+        cluster.broker(1).start()?;
+        cluster.wait_served()?;
+        ensure_eq!(cli.ok("consume jobs --share g -n 1")?, "2\n");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_topic_that_replaces_a_purged_one_delivers_its_first_records() {
+    Spec::new(1, 1).small_internal_topics().run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok("topic create jobs")?;
+        cli.ok("config set group/g share.auto.offset.reset=earliest")?;
+        produce(&cli, "jobs", jobs(1))?;
+        cli.ok("consume jobs --share g -n 1")?;
+        cli.ok("config unset group/g share.auto.offset.reset")?;
+        cli.ok("topic delete jobs --purge")?;
+        cli.ok("topic create jobs")?;
+        produce(&cli, "jobs", jobs(2))?;
+        ensure_eq!(cli.ok("consume jobs --share g -n 2")?, "0\n1\n");
+        Ok(())
+    });
+}
+
+#[test]
 fn records_that_are_dropped_at_the_delivery_limit_are_a_finding() {
     Spec::new(1, 1).small_internal_topics().run(|cluster| {
         let cli = cluster.cli();

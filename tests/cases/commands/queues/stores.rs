@@ -37,6 +37,7 @@ fn a_delayed_job_in_an_unreachable_store_blocks_no_other() -> Result<()> {
         produce(&cli, "jobs", [json!({"value": "new"})])?;
         ensure_eq!(cli.ok("consume jobs --share g -n 1")?, "new\n");
         wait_said(&cli, "status", 1, "jobs-0 in the group g cannot read offset 0")?;
+        cli.says("--timeout 2 group delayed g", 1, "jobs-0")?;
         // It becomes due during the outage.
         cli.ok("config set group/g odradek.share.delay.enable=false odradek.share.retry.backoff.ms=100")?;
         produce(&cli, "jobs", [json!({"value": "newer"})])?;

@@ -185,3 +185,25 @@ fn a_record_from_the_future_hides_no_missed_tombstone_after_a_restart() {
         await_status(target, "it may lack tombstones").map(drop)
     });
 }
+
+#[test]
+fn a_restart_inside_a_transaction_that_was_compacted_before_stops_nothing() {
+    with_clusters(small(1).set("log.cleaner.backoff.ms", 100), small(1), |source, target| {
+        source.client().create_topic(&compacted(1))?;
+        let writer = producer(source, "writer")?;
+        // It does not fit into the response with its successors, and holds the throttled mirror up.
+        begin(&writer, "alice", &"1".repeat(990_000))?;
+        writer.send(BaseRecord::to(TOPIC).key("bob").payload(&"2".repeat(990_000))).map_err(|(error, _)| error)?;
+        writer.commit_transaction(LIMIT)?;
+        await_removal(source, write(source, "filler", Some("0"))?)?;
+        let throttled = format!("mirror create m --source {} --topics {TOPIC} --throttle 10KiB/s", source.bootstrap());
+        target.cli().ok(&throttled)?;
+        wait_for("the first batch", LIMIT, || Ok((target.client().end_offset(TOPIC, 0)? == 1).then_some(())))?;
+        target.broker(1).stop()?;
+        target.cli().ok("mirror throttle m off")?;
+        target.broker(1).start()?;
+        target.cli().ok("mirror promote m --quiet-for 100ms --execute")?;
+        ensure!(state(target.bootstrap())? == state(source.bootstrap())?, "the copy differs");
+        Ok(())
+    });
+}

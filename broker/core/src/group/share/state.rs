@@ -17,6 +17,9 @@ use crate::group::messages::ShareStateWork;
 use crate::group::records::{ShareTopic, ShareTopics};
 use crate::group::topics::GroupTopics;
 
+/// The names of purged topics that a group remembers.
+const GONE_NAMES_MAX: usize = 100;
+
 impl ShareGroup {
     /// State can be lost without the group, as by a restore from a bucket. Only members would miss it.
     fn needs_verification(&self) -> bool {
@@ -62,8 +65,9 @@ impl ShareTopics {
         self.initializing.keys().chain(self.initialized.keys()).chain(self.deleting.keys()).copied()
     }
 
+    /// Whether no partition has state, or is getting some.
     pub(in crate::group) fn is_empty(&self) -> bool {
-        self.ids().next().is_none()
+        self.initializing.is_empty() && self.deleting.is_empty() && self.initialized_partitions().next().is_none()
     }
 
     pub(super) fn is_changing(&self, topics: &GroupTopics) -> bool {
@@ -104,10 +108,18 @@ impl ShareTopics {
         self.deleting.contains_key(&id)
     }
 
-    /// Forgets topics that are gone for good. Share coordinators remove their state on their own.
+    /// Forgets the partitions of topics that are gone for good. Share coordinators remove their state on their own. A name stays until
+    /// another topic has replaced it.
     pub(in crate::group) fn forget(&mut self, is_gone: impl Fn(TopicId) -> bool) {
         self.initializing.retain(|id, _| !is_gone(*id));
-        self.initialized.retain(|id, _| !is_gone(*id));
+        let mut gone = Vec::from_iter(self.initialized.extract_if(.., |id, _| is_gone(*id)));
+        // Those that have just gone come first.
+        gone.sort_by_key(|(_, topic)| topic.partitions.is_empty());
+        for (id, ShareTopic { name, .. }) in gone.into_iter().take(GONE_NAMES_MAX) {
+            if self.initialized.values().all(|known| known.name != name) {
+                self.initialized.insert(id, ShareTopic { name, partitions: BTreeSet::new() });
+            }
+        }
         self.deleting.retain(|id, _| !is_gone(*id));
     }
 

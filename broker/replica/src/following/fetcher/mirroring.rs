@@ -77,7 +77,11 @@ impl FetcherTask {
             None => SourceLink::open(self.fetcher.id, source, &self.fetchers).await?,
         };
         let image = self.context.registry.image();
+        let are_found = link.find_transactions(&mut connection, partitions).await?;
         let logs = link.look_up(&mut connection, &source.mirror, &image, partitions).await?;
+        for ((partition, target), _) in partitions.iter().zip(are_found).filter(|(_, is_found)| *is_found) {
+            source.update(partition.id, target.following.epoch, |copy| copy.deletions.on_transactions_found());
+        }
         let topics = partitions.iter().filter_map(|(partition, _)| image.topic(partition.id.topic_id));
         if link.learn(topics) {
             self.fetcher.followed.lock().session.on_disconnect();

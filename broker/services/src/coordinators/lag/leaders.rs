@@ -47,7 +47,8 @@ pub(super) struct LaggingPartition {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct UnreadQuery {
     pub offset: i64,
-    /// A share group with delays asks for the due time of its first record that does not wait.
+    /// A share group with delays asks for the due time of its first record that does not wait. With [`EARLIEST`], any share
+    /// group has the leader look for its deleted records.
     pub delayed_group: Option<Arc<str>>,
 }
 

@@ -8,6 +8,7 @@ use odradek_broker_core::share_state::{
     DeliveryState, ShareStateOperation, ShareStateReply, ShareStateResult, ShareStateSummary, ShareStateWrite,
     StateRange, finished_of_fields, settled_fields, settled_of_fields,
 };
+use odradek_common::time::Timestamp;
 use odradek_common::{ApiError, ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicIdPartition};
 use odradek_wire::{RawTaggedField, Request, own};
 
@@ -177,6 +178,7 @@ state_api! {
             ..ShareStateSummary::ABSENT
         },
         ranges: ranges_of!(result.state_batches)?,
+        created: None,
     };
 }
 
@@ -219,7 +221,10 @@ state_api! {
         leader_epoch: reply.summary.leader_epoch.0,
         start_offset: reply.summary.start_offset.0,
         delivery_complete_count: reply.summary.delivery_complete_count,
-        unknown_tagged_fields: settled_fields(&reply.ranges),
+        unknown_tagged_fields: settled_fields(&reply.ranges)
+            .into_iter()
+            .chain(reply.created.map(|created| own::numbers_field(own::SHARE_STATE_CREATED, [created.0])))
+            .collect(),
     };
     reply: result => ShareStateReply {
         summary: ShareStateSummary {
@@ -229,5 +234,8 @@ state_api! {
             delivery_complete_count: result.delivery_complete_count,
         },
         ranges: settled_of_fields(&result.unknown_tagged_fields),
+        created: own::field(&result.unknown_tagged_fields, own::SHARE_STATE_CREATED)
+            .and_then(|field| own::numbers(field).next())
+            .map(Timestamp),
     };
 }

@@ -144,18 +144,39 @@ pub struct OffsetsEntry {
     pub partitions: Vec<OffsetEntry>,
 }
 
-#[derive(Serialize, Deserialize, Clone, PartialEq)]
+#[derive(Serialize, Deserialize, Clone, PartialEq, Default)]
 pub struct OffsetEntry {
     pub partition: i32,
     pub offset: i64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub metadata: String,
-    /// Only in the object store: the offset at the header's `safe_at`, if it was lower.
+    /// Only in the object store: the offset at the header's `safe_at`, if it was lower or fewer ranges were finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub safe_offset: Option<i64>,
     /// The ranges behind `offset` that a share group has finished, each as its first offset and the one behind its last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub finished: Vec<(i64, i64)>,
+    /// The finished ranges that belong to `safe_offset`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub safe_finished: Vec<(i64, i64)>,
+}
+
+impl OffsetEntry {
+    /// The place from which the group skips no input.
+    pub fn safe(&self) -> Self {
+        let Some(offset) = self.safe_offset else { return self.clone() };
+        Self { offset, finished: self.safe_finished.clone(), ..self.clone() }
+    }
+
+    /// Whether the group has finished a record here that it has not in `other`.
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let is_within = |(start, end): &(i64, i64)| {
+            let next = other.finished.partition_point(|(_, other_end)| other_end < end);
+            *end <= other.offset
+                || other.finished.get(next).is_some_and(|(first, _)| *first <= other.offset.max(*start))
+        };
+        self.offset > other.offset || !self.finished.iter().all(is_within)
+    }
 }
 
 /// The numbers of items, as commands report them.
@@ -249,7 +270,7 @@ impl ClusterContents {
             let partitions: Vec<_> = partitions
                 .map(|(partition, (offset, metadata))| {
                     let finished = finished.get(&partition).into_iter().flatten().map(|range| (range.start, range.end));
-                    OffsetEntry { partition, offset, metadata, safe_offset: None, finished: finished.collect() }
+                    OffsetEntry { partition, offset, metadata, finished: finished.collect(), ..Default::default() }
                 })
                 .collect();
             if !partitions.is_empty() {

@@ -92,6 +92,7 @@ pub async fn restore(
         saved.offsets.iter_mut().flat_map(|entry| &mut entry.partitions).for_each(|one| {
             one.offset = 0;
             one.finished.clear();
+            one.safe_finished.clear();
         });
     }
     let is_unknown = |pattern: &&String| !saved.offsets.iter().any(|entry| matches_pattern(pattern, &entry.group));

@@ -12,7 +12,7 @@ use crate::cluster::topics::tiers;
 /// The committed offsets of one moment, by group and topic id, and then by partition.
 struct OffsetsMark {
     time: String,
-    offsets: BTreeMap<(String, String), BTreeMap<i32, i64>>,
+    offsets: BTreeMap<(String, String), BTreeMap<i32, OffsetEntry>>,
 }
 
 /// A mark that waits for the store.
@@ -32,8 +32,7 @@ pub struct SafeOffsets {
 impl SafeOffsets {
     /// Continues where the writer of this backup has stopped.
     pub fn after(previous: &ClusterContents) -> Self {
-        let safe_offset = |entry: &OffsetEntry| entry.safe_offset.unwrap_or(entry.offset);
-        let safe = previous.header.safe_at.as_ref().map(|time| OffsetsMark::of(previous, time, safe_offset));
+        let safe = previous.header.safe_at.as_ref().map(|time| OffsetsMark::of(previous, time, OffsetEntry::safe));
         Self { safe, pending: Some(PendingMark::of(previous)) }
     }
 
@@ -54,17 +53,20 @@ impl SafeOffsets {
         for entry in &mut contents.offsets {
             let then = safe.offsets.get(&(entry.group.clone(), entry.topic_id.clone()));
             for committed in &mut entry.partitions {
-                let offset = then.and_then(|then| then.get(&committed.partition)).copied().unwrap_or(0);
-                committed.safe_offset = (offset < committed.offset).then_some(offset);
+                let safe = then.and_then(|then| then.get(&committed.partition)).cloned().unwrap_or_default();
+                if committed.is_ahead_of(&safe) {
+                    committed.safe_offset = Some(safe.offset.min(committed.offset));
+                    committed.safe_finished = safe.finished;
+                }
             }
         }
     }
 }
 
 impl OffsetsMark {
-    fn of(contents: &ClusterContents, time: &str, offset_of: impl Fn(&OffsetEntry) -> i64) -> Self {
+    fn of(contents: &ClusterContents, time: &str, place_of: fn(&OffsetEntry) -> OffsetEntry) -> Self {
         let offsets = contents.offsets.iter().map(|entry| {
-            let offsets = entry.partitions.iter().map(|one| (one.partition, offset_of(one)));
+            let offsets = entry.partitions.iter().map(|one| (one.partition, place_of(one)));
             ((entry.group.clone(), entry.topic_id.clone()), offsets.collect())
         });
         Self { time: time.to_owned(), offsets: offsets.collect() }
@@ -77,7 +79,7 @@ impl PendingMark {
             .topics
             .iter()
             .map(|topic| (topic.id.clone(), topic.logs.iter().map(|log| log.offsets.map(|(_, end)| end)).collect()));
-        let mark = OffsetsMark::of(contents, &contents.header.created, |entry| entry.offset);
+        let mark = OffsetsMark::of(contents, &contents.header.created, OffsetEntry::clone);
         Self { mark, ends: ends.collect() }
     }
 
@@ -124,13 +126,7 @@ mod tests {
             is_share: false,
             topic: "inputs".to_owned(),
             topic_id: "inputs".to_owned(),
-            partitions: vec![OffsetEntry {
-                partition: 0,
-                offset: done,
-                metadata: String::new(),
-                safe_offset: None,
-                finished: Vec::new(),
-            }],
+            partitions: vec![OffsetEntry { offset: done, ..Default::default() }],
         };
         ClusterContents { topics: vec![outputs], offsets: vec![offsets], ..Default::default() }
     }
@@ -155,5 +151,19 @@ mod tests {
                 writer = SafeOffsets::after(&contents);
             }
         }
+    }
+
+    #[test]
+    fn finished_ranges_after_a_pinned_start_offset_are_safe_only_with_their_outputs() {
+        let mut writer = SafeOffsets::default();
+        let mut annotated = |done, uploaded| {
+            let mut contents = backup(done, uploaded);
+            contents.offsets[0].partitions[0] = OffsetEntry { finished: vec![(1, done)], ..Default::default() };
+            writer.annotate(&mut contents);
+            let entry = &contents.offsets[0].partitions[0];
+            (entry.safe_offset, entry.safe().finished)
+        };
+        assert_eq!(annotated(10, 10), (None, vec![(1, 10)]));
+        assert_eq!(annotated(20, 15), (Some(0), vec![(1, 10)]));
     }
 }

@@ -56,7 +56,10 @@ impl FetcherTask {
         let Some(retention_ms) = known.into_iter().flatten().min() else { return true };
         let stored = if watch.is_known() { [None; 2] } else { self.stored_times(partition, target).await };
         let retention = Duration::from_millis(u64::try_from(retention_ms).unwrap_or(0));
-        watch.is_safe(retention, stored, self.context.world.now())
+        let image = self.context.registry.image();
+        let former = image.topic(partition.id.topic_id).and_then(|topic| topic.mirrored()?.former_retention);
+        let former = former.map(|former| (Duration::from_millis(former.ms.unsigned_abs()), former.until));
+        watch.is_safe(retention, former, stored, self.context.world.now())
     }
 
     async fn stored_times(&self, partition: &Arc<Partition>, target: FetchTarget) -> [Option<Timestamp>; 2] {

@@ -139,6 +139,49 @@ impl SourceLink {
                 pending.extend(copied.map(|copied| (at, copied)));
             }
         }
+        for (at, copied, found) in self.find_batches(connection, asked, pending).await? {
+            match found {
+                Ok(found) if !found.continues(&copied) => logs[at] = Err(SourceTrouble::replaced(&copied)),
+                // Damage to a batch that is copied already proves nothing, and hinders nothing.
+                Ok(_) | Err(ErrorCode::CorruptMessage) => {}
+                Err(code) => logs[at] = Err(code.into()),
+            }
+        }
+        Ok(())
+    }
+
+    /// For each partition: whether the source still has the first batch of every transaction that is open in the copy.
+    pub(super) async fn find_transactions(&self, connection: &mut Connection, asked: &Asked) -> io::Result<Vec<bool>> {
+        let open = |partition: &Partition| partition.mirror_sample().map(|sample| sample.open_transactions);
+        let mut open = Vec::from_iter(asked.iter().map(|(partition, _)| open(partition)));
+        // A request names each partition once.
+        while open.iter().flatten().any(|transactions| !transactions.is_empty()) {
+            let mut pending = VecDeque::new();
+            for (at, (partition, _)) in asked.iter().enumerate() {
+                let Some(start) = open[at].as_mut().and_then(|left| left.pop()?.txn_start_offset) else { continue };
+                let read = partition.clone();
+                match self.world.on_lane(partition.lane(DiskWork::Request), move || read.header_at(start)).await {
+                    Some(copied) => pending.push_back((at, copied)),
+                    None => open[at] = None,
+                }
+            }
+            for (at, copied, found) in self.find_batches(connection, asked, pending).await? {
+                if !found.is_ok_and(|found| found.header.base_offset == copied.base_offset) {
+                    open[at] = None;
+                }
+            }
+        }
+        Ok(open.iter().map(Option::is_some).collect())
+    }
+
+    /// Returns the source's batch in the place of each copied one, or its next batch.
+    async fn find_batches(
+        &self,
+        connection: &mut Connection,
+        asked: &Asked,
+        mut pending: VecDeque<(usize, BatchHeader)>,
+    ) -> io::Result<Vec<(usize, BatchHeader, Result<FoundBatch, ErrorCode>)>> {
+        let mut results = Vec::new();
         // A source returns the first partition's batch whatever its size. Others come if they are no larger than their copies.
         while !pending.is_empty() {
             let mut room = COMPARED_BYTES_MAX as usize;
@@ -147,16 +190,13 @@ impl SourceLink {
             let some: Vec<_> = pending.drain(..count).collect();
             let found = self.first_headers(connection, asked, &some).await?;
             for (position, (at, copied)) in some.into_iter().enumerate() {
-                match (answer(&found, &asked[at].0), &mut logs[at]) {
-                    (Ok(Some(found)), log) if !found.continues(&copied) => *log = Err(SourceTrouble::replaced(&copied)),
-                    // Damage to a batch that is copied already proves nothing, and hinders nothing.
-                    (Ok(Some(_)) | Err(ErrorCode::CorruptMessage), _) => {}
-                    (Ok(None), _) if position > 0 => pending.push_back((at, copied)),
-                    (found, log) => *log = Err(found.err().unwrap_or(ErrorCode::OffsetNotAvailable).into()),
+                match answer(&found, &asked[at].0).transpose() {
+                    None if position > 0 => pending.push_back((at, copied)),
+                    found => results.push((at, copied, found.unwrap_or(Err(ErrorCode::OffsetNotAvailable)))),
                 }
             }
         }
-        Ok(())
+        Ok(results)
     }
 
     /// Fetches at the offsets of copied batches, without a session. Each comes with its index in `asked`.

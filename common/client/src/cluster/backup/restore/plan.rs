@@ -249,18 +249,19 @@ impl RestorePlan {
         for entry in &saved.offsets {
             let rewinds = options.rewinds(&entry.group);
             let partitions = entry.partitions.iter().filter_map(|one| {
-                let offset = if rewinds { one.safe_offset.unwrap_or(one.offset) } else { one.offset };
-                // A group that has moved since an earlier run of this restore keeps its place.
-                let present = existing.get(&(&entry.group, &entry.topic_id, one.partition));
-                if offset != one.offset
-                    && present.is_some_and(|present| ![offset, one.offset].contains(&present.offset))
-                {
-                    self.moved_groups.insert(entry.group.clone());
+                let wanted = if rewinds { one.safe() } else { one.clone() };
+                let Some(present) = existing.get(&(&entry.group, &entry.topic_id, one.partition)) else {
+                    return Some(wanted);
+                };
+                if !rewinds || one.safe_offset.is_none() {
+                    return None;
                 }
-                let is_due = present.is_none_or(|present| present.offset == one.offset && offset != one.offset);
-                // The store may lack the outputs of finished records too.
-                let finished = if rewinds { Vec::new() } else { one.finished.clone() };
-                is_due.then(|| OffsetEntry { offset, finished, ..one.clone() })
+                // A group that has moved since an earlier run of this restore keeps its place.
+                if present.is_ahead_of(one) || ![wanted.offset, one.offset].contains(&present.offset) {
+                    self.moved_groups.insert(entry.group.clone());
+                    return None;
+                }
+                present.is_ahead_of(&wanted).then_some(wanted)
             });
             let partitions = Vec::from_iter(partitions);
             if !partitions.is_empty() {
