@@ -84,7 +84,7 @@ fn new_jobs_at_the_offsets_of_lost_ones_are_delivered_unless_the_group_was_reset
         cluster.broker(1).stop()?;
         std::fs::remove_dir_all(cluster.broker(1).partition_dir("jobs-0"))?;
         cluster.broker(1).start()?;
-        wait_said(&cli, "status", 1, "jobs:0 lost")?;
+        wait_said(&cli, "status", 1, "jobs:0 may have lost records from offset 0 on")?;
         produce(&cli, "jobs", jobs(6))?;
         cli.ok("group reset-offsets reset --topic jobs:0 --to-offset 5 --execute")?;
         ensure_eq!(cli.ok("consume jobs --share g -n 2")?, "0\n1\n");
