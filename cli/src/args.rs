@@ -39,6 +39,7 @@ pub use self::cert::{CertRotateArgs, RotationStep};
 pub use self::cert_revoke::CertRevokeArgs;
 pub use self::log::{DecoderFlags, LogCommand, LogDumpArgs, LogVerifyArgs};
 pub use self::loss::LossCommand;
+pub use self::overview::LossFlags;
 pub use self::partitions::{
     DecommissionArgs, ElectCommand, ElectUncleanArgs, ReassignCancelArgs, ReassignCommand, ReassignDiskArgs,
     ReassignPlanArgs, ReassignRunArgs, RecordsCommand, RecordsDeleteArgs, TopicOrPartition,
@@ -275,6 +276,8 @@ Examples:
         /// Even if the broker is serving. It then stops.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: LossFlags,
     },
     /// Take a broker out of service while its process runs. Other brokers take over its leaderships until `unfence`.
     #[command(after_help = "\

@@ -16,6 +16,7 @@
 pub mod cli;
 pub mod client;
 pub mod cluster;
+pub mod commits;
 pub mod console;
 pub mod differential;
 pub mod disk;

@@ -81,9 +81,12 @@ Examples:
 
 #[derive(Debug, clap::Args)]
 pub struct ConfigChangeFlags {
-    /// Check the request without changing configs.
+    /// Only check the request, and show the records that it would delete. Without this flag, the command acts.
     #[arg(long, visible_alias = "dry-run")]
     pub validate_only: bool,
+    /// Do not ask at a terminal if the change deletes records.
+    #[arg(long, short, visible_alias = "execute", conflicts_with = "validate_only")]
+    pub yes: bool,
     /// Change even the cleanup.policy of an internal topic, which can lose groups or transactions.
     #[arg(long)]
     pub force: bool,

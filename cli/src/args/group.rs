@@ -121,11 +121,11 @@ Stop the group's consumers first; a group with active members is not deleted.")]
         /// Names, or patterns with * and ?.
         #[arg(value_name = "GROUP", required = true)]
         groups: Vec<String>,
-        /// Only show the groups; the default with a pattern.
+        /// Only show the groups and what they lose; the default with a pattern.
         #[arg(long, conflicts_with = "execute")]
         dry_run: bool,
-        /// Delete the groups that a pattern matches.
-        #[arg(long)]
+        /// Delete the groups that a pattern matches, and do not ask at a terminal.
+        #[arg(long, short = 'y', visible_alias = "yes")]
         execute: bool,
     },
     /// Delete a group's committed offsets for some topics.
@@ -140,6 +140,8 @@ Topics that active members of the group read are not changed. A share group must
         /// A topic, or some of its partitions. Can be repeated.
         #[arg(long, value_name = "TOPIC[:N,...]", value_parser = selection, required = true)]
         topic: Vec<PartitionSelection>,
+        #[command(flatten)]
+        flags: super::LossFlags,
     },
 }
 

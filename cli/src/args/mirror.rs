@@ -114,6 +114,8 @@ does not have. The preview lists those.")]
         /// Even if topics are not promoted. They become writable as by a failover.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: super::LossFlags,
     },
 }
 

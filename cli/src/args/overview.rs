@@ -39,6 +39,17 @@ Moving in, and setting up:
 Options:
 {options}{after-help}";
 
+// The flags of a command that destroys something at once. A doc comment would replace the help of that command.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct LossFlags {
+    /// Only show what would be lost. Without this flag, the command acts.
+    #[arg(long)]
+    pub dry_run: bool,
+    /// Do not ask at a terminal.
+    #[arg(long, short, visible_alias = "execute", conflicts_with = "dry_run")]
+    pub yes: bool,
+}
+
 /// Gives each command with `--dry-run` or `--execute` the other flag too, which names the default and changes nothing.
 pub(super) fn with_both_modes(command: Command) -> Command {
     let command = command.mut_subcommands(with_both_modes);

@@ -48,7 +48,7 @@ pub struct ElectUncleanArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask at a terminal.
-    #[arg(long, short, alias = "force", conflicts_with = "dry_run")]
+    #[arg(long, short, visible_alias = "execute", alias = "force", conflicts_with = "dry_run")]
     pub yes: bool,
 }
 
@@ -211,7 +211,7 @@ pub struct RecordsDeleteArgs {
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask at a terminal.
-    #[arg(long, short, aliases = ["execute", "force"], conflicts_with = "dry_run")]
+    #[arg(long, short, visible_alias = "execute", alias = "force", conflicts_with = "dry_run")]
     pub yes: bool,
 }
 

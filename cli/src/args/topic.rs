@@ -118,11 +118,11 @@ pub struct TopicDeleteArgs {
     /// Succeed if a topic does not exist.
     #[arg(long)]
     pub if_exists: bool,
-    /// Only show the topics; the default with a pattern.
+    /// Only show the topics and their records; the default with a pattern.
     #[arg(long, alias = "validate-only", conflicts_with = "execute")]
     pub dry_run: bool,
-    /// Delete the topics that a pattern matches.
-    #[arg(long)]
+    /// Delete the topics that a pattern matches, and do not ask at a terminal.
+    #[arg(long, short = 'y', visible_alias = "yes")]
     pub execute: bool,
     /// Delete even an internal topic, and with it all groups or transactions.
     #[arg(long)]

@@ -54,6 +54,8 @@ A fenced producer gets a fatal error with its next request. A new producer with 
     Fence {
         #[arg(value_name = "TRANSACTIONAL-ID", required = true, value_parser = NonEmptyStringValueParser::new())]
         ids: Vec<String>,
+        #[command(flatten)]
+        flags: super::LossFlags,
     },
     /// Abort the transaction that is open in a partition.
     #[command(after_help = "\
@@ -115,6 +117,8 @@ pub struct TxnAbortArgs {
     /// Abort it in this partition alone, without asking a coordinator. A running transaction may then commit its other records.
     #[arg(long)]
     pub force: bool,
+    #[command(flatten)]
+    pub flags: super::LossFlags,
 }
 
 /// Kafka's spelling of a state that was typed in any case.

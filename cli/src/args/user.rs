@@ -49,6 +49,8 @@ Examples:
         /// Even if this command logs in as that user.
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        flags: super::LossFlags,
     },
 }
 

@@ -244,7 +244,9 @@ fn refuse_obstacles(command: &AdoptArgs, inspection: &Inspection) -> Result<(), 
         };
         return Err(ClientError::failed(format!("{first}{more}")));
     }
-    if let Some(first) = inspection.risks.first().filter(|_| !command.force) {
+    if !command.force
+        && let Some(first) = inspection.risks.first()
+    {
         let more = match inspection.risks.len() {
             1 => String::new(),
             count => format!(" (and {} more)", count - 1),

@@ -8,8 +8,8 @@ use odradek_proto::admin::{BrokerDescription, FenceBrokerRequest, UnfenceBrokerR
 use odradek_terminal::output::{self, Page, Table};
 use serde::Serialize;
 
-use super::Context;
-use crate::args::BrokerCommand;
+use super::{Context, question};
+use crate::args::{BrokerCommand, LossFlags};
 
 /// The interval of `broker wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -38,7 +38,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
             mark_silent(context, std::slice::from_mut(&mut broker)).await;
             output::print(context.output, &broker, description)
         }
-        BrokerCommand::Unregister { id, force } => unregister(context, &mut admin()?, id, force).await,
+        BrokerCommand::Unregister { id, force, flags } => unregister(context, &mut admin()?, id, force, flags).await,
         BrokerCommand::Fence { id, force } => fence(context, id, force).await,
         BrokerCommand::Unfence { id } => unfence(context, id).await,
         BrokerCommand::Wait { count } => {
@@ -77,12 +77,27 @@ struct UnregistrationReport {
     replicas: i32,
 }
 
-async fn unregister(context: &Context, admin: &mut ClusterAdmin, id: i32, force: bool) -> Result<(), ClientError> {
+async fn unregister(
+    context: &Context,
+    admin: &mut ClusterAdmin,
+    id: i32,
+    force: bool,
+    flags: LossFlags,
+) -> Result<(), ClientError> {
     let broker = find(admin, id).await?;
     if !broker.fenced && !force {
         return Err(ClientError::failed(format!(
             "broker {id} is serving; stop it first, or remove it while it runs with --force"
         )));
+    }
+    let replicas = output::counted(broker.replicas as usize, "partition");
+    let preview = Page::of(format!("Broker {id} has replicas of {replicas}, which stay missing until a reassignment."));
+    if flags.dry_run {
+        let report = UnregistrationReport { broker_id: id, unregistered: false, replicas: broker.replicas };
+        return output::print(context.output, &report, |_| preview.line(question::NOT_DONE));
+    }
+    if broker.replicas > 0 && question::is_due(flags.yes) {
+        question::confirm(preview, "Unregister it?")?;
     }
     let ask = UnregisterBrokerRequest { broker_id: Some(id), force, ..Default::default() };
     match admin.call(&format!("broker {id}"), ask).await {

@@ -59,7 +59,7 @@ async fn owner_names(admin: &mut ClusterAdmin, of: &ConfigOwner) -> Result<Vec<S
 
 /// A value, and for people also its unit: `604800000 (7d)`.
 fn value_text(name: &str, value: &str, format: OutputFormat) -> String {
-    let with_unit = config_text(name, value).filter(|_| format == OutputFormat::Text);
+    let with_unit = if format == OutputFormat::Text { config_text(name, value) } else { None };
     with_unit.map_or_else(|| value.to_owned(), |with_unit| format!("{value} ({with_unit})"))
 }
 

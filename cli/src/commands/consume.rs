@@ -39,7 +39,9 @@ pub async fn execute(context: &Context, mut command: ConsumeArgs) -> Result<(), 
     }
     let mut printer = RecordPrinter::new(&command, &topics, context.output, is_search(&command))?;
     let mut readers = open_readers(context, &topics, &command).await?;
-    if let Some(group) = command.group.as_ref().filter(|_| !command.peek) {
+    if !command.peek
+        && let Some(group) = &command.group
+    {
         super::unasked::note_if_new_group(context, group).await;
     }
     let mut membership = None;

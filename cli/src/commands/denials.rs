@@ -172,7 +172,9 @@ fn of_group(command: &GroupCommand) -> String {
         GroupCommand::RemoveMembers { group, .. } => ("read", named("group", [group]), None),
         GroupCommand::ResetOffsets(reset) => ("read", named("group", &reset.groups.groups), Some(reset.topic.clone())),
         GroupCommand::Delete { groups, .. } => ("delete", named("group", groups), None),
-        GroupCommand::DeleteOffsets { group, topic } => ("delete,read", named("group", [group]), Some(topic.clone())),
+        GroupCommand::DeleteOffsets { group, topic, .. } => {
+            ("delete,read", named("group", [group]), Some(topic.clone()))
+        }
     };
     let of_topics = of_topics.map(|all| format!(" {}", topics(all.iter().map(|one| &one.topic))));
     format!("--operation {operations} {groups}{}", of_topics.unwrap_or_default())

@@ -137,7 +137,7 @@ fn page(report: &DoctorReport<'_>, summary: &str, is_verbose: bool) -> Page {
             format!("  remedy: {remedy}"),
         ]
     });
-    let passed = report.passed.iter().filter(|_| is_verbose);
+    let passed = if is_verbose { report.passed.iter() } else { [].iter() };
     let passed = passed.map(|PassedCheck { area, subject, detail }| format!("ok [{area}] {subject}: {detail}"));
     Page::of(format!("{verdict}: {summary}")).lines(findings).lines(passed)
 }

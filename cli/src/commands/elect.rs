@@ -6,7 +6,7 @@ use odradek_client::cluster::ClusterAdmin;
 use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_client::error::ClientError;
 use odradek_proto::admin::{DescribeTopicRequest, ElectionType, PartitionName, PartitionOutcome};
-use odradek_terminal::output::{self, OutputFormat, Page, Table, counted};
+use odradek_terminal::output::{self, Page, Table, counted};
 use serde::Serialize;
 
 use super::{Context, question};
@@ -16,7 +16,7 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     let (election, selection, is_dry_run, asks) = match command {
         ElectCommand::Preferred(selection) => (ElectionType::Preferred, selection, false, false),
         ElectCommand::Unclean(ElectUncleanArgs { selection, dry_run, yes }) => {
-            (ElectionType::Unclean, selection, dry_run, !yes && question::is_attended())
+            (ElectionType::Unclean, selection, dry_run, question::is_due(yes))
         }
     };
     let mut admin = context.admin()?;
@@ -26,8 +26,7 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
         if is_dry_run || preview.candidates.is_empty() {
             return output::print(context.output, &preview, unclean_page);
         }
-        output::print(OutputFormat::Text, &preview, unclean_page)?;
-        question::confirm("Nothing takes this back. Elect them?", "nobody is elected")?;
+        question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
         // A partition that has lost its leader since the preview is not confirmed.
         chosen = Some(preview.partitions());
         admin = context.admin()?;

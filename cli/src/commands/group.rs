@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::ClusterAdmin;
-use odradek_client::cluster::groups::{self, check_complete, task_names};
+use odradek_client::cluster::groups::{self, OffsetLoss, check_complete, task_names};
 use odradek_client::cluster::selection;
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_client::insight::lag::{longest_ms, total_delayed, total_records};
@@ -26,7 +26,7 @@ use odradek_proto::admin::{
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, dash, ids, number};
 use serde::Serialize;
 
-use super::Context;
+use super::{Context, question};
 use crate::args::{GroupCommand, GroupDescribeArgs, GroupListArgs, GroupSelection};
 
 const NO_GROUPS: &str = "there are no groups; a consumer makes one when it joins";
@@ -44,12 +44,16 @@ pub async fn execute(context: &Context, command: GroupCommand) -> Result<(), Cli
             let names = selection::group_names(&mut context.admin()?, &groups).await?;
             let has_pattern =
                 groups.iter().any(|typed| odradek_client::text::names::is_pattern(typed) && !names.contains(typed));
-            delete(context, names, (dry_run || has_pattern && !execute).then(|| output::preview_hint(dry_run))).await
+            let is_preview = dry_run || has_pattern && !execute;
+            if !is_preview && question::is_due(execute) {
+                confirm_deletion(context, &names).await?;
+            }
+            delete(context, names, is_preview.then(|| output::preview_hint(dry_run))).await
         }
         GroupCommand::RemoveMembers { group, members, dry_run } => {
             removal::remove(context, group, members, dry_run).await
         }
-        GroupCommand::DeleteOffsets { group, topic } => offsets::delete(context, group, topic).await,
+        GroupCommand::DeleteOffsets { group, topic, flags } => offsets::delete(context, group, topic, flags).await,
     }
 }
 
@@ -447,6 +451,9 @@ struct GroupDeletionEntry {
     /// Only for a share group.
     #[serde(skip_serializing_if = "Option::is_none")]
     unfinished: Option<UnfinishedCounts>,
+    /// Only in a preview.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<OffsetLoss>,
 }
 
 /// The unfinished records of the share groups among these.
@@ -463,11 +470,25 @@ async fn unfinished(context: &Context, groups: &[String]) -> BTreeMap<String, Un
     counts
 }
 
+/// Asks unless the deletion would fail, or the groups have no offsets.
+async fn confirm_deletion(context: &Context, names: &[String]) -> Result<(), ClientError> {
+    let outcomes = groups::delete(&mut context.admin()?, names.to_vec(), true).await?;
+    let mut names = Vec::from_iter(outcomes.into_iter().filter(|one| one.error.is_empty()).map(|one| one.group));
+    let losses = OffsetLoss::read(context, &names, |_| true).await;
+    names.retain(|name| losses.get(name).is_none_or(|loss| loss.partitions > 0));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let lost = names.iter().map(|name| question::lost_offsets(name, losses.get(name)));
+    question::confirm(Page::default().lines(lost), "Nothing takes this back. Delete?")
+}
+
 /// With a `preview`, deletes nothing and ends the output with that line.
 async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>) -> Result<(), ClientError> {
     let validate_only = preview.is_some();
     let cluster = context.target()?.label();
     let unfinished = unfinished(context, &groups).await;
+    let losses = if validate_only { OffsetLoss::read(context, &groups, |_| true).await } else { BTreeMap::new() };
     let outcomes = groups::delete(&mut context.admin()?, groups, validate_only).await?;
     let is_done = |outcome: &GroupOutcome| outcome.error.is_empty();
     let failed: Vec<&GroupOutcome> = outcomes.iter().filter(|outcome| !is_done(outcome)).collect();
@@ -475,7 +496,8 @@ async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>)
         group: outcome.group.clone(),
         deleted: is_done(outcome) && !validate_only,
         error: (!is_done(outcome)).then(|| outcome.error.clone()),
-        unfinished: unfinished.get(&outcome.group).copied().filter(|_| is_done(outcome)),
+        unfinished: if is_done(outcome) { unfinished.get(&outcome.group).copied() } else { None },
+        loss: if is_done(outcome) { losses.get(&outcome.group).copied() } else { None },
     });
     let deleted = GroupDeletionReport { groups: deleted.collect() };
     // For a single group that failed, the error message is enough.
@@ -496,7 +518,12 @@ async fn delete(context: &Context, groups: Vec<String>, preview: Option<String>)
                 .groups
                 .iter()
                 .filter_map(|one| Some(format!("{} {verb} {}", one.group, one.unfinished?.text()?)));
+            let losing = deleted
+                .groups
+                .iter()
+                .filter(|one| one.unfinished.is_none() && one.loss.is_some_and(|loss| loss.partitions > 0));
             Page::from(Table::new(&["GROUP", "RESULT"], deleted.groups.iter().map(row)))
+                .lines(losing.map(|one| question::lost_offsets(&one.group, one.loss.as_ref())))
                 .lines(forgotten)
                 .lines(preview.into_iter().flat_map(|hint| [total.clone(), hint]))
         })?;

@@ -17,7 +17,8 @@ use odradek_proto::call::AdminCall;
 use odradek_terminal::output::{self, Page, bytes, counted, some_of};
 
 pub use self::status::state_word;
-use super::Context;
+use super::{Context, question};
+use crate::args::LossFlags;
 use crate::args::mirror::{MirrorAlterArgs, MirrorCommand};
 
 /// The remarks of one kind that a page shows.
@@ -46,7 +47,7 @@ pub async fn execute(context: &Context, command: MirrorCommand) -> Result<(), Cl
         MirrorCommand::Promote(args) => cutover::promote(context, args).await,
         MirrorCommand::Failover { selection, mode } => cutover::fail_over(context, selection, mode).await,
         MirrorCommand::Reverse { mirror, mode } => cutover::reverse(context, mirror, mode).await,
-        MirrorCommand::Delete { name, force } => delete(context, &name, force).await,
+        MirrorCommand::Delete { name, force, flags } => delete(context, &name, force, flags).await,
     }
 }
 
@@ -78,9 +79,26 @@ async fn alter(context: &Context, request: AlterMirrorRequest, outcome: &str) ->
     json::print::<AlterMirrorRequest>(context, &response, None, Page::of(format!("mirror {name} {outcome}")))
 }
 
-async fn delete(context: &Context, name: &str, force: bool) -> Result<(), ClientError> {
-    let response =
-        call(context, name, DeleteMirrorRequest { name: name.to_owned(), force, ..Default::default() }).await?;
+async fn delete(context: &Context, name: &str, force: bool, flags: LossFlags) -> Result<(), ClientError> {
+    let request = DeleteMirrorRequest { name: name.to_owned(), force, ..Default::default() };
+    if flags.dry_run || question::is_due(flags.yes) {
+        let planned = call(context, name, DeleteMirrorRequest { validate_only: true, ..request.clone() }).await?;
+        let topics = &planned.failed_over_topics;
+        let forced =
+            format!("It fails over {}, which may lack records: {}", counted(topics.len(), "topic"), some_of(topics));
+        let preview = Page::of(format!("This deletes mirror {name} with its secrets; its topics stay."));
+        let preview = preview.lines((!topics.is_empty()).then_some(forced));
+        if flags.dry_run {
+            return json::print::<DeleteMirrorRequest>(
+                context,
+                &planned,
+                Some(false),
+                preview.line(question::NOT_DONE),
+            );
+        }
+        question::confirm(preview, "Nothing takes this back. Delete it?")?;
+    }
+    let response = call(context, name, request).await?;
     let topics = &response.failed_over_topics;
     let forced = format!("Failed over {}, which may lack records: {}", counted(topics.len(), "topic"), some_of(topics));
     let page = Page::of(format!("mirror {name} is deleted; its topics stay"));

@@ -1,24 +1,84 @@
-//! Asks a person before a step that destroys records.
+//! Shows a person what a command would destroy, and asks. The previews come from the client's operations.
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::time::Duration;
 
+use odradek_client::cluster::groups::OffsetLoss;
+use odradek_client::cluster::record_loss::RecordLoss;
 use odradek_client::error::ClientError;
+use odradek_client::text::units::span;
+use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
 
+/// The last line of the preview of a command that acts by default.
+pub const NOT_DONE: &str = "Nothing is changed yet. Repeat without --dry-run.";
+/// The groups that get a line of their own.
+const GROUPS_SHOWN_MAX: usize = 5;
 const ANSWER_BYTES_MAX: u64 = 1024;
 
-/// Whether a person can answer. A command in a pipe or in the background must not wait for one.
-pub fn is_attended() -> bool {
+/// Whether a person can answer, and has not done so by `--yes`. A command in a pipe or in the background must not wait for one.
+pub fn is_due(yes: bool) -> bool {
     let is_foreground = rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
-    is_foreground && io::stdout().is_terminal() && io::stderr().is_terminal()
+    !yes && is_foreground && io::stdout().is_terminal() && io::stderr().is_terminal()
 }
 
-/// `refusal` is the error unless the answer is yes.
-pub fn confirm(question: &str, refusal: &str) -> Result<(), ClientError> {
+/// Shows the preview, and fails unless the answer is yes.
+pub fn confirm(preview: Page, question: &str) -> Result<(), ClientError> {
+    output::print(OutputFormat::Text, &(), |()| preview)?;
     write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = Vec::new();
     io::stdin().lock().take(ANSWER_BYTES_MAX).read_until(b'\n', &mut answer)?;
     match answer.trim_ascii().to_ascii_lowercase().as_slice() {
         b"y" | b"yes" => Ok(()),
-        _ => Err(ClientError::failed(refusal)),
+        _ => Err(ClientError::failed("nothing is changed")),
     }
+}
+
+/// `verb` is `deletes` or `deletes up to`.
+pub fn lost_records(loss: &RecordLoss, verb: &str) -> Vec<String> {
+    let size = loss.bytes.map(|bytes| format!(", {} on all replicas", output::bytes(bytes))).unwrap_or_default();
+    let mut lines = Vec::new();
+    if loss.records > 0 {
+        lines.push(format!("This {verb} {}{size}.", counted(loss.records as usize, "record")));
+    } else if loss.is_nothing() {
+        lines.push("This deletes no present record.".to_owned());
+    }
+    if loss.unknown_partitions > 0 {
+        lines
+            .push("Further records may be deleted: the offsets or sizes of some partitions cannot be read.".to_owned());
+    }
+    lines.extend(losing_groups(loss));
+    lines
+}
+
+pub fn losing_groups(loss: &RecordLoss) -> Vec<String> {
+    let (shown, others) = loss.unread.split_at(loss.unread.len().min(GROUPS_SHOWN_MAX));
+    let mut lines = Vec::new();
+    for unread in shown {
+        let time = unread.span_ms.filter(|ms| *ms >= 2000).map(|ms| span(Duration::from_millis(ms)));
+        let time = time.map(|time| format!(", written within {time}")).unwrap_or_default();
+        lines.push(format!(
+            "Group {} loses {}{time}.",
+            unread.group,
+            counted(unread.records as usize, "unread record")
+        ));
+    }
+    if !others.is_empty() {
+        lines.push(format!("Further groups lose unread records: {}", some_of(others.iter().map(|one| &one.group))));
+    }
+    for (group, counts) in &loss.unfinished {
+        lines.extend(counts.text().map(|text| format!("Share group {group} loses {text}.")));
+    }
+    if loss.has_unknown_groups {
+        lines.push("Some groups cannot be read, and may lose unread records.".to_owned());
+    }
+    lines
+}
+
+/// `None` is an unknown loss.
+pub fn lost_offsets(group: &str, loss: Option<&OffsetLoss>) -> String {
+    let Some(loss) = loss else { return format!("The offsets of group {group} cannot be read.") };
+    let unread = loss.unread.filter(|records| *records > 0).map(|records| counted(records as usize, "unread record"));
+    let skipped =
+        unread.map(|records| format!(", and skips {records} if it then starts at the end")).unwrap_or_default();
+    format!("Group {group} forgets its position in {}{skipped}.", counted(loss.partitions, "partition"))
 }

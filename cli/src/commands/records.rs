@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::backlog::{Backlog, UnfinishedCounts};
+use odradek_client::backlog::UnfinishedCounts;
+use odradek_client::cluster::record_loss::RecordLoss;
 use odradek_client::cluster::topics::logs;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::leaders::LATEST;
 use odradek_client::text::time;
 use odradek_proto::admin::DeletedRecords;
-use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
+use odradek_terminal::output::{self, Page, Table, counted, number};
 use serde::Serialize;
 
 use super::{Context, denials, question};
@@ -29,6 +30,8 @@ struct RecordDeletionReport<'a> {
     /// In a preview: the unfinished records that share groups lose, by group.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     unfinished: BTreeMap<String, UnfinishedCounts>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<RecordLoss>,
 }
 
 /// The counts are those of offsets, which include markers and the gaps of compaction.
@@ -59,6 +62,7 @@ impl<'a> RecordDeletionReport<'a> {
             dry_run: command.dry_run,
             partitions: rows.iter().map(entry).collect(),
             unfinished: BTreeMap::new(),
+            loss: None,
         }
     }
 
@@ -86,9 +90,11 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
     let mut brokers = context.brokers().await?;
     let plan = logs::plan_deletion(&mut brokers, &command.topic, wanted).await?;
     let mut report = RecordDeletionReport::new(&command, &plan, &ends);
-    let asks = !command.yes && report.deleted() > 0 && question::is_attended();
+    let asks = report.deleted() > 0 && question::is_due(command.yes);
     if command.dry_run || asks {
-        report.unfinished = unfinished(context, &command.topic, &plan).await;
+        let loss = RecordLoss::of_plan(context, &plan, &ends).await;
+        report.unfinished.clone_from(&loss.unfinished);
+        report.loss = Some(loss);
     }
     if command.dry_run {
         output::print(context.output, &report, |report| {
@@ -96,8 +102,7 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
         })?;
     } else {
         if asks {
-            output::print(OutputFormat::Text, &report, preview)?;
-            question::confirm("Nothing takes this back. Delete them?", "nothing is deleted")?;
+            question::confirm(preview(&report), "Nothing takes this back. Delete them?")?;
         }
         report = RecordDeletionReport::new(&command, &logs::delete_records(&mut brokers, plan).await?, &ends);
         output::print(context.output, &report, text)?;
@@ -114,20 +119,6 @@ async fn delete(context: &Context, command: RecordsDeleteArgs) -> Result<(), Cli
         }
         _ => error,
     })
-}
-
-async fn unfinished(context: &Context, topic: &str, plan: &[DeletedRecords]) -> BTreeMap<String, UnfinishedCounts> {
-    let backlogs = Backlog::of_topic(context, topic).await.unwrap_or_else(|error| {
-        output::note(&format!("warning: share groups may lose unfinished records, and cannot be read: {error}"));
-        BTreeMap::new()
-    });
-    let planned = plan.iter().filter(|one| one.error.is_empty());
-    let starts = BTreeMap::from_iter(planned.map(|one| (one.partition, one.log_start)));
-    let mut counts = BTreeMap::new();
-    for (group, backlog) in backlogs {
-        counts.insert(group, backlog.below(|at| starts.get(&at.partition.0).copied()).counts(context).await);
-    }
-    counts
 }
 
 /// The first offset that stays in each partition.
@@ -155,10 +146,7 @@ fn preview(report: &RecordDeletionReport<'_>) -> Page {
         [one.partition.to_string(), number(one.deleted), number(one.kept), start]
     };
     let table = Table::new(&["PARTITION", "DELETES", "KEEPS", "NEW LOG START"], report.partitions.iter().map(row));
-    let losses = report
-        .unfinished
-        .iter()
-        .filter_map(|(group, counts)| Some(format!("Share group {group} loses {}.", counts.text()?)));
+    let losses = report.loss.iter().flat_map(question::losing_groups);
     Page::from(table).line(format!("This deletes {}.", report.extent())).lines(losses)
 }
 

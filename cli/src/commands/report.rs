@@ -9,13 +9,13 @@ mod collection;
 mod local;
 mod log_level;
 mod node_files;
-pub(super) mod nodes;
-mod wait;
 
 use std::path::PathBuf;
 
+use odradek_client::cluster::readiness;
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::STACK_SECONDS_MAX;
+use odradek_terminal::output;
 
 pub use self::cluster_state::exit_code;
 use self::log_level::LevelEdit;
@@ -107,6 +107,9 @@ pub async fn execute(context: &Context, command: ReportCommand) -> Result<(), Cl
     match command {
         ReportCommand::Report(arguments) => collection::execute(context, &arguments).await,
         ReportCommand::LogLevel(arguments) => log_level::execute(context, &arguments).await,
-        ReportCommand::Wait { in_sync } => wait::execute(context, in_sync).await,
+        ReportCommand::Wait { in_sync } => {
+            readiness::wait(context, in_sync).await?;
+            output::print(context.output, &serde_json::json!({ "ready": true }), |_| String::new())
+        }
     }
 }

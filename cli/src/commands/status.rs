@@ -84,7 +84,9 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
         Err(error) => (None, ClusterFacts::default(), vec![error]),
     };
     facts.nodes = judge_nodes(context, &controllers, metadata.as_ref());
-    if let Some(outdated) = metadata.as_ref().filter(|_| facts.nodes.doubt == Some(MetadataDoubt::Outdated)) {
+    if facts.nodes.doubt == Some(MetadataDoubt::Outdated)
+        && let Some(outdated) = &metadata
+    {
         let (again, newer) = tokio::join!(from_controllers(context), from_follower(context, outdated, &facts.nodes));
         controllers = again;
         metadata = newer.or(metadata);

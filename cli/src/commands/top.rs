@@ -3,11 +3,11 @@
 //! `sample` reads counters from the brokers, `rates` subtracts two samples, and this module prints the result.
 
 mod rates;
-mod sample;
 
 use std::io;
 use std::time::Duration;
 
+use odradek_client::cluster::sample::ClusterSample;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::BrokerClient;
 use odradek_client::text::time;
@@ -15,7 +15,6 @@ use odradek_client::text::units;
 use odradek_terminal::output::{self, OutputFormat, Page, Table};
 
 use self::rates::{RateReport, RateRow};
-use self::sample::ClusterSample;
 use super::{Context, denials};
 use crate::args::records::{TopArgs, TopView};
 
@@ -50,7 +49,7 @@ pub async fn watch(context: &Context, command: TopArgs) -> Result<(), ClientErro
         world.sleep(interval).await;
         let later = ClusterSample::take(&mut cluster, &command.topic, wants_logs).await?;
         let mut report = RateReport::between(&earlier, &later, views);
-        let fitting = terminal_height().filter(|_| is_live).map(|height| rows_that_fit(&report, height));
+        let fitting = if is_live { terminal_height().map(|height| rows_that_fit(&report, height)) } else { None };
         report.truncate(command.limit.map(|limit| limit as usize).or(fitting).unwrap_or(usize::MAX));
         if is_live {
             output::verbatim(CLEAR_SCREEN)?;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use odradek_client::cluster::ClusterCall;
 use odradek_client::cluster::transactions::{self, AbortTarget, PartitionProducer, ProducerSurvey};
+use odradek_client::cluster::{BrokerClient, ClusterCall};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_common::TopicPartition;
 use odradek_proto::admin::{
@@ -12,15 +12,15 @@ use odradek_proto::admin::{
 use odradek_terminal::output::{self, Page, Table, ids};
 use serde::Serialize;
 
-use super::Context;
-use crate::args::{TxnAbortArgs, TxnCommand, TxnFindHangingArgs, TxnListArgs};
+use super::{Context, question};
+use crate::args::{LossFlags, TxnAbortArgs, TxnCommand, TxnFindHangingArgs, TxnListArgs};
 
 pub async fn execute(context: &Context, command: TxnCommand) -> Result<(), ClientError> {
     match command {
         TxnCommand::List(command) => list(context, command).await,
         TxnCommand::Describe { ids } => describe(context, &ids).await,
         TxnCommand::FindHanging(command) => find_hanging(context, command).await,
-        TxnCommand::Fence { ids } => fence(context, ids).await,
+        TxnCommand::Fence { ids, flags } => fence(context, ids, flags).await,
         TxnCommand::Abort(command) => abort(context, command).await,
     }
 }
@@ -201,14 +201,27 @@ struct FenceReport {
 }
 
 /// Prints each fenced id, as one line in JSON. Failures are reported at the end.
-async fn fence(context: &Context, transactional_ids: Vec<String>) -> Result<(), ClientError> {
-    let request = FenceProducersRequest { transactional_ids, ..Default::default() };
+async fn fence(context: &Context, transactional_ids: Vec<String>, flags: LossFlags) -> Result<(), ClientError> {
+    let request = FenceProducersRequest { transactional_ids, validate_only: flags.dry_run, ..Default::default() };
+    let brokers = &mut context.brokers().await?;
+    if !flags.dry_run && question::is_due(flags.yes) {
+        let planned = FenceProducersRequest { validate_only: true, ..request.clone() }.through_brokers(brokers).await?;
+        let aborted = Vec::from_iter(planned.transactions.iter().filter_map(aborted_by_fence));
+        if !aborted.is_empty() {
+            question::confirm(Page::default().lines(aborted), "Nothing takes this back. Fence?")?;
+        }
+    }
     let mut failures = Vec::new();
-    for row in request.through_brokers(&mut context.brokers().await?).await?.transactions {
+    for row in request.through_brokers(brokers).await?.transactions {
+        let preview = aborted_by_fence(&row);
         match transactions::checked(row) {
             Ok(TransactionDescription { transactional_id, producer_id, state, .. }) => {
                 let report = FenceReport { transactional_id, producer_id, state };
                 output::print_verdict(context.output, &report, |report| {
+                    if flags.dry_run {
+                        return Page::of(format!("the producer of {} could be fenced", report.transactional_id))
+                            .lines(preview);
+                    }
                     let aborted = if report.state == "Ongoing" { ", and aborted its transaction" } else { "" };
                     Page::of(format!("fenced the producer of {}{aborted}", report.transactional_id))
                 })?;
@@ -217,6 +230,30 @@ async fn fence(context: &Context, transactional_ids: Vec<String>) -> Result<(), 
         }
     }
     output::fail_with_all(failures)
+}
+
+fn aborted_by_fence(planned: &TransactionDescription) -> Option<String> {
+    if planned.state != "Ongoing" {
+        return None;
+    }
+    let topics = output::some_of(planned.topics.iter().map(|one| &one.topic));
+    Some(format!("This aborts the open transaction of {}, with its records in {topics}.", planned.transactional_id))
+}
+
+/// The records of a producer's open transaction in a partition, in words.
+async fn open_records(
+    brokers: &mut BrokerClient,
+    at: &TopicPartition,
+    producer_id: i64,
+) -> Result<String, ClientError> {
+    let place = TopicPartitions { topic: at.topic.clone(), partitions: vec![at.partition.0] };
+    let mut survey = ProducerSurvey::read(brokers, vec![place]).await?;
+    survey.producers.retain(|one| one.producer.producer_id == producer_id);
+    Ok(match survey.extents(brokers).await?.pop().flatten() {
+        Some(extent) if extent.is_exact => output::counted(extent.records as usize, "record"),
+        Some(extent) => format!("up to {}", output::counted(extent.records as usize, "record")),
+        None => "any open records".to_owned(),
+    })
 }
 
 #[derive(Serialize)]
@@ -239,12 +276,26 @@ async fn abort(context: &Context, command: TxnAbortArgs) -> Result<(), ClientErr
             ..Default::default()
         }),
     };
-    let TxnAbortArgs { topic, partition, force, .. } = command;
+    let TxnAbortArgs { topic, partition, force, flags, .. } = command;
     let mut client = context.topic(&topic).await?;
     client.select_partitions(&[partition])?;
     let at = TopicPartition::new(&topic, partition);
+    if flags.dry_run || question::is_due(flags.yes) {
+        let (ActiveProducer { producer_id, producer_epoch, .. }, transactional_id) =
+            transactions::abort(&mut client.brokers, &at, target, force, true).await?;
+        let records = open_records(&mut client.brokers, &at, producer_id).await?;
+        let running = transactional_id
+            .iter()
+            .map(|id| format!("The transaction of {id} still runs: it is aborted in all its partitions."));
+        let preview = Page::of(format!("This aborts {records} of producer {producer_id} in {at}.")).lines(running);
+        if flags.dry_run {
+            let report = AbortReport { topic, partition, producer_id, producer_epoch, transactional_id };
+            return output::print(context.output, &report, |_| preview.line(question::NOT_DONE));
+        }
+        question::confirm(preview, "Nothing takes this back. Abort?")?;
+    }
     let (ActiveProducer { producer_id, producer_epoch, .. }, transactional_id) =
-        transactions::abort(&mut client.brokers, &at, target, force).await?;
+        transactions::abort(&mut client.brokers, &at, target, force, false).await?;
     let report = AbortReport { topic, partition, producer_id, producer_epoch, transactional_id };
     output::print(context.output, &report, |report| match &report.transactional_id {
         Some(id) => format!("aborted the running transaction of {id} in all its partitions, and fenced its producer"),

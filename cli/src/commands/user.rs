@@ -15,7 +15,9 @@ use serde::Serialize;
 use super::Context;
 use super::acl::{self, AclEntry};
 use super::client_file::{ClientFile, ClientLogin};
+use super::question;
 use super::quota::{self, QuotaEntry};
+use crate::args::LossFlags;
 use crate::args::{UserCommand, UserPasswordArgs};
 use crate::secrets::{self, StagedFile};
 
@@ -73,7 +75,7 @@ pub async fn execute(context: &Context, command: UserCommand) -> Result<(), Clie
             let report = set_password(context, &user, &plan).await?;
             print(context, &report, format!("the password of {} is changed", user.name))
         }
-        UserCommand::Delete { name, if_exists, force } => delete(context, &name, if_exists, force).await,
+        UserCommand::Delete { name, if_exists, force, flags } => delete(context, &name, if_exists, force, flags).await,
     }
 }
 
@@ -204,7 +206,13 @@ fn report_doubt(name: &str, staged: Option<StagedFile>, shown: Option<String>) -
     shown.map_or(Ok(()), |password| output::verbatim(&format!("password     {password}\n")))
 }
 
-async fn delete(context: &Context, name: &str, if_exists: bool, force: bool) -> Result<(), ClientError> {
+async fn delete(
+    context: &Context,
+    name: &str,
+    if_exists: bool,
+    force: bool,
+    flags: LossFlags,
+) -> Result<(), ClientError> {
     let mut report = UserChangeReport { user: name.to_owned(), ..Default::default() };
     let deletion = match UserDeletion::read(context, name, force).await {
         Err(error) if error.kind == ErrorKind::NotFound && if_exists => {
@@ -212,8 +220,6 @@ async fn delete(context: &Context, name: &str, if_exists: bool, force: bool) -> 
         }
         deletion => deletion?,
     };
-    deletion.apply(context).await?;
-    report.changed = true;
     let UserDeletion { acls, tokens, .. } = deletion;
     let left = [(acls, "ACL", "acl revoke"), (tokens, "valid token", "token list --owner")]
         .into_iter()
@@ -221,5 +227,15 @@ async fn delete(context: &Context, name: &str, if_exists: bool, force: bool) -> 
     let left = left.map(|(count, noun, command)| {
         format!("; it leaves {} (`odradek {command} {}`)", counted(count, noun), quote(name))
     });
-    print(context, &report, format!("user {name} is deleted{}", left.collect::<String>()))
+    let left = String::from_iter(left);
+    let preview = format!("user {name} loses its password, which cannot be restored{left}");
+    if flags.dry_run {
+        return output::print(context.output, &report, |_| Page::of(preview).line(question::NOT_DONE));
+    }
+    if question::is_due(flags.yes) {
+        question::confirm(Page::of(preview), "Delete the user?")?;
+    }
+    deletion.apply(context).await?;
+    report.changed = true;
+    print(context, &report, format!("user {name} is deleted{left}"))
 }

@@ -9,7 +9,7 @@ use std::ops::Range;
 use odradek_common::delays::due_time;
 use odradek_common::time::Timestamp;
 use odradek_common::{ApiError, TopicPartition};
-use odradek_proto::admin::{DescribeGroupRequest, ListGroupsRequest};
+use odradek_proto::admin::DescribeGroupRequest;
 use odradek_records::Record;
 use odradek_wire::own;
 use serde::Serialize;
@@ -81,28 +81,6 @@ impl Backlog {
             Ok(backlog) => backlog.unwrap_or_default().below(end).counts(client).await,
             Err(_) => UnfinishedCounts { is_partial: true, ..Default::default() },
         }
-    }
-
-    /// The backlogs of all share groups in one topic.
-    pub async fn of_topic(client: &Client, topic: &str) -> Result<BTreeMap<String, Self>, ClientError> {
-        let read = async |relay: &Relay| {
-            let request = ListGroupsRequest { types: vec![SHARE.to_owned()], ..Default::default() };
-            let mut listed = groups::list_groups(relay, request).await?;
-            if let Some(failure) = listed.failures.pop() {
-                return Err(ApiError::new(odradek_common::ErrorCode::CoordinatorNotAvailable, failure.message));
-            }
-            listed.groups.retain(|listing| listing.r#type.eq_ignore_ascii_case(SHARE));
-            let mut backlogs = BTreeMap::new();
-            for (name, described) in survey::describe_all(relay, listed.groups).await {
-                if described?.offsets.iter().any(|one| one.topic == topic)
-                    && let Some(backlog) = Self::collect(relay, &name).await?
-                {
-                    backlogs.insert(name, backlog.below(|at| (at.topic == topic).then_some(i64::MAX)));
-                }
-            }
-            Ok(backlogs)
-        };
-        client.brokers().await?.relayed_read("groups", read).await
     }
 
     async fn collect(relay: &Relay, group: &str) -> Result<Option<Self>, ApiError> {

@@ -55,7 +55,7 @@ struct CachedList {
 pub struct ChangeCache {
     requested: CachedList,
     automatic: CachedList,
-    /// The next page starts behind this metadata offset.
+    /// The next page starts after this metadata offset.
     pub last_offset: i64,
     /// Changes up to this time may be missing. 0: none is missing.
     pub complete_since_ms: i64,

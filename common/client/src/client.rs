@@ -67,7 +67,7 @@ impl Client {
     pub async fn other_cluster(options: ClusterOptions) -> Result<Self, ClientError> {
         let client = Self::new(options);
         let own = ["ODRADEK_BOOTSTRAP", "ODRADEK_ADMIN", "ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG"];
-        let target = client.choose(|name| std::env::var(name).ok().filter(|_| !own.contains(&name)))?;
+        let target = client.choose(|name| if own.contains(&name) { None } else { std::env::var(name).ok() })?;
         let has_addresses = client.options.bootstrap.is_some() || client.options.profile.is_some();
         if !has_addresses && target.settings.as_ref().is_none_or(|settings| settings.bootstrap.is_none()) {
             return Err(ClientError::usage(
@@ -244,7 +244,10 @@ impl Client {
             probe(&self.world, NodeKind::Broker, &addresses.brokers, limit),
             probe(&self.world, NodeKind::Controller, &addresses.controllers, limit)
         );
-        if let Some(refusal) = of_brokers.or(of_controllers).filter(|_| brokers.is_empty() && controllers.is_empty()) {
+        if brokers.is_empty()
+            && controllers.is_empty()
+            && let Some(refusal) = of_brokers.or(of_controllers)
+        {
             return Err(refusal);
         }
         // A controller that joins a quorum names no cluster until it has the metadata.

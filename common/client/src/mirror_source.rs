@@ -64,7 +64,7 @@ impl SourceSettingsFile {
         let text = read_text_or_stdin(fs, path, SOURCE_SETTINGS_BYTES_MAX as u64)
             .map_err(|error| ClientError::usage(format!("{PACK} cannot be read: {error}")))?;
         // Java's options belong to the tool's own cluster, whose password must not go to the source.
-        let without_jvm = |name: &str| variable(name).filter(|_| !JVM_VARIABLES.contains(&name));
+        let without_jvm = |name: &str| if JVM_VARIABLES.contains(&name) { None } else { variable(name) };
         let jvm_note = jvm_note(variable, path);
         let properties = Properties::parse(&text, &path.display().to_string()).map_err(invalid)?;
         let properties = properties.resolve(&ConfigSources { fs, variable: &without_jvm }).map_err(invalid)?;

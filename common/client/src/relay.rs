@@ -18,8 +18,6 @@ pub mod groups;
 mod leaders;
 pub mod log_dirs;
 pub mod records;
-mod rights;
-mod route;
 pub mod status;
 pub mod transactions;
 
@@ -27,5 +25,5 @@ pub use change::{RelayedChange, carry_out, change};
 pub use client::{Peer, Relay, SilentBroker, each};
 pub use coordinators::{CoordinatorKey, CoordinatorResponse, first_code};
 pub use leaders::{LeaderAnswers, LeaderQuery, by_topic};
-pub use rights::CallRights;
-pub use route::BrokerRoute;
+
+pub use crate::kafka::{BrokerRoute, CallRights};

@@ -54,7 +54,7 @@ pub struct RecordStretch {
     pub records: i64,
     /// The timestamp of the oldest of them. `None` if unknown.
     pub from_ms: Option<i64>,
-    /// The timestamp of the first record behind them. `None` if they reach the end of a log.
+    /// The timestamp of the first record after them. `None` if they reach the end of a log.
     pub until_ms: Option<i64>,
 }
 

@@ -74,7 +74,7 @@ impl UndoPlan {
         let mut retention = Vec::new();
         let mut reset = None;
         let is_open = !assessment.obstacles.iter().any(UndoObstacle::is_final);
-        if let Some(GroupReset { group, is_share, .. }) = change.reset.as_ref().filter(|_| is_open) {
+        if is_open && let Some(GroupReset { group, is_share, .. }) = &change.reset {
             let mut brokers = client.brokers().await?;
             let request = DescribeGroupRequest { group: Some(group.clone()), ..Default::default() };
             let described = match request.through_brokers(&mut brokers).await {
@@ -173,7 +173,7 @@ async fn restore(
     let response = admin.call("configs", request).await?;
     let refused = response.resources.iter().filter(|one| !one.error.is_empty());
     let denied = Vec::from_iter(refused.clone().filter(|one| ClientError::named(&one.error, "").lacks_permission()));
-    if let Some(first) = denied.first().filter(|_| validate_only) {
+    if validate_only && let Some(first) = denied.first() {
         let error = ClientError::named(&first.error, format!("{}: {}", owner(&first.resource), first.error));
         let needed = denied.iter().filter_map(|one| one.resource.as_ref()).map(right_to_alter).collect();
         return Err(with_missing(admin, error, needed).await);

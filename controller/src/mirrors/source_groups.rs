@@ -8,22 +8,20 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use odradek_client::relay::groups::{SHARE, list_groups};
-use odradek_client::relay::{Peer, Relay, each};
+use odradek_client::relay::{CoordinatorKey, Peer, Relay, each};
 use odradek_common::{ApiError, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Topic;
 use odradek_metadata::mirrors::NamePatterns;
 use odradek_proto::admin::{GroupListing, ListGroupsRequest};
 use odradek_wire::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
-use odradek_wire::{ApiKey, DescribeShareGroupOffsetsRequest, FindCoordinatorRequest, OffsetFetchRequest, Str, own};
+use odradek_wire::{ApiKey, DescribeShareGroupOffsetsRequest, OffsetFetchRequest, Str, own};
 
 use super::sides::{MirrorSides, at_source};
 
 /// The first versions of OffsetFetch that report open transactions, and that take several groups.
 const OFFSET_FETCH_STABLE: i16 = 7;
 const OFFSET_FETCH_BATCHED: i16 = 8;
-/// The last version with a single key.
-const FIND_COORDINATOR: i16 = 3;
 const DESCRIBE_SHARE_OFFSETS: i16 = 0;
 const GROUPS_AT_ONCE: usize = 100;
 
@@ -110,13 +108,12 @@ impl<'a> SourceGroupReader<'a> {
     }
 
     async fn look_up(&self, group: String, is_share: bool) -> (GroupListing, Result<(), ApiError>) {
-        let request = FindCoordinatorRequest { key: Str::from(&group), ..Default::default() };
-        let found = self.source.ask_any(FIND_COORDINATOR, &request).await;
-        let coordinator = found.as_ref().map_or(-1, |found| found.node_id);
+        let found = self.source.coordinator(CoordinatorKey::Group(&group)).await;
+        let coordinator = found.as_ref().map_or(-1, |found| found.id.0);
         let r#type = if is_share { SHARE } else { "" }.to_owned();
-        let found = found.and_then(|found| match ErrorCode::from_code(found.error_code) {
-            ErrorCode::None => Ok(()),
-            code => Err(refusal(code)),
+        let found = found.map(drop).map_err(|error| match error.code {
+            ErrorCode::GroupAuthorizationFailed => refusal(error.code),
+            _ => error,
         });
         (GroupListing { group, coordinator, r#type, ..Default::default() }, found)
     }

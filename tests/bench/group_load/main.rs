@@ -29,8 +29,8 @@ use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_node::{Connection, World};
 use odradek_tests::client::{Client, NewTopic};
+use odradek_tests::commits;
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestTopic;
 use odradek_wire::sync_group_request::SyncGroupRequestAssignment;
 use odradek_wire::{
@@ -125,15 +125,7 @@ impl Coordinator {
 // ---------------------------------------------------------------- offsets
 
 fn commit(group: &str, partitions: i32, offset: i64) -> OffsetCommitRequest {
-    let each = |partition_index| OffsetCommitRequestPartition {
-        partition_index,
-        committed_offset: offset,
-        committed_metadata: Some("".into()),
-        ..Default::default()
-    };
-    let partitions = (0..partitions).map(each).collect();
-    let topic = OffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() };
-    OffsetCommitRequest { group_id: group.into(), topics: vec![topic], ..Default::default() }
+    commits::commit(group, TOPIC, 0..partitions, offset)
 }
 
 /// All offsets of a group; `None` when its coordinator is elsewhere or still loads.

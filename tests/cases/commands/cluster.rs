@@ -5,6 +5,7 @@ mod addresses;
 mod everyday;
 mod health;
 mod lag;
+mod losses;
 mod screens;
 
 use anyhow::Context;
@@ -45,6 +46,7 @@ fn everyday_stories(operator: &Operator) -> anyhow::Result<()> {
     everyday::configs(operator).context("configs")?;
     everyday::patterns(operator).context("patterns")?;
     everyday::groups(operator).context("groups")?;
+    losses::previews(operator).context("previews of losses")?;
     lag::reasons(operator).context("lag")
 }
 

@@ -123,6 +123,7 @@ fn an_open_transaction_is_fenced(bootstrap: &str, console: &Console, consumer: &
 
     let successor = begin(bootstrap)?;
     write(bootstrap, "behind the second one")?;
+    Cli::bootstrap(bootstrap).says(&format!("txn fence {OWNER} --dry-run"), 0, "aborts the open transaction")?;
     ensure!(console.run(&preview.command()?)?.contains("aborted its transaction"));
     expect_next(consumer, "behind the second one")?;
     ensure!(successor.commit_transaction(LIMIT).is_err(), "the fenced producer committed");
@@ -134,6 +135,7 @@ fn the_command_aborts_a_running_transaction_whole(bootstrap: &str, consumer: &Ba
     let cli = Cli::bootstrap(bootstrap);
     let (_, start) = consumer.fetch_watermarks("orders", 0, LIMIT)?;
     let producer = begin(bootstrap)?;
+    cli.says(&format!("txn abort orders 0 --start-offset {start} --dry-run"), 0, "still runs")?;
     let aborted = cli.json(&format!("txn abort orders 0 --start-offset {start}"))?;
     ensure_eq!(aborted["transactional_id"], OWNER);
     ensure!(producer.commit_transaction(LIMIT).is_err(), "the fenced producer committed");

@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
+use odradek_tests::commits;
 use odradek_tests::disk::SmallDisk;
 use odradek_tests::wire::Batch;
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::{OffsetCommitRequest, OffsetFetchRequest};
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::Producer;
@@ -172,15 +172,7 @@ fn an_offset_that_was_stored_without_its_topics_id_returns_too() {
         ok(cluster, "topic create t")?;
         ok(cluster, "group reset-offsets readers --topic t --to-earliest --execute")?;
         // The format of an offset with a retention of its own has no topic id.
-        let partition = OffsetCommitRequestPartition { committed_offset: 33, ..Default::default() };
-        let topics =
-            vec![OffsetCommitRequestTopic { name: "t".into(), partitions: vec![partition], ..Default::default() }];
-        let commit = OffsetCommitRequest {
-            group_id: "readers".into(),
-            retention_time_ms: 86_400_000,
-            topics,
-            ..Default::default()
-        };
+        let commit = OffsetCommitRequest { retention_time_ms: 86_400_000, ..commits::commit("readers", "t", [0], 33) };
         let (host, port) = cluster.broker(1).advertised().split_once(':').context("HOST:PORT")?;
         real::block_on(async {
             let mut connection = Connection::open(&World::real(), host, port.parse()?, "odradek-tests", LIMIT).await?;

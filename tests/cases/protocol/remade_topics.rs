@@ -6,11 +6,11 @@ use anyhow::{Context, ensure};
 use odradek_common::Uuid;
 use odradek_node::{Connection, World};
 use odradek_tests::client::NewTopic;
+use odradek_tests::commits;
 use odradek_tests::{Cluster, Spec, ensure_eq, real, wait_for};
 use odradek_wire::metadata_request::MetadataRequestTopic;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use odradek_wire::{FindCoordinatorRequest, MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, Request};
+use odradek_wire::{FindCoordinatorRequest, MetadataRequest, OffsetFetchRequest, Request};
 
 const TOPIC: &str = "orders";
 const LIMIT: Duration = Duration::from_secs(30);
@@ -31,14 +31,7 @@ fn ask<R: Request>(address: &str, version: i16, request: &R) -> anyhow::Result<R
 
 /// As a consumer without a membership; sent again for as long as it is told to.
 fn commit(coordinator: &str, offset: i64) -> anyhow::Result<()> {
-    let partition = OffsetCommitRequestPartition { committed_offset: offset, ..Default::default() };
-    let topic = OffsetCommitRequestTopic { name: TOPIC.into(), partitions: vec![partition], ..Default::default() };
-    let request = OffsetCommitRequest {
-        group_id: "g".into(),
-        generation_id_or_member_epoch: -1,
-        topics: vec![topic],
-        ..Default::default()
-    };
+    let request = commits::commit("g", TOPIC, [0], offset);
     let deadline = Instant::now() + LIMIT;
     loop {
         let error = ask(coordinator, COMMIT, &request)?.topics[0].partitions[0].error_code;

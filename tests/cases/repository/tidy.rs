@@ -364,6 +364,7 @@ fn shells_reach_the_world_only_through_its_seam() {
         ("broker/replica/src", &[]),
         ("broker/services/src", &[]),
         ("common/client/src/relay", &[]),
+        ("common/client/src/kafka", &[]),
         (
             "common/node/src",
             &[
@@ -384,6 +385,41 @@ fn shells_reach_the_world_only_through_its_seam() {
         problems.extend(occurrences(under, &banned, exempt));
     }
     assert!(problems.is_empty(), "these belong behind common/node::world:\n{}", problems.join("\n"));
+}
+
+/// The paths into `odradek_wire` that lead to a request or to one of its parts.
+fn kafka_requests(source: &str) -> Vec<String> {
+    let text = Vec::from_iter(product_lines(source).map(|(_, line)| line)).join("\n");
+    let is_path = |letter: char| letter.is_alphanumeric() || "_:".contains(letter);
+    let paths = text.split("wire::").skip(1).map(|rest| {
+        let path = rest.split(|letter| !is_path(letter)).next().unwrap_or_default();
+        // An import may continue with a list of names.
+        if path.is_empty() || path.ends_with(':') { rest.split(';').next().unwrap_or_default() } else { path }
+    });
+    let names = paths.flat_map(|path| path.split(|letter| !is_path(letter) || letter == ':'));
+    names.filter(|name| name.ends_with("Request") || name.ends_with("_request")).map(str::to_owned).collect()
+}
+
+#[test]
+fn pages_and_commands_assemble_no_request_of_kafka() {
+    let text = "use odradek_wire::{Str,\n ARequest};\nuse odradek_wire::b_request::B;\nfn f(_: wire::CRequest, _: DRequest) {}";
+    assert_eq!(kafka_requests(text), ["ARequest", "b_request", "CRequest"]);
+    let mut problems = Vec::new();
+    for (path, text) in rust_sources("cli").into_iter().filter(|(path, _)| !is_test(path)) {
+        problems.extend(kafka_requests(&text).iter().map(|name| format!("{}: {name}", path.display())));
+    }
+    assert!(problems.is_empty(), "these belong into an operation of common/client:\n{}", problems.join("\n"));
+}
+
+#[test]
+fn the_client_assembles_each_lookup_once() {
+    let mut problems = Vec::new();
+    for top in ["common/client/src", "controller/src"] {
+        problems.extend(occurrences(top, &["list_offsets_request"], &["common/client/src/kafka/offsets.rs"]));
+        problems.extend(occurrences(top, &["FindCoordinatorRequest"], &["common/client/src/kafka/coordinators.rs"]));
+    }
+    problems.extend(occurrences("common/client/src/relay", &["Connection"], &[]));
+    assert!(problems.is_empty(), "these belong into common/client/src/kafka:\n{}", problems.join("\n"));
 }
 
 #[test]

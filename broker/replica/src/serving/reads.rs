@@ -8,6 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use odradek_broker_core::fetch_session::SessionSlot;
+use odradek_broker_core::partition::Reader;
 use odradek_broker_storage::ColdRange;
 use odradek_common::{ErrorCode, TopicIdPartition};
 use odradek_node::World;
@@ -23,7 +24,7 @@ use crate::registry::{PartitionRegistry, absent_result};
 use crate::remote::RemoteReader;
 use crate::standing_timer::StandingTimer;
 use crate::throttle::{Quotas, ReplicationSide};
-use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome, Reader};
+use crate::types::{AnswerRoom, FetchEntry, FetchParams, FetchResult, Outcome};
 
 /// How often a look-up is repeated after missing pages were loaded: an index, the batches that it points to, and the
 /// same for the range's end. A fetch that still misses pages returns without records: with too little memory it

@@ -151,7 +151,7 @@ impl AlarmEngine {
 }
 
 impl RuleAlarms {
-    /// Records the values. Returns whether a breach began or ended.
+    /// Records the values. Returns whether a breach began or ended, or has other causes.
     fn observe(&mut self, readings: RuleReadings, now_ms: i64) -> bool {
         let mut earlier = std::mem::take(&mut self.alarms);
         let mut is_changed = false;
@@ -167,12 +167,14 @@ impl RuleAlarms {
                     };
                     // An alarm that an earlier release has announced knows no causes.
                     let is_announced = causes.is_empty() && phase == AlarmPhase::Notified;
+                    let known_causes = causes.clone();
                     causes.retain(|cause, is_announced| *is_announced || present.contains(cause));
                     for cause in present {
                         if causes.len() < CAUSES_MAX {
                             causes.entry(cause).or_insert(is_announced);
                         }
                     }
+                    is_changed |= causes != known_causes;
                     Some(SubjectAlarm {
                         name,
                         phase,

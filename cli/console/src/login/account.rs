@@ -9,7 +9,6 @@ use odradek_client::cluster::BrokerClient;
 use odradek_client::error::{ClientError, Denial};
 use odradek_common::security::{Operation, Secret};
 use odradek_node::Shutdown;
-use odradek_wire::DescribeClusterRequest;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
@@ -40,10 +39,9 @@ impl ClusterRights {
     /// Logs in at a broker, and asks for the authorized operations. `own` has the console's own account. `known` has the rights of the
     /// last check, and the console's own snapshot.
     async fn read(client: &Client, own: &Client, known: Option<(Self, &ClusterSnapshot)>) -> Result<Self, ClientError> {
-        let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
         let mut brokers = client.within(CHECK_MAX).brokers().await?;
-        let response = brokers.call((0, 0), &request).await?;
-        let has = |operation: Operation| response.cluster_authorized_operations & 1 << operation.code() != 0;
+        let operations = brokers.cluster_operations().await?;
+        let has = |operation: Operation| operations & 1 << operation.code() != 0;
         let sees_all_topics = sees_all_topics(&mut brokers, own, known).await.unwrap_or(false);
         Ok(Self { may_describe: has(Operation::Describe), may_alter: has(Operation::Alter), sees_all_topics })
     }

@@ -27,7 +27,7 @@ fn judge_defaults(facts: &Facts, config: &BrokerConfig, out: &mut Diagnosis) {
             None => "unset".to_owned(),
         });
         out.warning(
-            "config.brokers_differ",
+            "config.differs",
             &format!("topics get {name}={own} here, and {other} on broker {}", first.node_id),
             "a partition changes its behaviour with its leader; a shorter retention deletes records on all replicas",
             "give all brokers the same value",
@@ -144,7 +144,11 @@ mod tests {
     #[test]
     fn brokers_of_one_cluster_have_the_same_defaults() {
         for (first, second, expected) in [
-            ("log.retention.hours=168", "log.retention.ms=168000", "warning config.brokers_differ"),
+            (
+                "log.retention.hours=168",
+                "log.retention.ms=168000",
+                "note config.retention_time, warning config.differs",
+            ),
             ("log.retention.hours=168", "log.retention.minutes=10080", ""),
             ("log.retention.hours=168", "", ""),
         ] {

@@ -9,9 +9,8 @@ use crate::diagnosis::Diagnosis;
 use crate::facts::NodeFacts;
 use crate::node::{LoadedFile, Node};
 
-/// Configs that all brokers must share, each with the effect of a difference.
-const OF_ALL_BROKERS: [(&str, &str); 7] = [
-    ("message.max.bytes", "the largest batch that a topic accepts changes with its leader"),
+/// Configs that all brokers must share, each with the effect of a difference. `cluster` compares the defaults of topics.
+const OF_ALL_BROKERS: [(&str, &str); 6] = [
     ("offsets.topic.num.partitions", "the broker that happens to create __consumer_offsets decides"),
     ("offsets.topic.replication.factor", "the broker that happens to create __consumer_offsets decides"),
     ("share.coordinator.state.topic.num.partitions", "the broker that happens to create __share_group_state decides"),

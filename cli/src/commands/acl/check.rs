@@ -65,7 +65,7 @@ fn decision(decided: &AccessDecision) -> Option<AclDecision> {
         (AccessRule::NoAcl, _) => "no ACL allows it".to_owned(),
         (AccessRule::MatchingAcl | AccessRule::Unspecified, _) => "a rule that this command does not know".to_owned(),
     };
-    let grant = rights::grant_flags([&right]).pop().filter(|_| decided.rule() == AccessRule::NoAcl);
+    let grant = if decided.rule() == AccessRule::NoAcl { rights::grant_flags([&right]).pop() } else { None };
     let (pattern, operation) = right;
     Some(AclDecision {
         operation: operation.name(),

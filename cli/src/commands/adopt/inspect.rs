@@ -101,7 +101,9 @@ impl Inspection {
                 ));
             }
             for entry in fs.read_dir(dir).map_err(|error| ClientError::of_path(dir, error))? {
-                if let Some(partition) = parse_partition(&entry.name).filter(|_| entry.is_dir) {
+                if entry.is_dir
+                    && let Some(partition) = parse_partition(&entry.name)
+                {
                     unclaimed
                         .entry(partition)
                         .or_default()

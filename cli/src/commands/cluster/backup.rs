@@ -39,7 +39,9 @@ pub async fn execute(context: &Context, args: BackupArgs) -> Result<(), ClientEr
         // A reader that has left holds no backup, so a broken pipe is a failure here.
         return output::verbatim(&text).map_err(|error| ClientError::failed(format!("standard output: {error}")));
     }
-    if let Some(loss) = loss(&args.file, &contents.header).filter(|_| !args.force) {
+    if !args.force
+        && let Some(loss) = loss(&args.file, &contents.header)
+    {
         return Err(ClientError::failed(format!(
             "{} {loss}; name another file, or replace it with --force",
             args.file.display()

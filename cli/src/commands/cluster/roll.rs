@@ -107,7 +107,9 @@ impl RollRun<'_> {
             self.left = plan::pending(&self.left, &survey, &self.journal);
             let Some(&node) = self.left.first() else { break };
             self.restart(node, &survey).await?;
-            if let Some(pause) = args.pause.filter(|_| !self.left.is_empty()) {
+            if !self.left.is_empty()
+                && let Some(pause) = args.pause
+            {
                 context.world.sleep(pause).await;
             }
         }

@@ -1,14 +1,15 @@
 //! `odradek config set` and `unset`, for one owner or for all that match a pattern.
 
 use odradek_client::cluster::configs::changes::ConfigAlteration;
+use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_client::error::ClientError;
 use odradek_proto::admin::ConfigChange;
-use odradek_terminal::output::{self, Page, counted, some_of};
+use odradek_terminal::output::{self, OutputFormat, Page, counted, some_of};
 use serde::Serialize;
 
 use super::owner_text;
 use crate::args::{ConfigChangeFlags, ConfigOwner, ConfigOwnerKind};
-use crate::commands::Context;
+use crate::commands::{Context, question};
 
 #[derive(Serialize)]
 struct ConfigChangeReport {
@@ -17,27 +18,77 @@ struct ConfigChangeReport {
     matched: Vec<String>,
     configs: Vec<String>,
     changed: bool,
+    /// Only in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<ConfigLoss>,
 }
 
 pub async fn alter(
     context: &Context,
     of: &ConfigOwner,
     changes: Vec<ConfigChange>,
-    ConfigChangeFlags { validate_only, force }: ConfigChangeFlags,
+    ConfigChangeFlags { validate_only, yes, force }: ConfigChangeFlags,
 ) -> Result<(), ClientError> {
     let mut admin = context.admin()?;
     let matched = super::owner_names(&mut admin, of).await?;
     let is_single = matched == [of.name.as_str()];
-    ConfigAlteration { kind: of.kind, owners: &matched, changes: &changes, validate_only, force }
-        .send(&mut admin)
-        .await?;
+    let alteration =
+        |validate_only| ConfigAlteration { kind: of.kind, owners: &matched, changes: &changes, validate_only, force };
+    let mut loss = None;
+    if validate_only || question::is_due(yes) {
+        alteration(true).send(&mut admin).await?;
+        loss = Some(
+            ConfigLoss::preview(context, ConfigEdits { kind: of.kind, owners: &matched, changes: &changes }).await,
+        );
+    }
+    if !validate_only {
+        if let Some(loss) = loss.take().filter(|loss| !loss.is_nothing()) {
+            question::confirm(Page::default().lines(loss_lines(&loss)), "Deleted records do not return. Change it?")?;
+        }
+        alteration(false).send(&mut admin).await?;
+    }
     let configs: Vec<String> = changes.into_iter().map(|change| change.name).collect();
     let cluster = context.target()?.label();
     let verb = if validate_only { "could change" } else { "changed" };
-    let done = ConfigChangeReport { resource: owner_text(of), matched, configs, changed: !validate_only };
+    let done = ConfigChangeReport { resource: owner_text(of), matched, configs, changed: !validate_only, loss };
     output::print(context.output, &done, |done| {
         let line = format!("{}: {verb} {}", done.resource, done.configs.join(", "));
         let owners = counted(done.matched.len(), if of.kind == ConfigOwnerKind::Group { "group" } else { "topic" });
-        Page::of(if is_single { line } else { format!("{line} of {owners} on {cluster}: {}", some_of(&done.matched)) })
+        let page = Page::of(if is_single {
+            line
+        } else {
+            format!("{line} of {owners} on {cluster}: {}", some_of(&done.matched))
+        });
+        match &done.loss {
+            Some(loss) if context.output == OutputFormat::Text => page.lines(loss_lines(loss)),
+            _ => page,
+        }
     })
+}
+
+fn loss_lines(loss: &ConfigLoss) -> Vec<String> {
+    let mut lines =
+        Vec::from_iter(loss.retention.iter().flat_map(|records| question::lost_records(records, "deletes up to")));
+    for (topics, effect) in [
+        (&loss.compacted, "Compaction deletes all records of a key but the last in"),
+        (&loss.untiered, "The records that only the object store has are deleted in"),
+        (&loss.purged, "These deleted topics can no longer be restored:"),
+    ] {
+        if !topics.is_empty() {
+            lines.push(format!("{effect} {}.", some_of(topics)));
+        }
+    }
+    if loss.unclean_partitions > 0 {
+        let partitions = counted(loss.unclean_partitions, "leaderless partition");
+        lines.push(format!(
+            "{partitions} may lose acknowledged records at once; `odradek elect unclean --all --dry-run` shows which."
+        ));
+    }
+    if loss.is_partial {
+        lines.push("The effect on records is not fully known: a default or a topic cannot be read.".to_owned());
+    }
+    if loss.reached.len() > 1 && !loss.is_nothing() {
+        lines.push(format!("It applies to {}.", some_of(loss.reached.iter().map(|topic| &topic.name))));
+    }
+    lines
 }

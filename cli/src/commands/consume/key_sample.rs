@@ -28,10 +28,10 @@ pub async fn has_misplaced_key(topic: &TopicClient, from: StartPosition) -> bool
         // New records follow today's number, and an offset is meant for the key's partition.
         StartPosition::Latest | StartPosition::Offset(_) => return false,
     };
-    matches!(topic.brokers.world.timeout(SAMPLE_TIMEOUT, sample(topic, time)).await, Ok(Ok(true)))
+    matches!(topic.brokers.world.timeout(SAMPLE_TIMEOUT, finds_misplaced_key(topic, time)).await, Ok(Ok(true)))
 }
 
-async fn sample(topic: &TopicClient, time: i64) -> Result<bool, ClientError> {
+async fn finds_misplaced_key(topic: &TopicClient, time: i64) -> Result<bool, ClientError> {
     let mut topic = TopicClient::open(topic.brokers.sibling(), &topic.topic).await?;
     let count = topic.partitions.len();
     let partitions: Vec<i32> = topic.partitions.keys().copied().take(PARTITIONS_MAX).collect();

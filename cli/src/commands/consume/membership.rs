@@ -80,6 +80,7 @@ impl GroupMembership {
         Ok(())
     }
 
+    /// False if the group has refused the commit, because it rebalances.
     async fn commit(&mut self) -> Result<bool, ClientError> {
         let is_accepted = self.uncommitted.is_empty() || self.member.commit(&self.uncommitted).await?;
         if !is_accepted {

@@ -177,7 +177,7 @@ impl TopicReader {
     /// The key that determines the only partition to read.
     fn routing_key(&self) -> Option<&Bytes> {
         let filter = &self.selection.filter;
-        filter.key().filter(|_| !filter.all_partitions && self.selection.partition.is_empty())
+        if filter.all_partitions || !self.selection.partition.is_empty() { None } else { filter.key() }
     }
 
     fn assign(&mut self, ranges: PartitionRanges) {

@@ -44,7 +44,7 @@ impl TailSearch {
         self.partitions.values_mut().for_each(|tail| tail.kept.extend(tail.round.drain(..).rev()));
         let newest = self.newest();
         let oldest = newest.iter().map(|(partition, index)| self.partitions[partition].kept[*index].timestamp).min();
-        let oldest = oldest.filter(|_| newest.len() == self.wanted);
+        let oldest = if newest.len() == self.wanted { oldest } else { None };
         let mut shares = BTreeMap::new();
         shares.extend(newest.into_iter().map(|(partition, index)| (partition, index + 1)));
         let mut ranges = PartitionRanges::new();

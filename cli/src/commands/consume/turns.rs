@@ -30,14 +30,13 @@ impl ReaderTurns<'_> {
             if let Some(membership) = &mut self.membership {
                 membership.join(readers).await?;
             }
-            if self.print_assigned(readers).await? {
+            if self.print_assigned(readers).await? == TurnEnd::Finished {
                 return Ok(());
             }
         }
     }
 
-    /// False if the member must join its group again.
-    async fn print_assigned(&mut self, readers: &mut [TopicReader]) -> Result<bool, ClientError> {
+    async fn print_assigned(&mut self, readers: &mut [TopicReader]) -> Result<TurnEnd, ClientError> {
         let reads_max = if self.follows { readers.len() } else { 1 };
         let mut waiting: VecDeque<_> = readers.iter_mut().collect();
         let mut reads = FuturesUnordered::new();
@@ -69,11 +68,18 @@ impl ReaderTurns<'_> {
                 if self.records_left > 0 && !membership.is_current().await? {
                     // The other reads end by themselves, and their records are read again after the rebalance.
                     while reads.next().await.is_some() {}
-                    return Ok(false);
+                    return Ok(TurnEnd::MustRejoin);
                 }
             }
             waiting.push_front(reader);
         }
-        Ok(true)
+        Ok(TurnEnd::Finished)
     }
+}
+
+#[derive(PartialEq, Eq)]
+enum TurnEnd {
+    Finished,
+    /// The member's group rebalances.
+    MustRejoin,
 }

@@ -104,6 +104,6 @@ fn page(context: &Context, ReplaySummary { report, next_letters }: &ReplaySummar
     } else {
         let next = next_letters.join(" ");
         page.line(format!("Replayed {records}. The letters stay, so the same command would repeat that."))
-            .lines((!next.is_empty()).then(|| format!("To continue behind them, name these letters: {next}")))
+            .lines((!next.is_empty()).then(|| format!("To continue after them, name these letters: {next}")))
     }
 }

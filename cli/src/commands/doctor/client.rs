@@ -15,14 +15,8 @@ use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_doctor::client::{self, ClientFacts, GroupFacts, GroupState, PartitionFacts, Route, TopicFacts};
 use odradek_node::World;
-use odradek_proto::admin::ConfigResourceType;
 use odradek_terminal::output::counted;
-use odradek_wire::describe_configs_request::DescribeConfigsResource;
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use odradek_wire::metadata_request::MetadataRequestTopic;
-use odradek_wire::{
-    ApiKey, ApiVersionsRequest, DescribeConfigsRequest, DescribeGroupsRequest, ListOffsetsRequest, MetadataRequest, Str,
-};
+use odradek_wire::ApiKey;
 
 use super::route::{BrokerSession, StepDeadline, follow};
 use super::{Examination, WORDING};
@@ -30,8 +24,6 @@ use crate::args::doctor::DoctorClientArgs;
 use crate::commands::{Context, denials};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
-/// The timestamp of ListOffsets for the first offset, which a new leader knows at once.
-const EARLIEST: i64 = -2;
 /// The authorized operations of a response that does not report them.
 const NOT_REPORTED: i32 = i32::MIN;
 
@@ -119,44 +111,14 @@ async fn responding_id(
     let BrokerSession { connection, metadata } = session;
     // Version 5 names the addressee (KIP-1242), and needs no permission.
     if connection.version(ApiKey::ApiVersions, 5, 5).is_err() {
-        return Some(own_config(world, connection, ids, "node.id", deadline).await?.0);
+        return Some(connection.own_config(world, deadline.share(world, 100), ids, "node.id").await?.0);
     }
     for node_id in std::iter::once(expected).chain(ids.iter().copied().filter(|id| *id != expected)) {
-        let request = ApiVersionsRequest {
-            client_software_name: Str::from_static("odradek-cli"),
-            client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
-            cluster_id: metadata.cluster_id.clone(),
-            node_id,
-            ..Default::default()
-        };
-        let response = connection.call(world, deadline.share(world, 100), 5, 5, &request).await.ok()?;
-        match ErrorCode::from_code(response.error_code) {
-            ErrorCode::None => return Some(node_id),
-            ErrorCode::RebootstrapRequired => {}
-            _ => return None,
+        if connection.is_broker(world, deadline.share(world, 100), metadata.cluster_id.clone(), node_id).await? {
+            return Some(node_id);
         }
     }
     None
-}
-
-/// The id of the connected broker, and its value of a config. It describes itself and refuses the other ids.
-async fn own_config(
-    world: &World,
-    connection: &mut BrokerConnection,
-    ids: &[i32],
-    name: &'static str,
-    deadline: StepDeadline,
-) -> Option<(i32, Option<Str>)> {
-    let resources = ids.iter().map(|id| DescribeConfigsResource {
-        resource_type: ConfigResourceType::Broker as i8,
-        resource_name: id.to_string().into(),
-        configuration_keys: Some(vec![Str::from_static(name)]),
-        ..Default::default()
-    });
-    let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-    let results = connection.call(world, deadline.share(world, 100), 1, 4, &request).await.ok()?.results;
-    let own = results.into_iter().find(|result| result.error_code == 0)?;
-    Some((own.resource_name.parse().ok()?, own.configs.into_iter().next().and_then(|config| config.value)))
 }
 
 /// The connections for the last steps.
@@ -169,13 +131,7 @@ struct ClusterProbe<'a> {
 
 impl ClusterProbe<'_> {
     async fn describe(&mut self, name: &str) -> TopicFacts {
-        let request = MetadataRequest {
-            topics: Some(vec![MetadataRequestTopic { name: Some(name.into()), ..Default::default() }]),
-            allow_auto_topic_creation: false,
-            include_topic_authorized_operations: self.entry.version(ApiKey::Metadata, 8, 12).is_ok(),
-            ..Default::default()
-        };
-        let response = self.entry.call(self.world, self.deadline.share(self.world, 50), 4, 12, &request).await;
+        let response = self.entry.metadata(self.world, self.deadline.share(self.world, 50), &[name]).await;
         let lacking = || std::io::Error::other("it lacks the topic");
         let topic = response.and_then(|response| response.topics.into_iter().next().ok_or_else(lacking));
         let partitions = topic.iter().flat_map(|topic| &topic.partitions).map(|partition| PartitionFacts {
@@ -206,24 +162,7 @@ impl ClusterProbe<'_> {
             if led.is_empty() {
                 return Vec::new();
             }
-            let partition = |index: &i32| ListOffsetsPartition {
-                partition_index: *index,
-                timestamp: EARLIEST,
-                ..Default::default()
-            };
-            let topic = ListOffsetsTopic {
-                name: name.into(),
-                partitions: led.iter().map(partition).collect(),
-                ..Default::default()
-            };
-            let request = ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
-            match connection.call(world, limit, 1, 7, &request).await {
-                Ok(response) => {
-                    let answers = response.topics.into_iter().flat_map(|topic| topic.partitions);
-                    answers.map(|answer| (answer.partition_index, ErrorCode::from_code(answer.error_code))).collect()
-                }
-                Err(_) => led.into_iter().map(|index| (index, ErrorCode::RequestTimedOut)).collect(),
-            }
+            connection.leader_errors(world, limit, name, &led).await
         });
         let errors: HashMap<i32, ErrorCode> = join_all(asked).await.into_iter().flatten().collect();
         for partition in &mut topic.partitions {
@@ -236,13 +175,7 @@ impl ClusterProbe<'_> {
         let world = self.world;
         let limit = self.deadline.share(self.world, 50);
         let asked = self.brokers.iter_mut().map(|(id, connection)| async move {
-            let request = DescribeGroupsRequest {
-                groups: vec![name.into()],
-                include_authorized_operations: true,
-                ..Default::default()
-            };
-            // From version 6 on, a group that does not exist yet is an error without permissions.
-            let group = connection.call(world, limit, 3, 5, &request).await.ok()?.groups.into_iter().next()?;
+            let group = connection.group(world, limit, name).await?;
             match ErrorCode::from_code(group.error_code) {
                 ErrorCode::GroupAuthorizationFailed => Some(GroupState::Denied),
                 ErrorCode::None | ErrorCode::CoordinatorLoadInProgress | ErrorCode::GroupIdNotFound => {
@@ -259,8 +192,8 @@ impl ClusterProbe<'_> {
             Ok(ErrorCode::None) => GroupState::NoCoordinator,
             Ok(ErrorCode::UnknownTopicOrPartition) => {
                 let ids: Vec<i32> = self.brokers.iter().map(|(id, _)| *id).collect();
-                let config =
-                    own_config(world, &mut self.entry, &ids, "offsets.topic.replication.factor", self.deadline).await;
+                let limit = self.deadline.share(world, 100);
+                let config = self.entry.own_config(world, limit, &ids, "offsets.topic.replication.factor").await;
                 GroupState::NoOffsetsTopic { replication_factor: config.and_then(|(_, value)| value?.parse().ok()) }
             }
             _ => GroupState::Unknown,

@@ -17,7 +17,7 @@ use odradek_node::World;
 use odradek_node::diagnostics::process::on_own_thread;
 use odradek_node::security::sasl::{DialRefusal, RefusalKind};
 use odradek_node::world::{BoxFuture, Listener, Net, Socket};
-use odradek_wire::{ApiKey, MetadataRequest, MetadataResponse};
+use odradek_wire::{ApiKey, MetadataResponse};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// Long enough for the kernel to repeat a lost attempt once.
@@ -95,8 +95,7 @@ async fn open(world: &World, address: &HostPort, deadline: StepDeadline) -> Resu
     if !connection.serves(ApiKey::Metadata) {
         return Err(SessionFailure::Controller);
     }
-    let request = MetadataRequest { topics: Some(Vec::new()), allow_auto_topic_creation: false, ..Default::default() };
-    let metadata = connection.call(world, deadline.share(world, 60), 4, 12, &request).await;
+    let metadata = connection.metadata(world, deadline.share(world, 60), &[]).await;
     Ok(BrokerSession { metadata: metadata.map_err(|error| failure(&error, SessionFailure::Metadata))?, connection })
 }
 

@@ -1,23 +1,25 @@
 //! `odradek group reset-offsets` and `delete-offsets`: change and delete committed offsets.
 
+use std::collections::BTreeSet;
 use std::io::IsTerminal;
 use std::path::Path;
 
 use odradek_client::backlog::{Backlog, UnfinishedCounts};
 use odradek_client::cluster::ClusterAdmin;
+use odradek_client::cluster::groups::OffsetLoss;
 use odradek_client::error::{ClientError, MissingName};
 use odradek_client::reset::{SHARE_RESET_NOTE, reset_offsets};
 use odradek_client::text::input::read_text_or_stdin;
 use odradek_common::TopicPartition;
 use odradek_proto::admin::{
-    DeleteOffsetsRequest, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
+    DeleteOffsetsRequest, GroupOffset, OffsetReset, ResetKind, ResetOffset, ResetOffsetsResponse, TopicPartitions,
 };
 use odradek_terminal::output::{self, OutputFormat, Page, Table, id};
 use serde::Serialize;
 
-use super::super::Context;
+use super::super::{Context, question};
 use super::{csv, number};
-use crate::args::{GroupSelection, PartitionSelection, ResetOffsetsArgs, ResetTarget};
+use crate::args::{GroupSelection, LossFlags, PartitionSelection, ResetOffsetsArgs, ResetTarget};
 
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;
 
@@ -270,6 +272,9 @@ fn text(page: Page, reset: &ResetReport) -> Page {
 struct OffsetDeletionReport {
     group: String,
     partitions: Vec<OffsetDeletionEntry>,
+    /// Only in a dry run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<OffsetLoss>,
 }
 
 #[derive(Serialize)]
@@ -280,23 +285,55 @@ struct OffsetDeletionEntry {
     error: Option<String>,
 }
 
-pub async fn delete(context: &Context, group: String, topics: Vec<PartitionSelection>) -> Result<(), ClientError> {
+pub async fn delete(
+    context: &Context,
+    group: String,
+    topics: Vec<PartitionSelection>,
+    flags: LossFlags,
+) -> Result<(), ClientError> {
     let topics = topics.into_iter().map(|one| TopicPartitions { topic: one.topic, partitions: one.partitions });
     let request = DeleteOffsetsRequest { group: Some(group.clone()), topics: topics.collect(), ..Default::default() };
-    let outcomes = context.admin()?.call(&format!("group {group}"), request).await?.partitions;
+    let subject = format!("group {group}");
+    let mut admin = context.admin()?;
+    let mut outcomes = Vec::new();
+    let mut loss = None;
+    if flags.dry_run || question::is_due(flags.yes) {
+        outcomes =
+            admin.call(&subject, DeleteOffsetsRequest { validate_only: true, ..request.clone() }).await?.partitions;
+        let planned = outcomes.iter().filter(|one| one.error.is_empty());
+        let planned = BTreeSet::from_iter(planned.map(|one| (one.topic.as_str(), one.partition)));
+        let is_lost = |offset: &GroupOffset| planned.contains(&(offset.topic.as_str(), offset.partition));
+        loss = OffsetLoss::read(context, std::slice::from_ref(&group), is_lost).await.remove(&group);
+        if !flags.dry_run && loss.is_none_or(|loss| loss.partitions > 0) {
+            question::confirm(
+                Page::of(question::lost_offsets(&group, loss.as_ref())),
+                "Nothing takes this back. Delete?",
+            )?;
+        }
+    }
+    if !flags.dry_run {
+        outcomes = admin.call(&subject, request).await?.partitions;
+        loss = None;
+    }
     let partitions = outcomes.iter().map(|outcome| OffsetDeletionEntry {
         topic: outcome.topic.clone(),
         partition: outcome.partition,
-        deleted: outcome.error.is_empty(),
+        deleted: outcome.error.is_empty() && !flags.dry_run,
         error: (!outcome.error.is_empty()).then(|| outcome.error.clone()),
     });
-    let deleted = OffsetDeletionReport { group, partitions: partitions.collect() };
+    let deleted = OffsetDeletionReport { group, partitions: partitions.collect(), loss };
     output::print(context.output, &deleted, |deleted| {
         let row = |one: &OffsetDeletionEntry| {
-            let result = one.error.clone().unwrap_or_else(|| "deleted".to_owned());
+            let result =
+                one.error.as_deref().unwrap_or(if one.deleted { "deleted" } else { "can be deleted" }).to_owned();
             vec![one.topic.clone(), id(one.partition), result]
         };
-        Table::new(&["TOPIC", "PARTITION", "RESULT"], deleted.partitions.iter().map(row))
+        let page = Page::from(Table::new(&["TOPIC", "PARTITION", "RESULT"], deleted.partitions.iter().map(row)));
+        if flags.dry_run {
+            page.line(question::lost_offsets(&deleted.group, deleted.loss.as_ref())).line(question::NOT_DONE)
+        } else {
+            page
+        }
     })?;
     let mut failed = outcomes.iter().filter(|outcome| !outcome.error.is_empty());
     let Some(first) = failed.next() else { return Ok(()) };

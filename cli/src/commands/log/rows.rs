@@ -228,7 +228,7 @@ impl ControlRow {
             offset: record.offset.0,
             timestamp_ms: record.timestamp.0,
             control,
-            coordinator_epoch: epoch.filter(|_| is_end).map(i32::from_be_bytes),
+            coordinator_epoch: if is_end { epoch.map(i32::from_be_bytes) } else { None },
         }
     }
 }

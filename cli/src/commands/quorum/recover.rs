@@ -105,7 +105,9 @@ pub async fn execute(context: &Context, command: QuorumRecoverArgs) -> Result<()
     let plan =
         metadata.plan(&cluster_id, &log.as_ref().map_or(configured, SurvivingLog::registration)).map_err(failed)?;
     let report = RecoveryReport::of(&command, config.node_id.0, log.as_ref(), &plan);
-    if let Some(log) = log.filter(|_| command.execute) {
+    if command.execute
+        && let Some(log) = log
+    {
         let replaced = log.replace_quorum(&plan).await;
         replaced
             .map_err(|error| ClientError::failed(format!("{error:#}; repair the disk, and run the command again")))?;

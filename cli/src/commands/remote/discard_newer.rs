@@ -49,7 +49,7 @@ pub async fn execute(context: &Context, args: RemoteDiscardNewerArgs) -> Result<
         bytes: later.iter().map(|(_, bytes)| bytes).sum(),
         executed: args.execute,
         backups: keys.iter().map(BackupKey::to_string).collect(),
-        newest_created: newest.filter(|_| !keys.is_empty()).map(|backup| backup.header.created),
+        newest_created: if keys.is_empty() { None } else { newest.map(|backup| backup.header.created) },
     };
     if args.execute {
         store.delete(&Vec::from_iter(later.iter().map(|(key, _)| key.to_string()))).await?;

@@ -7,15 +7,14 @@ use std::io::Read;
 use std::process::{Command, ExitCode, Stdio};
 
 use futures::future::{join_all, select_ok};
+use odradek_client::cluster::discovery::{FoundCluster, FoundNode, NodeClient};
 use odradek_client::error::{ClientError, Denial, ErrorKind};
 use odradek_client::target::credentials::ClientSettings;
 use odradek_common::security::NodeKind;
 use odradek_node::diagnostics::process::on_own_thread;
 use odradek_terminal::output::{Table, id, ids};
-use odradek_wire::{ListGroupsRequest, MetadataRequest};
 
 use super::archive::ReportPart;
-use super::nodes::{FoundCluster, FoundNode, NodeClient, check};
 
 /// The environment variable that marks a command as a part of a report.
 const PART_VARIABLE: &str = "ODRADEK_REPORT_PART";
@@ -42,7 +41,7 @@ pub async fn collect(
     settings: Option<&ClientSettings>,
 ) -> Vec<ReportPart> {
     let mut flags = address_flags(cluster);
-    let settings = settings.filter(|_| !flags.is_empty());
+    let settings = if flags.is_empty() { None } else { settings };
     flags.extend(settings.map(|settings| format!("--command-config={}", settings.path.display())));
     let flags = &flags;
     let outputs = join_all(COMMANDS.iter().map(|(file, command)| async move {
@@ -113,18 +112,14 @@ fn responding_brokers(cluster: &FoundCluster) -> impl Iterator<Item = &FoundNode
 
 /// A full description of the groups needs all their brokers. Their states need only the coordinator.
 async fn coordinated_groups(client: &NodeClient, broker: &FoundNode) -> Result<String, ClientError> {
-    let response = client.call(&broker.at.address, 4, &ListGroupsRequest::default()).await?;
-    check(response.error_code, None)?;
-    let rows = response.groups.iter().map(|group| vec![group.group_id.to_string(), group.group_state.to_string()]);
-    Ok(Table::new(&["GROUP", "STATE"], rows).plain())
+    Ok(Table::new(&["GROUP", "STATE"], client.groups(&broker.at.address).await?).plain())
 }
 
 /// A broker answers from its own copy of the metadata, also without a quorum.
 async fn partitions(client: &NodeClient, cluster: &FoundCluster) -> Result<String, ClientError> {
-    let request = &MetadataRequest { topics: None, ..Default::default() };
     let ask = |node: &FoundNode| {
         let at = node.at.clone();
-        Box::pin(async move { Ok::<_, io::Error>((at.name(), client.call(&at.address, 9, request).await?)) })
+        Box::pin(async move { Ok::<_, io::Error>((at.name(), client.metadata(&at.address).await?)) })
     };
     let calls: Vec<_> = responding_brokers(cluster).take(2).map(ask).collect();
     if calls.is_empty() {

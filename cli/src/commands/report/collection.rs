@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
+use odradek_client::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::NodeQuery;
 use odradek_node::{World, version};
@@ -14,7 +15,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::archive::{ReportArchive, ReportPart};
 use super::local::LocalNode;
 use super::node_files::{self, LogWindow};
-use super::nodes::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use super::{ReportArgs, cluster_state};
 use crate::commands::{Context, denials};
 
@@ -90,9 +90,9 @@ async fn find_nodes(
     let mut seeds: Vec<NodeAddress> = given.iter().flatten().filter_map(LocalNode::address).collect();
     // `--dir` names a cluster, as the other flags do, and so overrides the environment.
     if given.is_none() || context.options.names_cluster() {
-        seeds.extend(nodes::seeds(context)?);
+        seeds.extend(discovery::seeds(context)?);
     }
-    let mut cluster = nodes::discover(&context.world, seeds, limit).await;
+    let mut cluster = discovery::discover(&context.world, seeds, limit).await;
     let locals = given.or_else(|| LocalNode::nearest(&cluster)).unwrap_or_default();
     if cluster.id.is_none() && locals.is_empty() {
         return Err(cluster

@@ -4,19 +4,16 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use futures::future::join_all;
+use odradek_client::cluster::discovery::{self, FoundCluster, FoundNode, NodeAddress, NodeClient};
 use odradek_client::error::{ClientError, ErrorKind};
 use odradek_node::log;
 use odradek_node::log::ROOT;
-use odradek_node::log::loggers::{DELETE, RESOURCE_TYPE, SET, dotted};
+use odradek_node::log::loggers::dotted;
 use odradek_terminal::output;
 use odradek_terminal::output::Table;
-use odradek_wire::describe_configs_request::DescribeConfigsResource;
-use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use odradek_wire::{DescribeConfigsRequest, IncrementalAlterConfigsRequest, Str};
 use serde::Serialize;
 
-use super::nodes::{FoundCluster, FoundNode, NodeAddress, NodeClient, check};
-use super::{LogLevelArgs, nodes};
+use super::LogLevelArgs;
 use crate::commands::Context;
 
 /// Levels by logger.
@@ -60,14 +57,14 @@ struct LevelEntry {
 
 pub async fn execute(context: &Context, arguments: &LogLevelArgs) -> Result<(), ClientError> {
     let client = &NodeClient::new(&context.world, context.options.timeout);
-    let cluster = nodes::discover(&context.world, nodes::seeds(context)?, context.options.timeout / 4).await;
+    let cluster = discovery::discover(&context.world, discovery::seeds(context)?, context.options.timeout / 4).await;
     if cluster.id.is_none() {
         return Err(cluster.unreachable(&context.world, "check the address").await);
     }
     let nodes = select(&cluster, &arguments.node)?;
     let before = join_all(nodes.iter().map(|node| async move {
         node.version.clone()?;
-        describe(client, &node.at).await
+        client.log_levels(&node.at).await
     }));
     let before = before.await;
     check_loggers(&arguments.edits, &before.iter().flatten().collect::<Vec<_>>())?;
@@ -116,20 +113,6 @@ fn check_loggers(edits: &[LevelEdit], nodes: &[&NodeLevels]) -> Result<(), Clien
     Ok(())
 }
 
-async fn describe(client: &NodeClient, node: &NodeAddress) -> Result<NodeLevels, ClientError> {
-    let resource = DescribeConfigsResource {
-        resource_type: RESOURCE_TYPE,
-        resource_name: resource_name(node),
-        configuration_keys: None,
-        ..Default::default()
-    };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
-    let results = client.call(&node.address, 4, &request).await?.results;
-    results.iter().try_for_each(|result| check(result.error_code, result.error_message.as_deref()))?;
-    let configs = results.iter().flat_map(|result| &result.configs);
-    Ok(configs.filter_map(|config| Some((config.name.to_string(), config.value.as_deref()?.to_owned()))).collect())
-}
-
 /// Applies the edits of the loggers that the node has, and returns its levels afterwards.
 async fn alter(
     client: &NodeClient,
@@ -142,24 +125,8 @@ async fn alter(
     if last.is_empty() {
         return Ok(levels);
     }
-    let configs = last.into_iter().map(|(logger, level)| AlterableConfig {
-        name: logger.into(),
-        config_operation: if level.is_some() { SET } else { DELETE },
-        value: level.map(Str::from),
-        ..Default::default()
-    });
-    let resource_name = resource_name(node);
-    let configs = configs.collect();
-    let resource = AlterConfigsResource { resource_type: RESOURCE_TYPE, resource_name, configs, ..Default::default() };
-    let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
-    for response in client.call(&node.address, 1, &request).await?.responses {
-        check(response.error_code, response.error_message.as_deref())?;
-    }
-    describe(client, node).await
-}
-
-fn resource_name(node: &NodeAddress) -> Str {
-    node.id.unwrap_or(-1).to_string().into()
+    client.set_log_levels(node, last).await?;
+    client.log_levels(node).await
 }
 
 /// After a change, only the edited loggers are shown.

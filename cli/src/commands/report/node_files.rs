@@ -2,6 +2,7 @@
 
 use futures::future::join_all;
 use jiff::Timestamp;
+use odradek_client::cluster::discovery::{NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_node::diagnostics::process::{describe_disks, on_own_thread};
 use odradek_node::diagnostics::{NodeQuery, decode_log_page};
@@ -10,7 +11,6 @@ use odradek_terminal::output;
 
 use super::archive::ReportPart;
 use super::local::LocalNode;
-use super::nodes::{NodeAddress, NodeClient};
 
 /// The part of each log that a report contains.
 #[derive(Clone, Copy)]

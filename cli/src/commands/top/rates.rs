@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use odradek_client::cluster::sample::{ClusterSample, LogSamples, SampleCounters};
 use odradek_client::cluster::usage;
 use odradek_node::traffic::TrafficReport;
 use serde::Serialize;
 
-use super::sample::{ClusterSample, LogSamples, SampleCounters};
 use crate::args::records::TopView;
 
 #[derive(Serialize)]
@@ -152,7 +152,7 @@ fn estimated_rates<'a>(before: &LogSamples, after: &'a LogSamples, seconds: f64)
         let place =
             FlowRate { broker: log.leader, topic: Some(key.0.as_str()), partition: Some(key.1), ..Default::default() };
         // The logs of two replicas differ in size.
-        let bytes = rate(known.bytes.filter(|_| known.leader == log.leader), log.bytes);
+        let bytes = rate(if known.leader == log.leader { known.bytes } else { None }, log.bytes);
         flows.push(FlowRate { bytes, records: rate(known.end_offset, log.end_offset), ..place });
         flows.extend(log.committed.iter().map(|(group, offset)| {
             let records = rate(known.committed.get(group).copied(), Some(*offset));
@@ -196,8 +196,8 @@ mod tests {
     use odradek_common::time::{Instant, Now, Timestamp};
     use odradek_node::traffic::TrafficFlow;
 
-    use super::super::sample::LogSample;
     use super::*;
+    use odradek_client::cluster::sample::LogSample;
 
     /// Two samples of brokers 1 and 2, two seconds apart.
     fn report(before: SampleCounters, after: SampleCounters) -> RateReport {

@@ -1,9 +1,10 @@
-//! `odradek topic delete`. Named topics are deleted at once; a pattern is only previewed until `--execute`.
+//! `odradek topic delete`. Named topics are deleted at once, after a question at a terminal; a pattern is only previewed until `--execute`.
 
 use std::io::IsTerminal;
 use std::time::Duration;
 
 use odradek_client::cluster::ClusterAdmin;
+use odradek_client::cluster::record_loss::RecordLoss;
 use odradek_client::cluster::selection::TopicSelection;
 use odradek_client::cluster::topics::changes::{self, check_deletable, delete_each};
 use odradek_client::cluster::usage::{DiskUsage, recently_read};
@@ -15,7 +16,7 @@ use serde::Serialize;
 
 use super::deleted::restorable_until;
 use crate::args::TopicDeleteArgs;
-use crate::commands::Context;
+use crate::commands::{Context, question};
 
 /// The longest wait for sizes and readers, which only inform.
 const USAGE_MAX: Duration = Duration::from_secs(5);
@@ -60,6 +61,21 @@ async fn note_restorable(context: &Context, command: &TopicDeleteArgs, topic: &s
     }
 }
 
+/// Asks unless the topics are empty.
+async fn confirm(context: &Context, command: &TopicDeleteArgs, topics: &[String]) -> Result<(), ClientError> {
+    let loss = RecordLoss::of_topics(context, topics).await;
+    if loss.is_nothing() {
+        return Ok(());
+    }
+    let way_back = if command.purge || topics.iter().any(|topic| changes::internal_contents(topic).is_some()) {
+        "Nothing takes this back."
+    } else {
+        "Only Odradek keeps a deleted topic, by default for a day."
+    };
+    let preview = Page::default().lines(question::lost_records(&loss, "deletes")).line(way_back);
+    question::confirm(preview, &format!("Delete {}?", output::escape(&some_of(topics))))
+}
+
 #[derive(Serialize)]
 struct TopicDeletionReport<'a> {
     topic: &'a str,
@@ -68,8 +84,16 @@ struct TopicDeletionReport<'a> {
 }
 
 async fn delete_one(context: &Context, topic: &str, command: &TopicDeleteArgs) -> Result<(), ClientError> {
+    let mut topic_id = String::new();
+    if question::is_due(command.execute) {
+        let found = TopicSelection::read(&mut context.admin()?, &command.topics, false).await?.topics.pop();
+        if let Some(found) = found {
+            confirm(context, command, &[found.name]).await?;
+            topic_id = found.topic_id;
+        }
+    }
     let mut admin = admin_for(context, command).await?;
-    let deleted = match changes::delete(&mut admin, request(topic, "", command)).await {
+    let deleted = match changes::delete(&mut admin, request(topic, &topic_id, command)).await {
         Ok(()) => true,
         Err(error) if error.kind == ErrorKind::NotFound && command.if_exists => false,
         Err(error) => return Err(error),
@@ -95,6 +119,9 @@ struct BulkDeletionReport {
     /// The size of all replicas. Absent if unknown.
     bytes: Option<u64>,
     topics: Vec<BulkDeletionEntry>,
+    /// Only in a preview.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loss: Option<RecordLoss>,
 }
 
 #[derive(Serialize)]
@@ -110,10 +137,17 @@ struct BulkDeletionEntry {
 async fn delete_many(context: &Context, command: &TopicDeleteArgs, is_preview: bool) -> Result<(), ClientError> {
     let selection = TopicSelection::read(&mut context.admin()?, &command.topics, false).await?;
     let chosen = if command.if_exists { selection.topics } else { selection.complete()? };
+    let names = Vec::from_iter(chosen.iter().map(|topic| topic.name.clone()));
+    let mut loss = None;
+    if is_preview {
+        loss = Some(RecordLoss::of_topics(context, &names).await);
+    } else if question::is_due(command.execute) {
+        confirm(context, command, &names).await?;
+    }
     let mut topics = with_usage(&context.within(USAGE_MAX), chosen).await;
     let outcome = if is_preview { Ok(()) } else { delete_all(context, &mut topics, command).await };
     let bytes = topics.iter().map(|topic| topic.bytes).sum();
-    let report = BulkDeletionReport { cluster: context.target()?.label(), executed: !is_preview, bytes, topics };
+    let report = BulkDeletionReport { cluster: context.target()?.label(), executed: !is_preview, bytes, topics, loss };
     output::print_verdict(context.output, &report, |report| match context.output {
         OutputFormat::Tsv => {
             let row = |one: &BulkDeletionEntry| [one.topic.clone(), number(one.bytes), one.deleted.to_string()];
@@ -135,7 +169,10 @@ async fn with_usage(context: &Context, topics: Vec<TopicListing>) -> Vec<BulkDel
     let (sizes, read) = tokio::join!(sizes, async { recently_read(&mut context.each_broker().await.ok()?).await });
     let entry = |topic: TopicListing| BulkDeletionEntry {
         // No serving broker may hold a partition without a leader.
-        bytes: sizes.as_ref().filter(|_| topic.offline == 0).map(|sizes| sizes.get(&topic.name).copied().unwrap_or(0)),
+        bytes: match &sizes {
+            Some(sizes) if topic.offline == 0 => Some(sizes.get(&topic.name).copied().unwrap_or(0)),
+            _ => None,
+        },
         read_within_hour: read.as_ref().map(|read| read.contains(&topic.name)),
         topic: topic.name,
         topic_id: topic.topic_id,
@@ -172,6 +209,13 @@ fn summary(report: &BulkDeletionReport, is_dry_run: bool) -> Page {
         .lines(
             (!read.is_empty())
                 .then(|| format!("  {} of them {verb} read within the last hour: {}", read.len(), some_of(&read))),
+        )
+        .lines(
+            report
+                .loss
+                .iter()
+                .filter(|loss| !loss.is_nothing())
+                .flat_map(|loss| question::lost_records(loss, "deletes")),
         )
         .line(if !report.executed {
             output::preview_hint(is_dry_run)

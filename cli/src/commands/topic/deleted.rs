@@ -10,12 +10,12 @@ use odradek_client::cluster::unserved::UnservedSurvey;
 use odradek_client::error::ClientError;
 use odradek_client::text::names::is_pattern;
 use odradek_proto::admin::{DeleteTopicRequest, DeletedTopic, UndeleteTopicRequest};
-use odradek_terminal::output::{self, Page, Table, counted, some_of};
+use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, some_of};
 use serde::Serialize;
 
 use crate::args::undelete::TopicUndeleteArgs;
 use crate::args::{TopicDeleteArgs, TopicOrder};
-use crate::commands::Context;
+use crate::commands::{Context, question};
 
 #[derive(Serialize)]
 struct DeletedTopicsReport {
@@ -143,10 +143,22 @@ pub async fn purge(context: &Context, command: TopicDeleteArgs) -> Result<(), Cl
     let mut topics = matching(&mut admin, &command.topics).await?;
     topics.retain(|topic| command.id.is_none_or(|id| id.to_string() == topic.topic_id));
     let is_unknown = |text: &&String| !is_pattern(text) && topics.iter().all(|topic| topic.topic != **text);
-    if let Some(name) = command.topics.iter().find(is_unknown).filter(|_| !command.if_exists) {
+    if !command.if_exists
+        && let Some(name) = command.topics.iter().find(is_unknown)
+    {
         return Err(deleted::not_kept(name, &command.id.map(|id| id.to_string()).unwrap_or_default()));
     }
     let executed = !command.dry_run && (command.execute || !command.topics.iter().any(|text| is_pattern(text)));
+    if executed && !topics.is_empty() && question::is_due(command.execute) {
+        let lost = topics.iter().map(|one| {
+            format!(
+                "Topic {}, deleted at {}, can no longer be restored.",
+                one.topic,
+                OutputFormat::Text.time(one.deleted_at_ms)
+            )
+        });
+        question::confirm(Page::default().lines(lost), "Nothing takes this back. Remove the records?")?;
+    }
     if executed {
         let request = |topic: &DeletedTopicEntry| DeleteTopicRequest {
             name: topic.topic.clone(),

@@ -71,7 +71,7 @@ impl AclChange {
     /// The guard, and the outcome without the losses.
     pub fn outcome(&self, author: Option<&AclAuthor>, force: bool) -> Result<AlterAclsResponse, ApiError> {
         let locked_out = author.filter(|author| self.locks_out(author));
-        if let Some(author) = locked_out.filter(|_| !force) {
+        if !force && let Some(author) = locked_out {
             let message = format!(
                 "{} would lose ALTER on the cluster, and could not take this change back; add --force (`force` in the API) \
                  if you mean that",

@@ -38,7 +38,7 @@ pub fn contains(text: &str, part: &str) -> bool {
 /// The page that a request selects from all ACLs, which are in their order.
 pub fn page<'a>(all: impl Iterator<Item = &'a AclBinding>, request: &ListAclsRequest) -> ListAclsResponse {
     let kind = messages::named(ResourceKind::ALL, &request.resource_type);
-    let named = kind.filter(|_| !request.resource_name.is_empty());
+    let named = if request.resource_name.is_empty() { None } else { kind };
     let pattern =
         named.map(|kind| ResourcePattern { kind, name: request.resource_name.clone(), pattern: PatternKind::Literal });
     let selection =

@@ -14,6 +14,7 @@ use super::identity::FoundControllers;
 use crate::admin::error_of;
 use crate::error::ClientError;
 use crate::kafka::no_decision;
+use crate::relay::status::with_remedy;
 use crate::relay::{Relay, RelayedChange};
 
 /// The age at which the metadata of a relay is read again, so that its retries find new leaders.
@@ -106,7 +107,7 @@ impl BrokerClient {
 pub(super) fn outcome(code: i16, message: Option<Str>) -> (String, String) {
     match ErrorCode::from_code(code) {
         ErrorCode::None => Default::default(),
-        code => (code.name().to_owned(), message.map(String::from).unwrap_or_default()),
+        code => (code.name().to_owned(), with_remedy(code, message.as_deref().unwrap_or_default())),
     }
 }
 

@@ -1,6 +1,8 @@
 //! The calls on configs, in Kafka's protocol. Only a broker itself reads and checks its own configs.
 
 pub mod changes;
+pub mod inherited;
+pub mod loss;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +18,7 @@ use odradek_wire::{ApiKey, DescribeConfigsRequest, IncrementalAlterConfigsReques
 use super::client::{check, only, outcome};
 use super::{BrokerClient, ClusterCall};
 use crate::error::{ClientError, ErrorKind};
+use crate::relay::Relay;
 use crate::relay::configs::describe_configs;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -71,16 +74,19 @@ pub async fn describe(
 ) -> Result<Vec<DescribeConfigsResult>, ClientError> {
     let mut results = Vec::new();
     for chunk in resources.chunks(RESOURCES_AT_ONCE) {
-        let resources = chunk.iter().map(|(kind, name)| DescribeConfigsResource {
-            resource_type: *kind as i8,
-            resource_name: name.into(),
-            configuration_keys: (!names.is_empty()).then(|| names.iter().copied().map(Str::from).collect()),
-            ..Default::default()
-        });
-        let request = DescribeConfigsRequest { resources: resources.collect(), ..Default::default() };
-        results.extend(brokers.call((1, 4), &request).await?.results);
+        results.extend(brokers.call((1, 4), &describe_request(chunk, names)).await?.results);
     }
     Ok(results)
+}
+
+fn describe_request(resources: &[ResourceName], names: &[&str]) -> DescribeConfigsRequest {
+    let resources = resources.iter().map(|(kind, name)| DescribeConfigsResource {
+        resource_type: *kind as i8,
+        resource_name: name.into(),
+        configuration_keys: (!names.is_empty()).then(|| names.iter().copied().map(Str::from).collect()),
+        ..Default::default()
+    });
+    DescribeConfigsRequest { resources: resources.collect(), ..Default::default() }
 }
 
 /// The values in force, by the names of the resource and of the config. A refused resource has none.
@@ -99,11 +105,14 @@ pub async fn effective(
 /// All configs of a resource, with the values of all their sources.
 pub async fn with_sources(
     brokers: &mut BrokerClient,
-    (kind, name): ResourceName,
+    resource: ResourceName,
 ) -> Result<Vec<proto::EffectiveConfig>, ClientError> {
+    brokers.relayed(async |relay| read_sources(relay, resource).await).await?
+}
+
+async fn read_sources(relay: &Relay, (kind, name): ResourceName) -> Result<Vec<proto::EffectiveConfig>, ClientError> {
     let resources = vec![proto::ConfigResource { r#type: kind.into(), name: Some(name) }];
-    let described =
-        brokers.relayed(async |relay| describe_configs(relay, resources, &Default::default()).await).await?;
+    let described = describe_configs(relay, resources, &Default::default()).await;
     let proto::DescribedConfigs { configs, error, message, .. } = only(described)?;
     match error.as_str() {
         "" => Ok(configs),

@@ -2,20 +2,25 @@
 //!
 //! Odradek's leaders report the age of the oldest unread record. From Apache Kafka, that record is fetched.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use odradek_common::{ErrorCode, PartitionIndex};
+use odradek_common::{ErrorCode, PartitionIndex, TopicPartition};
 use odradek_proto::admin as proto;
 use odradek_records::{Batches, DECOMPRESSED_BYTES_MAX};
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use odradek_wire::{FetchRequest, ListOffsetsRequest, own};
+use odradek_wire::{FetchRequest, own};
+use serde::Serialize;
 
 use super::client::refusal;
+use super::record_loss::PREVIEW_TIMEOUT;
 use super::{BrokerClient, ClusterAdmin, ClusterCall};
+use crate::Client;
 use crate::error::ClientError;
-use crate::relay::{Peer, Relay, groups};
+use crate::insight::lag::{total_delayed, total_records};
+use crate::kafka::offsets::OffsetQuery;
+use crate::relay::{Relay, groups};
 
 const FETCHES_AT_ONCE: usize = 4;
 /// Enough for some transaction markers. A broker returns a larger first batch whole.
@@ -108,7 +113,7 @@ pub(crate) async fn oldest_unread(relay: &Relay, at: &proto::GroupOffset) -> Opt
         let request = FetchRequest { replica_id: -1, session_epoch: -1, topics: vec![topic], ..Default::default() };
         let data = relay.ask(&leader, 12, &request).await.ok()?.responses.pop()?.partitions.pop()?;
         if ErrorCode::from_code(data.error_code) == ErrorCode::OffsetOutOfRange {
-            return oldest_retained(relay, &leader, at).await;
+            return oldest_retained(relay, at).await;
         }
         for batch in Batches::new(data.records?.into_bytes()?).map_while(Result::ok) {
             let mut records = batch.records(DECOMPRESSED_BYTES_MAX).ok()?.map_while(Result::ok);
@@ -124,12 +129,47 @@ pub(crate) async fn oldest_unread(relay: &Relay, at: &proto::GroupOffset) -> Opt
 }
 
 /// The timestamp of the partition's first record, for a group whose next record was deleted.
-async fn oldest_retained(relay: &Relay, leader: &Peer, at: &proto::GroupOffset) -> Option<i64> {
-    let partitions = vec![ListOffsetsPartition { partition_index: at.partition, timestamp: 0, ..Default::default() }];
-    let topics = vec![ListOffsetsTopic { name: at.topic.as_str().into(), partitions, ..Default::default() }];
-    let request = ListOffsetsRequest { replica_id: -1, topics, ..Default::default() };
-    let first = relay.ask(leader, 7, &request).await.ok()?.topics.pop()?.partitions.pop()?;
-    (first.error_code == 0).then_some(if first.offset < 0 { own::ALL_READ } else { first.timestamp })
+async fn oldest_retained(relay: &Relay, at: &proto::GroupOffset) -> Option<i64> {
+    let at = TopicPartition::new(&at.topic, at.partition);
+    let first = relay.ask_leaders([(at.clone(), OffsetQuery::at(0))].into()).await.of(&at).ok()?;
+    Some(if first.offset < 0 { own::ALL_READ } else { first.timestamp })
+}
+
+/// What a group loses with its committed offsets.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct OffsetLoss {
+    /// The partitions in which it forgets its position.
+    pub partitions: usize,
+    /// The records that it skips if it then starts at the end. `None` if unknown.
+    pub unread: Option<i64>,
+}
+
+impl OffsetLoss {
+    pub fn of(offsets: &[proto::GroupOffset]) -> Self {
+        Self {
+            partitions: offsets.iter().filter(|offset| offset.committed.is_some()).count(),
+            unread: total_records(offsets).map(|records| records + total_delayed(offsets).unwrap_or(0)),
+        }
+    }
+
+    /// The loss of the offsets that `is_lost` accepts, by group. A group that cannot be read is missing.
+    pub async fn read(
+        client: &Client,
+        names: &[String],
+        is_lost: impl Fn(&proto::GroupOffset) -> bool,
+    ) -> BTreeMap<String, Self> {
+        let Ok(mut brokers) = client.within(PREVIEW_TIMEOUT).brokers().await else { return BTreeMap::new() };
+        let listing =
+            |name: &String| proto::GroupListing { group: name.clone(), coordinator: -1, ..Default::default() };
+        let listings = names.iter().map(listing).collect();
+        let described = brokers.relayed(async |relay| groups::survey::describe_all(relay, listings).await).await;
+        let mut losses = BTreeMap::new();
+        for mut group in described.unwrap_or_default().into_values().flatten() {
+            group.offsets.retain(&is_lost);
+            losses.insert(group.group, Self::of(&group.offsets));
+        }
+        losses
+    }
 }
 
 /// Deletes groups, and returns the outcome of each.

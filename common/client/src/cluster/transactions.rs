@@ -130,12 +130,13 @@ pub async fn list(
 /// Aborts a transaction that is open in a partition, and returns its producer.
 ///
 /// One that its coordinator still runs is ended whole, by a fence; its transactional id is returned too. One that hangs gets a
-/// marker in this partition. `force` writes the marker without asking a coordinator.
+/// marker in this partition. `force` writes the marker without asking a coordinator. A dry run returns the same, and aborts nothing.
 pub async fn abort(
     brokers: &mut BrokerClient,
     at: &TopicPartition,
     target: AbortTarget,
     force: bool,
+    validate_only: bool,
 ) -> Result<(ActiveProducer, Option<String>), ClientError> {
     let producer = match target {
         AbortTarget::Producer(producer) => producer,
@@ -156,6 +157,9 @@ pub async fn abort(
         brokers.relayed_read("transactions", ask).await.map_err(|error| error.reworded(unknown))?
     };
     let Some(TransactionDescription { transactional_id: id, state, producer_epoch, .. }) = running else {
+        if validate_only {
+            return Ok((producer, None));
+        }
         let written =
             brokers.relayed_read(&at.topic, async |relay| transactions::write_abort_marker(relay, at, producer).await);
         return written.await.map(|()| (producer, None));
@@ -172,7 +176,8 @@ pub async fn abort(
             );
             return Err(ClientError::failed(message));
         }
-        let fence = proto::FenceProducersRequest { transactional_ids: vec![id.clone()], ..Default::default() };
+        let fence =
+            proto::FenceProducersRequest { transactional_ids: vec![id.clone()], validate_only, ..Default::default() };
         let needed = (ResourcePattern::single(Resource::TransactionalId(&id)), Operation::Write);
         checked(only(fence.through_brokers(brokers).await?.transactions)?)
             .map_err(|error| error.for_lack_of([needed]))?;

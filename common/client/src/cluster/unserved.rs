@@ -100,7 +100,7 @@ impl StrayHolders {
 
     /// Every broker with a log of the partition, and as many of `wanted` as its length needs. Never empty.
     pub fn replicas(&self, partition: usize, wanted: &[i32]) -> Vec<i32> {
-        let any = self.partitions.values().next().filter(|_| wanted.is_empty());
+        let any = if wanted.is_empty() { self.partitions.values().next() } else { None };
         let mut holders = Vec::from_iter(self.partitions.get(&partition).or(any).into_iter().flatten().copied());
         // Spreads the preferred leaders.
         let first = partition % holders.len().max(1);

@@ -156,8 +156,10 @@ async fn recent_shares(relay: &Relay, topics: &[String]) -> Result<BTreeMap<(Str
 
 /// Each flow of a broker's later report, with its bytes and records per second. `None` if the broker has restarted.
 pub fn flow_rates<'a>(earlier: &TrafficReport, later: &'a TrafficReport) -> Option<Vec<(&'a TrafficFlow, f64, f64)>> {
-    let elapsed_ms =
-        later.elapsed_ms.checked_sub(earlier.elapsed_ms).filter(|_| earlier.counters_id == later.counters_id)?;
+    if earlier.counters_id != later.counters_id {
+        return None;
+    }
+    let elapsed_ms = later.elapsed_ms.checked_sub(earlier.elapsed_ms)?;
     let rate = |before: u64, after: u64| after.saturating_sub(before) as f64 * 1000.0 / elapsed_ms.max(1) as f64;
     let known: BTreeMap<_, _> = earlier.flows.iter().map(|flow| (flow.id, (flow.bytes, flow.records))).collect();
     let rates = later.flows.iter().map(|flow| {

@@ -97,7 +97,7 @@ impl GroupWatch {
                     ahead_ms: (stamped_ms.is_none() && log.timestamp > now_ms).then(|| log.timestamp - now_ms),
                 }
             };
-            // A share group has finished some of the records behind its start offset.
+            // A share group has finished some of the records after its start offset.
             let unfinished =
                 offset.lag.filter(|_| group.r#type == SHARE).map_or(i64::MAX, |lag| lag.max(0) + offset.delayed());
             let standing = Some(PartitionStanding { lost: Some(position.lost().min(unfinished)), ..standing });

@@ -1,22 +1,28 @@
-//! The connections to a cluster's brokers, and the rule for retries.
+//! The one client of a cluster's brokers, and the rule for retries.
 //!
-//! A request goes to any broker, to one by its id, or to several at once. Among any, the first address is preferred: a broker
+//! This file has the requests to any broker; `calls` has those to chosen ones. Among any, the first address is preferred: a broker
 //! responds to a change once it has applied it, so the next command sees that change.
 
 use std::collections::{BTreeMap, HashMap};
-use std::io;
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use odradek_common::ErrorCode;
+use odradek_common::BrokerId;
 use odradek_common::config::HostPort;
+use odradek_common::time::Instant;
 use odradek_node::World;
 use odradek_wire::metadata_request::MetadataRequestTopic;
 use odradek_wire::metadata_response::MetadataResponseBroker;
-use odradek_wire::{ApiKey, ApiVersionsRequest, CreateTopicsRequest, MetadataRequest, MetadataResponse, Request, Str};
+use odradek_wire::{
+    ApiKey, ApiVersionsRequest, CreateTopicsRequest, DescribeClusterRequest, MetadataRequest, MetadataResponse,
+    Request, Str,
+};
+use parking_lot::Mutex;
 
-use super::BrokerConnection;
+use super::calls::PeerState;
+use super::opener::BrokerOpener;
+use super::{AttemptFailure, BrokerConnection};
 use crate::cluster::KnownCluster;
 use crate::error::{ClientError, Denial};
 use crate::retries::Retries;
@@ -49,40 +55,6 @@ const CHANGES: [ApiKey; 15] = [
     ApiKey::ExpireDelegationToken,
 ];
 
-/// The failure of one attempt.
-#[derive(Clone, Debug)]
-pub enum AttemptFailure {
-    /// A broker returned this error.
-    Refused(ErrorCode),
-    /// No broker returned a response.
-    NoResponse(String),
-    /// A broker refused the connection or the login, or the request cannot be sent to it.
-    Final(ClientError),
-}
-
-impl AttemptFailure {
-    /// `place` names the broker.
-    fn of_io(place: impl std::fmt::Display, error: io::Error) -> Self {
-        match (ClientError::of_refused(&error), error.kind()) {
-            (Some(refusal), _) => Self::Final(refusal),
-            (None, io::ErrorKind::Unsupported) => {
-                Self::Final(ClientError::failed(format!("{error}; this command needs a newer broker")))
-            }
-            (None, io::ErrorKind::InvalidInput) => Self::Final(error.into()),
-            (None, _) => Self::NoResponse(format!("{place}: {error}")),
-        }
-    }
-
-    /// Whether another attempt would fail in the same way.
-    pub fn is_final(&self) -> bool {
-        match self {
-            Self::Refused(code) => !code.is_retriable(),
-            Self::NoResponse(_) => false,
-            Self::Final(_) => true,
-        }
-    }
-}
-
 pub struct BrokerClient {
     pub world: World,
     pub timeout: Duration,
@@ -92,7 +64,10 @@ pub struct BrokerClient {
     pub cluster_id: Option<String>,
     /// The connection for requests to any broker. That broker's id is unknown.
     any: Option<(HostPort, BrokerConnection)>,
-    connections: HashMap<i32, BrokerConnection>,
+    pub(super) peers: Mutex<BTreeMap<BrokerId, PeerState>>,
+    pub(crate) opener: BrokerOpener,
+    /// A broker that has failed is not waited for beyond this time.
+    pub(crate) retry_deadline: Option<Instant>,
     /// An attempt of the last call may have taken effect although its response was lost.
     pub(crate) in_doubt: bool,
     pub(crate) known: KnownCluster,
@@ -108,7 +83,9 @@ impl BrokerClient {
             addresses: HashMap::new(),
             cluster_id: None,
             any: None,
-            connections: HashMap::new(),
+            peers: Mutex::default(),
+            opener: BrokerOpener::default(),
+            retry_deadline: None,
             in_doubt: false,
             known: KnownCluster::default(),
         }
@@ -116,7 +93,11 @@ impl BrokerClient {
 
     /// Another client of the same cluster, with connections of its own.
     pub fn sibling(&self) -> Self {
-        Self { addresses: self.addresses.clone(), ..Self::new(&self.world, self.bootstrap.clone(), self.timeout) }
+        Self {
+            addresses: self.addresses.clone(),
+            opener: self.opener.clone(),
+            ..Self::new(&self.world, self.bootstrap.clone(), self.timeout)
+        }
     }
 
     /// The time for the attempts of an operation that starts now.
@@ -205,7 +186,7 @@ impl BrokerClient {
             Some(open) => open,
             None => self.connect_any().await?,
         };
-        let failed = |error| AttemptFailure::of_io(&address, error);
+        let failed = |error| AttemptFailure::at(&address, error);
         if CHANGES.contains(&R::API_KEY) && connection.version(ApiKey::ApiVersions, 3, 3).is_ok() {
             // The history of changes names the tool.
             connection.call(&self.world, within, 3, 3, &Self::introduction()).await.map_err(failed)?;
@@ -229,7 +210,7 @@ impl BrokerClient {
                 match BrokerConnection::open(&self.world, &address).await {
                     Ok(connection) if connection.serves(ApiKey::Metadata) => Ok((address, connection)),
                     Ok(_) => Err(AttemptFailure::NoResponse(format!("{address} is a controller's port"))),
-                    Err(error) => Err(AttemptFailure::of_io(address, error)),
+                    Err(error) => Err(AttemptFailure::at(&address, error)),
                 }
             })
         });
@@ -246,72 +227,6 @@ impl BrokerClient {
             }
         }
         Err(failure)
-    }
-
-    /// Takes the connection to a broker out of the pool. Return it with `put_back` unless it failed.
-    pub(super) async fn take(&mut self, id: i32) -> Result<BrokerConnection, AttemptFailure> {
-        if let Some(connection) = self.connections.remove(&id) {
-            return Ok(connection);
-        }
-        let address = self.addresses.get(&id).ok_or(AttemptFailure::Refused(ErrorCode::LeaderNotAvailable))?;
-        BrokerConnection::open(&self.world, address).await.map_err(|error| AttemptFailure::of_io(address, error))
-    }
-
-    pub(super) fn put_back(&mut self, id: i32, connection: BrokerConnection) {
-        self.connections.insert(id, connection);
-    }
-
-    /// Calls one broker, once.
-    pub async fn call_broker<R: Request>(
-        &mut self,
-        id: i32,
-        within: Duration,
-        (min, max): (i16, i16),
-        request: &R,
-    ) -> Result<R::Response, AttemptFailure> {
-        let mut connection = self.take(id).await?;
-        let response = connection.call(&self.world, within, min, max, request).await;
-        let response = response.map_err(|error| AttemptFailure::of_io(format_args!("broker {id}"), error))?;
-        self.put_back(id, connection);
-        Ok(response)
-    }
-
-    /// Calls several brokers at once. Brokers that do not respond in time are missing from the result.
-    pub async fn call_each<R: Request>(
-        &mut self,
-        within: Duration,
-        (min, max): (i16, i16),
-        requests: impl IntoIterator<Item = (i32, R)>,
-    ) -> BTreeMap<i32, R::Response> {
-        let world = &self.world;
-        let calls = requests.into_iter().map(|(id, request)| {
-            let open = self.connections.remove(&id);
-            let address = self.addresses.get(&id).cloned();
-            world.timeout(within, async move {
-                let mut connection = match open {
-                    Some(connection) => connection,
-                    None => BrokerConnection::open(world, &address?).await.ok()?,
-                };
-                let response = connection.call(world, within, min, max, &request).await.ok()?;
-                Some((id, connection, response))
-            })
-        });
-        let mut responses = BTreeMap::new();
-        for (id, connection, response) in futures::future::join_all(calls).await.into_iter().flatten().flatten() {
-            self.put_back(id, connection);
-            responses.insert(id, response);
-        }
-        responses
-    }
-
-    /// As [`Self::call_each`], with one request for all serving brokers.
-    pub async fn call_all<R: Request + Clone>(
-        &mut self,
-        within: Duration,
-        versions: (i16, i16),
-        request: &R,
-    ) -> BTreeMap<i32, R::Response> {
-        self.call_each(within, versions, self.broker_ids().into_iter().map(|id| (id, request.clone()))).await
     }
 
     pub(crate) async fn serves(&mut self, key: ApiKey, version: i16) -> Result<bool, ClientError> {
@@ -335,6 +250,12 @@ impl BrokerClient {
         self.call(METADATA, &metadata_request(topics, false)).await
     }
 
+    /// The caller's permissions on the cluster, with a bit for the code of each operation.
+    pub async fn cluster_operations(&mut self) -> Result<i32, ClientError> {
+        let request = DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() };
+        Ok(self.call((0, 0), &request).await?.cluster_authorized_operations)
+    }
+
     /// Reads the brokers' addresses, once.
     pub async fn refresh(&mut self) -> Result<(), AttemptFailure> {
         self.refresh_with(Some(&[]), false).await.map(drop)
@@ -347,11 +268,7 @@ impl BrokerClient {
         create: bool,
     ) -> Result<MetadataResponse, AttemptFailure> {
         let response = self.call_any_once(METADATA, &metadata_request(topics, create)).await?;
-        let address = |broker: &MetadataResponseBroker| {
-            let port = u16::try_from(broker.port).ok()?;
-            Some((broker.node_id, HostPort { host: broker.host.to_string(), port }))
-        };
-        self.addresses = response.brokers.iter().filter_map(address).collect();
+        self.addresses = response.brokers.iter().filter_map(address_of).collect();
         self.cluster_id = response.cluster_id.as_ref().map(Str::to_string);
         Ok(response)
     }
@@ -376,12 +293,17 @@ impl BrokerClient {
         // nothing, and needs no permission.
         let timeout_ms = PROPAGATION_MAX.as_millis() as i32;
         let nothing = CreateTopicsRequest { timeout_ms, validate_only: true, ..Default::default() };
-        let requests: Vec<_> = self.connections.keys().map(|id| (*id, nothing.clone())).collect();
+        let connected = self.broker_ids().into_iter().filter(|id| self.is_connected(*id));
+        let requests: Vec<_> = connected.map(|id| (id, nothing.clone())).collect();
         self.call_each(PROPAGATION_MAX, (2, 7), requests).await;
     }
 }
 
-fn metadata_request(topics: Option<&[&str]>, allow_auto_topic_creation: bool) -> MetadataRequest {
+pub(crate) fn address_of(broker: &MetadataResponseBroker) -> Option<(i32, HostPort)> {
+    Some((broker.node_id, HostPort { host: broker.host.to_string(), port: u16::try_from(broker.port).ok()? }))
+}
+
+pub(super) fn metadata_request(topics: Option<&[&str]>, allow_auto_topic_creation: bool) -> MetadataRequest {
     let named = |name: &&str| MetadataRequestTopic { name: Some(Str::from(*name)), ..Default::default() };
     let topics = topics.map(|topics| topics.iter().map(named).collect());
     MetadataRequest { topics, allow_auto_topic_creation, ..Default::default() }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use odradek_common::ErrorCode;
 use odradek_wire::offset_fetch_request::{OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics};
-use odradek_wire::{FindCoordinatorRequest, ListGroupsRequest, OffsetFetchResponse, Request, Str};
+use odradek_wire::{ListGroupsRequest, OffsetFetchResponse, Request, Str};
 
+use super::coordinators::{CoordinatorKey, CoordinatorLookup};
 use super::{AttemptFailure, BrokerClient, TopicClient};
 use crate::error::ClientError;
 
@@ -84,13 +85,11 @@ impl GroupClient {
 
     async fn find_coordinator(&mut self) -> Result<i32, AttemptFailure> {
         self.brokers.refresh().await?;
-        let request = FindCoordinatorRequest { coordinator_keys: vec![self.group.clone()], ..Default::default() };
-        let found = self.brokers.call_any_once((4, 6), &request).await?.coordinators.pop();
-        let found = found.ok_or(AttemptFailure::Refused(ErrorCode::CoordinatorNotAvailable))?;
-        match ErrorCode::from_code(found.error_code) {
-            ErrorCode::None => Ok(*self.coordinator.insert(found.node_id)),
-            code => Err(AttemptFailure::Refused(code)),
-        }
+        let key = CoordinatorKey::Group(&self.group);
+        let lookup = CoordinatorLookup::of(&[key]);
+        let response = self.brokers.call_any_once((0, lookup.version), &lookup.request).await?;
+        let found = lookup.found(&response, key).map_err(|error| AttemptFailure::Refused(error.code))?;
+        Ok(*self.coordinator.insert(found.id.0))
     }
 
     pub(super) fn error(&self, code: ErrorCode) -> ClientError {

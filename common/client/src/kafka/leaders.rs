@@ -1,24 +1,96 @@
-//! Calls that only partition leaders can answer, repeated until all of them have.
+//! Requests to the leaders of partitions: one for each leader. The caller knows the leaders, and repeats the round when they move.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use odradek_common::ErrorCode;
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use futures::future::join_all;
+use odradek_common::{ApiError, BrokerId, ErrorCode, TopicPartition};
 use odradek_wire::{Request, Str};
 
-use super::{AttemptFailure, TopicClient};
+use super::offsets::OffsetQuery;
+use super::{AttemptFailure, BrokerClient, Isolation, Peer, SilentBroker, TopicClient};
 use crate::error::ClientError;
-use crate::kafka::Isolation;
-
-/// The versions with topic names and an isolation level.
-pub const LIST_OFFSETS: (i16, i16) = (2, 7);
+use crate::relay::status::{checked, omitted};
 
 /// Special timestamps in a ListOffsets request.
 pub const LATEST: i64 = -1;
 pub const EARLIEST: i64 = -2;
 
-/// One partition's part of a response: the partition, an error code, and the result.
-type PartitionResponse<T> = (i32, i16, T);
+/// One partition's part of a request.
+pub trait LeaderQuery: Clone {
+    type Request: Request;
+    type Answer;
+    const VERSION: i16;
+
+    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> Self::Request;
+
+    /// Reports the topic, index, error code and answer of each partition.
+    fn answers(response: <Self::Request as Request>::Response, report: impl FnMut(&str, i32, i16, Self::Answer));
+}
+
+/// The outcome of each partition, and the leaders that did not respond.
+pub struct LeaderAnswers<T> {
+    pub partitions: BTreeMap<TopicPartition, Result<T, ApiError>>,
+    pub silent: Vec<SilentBroker>,
+}
+
+impl<T: Clone> LeaderAnswers<T> {
+    pub fn of(&self, at: &TopicPartition) -> Result<T, ApiError> {
+        self.partitions.get(at).cloned().unwrap_or_else(|| Err(omitted(at)))
+    }
+}
+
+impl BrokerClient {
+    /// Calls all these leaders at the same time, once.
+    pub async fn call_leaders<Q: LeaderQuery>(
+        &self,
+        within: Duration,
+        queries: Vec<(Peer, TopicPartition, Q)>,
+    ) -> LeaderAnswers<Q::Answer> {
+        let mut by_leader = BTreeMap::<BrokerId, (Peer, BTreeMap<TopicPartition, Q>)>::new();
+        for (peer, at, query) in queries {
+            by_leader.entry(peer.id).or_insert((peer, BTreeMap::new())).1.insert(at, query);
+        }
+        let calls: Vec<_> = by_leader.values().map(|(peer, asked)| self.call_leader(peer, within, asked)).collect();
+        let mut all = LeaderAnswers { partitions: BTreeMap::new(), silent: Vec::new() };
+        for answers in join_all(calls).await {
+            all.partitions.extend(answers.partitions);
+            all.silent.extend(answers.silent);
+        }
+        all
+    }
+
+    async fn call_leader<Q: LeaderQuery>(
+        &self,
+        leader: &Peer,
+        within: Duration,
+        asked: &BTreeMap<TopicPartition, Q>,
+    ) -> LeaderAnswers<Q::Answer> {
+        let request =
+            Q::request(by_topic(asked.iter().map(|(at, query)| (at.topic.as_str(), (at.partition.0, query.clone())))));
+        let mut answers = LeaderAnswers { partitions: BTreeMap::new(), silent: Vec::new() };
+        match self.call_peer(leader, within, (0, Q::VERSION), &request).await {
+            Ok(response) => Q::answers(response, |topic, index, code, answer| {
+                let at = TopicPartition::new(topic, index);
+                let result = checked(code, &at).map(|()| answer);
+                answers.partitions.insert(at, result);
+            }),
+            Err(silent) => {
+                let error = |at| ApiError::new(ErrorCode::LeaderNotAvailable, format!("{at}: {}", silent.message));
+                answers.partitions.extend(asked.keys().map(|at| (at.clone(), Err(error(at)))));
+                answers.silent.push(silent);
+            }
+        }
+        answers
+    }
+}
+
+/// Groups items by their topic, as Kafka's requests do.
+pub fn by_topic<'a, T>(items: impl Iterator<Item = (&'a str, T)>) -> impl Iterator<Item = (Str, Vec<T>)> {
+    let mut topics = BTreeMap::<&str, Vec<T>>::new();
+    items.for_each(|(topic, item)| topics.entry(topic).or_default().push(item));
+    topics.into_iter().map(|(topic, items)| (Str::from(topic), items))
+}
 
 impl TopicClient {
     /// The offsets at a timestamp in milliseconds since 1970, or at a special one. -1 where no record is that new.
@@ -33,23 +105,18 @@ impl TopicClient {
         partitions: &[i32],
         timestamp: i64,
     ) -> Result<BTreeMap<i32, i64>, ClientError> {
-        let request = |topic: Str, partitions: &[i32]| {
-            let of_partition =
-                |partition: &i32| ListOffsetsPartition { partition_index: *partition, timestamp, ..Default::default() };
-            let partitions = partitions.iter().map(of_partition).collect();
-            let topic = ListOffsetsTopic { name: topic, partitions, ..Default::default() };
-            ListOffsetsRequest {
-                replica_id: -1,
-                isolation_level: isolation as i8,
-                topics: vec![topic],
-                ..Default::default()
-            }
-        };
-        self.call_leaders(partitions, LIST_OFFSETS, request, |answer| {
-            let answers = answer.topics.into_iter().flat_map(|topic| topic.partitions);
-            answers.map(|answer| (answer.partition_index, answer.error_code, answer.offset)).collect()
-        })
-        .await
+        let query =
+            OffsetQuery { reads_committed: isolation == Isolation::ReadCommitted, ..OffsetQuery::at(timestamp) };
+        let retries = self.brokers.retries();
+        let mut found = BTreeMap::new();
+        while let Err(failure) = self.add_offsets(partitions, query, &mut found).await {
+            self.brokers.pause_or_fail(&retries, &self.topic, failure).await?;
+            let _ = self.refresh(false).await;
+        }
+        if !partitions.iter().all(|partition| found.contains_key(partition)) {
+            return Err(ClientError::failed(format!("{}: a broker's response lacks some partitions", self.topic)));
+        }
+        Ok(found)
     }
 
     /// The first offset at or after a time, or the partition's entry in `ends` if no record before it is that new.
@@ -63,62 +130,30 @@ impl TopicClient {
         Ok(ends.iter().map(|(partition, end)| (*partition, offset(*partition, *end))).collect())
     }
 
-    async fn call_leaders<R: Request, T>(
-        &mut self,
+    /// Asks for the offsets that `found` lacks, once. Among several failures, a final one is returned.
+    async fn add_offsets(
+        &self,
         partitions: &[i32],
-        versions: (i16, i16),
-        request: impl Fn(Str, &[i32]) -> R,
-        answers: impl Fn(R::Response) -> Vec<PartitionResponse<T>>,
-    ) -> Result<BTreeMap<i32, T>, ClientError> {
-        let retries = self.brokers.retries();
-        let mut found = BTreeMap::new();
-        loop {
-            let failure = match self.call_leaders_once(partitions, versions, &request, &answers, &mut found).await? {
-                None if partitions.iter().all(|partition| found.contains_key(partition)) => return Ok(found),
-                None => {
-                    let problem = format!("{}: a broker's response lacks some partitions", self.topic);
-                    return Err(ClientError::failed(problem));
-                }
-                Some(failure) => failure,
-            };
-            self.brokers.pause_or_fail(&retries, &self.topic, failure).await?;
-            let _ = self.refresh(false).await;
-        }
-    }
-
-    /// Sends one request to each leader for the partitions without a result. Returns the failure of any of them.
-    async fn call_leaders_once<R: Request, T>(
-        &mut self,
-        partitions: &[i32],
-        versions: (i16, i16),
-        request: &impl Fn(Str, &[i32]) -> R,
-        answers: &impl Fn(R::Response) -> Vec<PartitionResponse<T>>,
-        found: &mut BTreeMap<i32, T>,
-    ) -> Result<Option<AttemptFailure>, ClientError> {
-        let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-        for partition in partitions.iter().filter(|partition| !found.contains_key(*partition)) {
-            let leader = self.leader(*partition);
-            by_leader.entry(leader).or_default().push(*partition);
-        }
-        let mut failure = None;
-        for (leader, partitions) in by_leader {
-            let request = request(Str::from(self.topic.as_str()), &partitions);
-            let answer = match self.brokers.call_broker(leader, self.brokers.timeout, versions, &request).await {
-                Ok(answer) => answer,
-                Err(problem) => {
-                    failure = Some(problem);
-                    continue;
-                }
-            };
-            for (partition, code, answer) in answers(answer) {
-                match ErrorCode::from_code(code) {
-                    ErrorCode::None => drop(found.insert(partition, answer)),
-                    code if code.is_retriable() => failure = Some(AttemptFailure::Refused(code)),
-                    code => return Err(ClientError::kafka(code, &self.topic, None)),
-                }
+        query: OffsetQuery,
+        found: &mut BTreeMap<i32, i64>,
+    ) -> Result<(), AttemptFailure> {
+        let mut failures = Vec::new();
+        let mut asked = Vec::new();
+        for index in partitions.iter().filter(|index| !found.contains_key(*index)) {
+            match self.brokers.peer(self.leader(*index)) {
+                Ok(peer) => asked.push((peer, TopicPartition::new(&self.topic, *index), query)),
+                Err(failure) => failures.push(failure),
             }
         }
-        Ok(failure)
+        let answers = self.brokers.call_leaders(self.brokers.timeout, asked).await;
+        for (at, answer) in answers.partitions {
+            match answer {
+                Ok(answer) => drop(found.insert(at.partition.0, answer.offset)),
+                Err(error) => failures.push(AttemptFailure::Refused(error.code)),
+            }
+        }
+        failures.extend(answers.silent.into_iter().map(|silent| *silent.cause));
+        failures.into_iter().max_by_key(AttemptFailure::is_final).map_or(Ok(()), Err)
     }
 
     /// Returns these partitions, or all if the list is empty.

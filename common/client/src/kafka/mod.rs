@@ -1,28 +1,40 @@
 //! The client of Kafka's protocol.
 //!
-//! A [`BrokerClient`] owns the connections to a cluster's brokers, and decides what is retried. A [`TopicClient`] adds the leaders of
-//! one topic, for `producer` and `consumer`. Their requests contain topic names. Only `share`, a member of a share group, uses ids.
+//! A [`BrokerClient`] owns the connections to a cluster's brokers, for programs and servers alike. `client` sends a request to any
+//! broker, `calls` to a chosen one, `leaders` to those of partitions, and `coordinators` finds those of groups and transactions. A
+//! [`TopicClient`] adds the leaders of one topic, for `producer` and `consumer`. Their requests contain topic names. Only `share`, a
+//! member of a share group, uses ids.
 
 pub mod batches;
+mod calls;
 mod client;
 mod connection;
 pub mod consumer;
+pub mod coordinators;
 pub mod group;
 pub mod leaders;
 mod link;
 pub mod log_dirs;
 pub mod member;
+pub mod offsets;
+pub(crate) mod opener;
 pub mod partitioner;
+mod probe;
 pub mod producer;
 mod recent;
+mod rights;
+mod route;
 pub mod share;
 mod topics;
 pub mod traffic;
 pub mod watcher;
 
-pub(crate) use self::client::no_decision;
-pub use self::client::{AttemptFailure, BrokerClient};
+pub use self::calls::{AttemptFailure, Peer, SilentBroker};
+pub use self::client::BrokerClient;
+pub(crate) use self::client::{address_of, no_decision};
 pub use self::connection::BrokerConnection;
+pub use self::rights::CallRights;
+pub use self::route::BrokerRoute;
 pub use self::topics::{PartitionMetadata, TopicClient, no_partition};
 
 /// The numbers are those of Kafka's protocol.

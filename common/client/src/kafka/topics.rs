@@ -14,6 +14,7 @@ use odradek_wire::describe_configs_response::DescribeConfigsResourceResult;
 use super::{AttemptFailure, BrokerClient};
 use crate::access::rights::ResourcePattern;
 use crate::error::{ClientError, ErrorKind};
+use crate::relay::status::with_remedy;
 
 const TOPIC_RESOURCE: i8 = 2;
 /// The source of a config that is set on the topic itself.
@@ -114,7 +115,7 @@ impl TopicClient {
         let configs = self.topic_configs().await.ok()?;
         let value = |name: &str| configs.iter().find(|config| config.name.as_str() == name)?.value.as_deref();
         let applies = value("cleanup.policy")?.contains("delete") && value("message.timestamp.type")? == "CreateTime";
-        value("retention.ms")?.parse().ok().filter(|_| applies).map(Duration::from_millis)
+        if applies { value("retention.ms")?.parse().ok().map(Duration::from_millis) } else { None }
     }
 
     async fn topic_configs(&mut self) -> Result<Vec<DescribeConfigsResourceResult>, AttemptFailure> {
@@ -167,7 +168,11 @@ impl TopicClient {
             ErrorCode::None | ErrorCode::TopicAlreadyExists => {
                 Self::new(brokers, name).await_leaders(TopicPresence::JustCreated).await
             }
-            code => Err(ClientError::kafka(code, name, result.error_message.as_deref())),
+            code => Err(ClientError::kafka(
+                code,
+                name,
+                result.error_message.map(|said| with_remedy(code, &said)).as_deref(),
+            )),
         }
     }
 }

@@ -1,33 +1,12 @@
 //! Requests to the coordinators of groups and transactions, repeated while a coordinator moves or loads.
 
-use std::fmt;
-
-use odradek_common::ApiError;
-use odradek_common::{BrokerId, ErrorCode};
+use odradek_common::{ApiError, BrokerId, ErrorCode};
 use odradek_proto::admin::BrokerFailure;
-use odradek_wire::find_coordinator_response::Coordinator;
-use odradek_wire::{FindCoordinatorRequest, Request, Str};
+use odradek_wire::Request;
 
+pub use crate::kafka::coordinators::CoordinatorKey;
+use crate::kafka::coordinators::CoordinatorLookup;
 use crate::relay::client::{Peer, Relay, no_broker};
-use crate::relay::status::omitted;
-
-pub(crate) const FIND_COORDINATOR: i16 = 4;
-
-/// The key that selects a coordinator.
-#[derive(Clone, Copy)]
-pub enum CoordinatorKey<'a> {
-    Group(&'a str),
-    Transaction(&'a str),
-}
-
-impl fmt::Display for CoordinatorKey<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Group(id) => write!(f, "group {id}"),
-            Self::Transaction(id) => write!(f, "transactional id {id}"),
-        }
-    }
-}
 
 pub struct CoordinatorResponse<T> {
     pub coordinator: Peer,
@@ -35,14 +14,10 @@ pub struct CoordinatorResponse<T> {
 }
 
 impl Relay {
-    async fn coordinator(&self, key: CoordinatorKey<'_>) -> Result<Peer, ApiError> {
-        let (key_type, id) = match key {
-            CoordinatorKey::Group(id) => (0, id),
-            CoordinatorKey::Transaction(id) => (1, id),
-        };
-        let request = FindCoordinatorRequest { key_type, coordinator_keys: vec![Str::from(id)], ..Default::default() };
-        let found = self.ask_any(FIND_COORDINATOR, &request).await?.coordinators.pop().ok_or_else(|| omitted(key))?;
-        found_peer(key, &found)
+    /// Looks a coordinator up, once.
+    pub async fn coordinator(&self, key: CoordinatorKey<'_>) -> Result<Peer, ApiError> {
+        let lookup = CoordinatorLookup::of(&[key]);
+        lookup.found(&self.ask_any(lookup.version, &lookup.request).await?, key)
     }
 
     /// Sends a request to a coordinator, and retries while the coordinator moves or loads. `code` extracts the error from a
@@ -125,17 +100,6 @@ impl Relay {
         let message = format!("{offline} partitions of {topic} have no leader, and the ids in them no coordinator");
         (offline > 0).then_some(BrokerFailure { broker_id: -1, message })
     }
-}
-
-pub(crate) fn found_peer(key: CoordinatorKey<'_>, found: &Coordinator) -> Result<Peer, ApiError> {
-    let code = ErrorCode::from_code(found.error_code);
-    if code.is_error() {
-        let said = found.error_message.as_ref().map(String::from).unwrap_or_default();
-        return Err(ApiError::new(code, format!("the coordinator of {key} is not known: {said}")));
-    }
-    let id = BrokerId(found.node_id);
-    let port = u16::try_from(found.port).unwrap_or_default();
-    Ok(Peer { id, host: found.host.to_string(), port })
 }
 
 /// The first error of a response, so that a retriable error is noticed in any position.

@@ -113,7 +113,7 @@ pub async fn describe_group(
 struct CommittedOffset {
     offset: i64,
     metadata: String,
-    /// A share group has finished some records behind its offset, so only its coordinator knows its lag.
+    /// A share group has finished some records after its offset, so only its coordinator knows its lag.
     lag: Option<i64>,
 }
 

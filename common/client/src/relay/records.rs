@@ -8,83 +8,13 @@ use odradek_common::{ErrorCode, TopicPartition};
 use odradek_metadata::Image;
 use odradek_proto::admin::{self as proto, OffsetPosition};
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use odradek_wire::{DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse, Str, own};
+use odradek_wire::{DeleteRecordsRequest, DeleteRecordsResponse, Str};
 
+pub use crate::kafka::offsets::{OffsetQuery, PartitionOffset};
 use crate::relay::client::{ANSWER_MAX, each};
 use crate::relay::leaders::{LeaderQuery, selected};
 use crate::relay::status::{outcome, settled};
 use crate::relay::{Relay, RelayedChange, configs};
-
-/// Asks for one offset of a partition.
-#[derive(Clone, Copy, Debug)]
-pub struct OffsetQuery {
-    /// A time, or one of Kafka's negative numbers for a position.
-    pub timestamp: i64,
-    /// Also asks when the first record at or above this offset was written.
-    pub unread_from: Option<i64>,
-    /// Kafka applies the isolation to a whole request, so all of its queries must agree.
-    pub reads_committed: bool,
-}
-
-impl OffsetQuery {
-    pub const LATEST: Self = Self::at(-1);
-    pub const EARLIEST: Self = Self::at(-2);
-    const MAX_TIMESTAMP: Self = Self::at(-3);
-
-    pub const fn at(timestamp: i64) -> Self {
-        Self { timestamp, unread_from: None, reads_committed: false }
-    }
-}
-
-/// The leader's response to an [`OffsetQuery`].
-#[derive(Clone, Copy, Debug)]
-pub struct PartitionOffset {
-    /// -1: all records are older.
-    pub offset: i64,
-    /// In the form of [`own::OLDEST_UNREAD`].
-    pub oldest_unread: Option<i64>,
-}
-
-impl LeaderQuery for OffsetQuery {
-    type Request = ListOffsetsRequest;
-    type Answer = PartitionOffset;
-    const VERSION: i16 = 7;
-
-    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> ListOffsetsRequest {
-        let mut request = ListOffsetsRequest { replica_id: -1, ..Default::default() };
-        for (name, queries) in topics {
-            request.isolation_level = queries.iter().any(|(_, query)| query.reads_committed).into();
-            let partitions = queries.into_iter().map(|(partition_index, query)| ListOffsetsPartition {
-                partition_index,
-                timestamp: query.timestamp,
-                unknown_tagged_fields: query
-                    .unread_from
-                    .map(|offset| own::numbers_field(own::OLDEST_UNREAD, [offset]))
-                    .into_iter()
-                    .collect(),
-                ..Default::default()
-            });
-            request.topics.push(ListOffsetsTopic { name, partitions: partitions.collect(), ..Default::default() });
-        }
-        request
-    }
-
-    fn answers(response: ListOffsetsResponse, mut report: impl FnMut(&str, i32, i16, PartitionOffset)) {
-        for topic in response.topics {
-            for one in topic.partitions {
-                let field = own::field(&one.unknown_tagged_fields, own::OLDEST_UNREAD);
-                let oldest_unread = field.and_then(|field| own::numbers(field).next());
-                report(
-                    &topic.name,
-                    one.partition_index,
-                    one.error_code,
-                    PartitionOffset { offset: one.offset, oldest_unread },
-                );
-            }
-        }
-    }
-}
 
 pub async fn list_offsets(
     relay: &Relay,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use odradek_common::ApiError;
 use odradek_common::ErrorCode;
+use odradek_common::config::InvalidConfig;
 use odradek_proto::call::ERROR_TRAILER;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -33,11 +34,23 @@ pub fn shortened(text: &str, bytes_max: usize) -> String {
     format!("{head}{ELLIPSIS}{tail}")
 }
 
+/// Adds the remedy to a text that Kafka's protocol must return as it is.
+pub(crate) fn with_remedy(code: ErrorCode, message: &str) -> String {
+    if code == ErrorCode::InvalidConfig && message == InvalidConfig::RemoteStorage.to_string() {
+        return format!(
+            "{message} Start all brokers with remote.log.storage.system.enable=true, and on Odradek with odradek.remote.url."
+        );
+    }
+    message.to_owned()
+}
+
 /// The fields `error` and `message` of one item's outcome.
 pub fn outcome<T>(result: &Result<T, ApiError>) -> (String, String) {
     match result {
         Ok(_) => Default::default(),
-        Err(error) => (error.code.name().to_owned(), shortened(&error.message, MESSAGE_BYTES_MAX)),
+        Err(error) => {
+            (error.code.name().to_owned(), shortened(&with_remedy(error.code, &error.message), MESSAGE_BYTES_MAX))
+        }
     }
 }
 
@@ -143,7 +156,8 @@ pub fn throttled(delay: Duration) -> Status {
 }
 
 fn with_details(code: Code, error: &ApiError, details: ErrorDetails) -> Status {
-    let mut status = Status::with_error_details(code, shortened(&error.message, MESSAGE_BYTES_MAX), details);
+    let message = shortened(&with_remedy(error.code, &error.message), MESSAGE_BYTES_MAX);
+    let mut status = Status::with_error_details(code, message, details);
     status.metadata_mut().insert(ERROR_TRAILER, MetadataValue::from_static(error.code.name()));
     status
 }

@@ -285,7 +285,7 @@ pub fn decode_hex(hex: &str) -> Option<Bytes> {
     let digit = |byte: u8| char::from(byte).to_digit(16).map(|digit| digit as u8);
     let (pairs, rest) = hex.as_bytes().as_chunks::<2>();
     let bytes: Option<Vec<u8>> = pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect();
-    bytes.filter(|_| rest.is_empty()).map(Bytes::from)
+    if rest.is_empty() { bytes.map(Bytes::from) } else { None }
 }
 
 #[cfg(test)]

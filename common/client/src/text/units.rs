@@ -56,7 +56,7 @@ fn iso_nanos(text: &str) -> Option<u128> {
     let has_only = |text: &str, units: &str| text.chars().all(|c| c.is_ascii_digit() || units.contains(c));
     let (days, time) = text.split_once('t').unwrap_or((text, ""));
     let is_valid = has_only(days, "wd") && has_only(time, "hms.") && !text.ends_with('t');
-    sum_nanos(format!("{days} {time}").trim()).filter(|_| is_valid)
+    if is_valid { sum_nanos(format!("{days} {time}").trim()) } else { None }
 }
 
 /// Adds numbers with units, of which each must be smaller than the one before it.

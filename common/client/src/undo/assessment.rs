@@ -103,7 +103,7 @@ impl UndoAssessment {
     /// The obstacle that prevents the undo. Force overwrites later changes, and leaves out secrets and deleted topics.
     pub fn refusal(&self, force: bool) -> Option<&UndoObstacle> {
         let is_forced = force && !(self.configs.is_empty() && self.resets.is_empty());
-        self.obstacles.iter().find(|one| one.is_final()).or(self.obstacles.first().filter(|_| !is_forced))
+        self.obstacles.iter().find(|one| one.is_final()).or(if is_forced { None } else { self.obstacles.first() })
     }
 
     fn finished(mut self) -> Self {

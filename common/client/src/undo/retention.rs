@@ -10,11 +10,10 @@ use serde::Serialize;
 use super::present_value;
 use crate::Client;
 use crate::cluster::configs::effective;
+use crate::cluster::configs::loss::UNDELETE_MS;
 
 /// The configs of topics that delete records. Those of brokers begin with `log.`.
 const DELETING_CONFIGS: [&str; 3] = ["retention.ms", "retention.bytes", "cleanup.policy"];
-/// The config that removes the records of deleted topics.
-const UNDELETE_MS: &str = "odradek.topic.undelete.ms";
 /// The longest wait for the brokers' defaults. Without them the notes are less exact.
 const DEFAULTS_WAIT_MAX: Duration = Duration::from_secs(3);
 

@@ -5,6 +5,8 @@
 //! validates. A broker that does not answer does not hold up the change: it ignores a config that does not fit its file.
 
 use futures::future::join_all;
+use odradek_client::cluster::configs::ConfigOwnerKind;
+use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
 use odradek_client::relay::Relay;
 use odradek_client::relay::configs::alter_at;
 use odradek_client::relay::status::{outcome, status, status_at};
@@ -49,11 +51,29 @@ pub async fn list(call: Call, request: proto::ListConfigsRequest) -> Result<prot
 
 pub async fn alter(call: Call, request: proto::AlterConfigsRequest) -> Result<proto::AlterConfigsResponse, Status> {
     let changes = checked(&call, std::slice::from_ref(&request)).await?;
+    let previewed = request.with_loss.then(|| request.clone());
     let decided = call.decide(request, move |decider, context, _| {
         decide(decider, context, changes)
             .map(|results| only(results)?.map(|()| Default::default()).map_err(|error| status_at("changes", &error)))
     });
-    decided.await
+    let mut response: proto::AlterConfigsResponse = decided.await?;
+    if let Some(request) = previewed {
+        response.loss = Some(loss(&call, request).await.into());
+    }
+    Ok(response)
+}
+
+async fn loss(call: &Call, request: proto::AlterConfigsRequest) -> ConfigLoss {
+    let resource = request.resource.unwrap_or_default();
+    let kind = match resource.r#type() {
+        proto::ConfigResourceType::Topic => ConfigOwnerKind::Topic,
+        proto::ConfigResourceType::Broker => ConfigOwnerKind::Broker,
+        _ => return ConfigLoss::default(),
+    };
+    let owners = [resource.name().to_owned()];
+    let edits = ConfigEdits { kind, owners: &owners, changes: &request.changes };
+    let purged = edits.purged(super::deleted_topics::visible(call, ""), call.api.world.timestamp().0);
+    ConfigLoss { purged, ..ConfigLoss::read(&call.relay(), edits).await }
 }
 
 pub async fn alter_all(

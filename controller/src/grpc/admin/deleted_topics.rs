@@ -18,12 +18,16 @@ pub async fn list(
     request: proto::ListDeletedTopicsRequest,
 ) -> Result<proto::ListDeletedTopicsResponse, Status> {
     check_undelete_level(&call.image).map_err(|error| status_of_state(&error))?;
-    let named = call.image.kept_topics().filter(|kept| request.name.is_empty() || *kept.topic.name == request.name);
+    Ok(proto::ListDeletedTopicsResponse { topics: visible(&call, &request.name), ..Default::default() })
+}
+
+/// The deleted topics of one name that the caller may see, the most recent first. The empty name stands for all.
+pub(super) fn visible(call: &Call, name: &str) -> Vec<proto::DeletedTopic> {
+    let named = call.image.kept_topics().filter(|kept| name.is_empty() || *kept.topic.name == *name);
     let mut visible: Vec<_> =
         named.filter(|kept| call.allows(Operation::Describe, Resource::Topic(&kept.topic.name))).collect();
     visible.sort_unstable_by_key(|kept| Reverse(kept.order()));
-    let topics = visible.into_iter().map(|kept| listing(kept, &call.image)).collect();
-    Ok(proto::ListDeletedTopicsResponse { topics, ..Default::default() })
+    visible.into_iter().map(|kept| listing(kept, &call.image)).collect()
 }
 
 pub async fn undelete(

@@ -5,6 +5,7 @@ use std::mem::take;
 use std::sync::Arc;
 
 use odradek_client::cluster::backup::export::remote_records;
+use odradek_client::cluster::record_loss::{KeptRecords, RecordLoss};
 use odradek_client::relay::status::{outcome, status, status_at, status_of_state};
 use odradek_common::security::{Operation, Resource};
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition};
@@ -131,13 +132,20 @@ fn description(call: &Call, topic: &Topic) -> proto::DescribeTopicResponse {
 }
 
 pub async fn delete(call: Call, request: proto::DeleteTopicRequest) -> Result<proto::DeleteTopicResponse, Status> {
+    let previewed = request.with_loss.then(|| request.name.clone());
     let decided = call.decide(request, move |decider, context, request| {
         delete_guarded(decider, context, &[request]).map(|results| {
             let topic_id = only(results)?.map_err(|error| status_of_state(&error))?;
             Ok(proto::DeleteTopicResponse { topic_id, ..Default::default() })
         })
     });
-    decided.await
+    let mut response = decided.await?;
+    if let Some(name) = previewed
+        && call.api.node.view.image().topic_id(&name).is_some_and(|id| id.to_string() == response.topic_id)
+    {
+        response.loss = Some(RecordLoss::read(&call.relay(), &[(name, KeptRecords::NOTHING)].into()).await.into());
+    }
+    Ok(response)
 }
 
 pub async fn delete_all(call: Call, request: proto::BatchDeleteTopicsRequest) -> Result<proto::TopicOutcomes, Status> {

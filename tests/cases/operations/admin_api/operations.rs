@@ -262,3 +262,23 @@ fn an_open_transaction_is_found_and_ended() {
         Ok(())
     });
 }
+
+#[test]
+fn a_dry_run_reads_the_records_that_a_change_deletes() {
+    spec(1, 1).run(|cluster| {
+        cluster.client().create_topic(&NewTopic::new("t", 1, 1))?;
+        cluster.client().produce("t", 0, &values("r", 10, 10))?;
+        ask_any(cluster, reset("g", "t", ResetKind::Offset, 4))?;
+        let deletion = message!(DeleteTopicRequest { name: "t", validate_only: true, with_loss: true });
+        let shorter =
+            AlterConfigsRequest { validate_only: true, with_loss: true, ..set_config("t", "retention.bytes", "0") };
+        for loss in [ask_any(cluster, deletion.clone())?.loss, ask_any(cluster, shorter)?.loss] {
+            let loss = loss.context("a loss")?;
+            assert_eq!((loss.records, loss.unread.get("g"), loss.is_partial), (10, Some(&6), false));
+        }
+        let refused = ask_any(cluster, DeleteTopicRequest { validate_only: false, ..deletion });
+        ensure!(refused.is_err(), "{refused:?}");
+        assert_eq!(offset(cluster, "t", OffsetPosition::LogEnd)?, 10);
+        Ok(())
+    });
+}

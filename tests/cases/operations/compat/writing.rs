@@ -4,12 +4,12 @@ use anyhow::{Context, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::{Codec, RecordBatchBuilder};
 use odradek_tests::client::NewTopic;
+use odradek_tests::commits::commit_of;
 use odradek_tests::{Cluster, real, wait_for};
 use odradek_wire::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use odradek_wire::consumer_group_heartbeat_request::TopicPartitions;
 use odradek_wire::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::sync_group_request::SyncGroupRequestAssignment;
 use odradek_wire::txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
 use odradek_wire::{
@@ -185,21 +185,13 @@ fn write_groups(cluster: &Cluster) -> anyhow::Result<()> {
 
 /// Commits an offset of `orders-0`, as a member with its generation or epoch.
 pub fn commit(cluster: &Cluster, group: &str, (member, epoch): (&str, i32), offset: i64) -> anyhow::Result<()> {
-    let partition = OffsetCommitRequestPartition {
-        committed_offset: offset,
-        committed_leader_epoch: 0,
-        committed_metadata: Some(format!("note of {group}").as_str().into()),
-        ..Default::default()
-    };
+    let mut topic = commit_of("orders", Default::default(), &[(0, offset, Some(&format!("note of {group}")))]);
+    topic.partitions[0].committed_leader_epoch = 0;
     let request = OffsetCommitRequest {
         group_id: group.into(),
         generation_id_or_member_epoch: epoch,
         member_id: member.into(),
-        topics: vec![OffsetCommitRequestTopic {
-            name: "orders".into(),
-            partitions: vec![partition],
-            ..Default::default()
-        }],
+        topics: vec![topic],
         ..Default::default()
     };
     ask(cluster, 9, &request, |response| response.topics[0].partitions[0].error_code).map(drop)

@@ -7,10 +7,10 @@ use anyhow::{Context, Result, ensure};
 use odradek_common::time::Timestamp;
 use odradek_records::RecordBatchBuilder;
 use odradek_tests::client::NewTopic;
+use odradek_tests::commits;
 use odradek_tests::wire::now_ms;
 use odradek_tests::{Cluster, ensure_eq, wait_for};
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
-use odradek_wire::{OffsetCommitRequest, OffsetFetchRequest};
+use odradek_wire::OffsetFetchRequest;
 use rdkafka::producer::Producer;
 use serde_json::{Value, json};
 
@@ -33,14 +33,7 @@ fn call<R: odradek_wire::Request>(cluster: &Cluster, version: i16, request: &R) 
 
 /// Commits the same offset in the first partitions, at a cluster with one broker.
 fn commit(cluster: &Cluster, group: &str, partition_count: i32, committed_offset: i64) -> Result<()> {
-    let partitions = (0..partition_count).map(|partition_index| OffsetCommitRequestPartition {
-        partition_index,
-        committed_offset,
-        ..Default::default()
-    });
-    let topics =
-        vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions: partitions.collect(), ..Default::default() }];
-    let request = OffsetCommitRequest { group_id: group.into(), topics, ..Default::default() };
+    let request = commits::commit(group, TOPIC, 0..partition_count, committed_offset);
     wait_for("a commit", LIMIT, || {
         call(cluster, 3, &odradek_wire::FindCoordinatorRequest { key: group.into(), ..Default::default() })?;
         Ok((call(cluster, 8, &request)?.topics[0].partitions[0].error_code == 0).then_some(()))

@@ -42,6 +42,7 @@ fn a_topic_that_is_deleted_here_returns_only_on_request() {
         ensure_eq!(target.client().produce("former", 0, &[b"own".to_vec()])?, 2);
 
         cli.says("mirror delete m", 1, "not promoted")?;
+        cli.says("mirror delete m --force --dry-run", 0, "It fails over")?;
         cli.ok("mirror delete m --force")?;
         ensure_eq!(write(target)?, 3);
         let history = cli.ok("changes")?;

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use odradek_common::{ErrorCode, Uuid};
+use odradek_tests::commits;
 use odradek_tests::differential::{ComparedCluster, Pair};
 use odradek_tests::{ensure_eq, wait_for};
 use odradek_wire::alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use odradek_wire::consumer_group_describe_response::{Assignment, Member};
 use odradek_wire::consumer_group_heartbeat_request::TopicPartitions;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use odradek_wire::{
     AlterConfigsRequest, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
@@ -251,21 +251,9 @@ impl ModernGroup<'_> {
         let group = self.group.clone();
         let name = if member.is_empty() { String::new() } else { self.alias(member) };
         let request = |side: &ComparedCluster| OffsetCommitRequest {
-            group_id: group.as_str().into(),
             generation_id_or_member_epoch: epoch,
             member_id: side.own(&name),
-            retention_time_ms: -1,
-            topics: vec![OffsetCommitRequestTopic {
-                name: TOPIC.into(),
-                partitions: vec![OffsetCommitRequestPartition {
-                    partition_index: partition,
-                    committed_offset: 7,
-                    committed_leader_epoch: -1,
-                    ..Default::default()
-                }],
-                ..Default::default()
-            }],
-            ..Default::default()
+            ..commits::commit(&group, TOPIC, [partition], 7)
         };
         let case = format!("{group}: commit {what}");
         let (theirs, ours) = self.pair.same_in_own_names(&case, version, request, |_, _| {}, |_| {})?;

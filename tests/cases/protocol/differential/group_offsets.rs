@@ -1,6 +1,7 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete, mostly of groups without members.
 
 use odradek_common::{ErrorCode, Uuid};
+use odradek_tests::commits::commit_of;
 use odradek_tests::differential::Pair;
 use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
@@ -10,7 +11,7 @@ use odradek_wire::{
     OffsetFetchResponse,
 };
 
-use super::groups::{Group, Join, MANY_GROUPS, STATIC_COMMIT, Sync, TOPIC, TOPIC_IDS, commit_of, fetch_request};
+use super::groups::{Group, Join, MANY_GROUPS, STATIC_COMMIT, Sync, TOPIC, TOPIC_IDS, fetch_request};
 use super::{prepare, topic};
 
 /// The first versions of OffsetFetch that ask for all topics, for stable offsets, and as a member.

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use odradek_common::{ErrorCode, Uuid};
+use odradek_tests::commits::commit_of;
 use odradek_tests::differential::{ComparedCluster, Pair, PendingPair};
 use odradek_tests::wait_for;
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
 use odradek_wire::leave_group_request::MemberIdentity;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics};
 use odradek_wire::sync_group_request::SyncGroupRequestAssignment;
 use odradek_wire::{
@@ -421,23 +421,6 @@ fn learn_member(side: &mut ComparedCluster, answer: &JoinGroupResponse, name: &s
     }
     let ids = answer.members.iter().map(|member| &member.member_id).chain([&answer.leader]);
     learn_others(side, ids.filter(|id| !id.is_empty()));
-}
-
-/// Offsets to commit: by partition, with their metadata.
-pub fn commit_of(topic: &str, id: Uuid, partitions: &[(i32, i64, Option<&str>)]) -> OffsetCommitRequestTopic {
-    let partitions = partitions.iter().map(|(index, offset, metadata)| OffsetCommitRequestPartition {
-        partition_index: *index,
-        committed_offset: *offset,
-        committed_leader_epoch: -1,
-        committed_metadata: metadata.map(Str::from),
-        ..Default::default()
-    });
-    OffsetCommitRequestTopic {
-        name: topic.into(),
-        topic_id: id,
-        partitions: partitions.collect(),
-        ..Default::default()
-    }
 }
 
 // ---------------------------------------------------------------- without a coordinator

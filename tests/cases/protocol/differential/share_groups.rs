@@ -6,10 +6,10 @@ use std::time::Duration;
 use odradek_common::ErrorCode::{
     self, FencedMemberEpoch, GroupIdNotFound, InvalidRequest, NonEmptyGroup, None as Success, UnknownMemberId,
 };
+use odradek_tests::commits;
 use odradek_tests::differential::Pair;
 use odradek_tests::{ensure_eq, wait_for};
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
-use odradek_wire::offset_commit_request::OffsetCommitRequestTopic;
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
 use odradek_wire::{
     ConsumerGroupDescribeRequest, ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, DescribeGroupsRequest,
@@ -52,9 +52,7 @@ fn subscribing(member: &str, epoch: i32, topics: &[&str]) -> ShareGroupHeartbeat
 }
 
 fn commit(group: &str) -> OffsetCommitRequest {
-    let topic =
-        OffsetCommitRequestTopic { name: TOPIC.into(), partitions: vec![Default::default()], ..Default::default() };
-    OffsetCommitRequest { group_id: group.into(), topics: vec![topic], ..Default::default() }
+    commits::commit(group, TOPIC, [0], 0)
 }
 
 fn beat(pair: &mut Pair, what: &str, request: &ShareGroupHeartbeatRequest, expected: ErrorCode) -> anyhow::Result<()> {

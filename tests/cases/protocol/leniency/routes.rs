@@ -7,15 +7,15 @@ use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_tests::client::{Connection, NewTopic};
 use odradek_tests::cluster::Node;
+use odradek_tests::commits;
 use odradek_tests::wire::Writer;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use odradek_wire::frame::ResponseFrame;
 use odradek_wire::join_group_request::JoinGroupRequestProtocol;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::{
     ApiKey, ConsumerGroupHeartbeatRequest, CreateTopicsRequest, DescribeGroupsRequest, Encoder, FindCoordinatorRequest,
-    JoinGroupRequest, ListTransactionsRequest, OffsetCommitRequest, OffsetFetchRequest, Request, Str,
+    JoinGroupRequest, ListTransactionsRequest, OffsetFetchRequest, Request, Str,
 };
 
 use super::requests::samples;
@@ -146,9 +146,8 @@ fn create_topics(cluster: &Cluster) -> anyhow::Result<()> {
 }
 
 fn commit(broker: &Node, group: &str, metadata: &str) -> anyhow::Result<ErrorCode> {
-    let partition = OffsetCommitRequestPartition { committed_metadata: Some(metadata.into()), ..Default::default() };
-    let topic = OffsetCommitRequestTopic { name: TOPIC.into(), partitions: vec![partition], ..Default::default() };
-    let request = OffsetCommitRequest { group_id: group.into(), topics: vec![topic], ..Default::default() };
+    let mut request = commits::commit(group, TOPIC, [0], 0);
+    request.topics[0].partitions[0].committed_metadata = Some(metadata.into());
     Ok(ErrorCode::from_code(call(broker, 7, &request)?.topics[0].partitions[0].error_code))
 }
 

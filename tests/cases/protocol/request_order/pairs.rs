@@ -5,6 +5,7 @@
 use std::net::TcpStream;
 
 use anyhow::Context;
+use odradek_tests::commits;
 use odradek_tests::kafka::{KafkaNode, KafkaTools};
 use odradek_tests::wire::Batch;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
@@ -16,13 +17,12 @@ use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use odradek_wire::metadata_request::MetadataRequestTopic;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestTopic;
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
 use odradek_wire::{
     CreatePartitionsRequest, DeleteGroupsRequest, DeleteRecordsRequest, DeleteTopicsRequest, DescribeConfigsRequest,
     FetchRequest, FindCoordinatorRequest, IncrementalAlterConfigsRequest, ListOffsetsRequest, MetadataRequest,
-    OffsetCommitRequest, OffsetFetchRequest, ProduceRequest, Records,
+    OffsetFetchRequest, ProduceRequest, Records,
 };
 
 use super::{LIMIT, OrderedStep, connect, create, creation, exchange, step};
@@ -134,9 +134,7 @@ fn delete_records(name: &str) -> OrderedStep {
 }
 
 fn commit(name: &str, committed_offset: i64) -> OrderedStep {
-    let partitions = vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
-    let topics = vec![OffsetCommitRequestTopic { name: name.into(), partitions, ..Default::default() }];
-    let request = OffsetCommitRequest { group_id: name.into(), topics, ..Default::default() };
+    let request = commits::commit(name, name, [0], committed_offset);
     step(8, request, |response| response.topics[0].partitions[0].error_code.to_string())
 }
 

@@ -1,12 +1,12 @@
 //! The requests that the table, its preparation and the other cases share.
 
 use bytes::Bytes;
+use odradek_tests::commits::commit_of;
 use odradek_tests::share::ShareRequests;
 use odradek_tests::wire::Batch;
 use odradek_wire::create_topics_request::CreatableTopic;
 use odradek_wire::fetch_request::{FetchPartition, FetchTopic};
 use odradek_wire::metadata_request::MetadataRequestTopic;
-use odradek_wire::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use odradek_wire::produce_request::{PartitionProduceData, TopicProduceData};
 use odradek_wire::streams_group_heartbeat_request::{Subtopology, Topology};
 use odradek_wire::{
@@ -81,8 +81,7 @@ impl Target {
     }
 
     pub fn commit(&self) -> OffsetCommitRequest {
-        let partitions = vec![OffsetCommitRequestPartition::default()];
-        let topic = with!(OffsetCommitRequestTopic { name: self.name(), topic_id: self.id, partitions });
+        let topic = commit_of(&self.name(), self.id, &[(0, 0, Some(""))]);
         with!(OffsetCommitRequest { group_id: self.name(), topics: vec![topic] })
     }
 

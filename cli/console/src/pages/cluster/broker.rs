@@ -1,5 +1,6 @@
 //! The page of one broker, with its disks, charts and configs, and the page of the configs of all brokers.
 
+use odradek_client::cluster::configs::inherited::BrokerConfigs;
 use odradek_client::insight::evidence::{BrokerState, NodeStates};
 use odradek_proto::admin::{BrokerDescription, ConfigSource};
 
@@ -13,7 +14,7 @@ use crate::pages::charts::SubjectCharts;
 use crate::pages::timeline::{self, ChangeSubject};
 use crate::pages::topics::STYLE;
 use crate::pages::topics::configs::change::change_url;
-use crate::pages::topics::configs::{self, BrokerConfigs, ConfigScope};
+use crate::pages::topics::configs::{self, ConfigScope};
 use crate::prelude::*;
 use crate::watch::{ClusterSnapshot, DiskSummary};
 
@@ -145,13 +146,18 @@ fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
 
 async fn configs_section(v: &Visit, client: &Client, broker: &BrokerDescription, snapshot: &ClusterSnapshot) -> Markup {
     let is_kafka = snapshot.is_kafka();
-    let read = async { BrokerConfigs::of(&mut client.brokers().await?, broker.broker_id).await };
+    let read = async { PageResult::Ok(BrokerConfigs::of(&mut client.brokers().await?, broker.broker_id).await?) };
     let problem = if broker.fenced || snapshot.nodes.broker(broker.broker_id) == BrokerState::Silent {
         v.t("Only a broker that serves reports its configs.", "只有在线的 Broker 才能报告其配置。").to_owned()
     } else {
         match read.await {
             Ok(all) => {
-                return configs::table::section(v, &ConfigScope::Broker(broker.broker_id), &all.rows(), is_kafka);
+                return configs::table::section(
+                    v,
+                    &ConfigScope::Broker(broker.broker_id),
+                    &configs::of_broker(&all),
+                    is_kafka,
+                );
             }
             Err(error) => error.message,
         }

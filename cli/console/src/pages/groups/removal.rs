@@ -1,8 +1,8 @@
 //! Deletes a group or its offsets of one topic, and removes a member.
 
 use odradek_client::backlog::Backlog;
-use odradek_client::cluster::groups;
-use odradek_client::insight::lag::{longest_ms, total_delayed, total_records};
+use odradek_client::cluster::groups::{self, OffsetLoss};
+use odradek_client::insight::lag::{longest_ms, total_records};
 use odradek_client::relay::groups::SHARE;
 use odradek_proto::admin::{
     DeleteOffsetsRequest, DescribeGroupResponse, GroupOffset, RemoveGroupMembersRequest, TopicPartitions,
@@ -15,7 +15,7 @@ use crate::prelude::*;
 fn with_lost_offsets<P>(v: &Visit, mut preview: Preview<P>, group: &DescribeGroupResponse) -> Preview<P> {
     let offsets = &group.offsets;
     let config = reset_config(group.r#type == SHARE);
-    let committed = offsets.iter().filter(|offset| offset.committed.is_some()).count();
+    let OffsetLoss { partitions: committed, unread } = OffsetLoss::of(offsets);
     if committed == 0 {
         return preview.effect(
             Tone::Plain,
@@ -30,7 +30,6 @@ fn with_lost_offsets<P>(v: &Visit, mut preview: Preview<P>, group: &DescribeGrou
         "该组将忘记它在 {count}中的位置。之后消费者的起点由 {config} 决定。"
     );
     preview = preview.effect(Tone::Bad, v.t("offsets", "位移"), lost);
-    let unread = total_records(offsets).map(|records| records + total_delayed(offsets).unwrap_or(0));
     if let Some(records) = unread.filter(|records| *records > 0) {
         let records = v.counted(records, "unread record", "条未读记录");
         let span = longest_ms(offsets).filter(|age| *age > 0);

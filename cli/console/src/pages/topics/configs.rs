@@ -9,12 +9,13 @@ pub mod policy;
 mod reach;
 pub mod table;
 
-use odradek_client::cluster::{BrokerClient, configs};
+use odradek_client::cluster::BrokerClient;
+use odradek_client::cluster::configs::inherited::{BrokerConfigs, InheritedValue};
+use odradek_client::cluster::configs::{self, ConfigOwnerKind};
 use odradek_common::config::{
-    ConfigDefinition, ConfigType, UpdateMode, broker_synonym, dynamic_definition, topic_definition, unit_synonyms,
-    update_mode,
+    ConfigDefinition, ConfigType, UpdateMode, dynamic_definition, topic_definition, update_mode,
 };
-use odradek_proto::admin::{ConfigResourceType, ConfigSource, ConfigSynonym, EffectiveConfig};
+use odradek_proto::admin::{ConfigResourceType, ConfigSource, EffectiveConfig};
 
 use crate::prelude::*;
 
@@ -28,6 +29,15 @@ pub enum ConfigScope {
 }
 
 impl ConfigScope {
+    /// The owners as the client's operations name them.
+    fn owners(&self) -> (ConfigOwnerKind, Vec<String>) {
+        match self {
+            Self::Topics(names) => (ConfigOwnerKind::Topic, names.clone()),
+            Self::Broker(id) => (ConfigOwnerKind::Broker, vec![id.to_string()]),
+            Self::AllBrokers => (ConfigOwnerKind::Broker, vec![String::new()]),
+        }
+    }
+
     /// The source of the values that are set on this owner.
     fn source(&self) -> ConfigSource {
         match self {
@@ -87,77 +97,9 @@ impl ConfigRow {
     }
 }
 
-/// The value that applies if the stronger sources hold none.
-#[derive(Debug, PartialEq)]
-pub struct InheritedValue {
-    pub value: Option<String>,
-    source: ConfigSource,
-}
-
-/// All configs of one broker, with the values of all sources.
-pub struct BrokerConfigs(Vec<EffectiveConfig>);
-
-impl BrokerConfigs {
-    pub async fn of(brokers: &mut BrokerClient, id: i32) -> PageResult<Self> {
-        Ok(Self(configs::with_sources(brokers, (ConfigResourceType::Broker, id.to_string())).await?))
-    }
-
-    /// The configs of the first broker that responds.
-    pub async fn of_any(brokers: &mut BrokerClient) -> PageResult<Self> {
-        let mut ids: Vec<i32> = brokers.metadata(Some(&[])).await?.brokers.iter().map(|one| one.node_id).collect();
-        ids.sort_unstable();
-        let mut found = Err(ClientError::unreachable("no broker serves").into());
-        for id in ids {
-            found = Self::of(brokers, id).await;
-            if found.is_ok() {
-                break;
-            }
-        }
-        found
-    }
-
-    /// As [`Self::of_any`]. `None` for a user who may not describe the configs of the cluster.
-    pub async fn if_allowed(brokers: &mut BrokerClient) -> PageResult<Option<Self>> {
-        match Self::of_any(brokers).await {
-            Err(error) if error.is_denial() => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
-    /// The strongest value from the sources below `above`, in the unit of `name`. Below a topic, `name` is a topic's config.
-    ///
-    /// The synonyms of the config itself do not suffice: they lack `log.retention.hours` unless `log.retention.ms` is set.
-    pub fn below(&self, above: ConfigSource, name: &str) -> InheritedValue {
-        let (names, definition): (Vec<&str>, _) = match above {
-            ConfigSource::DynamicTopicConfig => (broker_synonym(name).collect(), topic_definition(name)),
-            _ if name.ends_with(".ms") => (unit_synonyms(name), dynamic_definition(name)),
-            _ => (vec![name], dynamic_definition(name)),
-        };
-        let rank = |name: &String| names.iter().position(|known| known == name);
-        let values = self.0.iter().filter(|config| rank(&config.name).is_some()).flat_map(|config| &config.synonyms);
-        let values = values.filter(|one| one.source > above.into() && rank(&one.name).is_some());
-        match values.min_by_key(|one| (one.source, rank(&one.name))) {
-            Some(strongest) => InheritedValue { value: in_unit_of(name, strongest), source: strongest.source() },
-            None => InheritedValue {
-                value: definition.and_then(|known| known.default).map(str::to_owned),
-                source: ConfigSource::DefaultConfig,
-            },
-        }
-    }
-
-    pub fn rows(&self) -> Vec<ConfigRow> {
-        let row = |one: &EffectiveConfig| ConfigRow::new(one, self.below(ConfigSource::DynamicBrokerConfig, &one.name));
-        self.0.iter().map(row).collect()
-    }
-}
-
-fn in_unit_of(name: &str, found: &ConfigSynonym) -> Option<String> {
-    let factor: i64 = match found.name.rsplit('.').next() {
-        Some("hours") if name.ends_with(".ms") => 3_600_000,
-        Some("minutes") if name.ends_with(".ms") => 60_000,
-        _ => return found.value.clone(),
-    };
-    Some(found.value.as_ref()?.trim().parse::<i64>().ok()?.saturating_mul(factor).max(-1).to_string())
+pub fn of_broker(broker: &BrokerConfigs) -> Vec<ConfigRow> {
+    let row = |one: &EffectiveConfig| ConfigRow::new(one, broker.below(ConfigSource::DynamicBrokerConfig, &one.name));
+    broker.0.iter().map(row).collect()
 }
 
 pub async fn of_topic(brokers: &mut BrokerClient, topic: &str) -> PageResult<Vec<ConfigRow>> {
@@ -190,33 +132,7 @@ pub async fn of_all_brokers(brokers: &mut BrokerClient) -> PageResult<Vec<Config
 
 #[cfg(test)]
 mod tests {
-    use ConfigSource::*;
-
     use super::*;
-
-    #[test]
-    fn the_default_is_the_strongest_weaker_value_in_the_configs_unit() {
-        let config = |name: &str, values: &[(ConfigSource, &str)]| {
-            let synonyms = values.iter().map(|(source, value)| ConfigSynonym {
-                name: name.to_owned(),
-                value: Some(value.to_string()),
-                source: (*source).into(),
-            });
-            EffectiveConfig { name: name.to_owned(), synonyms: synonyms.collect(), ..Default::default() }
-        };
-        let broker = BrokerConfigs(vec![
-            config("log.retention.hours", &[(StaticBrokerConfig, "24"), (DefaultConfig, "168")]),
-            config("log.retention.ms", &[(DynamicDefaultBrokerConfig, "5000")]),
-        ]);
-        for (above, name, value, source) in [
-            (DynamicTopicConfig, "retention.ms", "5000", DynamicDefaultBrokerConfig),
-            (DynamicDefaultBrokerConfig, "log.retention.ms", "86400000", StaticBrokerConfig),
-            (DynamicBrokerConfig, "log.retention.hours", "24", StaticBrokerConfig),
-            (DynamicTopicConfig, "cleanup.policy", "delete", DefaultConfig),
-        ] {
-            assert_eq!(broker.below(above, name), InheritedValue { value: Some(value.to_owned()), source }, "{name}");
-        }
-    }
 
     #[test]
     fn passwords_and_unknown_configs_of_brokers_are_secret() {

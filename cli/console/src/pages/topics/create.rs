@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use odradek_client::cluster::configs::inherited::BrokerConfigs;
+use odradek_client::cluster::configs::loss::POLICY_CONFIGS;
 use odradek_client::cluster::topics::changes;
 use odradek_client::error::ErrorKind;
 use odradek_client::text::units::config_value;
@@ -10,8 +12,7 @@ use odradek_common::ErrorCode;
 use odradek_common::config::check_value_size;
 use odradek_proto::admin::{ConfigSource, CreateTopicRequest};
 
-use super::configs::BrokerConfigs;
-use super::configs::policy::{LogPolicy, POLICY_CONFIGS};
+use super::configs::policy::LogPolicy;
 use super::resize::count_field;
 use super::selection::NAME_BYTES_MAX;
 use crate::prelude::*;

@@ -1,12 +1,13 @@
 //! The actions that delete topics, or all records of one topic.
 
+use odradek_client::cluster::record_loss::RecordLoss;
 use odradek_client::cluster::topics::changes::{delete_each, internal_contents};
 use odradek_client::cluster::topics::logs;
 use odradek_client::kafka::leaders::LATEST;
 use odradek_client::text::names::is_pattern;
 use odradek_proto::admin::{DeleteTopicRequest, DeletedRecords};
 
-use super::loss::{KeptRecords, RecordLoss, writers};
+use super::loss::{self, writers};
 use super::selection::{self, TopicSelection};
 use crate::prelude::*;
 
@@ -20,10 +21,9 @@ impl Action for DeleteTopics {
     async fn preview(v: &Visit) -> PageResult<Preview<Self::Plan>> {
         let typed = selection::typed(v)?;
         let force = !v.param("force").is_empty();
-        let mut chosen = TopicSelection::with_usage(v, &typed).await?;
+        let chosen = TopicSelection::with_usage(v, &typed).await?;
         let names = chosen.names();
-        let kept: Vec<_> = names.iter().map(|name| (name.clone(), KeptRecords::NOTHING)).collect();
-        let loss = RecordLoss::read(v, &mut chosen, &kept).await?;
+        let loss = RecordLoss::of_topics(&chosen.client, &names).await;
         let internal = names.iter().find(|name| internal_contents(name).is_some());
         let flags = [(typed.iter().any(|text| is_pattern(text)), "--execute"), (force, "--force")];
         let flags: Vec<&str> = flags.into_iter().filter_map(|(is_set, flag)| is_set.then_some(flag)).collect();
@@ -41,7 +41,7 @@ impl Action for DeleteTopics {
             .effects((names.len() > 1).then(|| {
                 ActionEffect::plain(v.t("topics", "主题"), ui::some_of(v, names.iter().map(|name| ui::topic(name))))
             }))
-            .effects(loss.effects(v, false))
+            .effects(loss::effects(v, &loss, false))
             .effects(writers(v, &chosen.topics, consequence))
             .effects(readers(v, &chosen))
             .undo(match internal {
@@ -112,7 +112,7 @@ impl Action for EmptyTopic {
         let ends = (0..topic.partitions.len() as i32).map(|index| (index, LATEST));
         let planned = logs::plan_deletion(&mut chosen.brokers, &topic.name, ends).await?;
         let refusal = planned.iter().find(|one| !one.error.is_empty()).map(|one| one.message.clone());
-        let loss = RecordLoss::read(v, &mut chosen, &[(topic.name.clone(), KeptRecords::NOTHING)]).await?;
+        let loss = RecordLoss::of_topics(&chosen.client, &chosen.names()).await;
         let records: i64 = planned.iter().map(|one| one.log_start - one.old_log_start).sum();
         let name = ui::name(&topic.name);
         let count = v.counted(records, "record", "条记录");
@@ -120,7 +120,7 @@ impl Action for EmptyTopic {
         let consequence = v.t("Records that arrive after this preview stay.", "此预览之后写入的记录会保留。");
         let preview =
             Preview::new((topic.name.clone(), planned), say!(v, { "Empty "(name) }, { "清空 "(name) }), audit)
-                .effects(loss.effects(v, false))
+                .effects(loss::effects(v, &loss, false))
                 .effects(writers(v, &chosen.topics, consequence))
                 .effect(
                     Tone::Plain,

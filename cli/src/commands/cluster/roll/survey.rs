@@ -235,7 +235,10 @@ impl ClusterSurveyor {
             }
         }
         // A controller that has just started may not know the user yet.
-        refusal.filter(|_| statuses.is_empty()).map_or(Ok(statuses), Err)
+        match refusal {
+            Some(refusal) if statuses.is_empty() => Err(refusal),
+            _ => Ok(statuses),
+        }
     }
 
     /// Makes one attempt at one controller.

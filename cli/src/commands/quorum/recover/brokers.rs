@@ -4,6 +4,7 @@ use std::path::Path;
 
 use futures::StreamExt;
 use odradek_broker_storage::{checkpoints, files, parse_partition};
+use odradek_client::cluster::discovery::{self, NodeAddress, NodeClient};
 use odradek_client::error::ClientError;
 use odradek_common::BrokerId;
 use odradek_common::config::{BrokerConfig, HostPort};
@@ -17,8 +18,6 @@ use odradek_node::diagnostics::NodeQuery;
 
 use super::{ANSWER_MAX, Context, failed};
 use crate::args::quorum::QuorumRecoverArgs;
-use crate::commands::report::nodes;
-use crate::commands::report::nodes::{NodeAddress, NodeClient};
 use crate::commands::storage::read_properties;
 
 /// Each answer is a whole copy of the metadata.
@@ -80,8 +79,8 @@ impl RecoveryEvidence {
         seeds: Vec<NodeAddress>,
         named_for: Option<&Path>,
     ) -> Result<(), ClientError> {
-        let found = nodes::discover(&context.world, seeds, ANSWER_MAX).await;
-        let is_running = |node: &&nodes::FoundNode| node.at.role == NodeKind::Broker && node.version.is_ok();
+        let found = discovery::discover(&context.world, seeds, ANSWER_MAX).await;
+        let is_running = |node: &&discovery::FoundNode| node.at.role == NodeKind::Broker && node.version.is_ok();
         let running: Vec<&NodeAddress> = found.nodes.iter().filter(is_running).map(|node| &node.at).collect();
         if running.is_empty() {
             // Brokers that refuse the connection or the login are not stopped.
@@ -110,7 +109,9 @@ impl RecoveryEvidence {
                     node.name()
                 ))
             })?;
-            if let Some(id) = node.id.filter(|_| self.is_of_cluster(copy.image.cluster_id())) {
+            if let Some(id) = node.id
+                && self.is_of_cluster(copy.image.cluster_id())
+            {
                 self.metadata.add_copy(MetadataSource::RunningBroker(BrokerId(id)), copy);
             }
         }

@@ -97,7 +97,9 @@ pub fn with_near_config(mut error: ClientError, kind: ConfigOwnerKind, typed: &[
     };
     let known = || definitions.iter().map(|definition| definition.name);
     let unknown = typed.iter().find(|name| error.message.contains(*name) && !known().any(|known| known == *name));
-    if let Some(hint) = unknown.filter(|_| error.kind == ErrorKind::Failed).and_then(|name| suggestion(name, known())) {
+    if error.kind == ErrorKind::Failed
+        && let Some(hint) = unknown.and_then(|name| suggestion(name, known()))
+    {
         error.message = format!("{error}; {hint}");
     }
     error

@@ -2,21 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::config::HostPort;
+use futures::future::join_all;
+use odradek_common::TopicPartition;
 use odradek_proto::admin::{ElectLeadersRequest, ElectionType, PartitionName, PartitionOutcome};
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use odradek_wire::{ListOffsetsRequest, ListOffsetsResponse};
 use serde::Serialize;
 
 use super::moves::with_progress;
 use crate::admin::PAGE;
 use crate::cluster::{BrokerClient, ClusterAdmin};
 use crate::error::ClientError;
-use crate::kafka::leaders::LATEST;
+use crate::kafka::address_of;
+use crate::kafka::offsets::OffsetQuery;
 use crate::kafka::traffic::WITHIN;
-
-/// The replica id with which ListOffsets reads the log of a replica that does not lead.
-const ANY_REPLICA: i32 = -2;
 
 /// The error of a partition that has the requested leader already. It is no failure.
 pub const NOT_NEEDED: &str = "ELECTION_NOT_NEEDED";
@@ -69,35 +66,17 @@ impl UncleanPreview {
     /// Covers the partitions without a leader that `is_chosen` accepts by their topic and index.
     pub async fn read(brokers: &mut BrokerClient, is_chosen: impl Fn(&str, i32) -> bool) -> Result<Self, ClientError> {
         let metadata = brokers.metadata(None).await?;
-        let addresses = metadata
-            .brokers
-            .iter()
-            .map(|broker| (broker.node_id, HostPort { host: broker.host.to_string(), port: broker.port as u16 }));
-        brokers.addresses = addresses.collect();
+        brokers.addresses = metadata.brokers.iter().filter_map(address_of).collect();
         let serving = BTreeSet::from_iter(brokers.broker_ids());
         let mut leaderless = Vec::new();
-        let mut asked = BTreeMap::<i32, BTreeMap<&str, Vec<ListOffsetsPartition>>>::new();
         for topic in &metadata.topics {
             let name = topic.name.as_deref().unwrap_or_default();
             for one in topic.partitions.iter().filter(|one| one.leader_id < 0 && is_chosen(name, one.partition_index)) {
-                let partition_index = one.partition_index;
-                leaderless.push((name, partition_index, &one.replica_nodes));
-                for id in one.replica_nodes.iter().filter(|id| serving.contains(id)) {
-                    let latest = ListOffsetsPartition { partition_index, timestamp: LATEST, ..Default::default() };
-                    asked.entry(*id).or_default().entry(name).or_default().push(latest);
-                }
+                leaderless.push((name, one.partition_index, &one.replica_nodes));
             }
         }
-        let requests = asked.into_iter().map(|(id, topics)| {
-            let topics = topics.into_iter();
-            let topics = topics.map(|(name, partitions)| ListOffsetsTopic {
-                name: name.into(),
-                partitions,
-                ..Default::default()
-            });
-            (id, ListOffsetsRequest { replica_id: ANY_REPLICA, topics: topics.collect(), ..Default::default() })
-        });
-        let ends = ends_of(brokers.call_each(WITHIN, (1, 7), Vec::from_iter(requests)).await);
+        let calls = Vec::from_iter(serving.iter().map(|id| ends_at(brokers, *id, &leaderless)));
+        let ends = ReplicaEnds::from_iter(join_all(calls).await.into_iter().flatten());
         leaderless.sort();
         let candidates = leaderless
             .iter()
@@ -128,15 +107,15 @@ impl UncleanCandidate {
     }
 }
 
-fn ends_of(responses: BTreeMap<i32, ListOffsetsResponse>) -> ReplicaEnds {
-    let mut ends = ReplicaEnds::new();
-    for (id, response) in responses {
-        for topic in response.topics {
-            let found = topic.partitions.iter().filter(|one| one.error_code == 0 && one.offset >= 0);
-            ends.extend(found.map(|one| ((id, topic.name.to_string(), one.partition_index), one.offset)));
-        }
-    }
-    ends
+/// The ends of one broker's logs of these partitions, each of which has its topic, index and replicas.
+async fn ends_at(brokers: &BrokerClient, id: i32, partitions: &[(&str, i32, &Vec<i32>)]) -> ReplicaEnds {
+    let Ok(peer) = brokers.peer(id) else { return ReplicaEnds::new() };
+    let query = OffsetQuery { of_any_replica: true, ..OffsetQuery::LATEST };
+    let held = partitions.iter().filter(|(_, _, replicas)| replicas.contains(&id));
+    let asked = held.map(|(topic, index, _)| (peer.clone(), TopicPartition::new(*topic, *index), query)).collect();
+    let answers = brokers.call_leaders(WITHIN, asked).await.partitions.into_iter();
+    let ends = answers.filter_map(|(at, found)| Some(((id, at.topic, at.partition.0), found.ok()?.offset)));
+    ends.filter(|(_, end)| *end >= 0).collect()
 }
 
 #[cfg(test)]

@@ -49,7 +49,9 @@ pub async fn adopt(
     survey: UnservedSurvey,
     options: &AdoptionOptions<'_>,
 ) -> Result<Vec<TopicAdoption>, ClientError> {
-    if let Some(doubt) = survey.doubts().first().filter(|_| !options.force) {
+    if !options.force
+        && let Some(doubt) = survey.doubts().first()
+    {
         return Err(ClientError::failed(format!(
             "{doubt}, and may have the longest logs; bring it back, or add --force to adopt the others"
         )));

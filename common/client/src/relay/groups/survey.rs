@@ -9,19 +9,20 @@ use futures::future::join_all;
 use odradek_common::ApiError;
 use odradek_common::{BrokerId, ErrorCode, TopicPartition};
 use odradek_proto::admin::{DescribeGroupResponse, GroupListing};
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
 use odradek_wire::{
-    DescribeGroupsRequest, FindCoordinatorRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetFetchRequest,
-    OffsetFetchResponse, RawTaggedField, Str, own,
+    DescribeGroupsRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetFetchRequest, OffsetFetchResponse,
+    RawTaggedField, Str, own,
 };
 
 use super::{
     CoordinatedGroup, DESCRIBE_GROUPS, GroupDescription, OFFSET_FETCH, SHARE, classic_description, fetched_offsets,
     history, newer, share, silent_coordinator,
 };
+use crate::kafka::coordinators::CoordinatorLookup;
+use crate::kafka::offsets;
 use crate::relay::client::{Peer, Relay, SilentBroker};
-use crate::relay::coordinators::{CoordinatorKey, FIND_COORDINATOR, found_peer, is_passing};
+use crate::relay::coordinators::{CoordinatorKey, is_passing};
 use crate::relay::leaders::LeaderQuery;
 use crate::relay::records::OffsetQuery;
 use crate::relay::status::omitted;
@@ -79,14 +80,11 @@ async fn by_coordinator(
         }
     }
     for batch in unplaced.chunks(GROUPS_AT_ONCE) {
-        let coordinator_keys = batch.iter().map(|one| Str::from(&one.group)).collect();
-        let request = FindCoordinatorRequest { coordinator_keys, ..Default::default() };
-        let response = relay.ask_any(FIND_COORDINATOR, &request).await;
+        let lookup = CoordinatorLookup::of(&Vec::from_iter(batch.iter().map(|one| CoordinatorKey::Group(&one.group))));
+        let response = relay.ask_any(lookup.version, &lookup.request).await;
         for one in batch {
-            let found = response.as_ref().map_err(Clone::clone).and_then(|response| {
-                let found = response.coordinators.iter().find(|found| found.key == *one.group);
-                found_peer(CoordinatorKey::Group(&one.group), found.ok_or_else(|| omitted(&one.group))?)
-            });
+            let key = CoordinatorKey::Group(&one.group);
+            let found = response.as_ref().map_err(Clone::clone).and_then(|response| lookup.found(response, key));
             match found {
                 Ok(peer) => place(peer, one),
                 Err(error) => drop(outcomes.insert(one.group.clone(), Err(error))),
@@ -253,18 +251,7 @@ impl LeaderQuery for FieldQuery {
     const VERSION: i16 = OffsetQuery::VERSION;
 
     fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> ListOffsetsRequest {
-        let partition = |(partition_index, Self(field))| ListOffsetsPartition {
-            partition_index,
-            timestamp: OffsetQuery::LATEST.timestamp,
-            unknown_tagged_fields: vec![field],
-            ..Default::default()
-        };
-        let topics = topics.map(|(name, queries)| ListOffsetsTopic {
-            name,
-            partitions: queries.into_iter().map(partition).collect(),
-            ..Default::default()
-        });
-        ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() }
+        offsets::request(topics, |Self(field)| (OffsetQuery::LATEST, Some(field)))
     }
 
     fn answers(response: ListOffsetsResponse, mut report: impl FnMut(&str, i32, i16, Vec<i64>)) {

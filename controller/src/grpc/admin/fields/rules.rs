@@ -47,6 +47,7 @@ rules! { |m, f|
     DeleteTopicRequest => {
         let is_id = m.topic_id.is_empty() || m.topic_id.parse::<odradek_common::Uuid>().is_ok();
         f.name("name", &m.name).not_in_batch(m.validate_only, &m.request_id);
+        f.ensure("with_loss", m.validate_only || !m.with_loss, "needs validate_only");
         f.ensure("topic_id", is_id, "is no id as DescribeTopic returns it")
     };
     ListDeletedTopicsRequest => f.short("name", &m.name);
@@ -107,6 +108,7 @@ rules! { |m, f|
             f.within("resource", |f| resource.check(f));
             f.ensure("resource.type", resource.r#type() != ConfigResourceType::BrokerLogger, "belongs to SetLogLevels");
         }
+        f.ensure("with_loss", m.validate_only || !m.with_loss, "needs validate_only");
         f.required("resource", m.resource.is_some()).list("changes", &m.changes).not_in_batch(m.validate_only, &m.request_id)
     };
     ConfigChange => {

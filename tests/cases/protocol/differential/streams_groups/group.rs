@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use odradek_common::{ErrorCode, Uuid};
+use odradek_tests::commits::commit_of;
 use odradek_tests::differential::{ComparedCluster, Pair};
 use odradek_tests::{ensure_eq, wait_for};
 use odradek_wire::alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -14,7 +15,6 @@ use odradek_wire::{
     StreamsGroupDescribeResponse, StreamsGroupHeartbeatRequest as Heartbeat, StreamsGroupHeartbeatResponse,
 };
 
-use super::super::groups::commit_of;
 use super::super::{prepare, topic};
 
 /// It has four partitions.

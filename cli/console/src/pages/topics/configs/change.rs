@@ -2,8 +2,8 @@
 //!
 //! The value of a secret stays in the plan. It reaches no page, command, error or audit line.
 
-use odradek_client::cluster::configs::ConfigOwnerKind;
 use odradek_client::cluster::configs::changes::{ConfigAlteration, may_delete_records, set_or_delete};
+use odradek_client::cluster::configs::inherited::BrokerConfigs;
 use odradek_client::cluster::topics::changes::internal_contents;
 use odradek_client::cluster::{BrokerClient, ClusterAdmin};
 use odradek_client::text::units::config_value;
@@ -13,7 +13,7 @@ use odradek_proto::admin::ConfigChange;
 
 use super::meanings::meaning;
 use super::reach::topic_effects;
-use super::{BrokerConfigs, ConfigRow, ConfigScope, table};
+use super::{ConfigRow, ConfigScope, table};
 use crate::pages::cluster::ALL_CONFIGS;
 use crate::pages::topics::delete::internal_effect;
 use crate::pages::topics::resize::at_field;
@@ -118,7 +118,7 @@ impl ConfigScope {
         let rows = match self {
             Self::Topics(names) if names.len() == 1 => super::of_topic(brokers, &names[0]).await?,
             Self::Topics(_) => Vec::new(),
-            Self::Broker(id) => BrokerConfigs::of(brokers, *id).await?.rows(),
+            Self::Broker(id) => super::of_broker(&BrokerConfigs::of(brokers, *id).await?),
             Self::AllBrokers => super::of_all_brokers(brokers).await?,
         };
         Ok(rows.into_iter().find(|row| row.name == name))
@@ -178,11 +178,7 @@ impl ConfigEdit {
         validate_only: bool,
         force: bool,
     ) -> Result<(), ClientError> {
-        let (kind, owners) = match scope {
-            ConfigScope::Topics(names) => (ConfigOwnerKind::Topic, names.clone()),
-            ConfigScope::Broker(id) => (ConfigOwnerKind::Broker, vec![id.to_string()]),
-            ConfigScope::AllBrokers => (ConfigOwnerKind::Broker, vec![String::new()]),
-        };
+        let (kind, owners) = scope.owners();
         let alteration = ConfigAlteration { kind, owners: &owners, changes: &[self.change()], validate_only, force };
         alteration.send(admin).await.map_err(|error| self.hidden_in(error))
     }
@@ -284,7 +280,7 @@ async fn preview(v: &Visit, typed: ConfigScope) -> PageResult<Preview<ConfigPlan
         || row.as_ref().is_some_and(|row| row.source == scope.source());
     let unset = || v.t("The config has no value of its own here.", "该配置在此处没有自己的值。").render();
     let refusal = refusal.or_else(|| (edit.value.is_none() && !is_own).then(unset));
-    let (mut effects, destroys) = topic_effects(v, &scope, &edit.name, edit.value.as_deref(), &mut chosen).await?;
+    let (mut effects, destroys) = topic_effects(v, &scope, edit.change(), &chosen).await;
     let guarded = chosen.topics.iter().find(|topic| is_guarded(&scope, &topic.name, &edit.name));
     let guarded = guarded.filter(|_| may_delete_records(&edit.change()));
     effects.splice(..0, guarded.map(|topic| internal_effect(v, &topic.name)));

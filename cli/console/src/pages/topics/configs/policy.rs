@@ -1,19 +1,10 @@
 //! The configs that decide over a topic's records, and the effects of a change of them. The functions do no I/O.
 
-use std::collections::BTreeMap;
+use odradek_client::cluster::configs::loss::{ConfigValues, has_policy};
+use odradek_client::cluster::record_loss::KeptRecords;
 
-use crate::pages::topics::loss::KeptRecords;
 use crate::prelude::*;
 use crate::watch::{PartitionSummary, TopicSummary};
-
-pub const POLICY_CONFIGS: [&str; 6] = [
-    "cleanup.policy",
-    "max.message.bytes",
-    "min.insync.replicas",
-    "retention.bytes",
-    "retention.ms",
-    "unclean.leader.election.enable",
-];
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogPolicy {
@@ -27,15 +18,13 @@ pub struct LogPolicy {
 
 impl LogPolicy {
     /// Reads a topic's effective configs.
-    pub fn of(values: &BTreeMap<String, String>) -> Self {
+    pub fn of(values: &ConfigValues) -> Self {
         let value = |name: &str| values.get(name).map_or("", |value| value.trim());
         // -1 is no limit, and is no `u64` either.
         let number = |name| value(name).parse::<u64>().ok().filter(|number| *number < i64::MAX as u64);
-        let has = |policy| value("cleanup.policy").split(',').any(|item| item.trim() == policy);
-        let limit = |name| number(name).filter(|_| has("delete"));
         Self {
-            kept: KeptRecords { ms: limit("retention.ms"), bytes: limit("retention.bytes") },
-            compacts: has("compact"),
+            kept: KeptRecords::of(values),
+            compacts: has_policy(values, "compact"),
             min_isr: number("min.insync.replicas").unwrap_or(1) as usize,
             elects_unclean: value("unclean.leader.election.enable").eq_ignore_ascii_case("true"),
             batch_bytes_max: number("max.message.bytes").unwrap_or(u64::MAX),
@@ -71,65 +60,47 @@ impl LogPolicy {
 /// The effects of new policies on several topics.
 #[derive(Debug, Default, PartialEq)]
 pub struct PolicyChange {
-    /// The topics that keep less than before, with the part that they keep.
-    pub shortened: Vec<(String, KeptRecords)>,
     /// The bytes that longer retention times add at the present rates, with all replicas.
     added_bytes: u64,
     /// The topics that lose their last limit.
     unbounded: usize,
-    newly_compacted: usize,
     /// The partitions that start to refuse writes, and those that start to need each replica.
     below_min_isr: usize,
     without_spare: usize,
     /// The partitions that acknowledge a write from one replica, and needed more before.
     single_copy: usize,
-    /// The topics that allow unclean elections from now on, and their partitions without a leader.
+    /// The topics that allow unclean elections from now on.
     unclean: usize,
-    leaderless: usize,
     smaller_batch_bytes: Option<u64>,
 }
 
 impl PolicyChange {
     pub fn add(&mut self, topic: &TopicSummary, before: &LogPolicy, after: &LogPolicy) {
-        let is_lower = |new: Option<u64>, old: Option<u64>| new.unwrap_or(u64::MAX) < old.unwrap_or(u64::MAX);
-        if is_lower(after.kept.ms, before.kept.ms) || is_lower(after.kept.bytes, before.kept.bytes) {
-            self.shortened.push((topic.name.clone(), after.kept));
-        }
         if let (Some(old), KeptRecords { ms: Some(new), bytes: None }) = (before.kept.ms, after.kept) {
             let rate = topic.rates.bytes_in.unwrap_or(0.0) * topic.replication_factor() as f64;
             self.added_bytes = self.added_bytes.saturating_add((rate * new.saturating_sub(old) as f64 / 1000.0) as u64);
         }
         let is_unbounded = |policy: &LogPolicy| policy.kept == KeptRecords::default() && !policy.compacts;
         self.unbounded += usize::from(is_unbounded(after) && !is_unbounded(before));
-        self.newly_compacted += usize::from(after.compacts && !before.compacts);
         let newly = |holds: fn(&LogPolicy, &PartitionSummary) -> bool| {
             topic.partitions.iter().filter(|one| holds(after, one) && !holds(before, one)).count()
         };
         self.below_min_isr += newly(LogPolicy::refuses_writes);
         self.without_spare += newly(|policy, one| policy.needs_all_replicas(one) && !policy.refuses_writes(one));
         self.single_copy += newly(|policy, one| policy.min_isr.min(one.replicas.len()) == 1);
-        if after.elects_unclean && !before.elects_unclean {
-            self.unclean += 1;
-            self.leaderless += topic.partitions.iter().filter(|one| one.leader.is_none()).count();
-        }
+        self.unclean += usize::from(after.elects_unclean && !before.elects_unclean);
         if after.batch_bytes_max < before.batch_bytes_max {
             self.smaller_batch_bytes = Some(after.batch_bytes_max);
         }
     }
 
-    /// The effects besides the loss of [`Self::shortened`], which needs offsets.
+    /// The effects besides the loss of records.
     pub fn effects(&self, v: &Reader) -> Vec<ActionEffect> {
         [self.of_records(v), self.of_replicas(v)].into_iter().flatten().collect()
     }
 
     fn of_records(&self, v: &Reader) -> Vec<ActionEffect> {
         let mut effects = Vec::new();
-        if self.newly_compacted > 0 {
-            let text =
-                v.t("Compaction deletes all records of a key but the last", "压缩会删除每个键除最后一条以外的记录");
-            let note = v.t("Records without a key are refused.", "没有键的记录会被拒绝。");
-            effects.push(ActionEffect::bad(v.t("compaction", "压缩"), html! { b { (text) } }).note(note));
-        }
         if self.added_bytes > 0 {
             let size = v.bytes(self.added_bytes);
             let text = tr!(v, "At the present rate, the disks hold {size} more.", "按当前速率，磁盘将多占用 {size}。");
@@ -177,11 +148,7 @@ impl PolicyChange {
             );
             effects.push(ActionEffect::warn(v.t("safety", "安全"), text));
         }
-        if self.leaderless > 0 {
-            let count = v.counted(self.leaderless, "leaderless partition", "个没有 Leader 的分区");
-            let text = tr!(v, "{count} may lose acknowledged records at once", "{count}可能立即丢失已确认的记录");
-            effects.push(ActionEffect::bad(v.t("safety", "安全"), html! { b { (text) } }));
-        } else if self.unclean > 0 {
+        if self.unclean > 0 {
             let text = v.t(
                 "If all in-sync replicas fail, a replica that lacks acknowledged records becomes the leader.",
                 "若所有同步副本都故障，缺少已确认记录的副本将成为 Leader。",
@@ -225,22 +192,16 @@ mod tests {
     #[test]
     fn each_change_has_its_own_effects() {
         let none = PolicyChange::default;
-        let keeps = |ms, bytes| PolicyChange { shortened: vec![("t".to_owned(), KeptRecords { ms, bytes })], ..none() };
         for (before, after, expected) in [
             ("", "", none()),
-            ("", "retention.ms=5000", keeps(Some(5000), None)),
-            ("retention.ms=-1", "", keeps(Some(9000), None)),
-            ("", "retention.bytes=100", keeps(Some(9000), Some(100))),
-            ("cleanup.policy=compact", "cleanup.policy=compact,delete", keeps(Some(9000), None)),
-            ("cleanup.policy=compact", "cleanup.policy=compact retention.ms=1", none()),
             ("", "retention.ms=19000", PolicyChange { added_bytes: 300, ..none() }),
             ("", "retention.ms=-1", PolicyChange { unbounded: 1, ..none() }),
-            ("", "cleanup.policy=compact", PolicyChange { newly_compacted: 1, ..none() }),
+            ("", "cleanup.policy=compact", none()),
             ("", "min.insync.replicas=2", none()),
             ("", "min.insync.replicas=3", PolicyChange { below_min_isr: 1, without_spare: 1, ..none() }),
             ("", "min.insync.replicas=9", PolicyChange { below_min_isr: 1, without_spare: 1, ..none() }),
             ("min.insync.replicas=2", "", PolicyChange { single_copy: 3, ..none() }),
-            ("", "unclean.leader.election.enable=TRUE", PolicyChange { unclean: 1, leaderless: 1, ..none() }),
+            ("", "unclean.leader.election.enable=TRUE", PolicyChange { unclean: 1, ..none() }),
             ("", "max.message.bytes=512", PolicyChange { smaller_batch_bytes: Some(512), ..none() }),
         ] {
             assert_eq!(change(before, after), expected, "from {before} to {after}");

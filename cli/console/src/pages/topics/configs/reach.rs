@@ -1,78 +1,68 @@
-//! Finds the topics that a changed config reaches, and its effects on them. A broker's config reaches the topics that inherit it.
+//! Shows the effects of a changed config on the topics that it reaches.
 
-use std::collections::BTreeMap;
+use odradek_client::cluster::configs::loss::{ConfigEdits, ConfigLoss};
+use odradek_proto::admin::ConfigChange;
 
-use odradek_client::cluster::configs;
-use odradek_common::config::broker_synonym;
-use odradek_proto::admin::{ConfigResourceType, ConfigSource};
-
-use super::policy::{LogPolicy, POLICY_CONFIGS, PolicyChange};
-use super::{BrokerConfigs, ConfigScope};
-use crate::pages::topics::loss::RecordLoss;
+use super::ConfigScope;
+use super::policy::{LogPolicy, PolicyChange};
+use crate::pages::topics::loss;
 use crate::pages::topics::selection::TopicSelection;
 use crate::prelude::*;
 
-/// The effects on the topics for which the config applies, and whether records may be deleted. No `value` is the default.
+/// The effects, and whether records may be deleted.
 pub async fn topic_effects(
     v: &Visit,
     scope: &ConfigScope,
-    name: &str,
-    value: Option<&str>,
-    chosen: &mut TopicSelection,
-) -> PageResult<(Vec<ActionEffect>, bool)> {
-    let is_meant = |topic_config: &&str| match scope {
-        ConfigScope::Topics(_) => *topic_config == name,
-        _ => broker_synonym(topic_config).any(|synonym| synonym == name),
-    };
-    let Some(config) = POLICY_CONFIGS.into_iter().find(is_meant) else { return Ok((Vec::new(), false)) };
-    let value = match (value, scope) {
-        (Some(value), _) => Some(value.to_owned()),
-        (None, ConfigScope::Broker(id)) => {
-            BrokerConfigs::of(&mut chosen.brokers, *id).await?.below(scope.source(), name).value
-        }
-        (None, _) => match BrokerConfigs::if_allowed(&mut chosen.brokers).await? {
-            Some(inherited) => inherited.below(scope.source(), name).value,
-            None => {
-                let text = v.t(
-                    "Your user may not read the default. If it keeps less, it deletes the records that exceed it.",
-                    "你的用户无权读取默认值。如果默认值保留得更少，超出的记录将被删除。",
-                );
-                return Ok((vec![ActionEffect::warn(v.t("unknown", "未知"), text)], true));
-            }
-        },
-    };
-    let resources = Vec::from_iter(chosen.names().into_iter().map(|name| (ConfigResourceType::Topic, name)));
-    let mut change = PolicyChange::default();
-    let mut affected = Vec::new();
-    for result in configs::describe(&mut chosen.brokers, &resources, &POLICY_CONFIGS).await? {
-        let Some(topic) = chosen.topic(&result.resource_name) else { continue };
-        let own = ConfigSource::DynamicTopicConfig as i8;
-        let inherits = !result.configs.iter().any(|one| one.name == config && one.config_source == own);
-        let applies = match scope {
-            ConfigScope::Topics(_) => true,
-            ConfigScope::Broker(id) => inherits && topic.partitions.iter().any(|one| one.replicas.contains(id)),
-            ConfigScope::AllBrokers => inherits,
-        };
-        if applies {
-            let values = result.configs.into_iter().filter_map(|one| Some((one.name.into(), one.value?.into())));
-            let mut values: BTreeMap<String, String> = values.collect();
-            let before = LogPolicy::of(&values);
-            values.insert(config.to_owned(), value.clone().unwrap_or_default());
-            change.add(topic, &before, &LogPolicy::of(&values));
-            affected.push(topic.name.clone());
+    change: ConfigChange,
+    chosen: &TopicSelection,
+) -> (Vec<ActionEffect>, bool) {
+    let (kind, owners) = scope.owners();
+    let loss = ConfigLoss::preview(&chosen.client, ConfigEdits { kind, owners: &owners, changes: &[change] }).await;
+    let mut policies = PolicyChange::default();
+    for reached in &loss.reached {
+        if let Some(topic) = chosen.topic(&reached.name) {
+            policies.add(topic, &LogPolicy::of(&reached.before), &LogPolicy::of(&reached.after));
         }
     }
-    let mut effects = if change.shortened.is_empty() {
-        Vec::new()
-    } else {
-        RecordLoss::read(v, chosen, &change.shortened).await?.effects(v, true)
-    };
-    let destroys = effects.iter().any(|effect| effect.tone != Tone::Plain);
-    effects.extend(change.effects(v));
-    if affected.len() > 1 || !affected.is_empty() && !matches!(scope, ConfigScope::Topics(_)) {
-        let names = ui::some_of(v, affected.iter().map(|name| ui::topic(name)));
+    let mut effects = loss_effects(v, &loss);
+    effects.extend(policies.effects(v));
+    if loss.reached.len() > 1 || !loss.reached.is_empty() && !matches!(scope, ConfigScope::Topics(_)) {
+        let names = ui::some_of(v, loss.reached.iter().map(|reached| ui::topic(&reached.name)));
         effects
             .push(ActionEffect::plain(v.t("topics", "主题"), say!(v, { "Applies to "(names) }, { "适用于 "(names) })));
     }
-    Ok((effects, destroys))
+    (effects, !loss.is_nothing())
+}
+
+fn loss_effects(v: &Reader, loss: &ConfigLoss) -> Vec<ActionEffect> {
+    let mut effects = loss.retention.as_ref().map(|records| loss::effects(v, records, true)).unwrap_or_default();
+    if !loss.compacted.is_empty() {
+        let text = v.t("Compaction deletes all records of a key but the last", "压缩会删除每个键除最后一条以外的记录");
+        let note = v.t("Records without a key are refused.", "没有键的记录会被拒绝。");
+        effects.push(ActionEffect::bad(v.t("compaction", "压缩"), html! { b { (text) } }).note(note));
+    }
+    if !loss.untiered.is_empty() {
+        let text = v.t("The records that only the object store has are deleted", "仅存于对象存储的记录将被删除");
+        effects.push(ActionEffect::bad(v.t("records", "记录"), html! { b { (text) } }));
+    }
+    if !loss.purged.is_empty() {
+        let names = ui::some_of(v, loss.purged.iter().map(ui::name));
+        let text = say!(v, { "These deleted topics can no longer be restored: "(names) }, {
+            "这些已删除的主题将无法恢复："(names)
+        });
+        effects.push(ActionEffect::bad(v.t("records", "记录"), text));
+    }
+    if loss.unclean_partitions > 0 {
+        let count = v.counted(loss.unclean_partitions, "leaderless partition", "个没有 Leader 的分区");
+        let text = tr!(v, "{count} may lose acknowledged records at once", "{count}可能立即丢失已确认的记录");
+        effects.push(ActionEffect::bad(v.t("safety", "安全"), html! { b { (text) } }));
+    }
+    if loss.is_partial {
+        let text = v.t(
+            "Your user may not read the default or a topic, or no broker responds. A shorter retention deletes the records that exceed it.",
+            "你的用户无权读取默认值或某个主题，或者没有 Broker 响应。保留得更少时，超出的记录将被删除。",
+        );
+        effects.push(ActionEffect::warn(v.t("unknown", "未知"), text));
+    }
+    effects
 }

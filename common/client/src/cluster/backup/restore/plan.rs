@@ -172,7 +172,9 @@ impl RestorePlan {
             self.notes
                 .push(format!("Brokers have set logs of {adopted} aside, and take them back with their records."));
         }
-        self.notes.extend(tiering_note(&self.missing.topics).filter(|_| options.source.is_none()));
+        if options.source.is_none() {
+            self.notes.extend(tiering_note(&self.missing.topics));
+        }
         self.batches = batches(pieces);
         Ok(())
     }

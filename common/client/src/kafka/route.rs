@@ -1,4 +1,4 @@
-//! Selects the listener at which a relay reaches a broker.
+//! Selects the listener at which a server reaches a broker.
 
 use odradek_common::config::SecurityProtocol;
 use odradek_metadata::Endpoint;

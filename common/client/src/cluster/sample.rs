@@ -5,16 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use odradek_client::error::ClientError;
-use odradek_client::kafka::group::OFFSET_FETCH;
-use odradek_client::kafka::leaders::{LATEST, LIST_OFFSETS};
-use odradek_client::kafka::traffic::WITHIN;
-use odradek_client::kafka::{AttemptFailure, BrokerClient, traffic};
+use odradek_common::TopicPartition;
 use odradek_common::time::Now;
 use odradek_node::traffic::TrafficReport;
-use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use odradek_wire::offset_fetch_request::OffsetFetchRequestGroup;
-use odradek_wire::{DescribeLogDirsRequest, ListOffsetsRequest, MetadataResponse, OffsetFetchRequest, Str, Uuid};
+use odradek_wire::{MetadataResponse, OffsetFetchRequest, Str, Uuid};
+
+use crate::error::ClientError;
+use crate::kafka::group::OFFSET_FETCH;
+use crate::kafka::log_dirs::ReplicaSizes;
+use crate::kafka::offsets::OffsetQuery;
+use crate::kafka::traffic::WITHIN;
+use crate::kafka::{AttemptFailure, BrokerClient, traffic};
 
 pub struct ClusterSample {
     pub at: Now,
@@ -105,39 +107,21 @@ fn logs_of(metadata: MetadataResponse) -> LogSamples {
     logs
 }
 
-async fn read_end_offsets(cluster: &mut BrokerClient, logs: &mut LogSamples) {
-    let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic>> = BTreeMap::new();
-    for ((name, index), log) in logs.iter() {
-        let partition = ListOffsetsPartition { partition_index: *index, timestamp: LATEST, ..Default::default() };
-        let topics = by_leader.entry(log.leader).or_default();
-        match topics.last_mut().filter(|topic| topic.name == *name) {
-            Some(topic) => topic.partitions.push(partition),
-            None => {
-                topics.push(ListOffsetsTopic { name: name.clone(), partitions: vec![partition], ..Default::default() })
-            }
-        }
-    }
-    let request = |(id, topics)| (id, ListOffsetsRequest { replica_id: -1, topics, ..Default::default() });
-    let answers = cluster.call_each(WITHIN, LIST_OFFSETS, by_leader.into_iter().map(request)).await;
-    for topic in answers.into_values().flat_map(|answer| answer.topics) {
-        for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
-            let log = logs.entry((topic.name.clone(), partition.partition_index));
-            log.and_modify(|log| log.end_offset = Some(partition.offset));
+async fn read_end_offsets(cluster: &BrokerClient, logs: &mut LogSamples) {
+    let asked = logs.iter().filter_map(|((name, index), log)| {
+        Some((cluster.peer(log.leader).ok()?, TopicPartition::new(name.as_str(), *index), OffsetQuery::LATEST))
+    });
+    for (at, found) in cluster.call_leaders(WITHIN, asked.collect()).await.partitions {
+        if let (Some(log), Ok(found)) = (logs.get_mut(&(Str::from(&at.topic), at.partition.0)), found) {
+            log.end_offset = Some(found.offset);
         }
     }
 }
 
 async fn read_sizes(cluster: &mut BrokerClient, logs: &mut LogSamples) {
-    let request = |id| (id, DescribeLogDirsRequest { topics: None, ..Default::default() });
-    for (id, answer) in cluster.call_each(WITHIN, (1, 4), cluster.broker_ids().into_iter().map(request)).await {
-        for topic in answer.results.into_iter().flat_map(|dir| dir.topics) {
-            for replica in topic.partitions.iter().filter(|replica| !replica.is_future_key) {
-                let log = logs.get_mut(&(topic.name.clone(), replica.partition_index));
-                if let Some(log) = log.filter(|log| log.leader == id) {
-                    log.bytes = Some(replica.partition_size);
-                }
-            }
-        }
+    let sizes = ReplicaSizes::fetch(cluster).await;
+    for ((name, index), log) in logs {
+        log.bytes = sizes.replica(log.leader, name, *index).map(|bytes| bytes as i64);
     }
 }
 

@@ -1,4 +1,4 @@
-//! `odradek wait`: checks the cluster as a client sees it.
+//! Waits until a cluster serves, as a client sees it.
 //!
 //! The controllers' list is not enough: after all nodes were killed, it shows the dead brokers as serving. A broker responds only
 //! when its metadata contains its new registration, so its own answer never describes its predecessor.
@@ -8,20 +8,19 @@ use std::io;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use odradek_client::cluster::identity::wrong_protocol;
-use odradek_client::error::ClientError;
 use odradek_common::ErrorCode;
 use odradek_common::config::HostPort;
 use odradek_common::security::NodeKind;
 use odradek_node::diagnostics::{NodeIdentity, NodeQuery};
-use odradek_terminal::output;
 use odradek_wire::describe_configs_request::DescribeConfigsResource;
 use odradek_wire::describe_quorum_request::{PartitionData, TopicData};
 use odradek_wire::metadata_response::{MetadataResponsePartition, MetadataResponseTopic};
-use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataRequest, MetadataResponse};
+use odradek_wire::{DescribeConfigsRequest, DescribeQuorumRequest, MetadataResponse};
 
-use super::nodes::{NodeAddress, NodeClient, check};
-use crate::commands::Context;
+use super::discovery::{NodeAddress, NodeClient, check};
+use super::identity::wrong_protocol;
+use crate::Client;
+use crate::error::ClientError;
 
 /// The interval grows, because each attempt reads the metadata of all partitions.
 const POLL_INTERVAL_MIN: Duration = Duration::from_millis(20);
@@ -29,13 +28,14 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Kafka's `ConfigResource.Type`.
 const TOPIC_RESOURCE: i8 = 2;
 
-pub async fn execute(context: &Context, in_sync: bool) -> Result<(), ClientError> {
-    let brokers = BTreeSet::from_iter(context.target()?.addresses.brokers);
-    let timeout = context.options.timeout;
+/// `in_sync` also waits until all replicas are in sync.
+pub async fn wait(cluster: &Client, in_sync: bool) -> Result<(), ClientError> {
+    let brokers = BTreeSet::from_iter(cluster.target()?.addresses.brokers);
+    let timeout = cluster.options.timeout;
     if brokers.is_empty() {
         return Err(ClientError::usage("name the brokers to wait for with --bootstrap HOST:PORT,..."));
     }
-    let client = NodeClient::new(&context.world, timeout);
+    let client = NodeClient::new(&cluster.world, timeout);
     let mut obstacle = None;
     while let Err(error) = check_cluster(&client, &brokers, in_sync).await {
         if error.denial().is_some() {
@@ -48,15 +48,14 @@ pub async fn execute(context: &Context, in_sync: bool) -> Result<(), ClientError
             return Err(obstacle.unwrap_or(error).reworded(late));
         }
         obstacle = Some(error);
-        context.world.sleep(((timeout - client.remaining()) / 32).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        cluster.world.sleep(((timeout - client.remaining()) / 32).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
     }
-    output::print(context.output, &serde_json::json!({ "ready": true }), |_| String::new())
+    Ok(())
 }
 
 async fn check_cluster(client: &NodeClient, brokers: &BTreeSet<HostPort>, in_sync: bool) -> Result<(), ClientError> {
-    let request = &MetadataRequest { topics: None, ..Default::default() };
     let views = try_join_all(brokers.iter().map(|address| async move {
-        match client.call(address, 9, request).await {
+        match client.metadata(address).await {
             Ok(view) => Ok(view),
             Err(error) => Err(explain(client, address, error).await),
         }

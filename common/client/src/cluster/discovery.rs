@@ -9,23 +9,28 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use odradek_client::cluster::brokers::{dialed_protocol, is_dialed};
-use odradek_client::cluster::identity::wrong_protocol;
-use odradek_client::error::ClientError;
-use odradek_client::kafka::BrokerConnection;
-use odradek_client::target::ClusterAddresses;
 use odradek_common::ErrorCode;
 use odradek_common::config::{HostPort, SecurityProtocol};
 use odradek_common::security::NodeKind;
 use odradek_common::time::Instant;
 use odradek_node::World;
 use odradek_node::diagnostics::{NodeIdentity, NodePeer, NodeQuery};
-use odradek_wire::{ApiKey, DescribeClusterRequest, DescribeClusterResponse, Request, own};
+use odradek_node::log::loggers::{DELETE, RESOURCE_TYPE, SET};
+use odradek_wire::describe_configs_request::DescribeConfigsResource;
+use odradek_wire::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use odradek_wire::{
+    ApiKey, DescribeClusterRequest, DescribeClusterResponse, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
+    ListGroupsRequest, MetadataRequest, MetadataResponse, Request, Str, own,
+};
 
-use crate::commands::Context;
+use super::brokers::{dialed_protocol, is_dialed};
+use super::identity::wrong_protocol;
+use super::image::WITH_FENCED;
+use crate::Client;
+use crate::error::ClientError;
+use crate::kafka::BrokerConnection;
+use crate::target::ClusterAddresses;
 
-/// The first version of DescribeCluster that lists fenced brokers.
-const WITH_FENCED: i16 = 2;
 /// The longest delay of an error for the sake of its cause.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(1);
 
@@ -61,8 +66,8 @@ pub struct FoundCluster {
 }
 
 /// The addresses of the flags, the environment or the profile.
-pub fn seeds(context: &Context) -> Result<Vec<NodeAddress>, ClientError> {
-    let ClusterAddresses { brokers, controllers, .. } = context.target()?.addresses;
+pub fn seeds(client: &Client) -> Result<Vec<NodeAddress>, ClientError> {
+    let ClusterAddresses { brokers, controllers, .. } = client.target()?.addresses;
     let of = |role, all: Vec<HostPort>| all.into_iter().map(move |address| NodeAddress { role, id: None, address });
     Ok(of(NodeKind::Broker, brokers).chain(of(NodeKind::Controller, controllers)).collect())
 }
@@ -172,7 +177,12 @@ impl NodeClient {
         })
     }
 
-    pub async fn call<R: Request>(&self, address: &HostPort, version: i16, request: &R) -> io::Result<R::Response> {
+    pub(super) async fn call<R: Request>(
+        &self,
+        address: &HostPort,
+        version: i16,
+        request: &R,
+    ) -> io::Result<R::Response> {
         let mut connection = self.in_time(BrokerConnection::open(&self.world, address)).await?;
         self.in_time(connection.call(&self.world, self.remaining(), version, version, request)).await
     }
@@ -182,6 +192,56 @@ impl NodeClient {
         let response = self.describe_cluster(&mut connection, node, WITH_FENCED, Some(query)).await?;
         let answer = own::field(&response.unknown_tagged_fields, own::DIAGNOSTICS);
         answer.cloned().ok_or_else(|| ClientError::failed("the node's version has no diagnostics"))
+    }
+
+    /// By logger.
+    pub async fn log_levels(&self, node: &NodeAddress) -> Result<BTreeMap<String, String>, ClientError> {
+        let resource = DescribeConfigsResource {
+            resource_type: RESOURCE_TYPE,
+            resource_name: resource_name(node),
+            configuration_keys: None,
+            ..Default::default()
+        };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let results = self.call(&node.address, 4, &request).await?.results;
+        results.iter().try_for_each(|result| check(result.error_code, result.error_message.as_deref()))?;
+        let configs = results.iter().flat_map(|result| &result.configs);
+        Ok(configs.filter_map(|config| Some((config.name.to_string(), config.value.as_deref()?.to_owned()))).collect())
+    }
+
+    /// Sets the levels of loggers. `None` resets one.
+    pub async fn set_log_levels(
+        &self,
+        node: &NodeAddress,
+        levels: BTreeMap<&str, Option<&str>>,
+    ) -> Result<(), ClientError> {
+        let configs = levels.into_iter().map(|(logger, level)| AlterableConfig {
+            name: logger.into(),
+            config_operation: if level.is_some() { SET } else { DELETE },
+            value: level.map(Str::from),
+            ..Default::default()
+        });
+        let resource_name = resource_name(node);
+        let configs = configs.collect();
+        let resource =
+            AlterConfigsResource { resource_type: RESOURCE_TYPE, resource_name, configs, ..Default::default() };
+        let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };
+        for response in self.call(&node.address, 1, &request).await?.responses {
+            check(response.error_code, response.error_message.as_deref())?;
+        }
+        Ok(())
+    }
+
+    /// A broker's own copy of the metadata, with all topics.
+    pub async fn metadata(&self, broker: &HostPort) -> io::Result<MetadataResponse> {
+        self.call(broker, 9, &MetadataRequest { topics: None, ..Default::default() }).await
+    }
+
+    /// The groups that a broker coordinates, with their states.
+    pub async fn groups(&self, broker: &HostPort) -> Result<Vec<[String; 2]>, ClientError> {
+        let response = self.call(broker, 4, &ListGroupsRequest::default()).await?;
+        check(response.error_code, None)?;
+        Ok(response.groups.into_iter().map(|group| [group.group_id.into(), group.group_state.into()]).collect())
     }
 
     async fn introduce(&self, node: &NodeAddress) -> Result<DescribeClusterResponse, ClientError> {
@@ -221,16 +281,20 @@ impl NodeClient {
     }
 }
 
+fn resource_name(node: &NodeAddress) -> Str {
+    node.id.unwrap_or(-1).to_string().into()
+}
+
 /// Converts the error fields of a response.
-pub fn check(error_code: i16, message: Option<&str>) -> Result<(), ClientError> {
+pub(super) fn check(error_code: i16, message: Option<&str>) -> Result<(), ClientError> {
     if error_code == 0 {
         return Ok(());
     }
     let code = ErrorCode::from_code(error_code);
     let error = ClientError::refused(code, code.name());
-    Err(match message.filter(|_| !error.lacks_permission()) {
-        Some(message) => error.reworded(|_| message.replace(char::is_control, " ")),
-        None => error,
+    Err(match message {
+        Some(message) if !error.lacks_permission() => error.reworded(|_| message.replace(char::is_control, " ")),
+        _ => error,
     })
 }
 

@@ -1,0 +1,91 @@
+//! ListOffsets. Every user of that API assembles its request here.
+
+use odradek_wire::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use odradek_wire::{ListOffsetsRequest, ListOffsetsResponse, RawTaggedField, Str, own};
+
+use super::leaders::{EARLIEST, LATEST, LeaderQuery};
+
+/// The replica ids of a consumer, and of a tool that reads the log of a replica that does not lead.
+const CONSUMER: i32 = -1;
+const ANY_REPLICA: i32 = -2;
+
+/// Asks for one offset of a partition.
+#[derive(Clone, Copy, Debug)]
+pub struct OffsetQuery {
+    /// A time, or one of Kafka's negative numbers for a position.
+    pub timestamp: i64,
+    /// Also asks when the first record at or above this offset was written.
+    pub unread_from: Option<i64>,
+    /// Kafka applies the isolation to a whole request, so all of its queries must agree.
+    pub reads_committed: bool,
+    /// The broker need not be the leader. This applies to a whole request too.
+    pub of_any_replica: bool,
+}
+
+impl OffsetQuery {
+    pub const LATEST: Self = Self::at(LATEST);
+    pub const EARLIEST: Self = Self::at(EARLIEST);
+    pub const MAX_TIMESTAMP: Self = Self::at(-3);
+
+    pub const fn at(timestamp: i64) -> Self {
+        Self { timestamp, unread_from: None, reads_committed: false, of_any_replica: false }
+    }
+}
+
+/// The leader's response to an [`OffsetQuery`].
+#[derive(Clone, Copy, Debug)]
+pub struct PartitionOffset {
+    /// -1: all records are older.
+    pub offset: i64,
+    /// That of the record which a time has selected.
+    pub timestamp: i64,
+    /// In the form of [`own::OLDEST_UNREAD`].
+    pub oldest_unread: Option<i64>,
+}
+
+impl LeaderQuery for OffsetQuery {
+    type Request = ListOffsetsRequest;
+    type Answer = PartitionOffset;
+    const VERSION: i16 = 7;
+
+    fn request(topics: impl Iterator<Item = (Str, Vec<(i32, Self)>)>) -> ListOffsetsRequest {
+        request(topics, |query| {
+            (query, query.unread_from.map(|offset| own::numbers_field(own::OLDEST_UNREAD, [offset])))
+        })
+    }
+
+    fn answers(response: ListOffsetsResponse, mut report: impl FnMut(&str, i32, i16, PartitionOffset)) {
+        for topic in response.topics {
+            for one in topic.partitions {
+                let field = own::field(&one.unknown_tagged_fields, own::OLDEST_UNREAD);
+                let oldest_unread = field.and_then(|field| own::numbers(field).next());
+                let found = PartitionOffset { offset: one.offset, timestamp: one.timestamp, oldest_unread };
+                report(&topic.name, one.partition_index, one.error_code, found);
+            }
+        }
+    }
+}
+
+/// `parts` returns the position that a query asks for, and the field of Odradek's own that it adds.
+pub(crate) fn request<Q>(
+    topics: impl Iterator<Item = (Str, Vec<(i32, Q)>)>,
+    parts: impl Fn(Q) -> (OffsetQuery, Option<RawTaggedField>),
+) -> ListOffsetsRequest {
+    let mut request = ListOffsetsRequest { replica_id: CONSUMER, ..Default::default() };
+    for (name, queries) in topics {
+        let mut topic = ListOffsetsTopic { name, ..Default::default() };
+        for (partition_index, query) in queries {
+            let (query, field) = parts(query);
+            request.isolation_level = query.reads_committed.into();
+            request.replica_id = if query.of_any_replica { ANY_REPLICA } else { CONSUMER };
+            topic.partitions.push(ListOffsetsPartition {
+                partition_index,
+                timestamp: query.timestamp,
+                unknown_tagged_fields: Vec::from_iter(field),
+                ..Default::default()
+            });
+        }
+        request.topics.push(topic);
+    }
+    request
+}

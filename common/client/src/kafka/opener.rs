@@ -1,0 +1,131 @@
+//! Opens a client's connections to single brokers: with the credentials of the right listener, and with the identity of an operator.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::channel::oneshot;
+use odradek_common::ErrorCode;
+use odradek_common::config::HostPort;
+use odradek_common::security::NodeKind;
+use odradek_metadata::Image;
+use odradek_node::security::sasl::Dialer;
+use odradek_node::{Connection, World};
+use odradek_wire::{ApiVersionsRequest, ListPartitionReassignmentsRequest, own};
+
+use super::{AttemptFailure, BrokerConnection, BrokerRoute, CallRights, Peer};
+use crate::error::{ClientError, Denial};
+
+const SERVER_CLIENT_ID: &str = "odradek-admin";
+/// The first version of ApiVersions with tagged fields.
+const TAGGED_API_VERSIONS: i16 = 3;
+
+/// Returns the present metadata.
+pub(crate) type ImageSource = Arc<dyn Fn() -> Image + Send + Sync>;
+
+/// The default connects as any program does, with the world's credentials.
+#[derive(Clone, Default)]
+pub(crate) struct BrokerOpener {
+    /// Set where a server may run the client: the longest wait for a socket. The handshakes then get a task of their own.
+    pub server_timeout: Option<Duration>,
+    /// Selects the credentials by the listener that the metadata has at a broker's address.
+    pub route: Option<(Arc<BrokerRoute>, ImageSource)>,
+    /// Each broker catches up with the active controller before its first request.
+    pub awaits_metadata: bool,
+    /// Brokers check all requests against these rights.
+    pub operator: Option<CallRights>,
+}
+
+impl BrokerOpener {
+    pub(super) async fn open(&self, world: &World, peer: &Peer) -> Result<BrokerConnection, AttemptFailure> {
+        let mut link = match self.server_timeout {
+            Some(timeout) => BrokerConnection::negotiate(self.connect(world, peer, timeout).await?).await?,
+            None => BrokerConnection::open(world, &HostPort { host: peer.host.clone(), port: peer.port }).await?,
+        };
+        if self.awaits_metadata {
+            await_metadata(&mut link.connection).await?;
+        }
+        if let Some(operator) = self.operator.as_ref().filter(|operator| must_name(world, operator)) {
+            name_operator(&mut link.connection, operator).await?;
+        }
+        Ok(link)
+    }
+
+    async fn connect(&self, world: &World, peer: &Peer, timeout: Duration) -> Result<Connection, AttemptFailure> {
+        let dialer = self.dialer(world, peer)?;
+        let is_plaintext = dialer.is_plaintext();
+        let Peer { host, port, .. } = peer.clone();
+        let own = world.clone();
+        let opening = async move { Connection::open_with(&own, &dialer, &host, port, SERVER_CLIENT_ID, timeout).await };
+        if is_plaintext {
+            return Ok(opening.await?);
+        }
+        // A controller's calls share their thread with Raft, which must not wait for handshakes.
+        let (opened, connection) = oneshot::channel();
+        world.spawn("relay handshake", async move { drop(opened.send(opening.await)) });
+        Ok(connection.await.map_err(io::Error::other)??)
+    }
+
+    /// The credentials for the listener at this address.
+    fn dialer(&self, world: &World, peer: &Peer) -> Result<Dialer, AttemptFailure> {
+        let Some((route, image)) = &self.route else { return Ok(world.dialers.brokers.clone()) };
+        let image = image();
+        let mut endpoints = image.broker(peer.id).into_iter().flat_map(|broker| &broker.endpoints);
+        match endpoints.find(|endpoint| endpoint.host == peer.host && endpoint.port == peer.port) {
+            Some(endpoint) if !route.reaches(endpoint) => Err(refusal(format!(
+                "its listener {} uses {}, and this controller has credentials only for {}; set inter.broker.listener.name, \
+                 listener.security.protocol.map and that listener's credentials in the controller's file",
+                endpoint.listener,
+                endpoint.security_protocol.name(),
+                route.protocol.name()
+            ))),
+            Some(endpoint) if endpoint.security_protocol != route.protocol => Ok(Dialer::default()),
+            _ => Ok(world.dialers.brokers.clone()),
+        }
+    }
+}
+
+/// A broker responds to a forwarded request once it has applied the controller's offset. This request costs the least.
+async fn await_metadata(connection: &mut Connection) -> Result<(), AttemptFailure> {
+    let nothing = ListPartitionReassignmentsRequest { topics: Some(Vec::new()), ..Default::default() };
+    match ErrorCode::from_code(connection.call(0, &nothing).await?.error_code) {
+        ErrorCode::None => Ok(()),
+        ErrorCode::ClusterAuthorizationFailed => Err(no_super_user()),
+        _ => Err(AttemptFailure::NoResponse("the broker reaches no active controller".to_owned())),
+    }
+}
+
+/// False where the operator has the same rights as this controller: in an open cluster, and for another controller.
+fn must_name(world: &World, operator: &CallRights) -> bool {
+    let is_open = !operator.authorizer.is_enabled() && world.dialers.brokers.is_plaintext();
+    let is_controller = operator.identity.node.is_some_and(|node| node.kind == NodeKind::Controller);
+    !(is_controller || is_open && operator.identity.is_anonymous())
+}
+
+/// Makes the broker check all later requests of this connection against the operator's rights.
+async fn name_operator(connection: &mut Connection, operator: &CallRights) -> Result<(), AttemptFailure> {
+    let field = own::on_behalf_field(operator.address, &operator.identity.principal);
+    let request = ApiVersionsRequest {
+        client_software_name: SERVER_CLIENT_ID.into(),
+        client_software_version: env!("CARGO_PKG_VERSION").into(),
+        unknown_tagged_fields: vec![field.clone()],
+        ..Default::default()
+    };
+    let response = connection.call(TAGGED_API_VERSIONS, &request).await?;
+    let is_confirmed = own::field(&response.unknown_tagged_fields, own::ON_BEHALF_OF) == Some(&field.data);
+    match ErrorCode::from_code(response.error_code) {
+        // An older broker ignores the field, and checks no rights.
+        ErrorCode::None if is_confirmed || operator.is_super_user() => Ok(()),
+        ErrorCode::None => Err(refusal("it cannot check an operator's rights; upgrade it".to_owned())),
+        ErrorCode::ClusterAuthorizationFailed => Err(no_super_user()),
+        code => Err(refusal(format!("it refuses to act for {} with {code}", operator.identity.principal))),
+    }
+}
+
+fn no_super_user() -> AttemptFailure {
+    refusal("this node is no super user there; add its principal to the broker's super.users".to_owned())
+}
+
+fn refusal(reason: String) -> AttemptFailure {
+    AttemptFailure::Final(ClientError::denied(Denial::Connection, reason))
+}
