@@ -422,6 +422,20 @@ fn the_client_assembles_each_lookup_once() {
     assert!(problems.is_empty(), "these belong into common/client/src/kafka:\n{}", problems.join("\n"));
 }
 
+/// As in Kafka, "behind" means lagging.
+#[test]
+fn behind_never_means_after() {
+    let phrases = ["starts behind", "continue behind", "continues behind", "begins behind", "goes on behind"];
+    let mut problems = occurrences("cli", &phrases, &[]);
+    problems.extend(occurrences("common/client", &phrases, &[]));
+    for path in files().into_iter().filter(|path| path.extension().is_some_and(|extension| extension == "md")) {
+        let text = read(&path);
+        problems
+            .extend(phrases.iter().filter(|one| text.contains(**one)).map(|one| format!("{}: {one}", path.display())));
+    }
+    assert!(problems.is_empty(), "write \"after\":\n{}", problems.join("\n"));
+}
+
 #[test]
 fn cores_are_pure() {
     let banned = [

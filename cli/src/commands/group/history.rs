@@ -2,7 +2,7 @@
 
 use odradek_client::text::time;
 use odradek_proto::admin::{DescribeGroupResponse, GroupHistory, PartitionMove, Rebalance, RebalanceCause};
-use odradek_terminal::output::{OutputFormat, Page, Table, ids};
+use odradek_terminal::output::{OutputFormat, Page, Table, counted, ids};
 use serde::Serialize;
 
 use super::dash;
@@ -149,7 +149,7 @@ fn rows(one: &RebalanceEntry, format: OutputFormat) -> Vec<Vec<String>> {
     }
     let left_out = usize::try_from(one.moved).unwrap_or(0).saturating_sub(listed);
     if left_out > 0 {
-        events.push(["moved".to_owned(), "-".to_owned(), format!("{left_out} partitions more")]);
+        events.push(["moved".to_owned(), "-".to_owned(), format!("{} more", counted(left_out, "partition"))]);
     }
     if events.is_empty() {
         events.push(["-".to_owned(), "-".to_owned(), "-".to_owned()]);

@@ -32,10 +32,7 @@ const RECORDER_SEARCH_MAX: Duration = Duration::from_secs(3);
 
 impl ClusterCall for proto::ListGroupsRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
-        brokers
-            .relayed(async |relay| groups::list_groups(relay, self).await)
-            .await?
-            .map_err(|error| refusal("groups", &error))
+        brokers.relayed_read("groups", async |relay| groups::list_groups(relay, self).await).await
     }
 }
 

@@ -125,7 +125,7 @@ pub async fn offsets_within(relay: &Relay, topics: &[String], age_ms: i64) -> Re
     list_offsets(relay, topics, OffsetPosition::AtTime, Some(relay.now_ms() - age_ms)).await
 }
 
-async fn list_offsets(
+pub(super) async fn list_offsets(
     relay: &Relay,
     topics: &[String],
     position: OffsetPosition,

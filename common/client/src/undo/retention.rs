@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
-use odradek_proto::admin::{ChangedConfig, ConfigResourceType};
+use odradek_proto::admin::{ChangedConfig, ConfigSource};
 use serde::Serialize;
 
 use super::present_value;
 use crate::Client;
-use crate::cluster::configs::effective;
+use crate::cluster::configs::inherited::BrokerConfigs;
 use crate::cluster::configs::loss::UNDELETE_MS;
 
 /// The configs of topics that delete records. Those of brokers begin with `log.`.
@@ -97,20 +97,11 @@ fn is_stricter(name: &str, a: &str, b: &str) -> bool {
     limit(a) < limit(b)
 }
 
-/// The values that a topic has without configs of its own. A topic's synonyms would omit `log.retention.hours`.
+/// The values that a topic has without configs of its own.
 async fn defaults(client: &Client) -> Option<BTreeMap<String, String>> {
-    const TIMES: [(&str, i64); 3] =
-        [("log.retention.ms", 1), ("log.retention.minutes", 60_000), ("log.retention.hours", 3_600_000)];
-    let mut brokers = client.brokers().await.ok()?;
-    // Only the connected broker describes itself, and its id is unknown.
-    let ids = brokers.metadata(Some(&[])).await.ok()?.brokers.into_iter();
-    let ids = ids.map(|broker| (ConfigResourceType::Broker, broker.node_id.to_string())).collect();
-    let names = [&TIMES.map(|(name, _)| name)[..], &["log.retention.bytes", "log.cleanup.policy"]].concat();
-    let own = effective(&mut brokers, ids, &names).await.ok()?.into_values().find(|configs| !configs.is_empty())?;
-    let time =
-        TIMES.iter().find_map(|(name, unit)| Some(own.get(*name)?.parse::<i64>().ok()?.saturating_mul(*unit)))?;
-    let others = own.into_iter().filter_map(|(name, value)| Some((name.strip_prefix("log.")?.to_owned(), value)));
-    Some(others.chain([("retention.ms".to_owned(), time.to_string())]).collect())
+    let broker = BrokerConfigs::of_any(&mut client.brokers().await.ok()?).await.ok()?;
+    let default = |name: &str| Some((name.to_owned(), broker.below(ConfigSource::DynamicTopicConfig, name).value?));
+    DELETING_CONFIGS.into_iter().map(default).collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use super::{Operator, spec};
 
 /// Ten records of a day ago and five new ones. The group `slow` has read four.
 fn fill(operator: &Operator) -> anyhow::Result<()> {
-    operator.create("fragile", 1)?;
+    operator.ok("odradek topic create fragile --partitions 1 -c retention.ms=-1")?;
     let old_ms = odradek_tests::wire::now_ms() - 86_400_000;
     let old = format!(r#"seq 10 | sed 's/.*/{{"value":"&","timestamp":{old_ms}}}/'"#);
     operator.ok(&format!("{old} | odradek produce fragile --format json; seq 5 | odradek produce fragile"))?;
@@ -41,11 +41,14 @@ fn a_terminal_is_asked_before_a_loss_and_a_script_is_not() {
             return Ok(());
         }
         fill(&operator)?;
-        operator.ok("odradek topic create gone empty; odradek topic delete gone; echo secret | odradek user create eve --password-file -")?;
+        operator.ok("odradek topic create gone; odradek topic create empty; odradek topic delete gone")?;
+        operator.mentions("echo 'secret ' | odradek user create eve --password-file -", 0, "ends with a blank")?;
         // The topic's own retention shields it from that of the brokers.
         let shielded = operator.ok("odradek config set brokers log.retention.ms=1h --dry-run")?;
         ensure!(!shielded.contains("up to"), "{shielded}");
-        for line in ["config set topic/fragile retention.ms=2d", "config set topic/empty retention.ms=1", "topic delete empty"] {
+        for line in
+            ["config set topic/fragile retention.ms=2d", "config set topic/empty retention.ms=1", "topic delete empty"]
+        {
             operator.start_at_terminal(200, &format!("odradek {line}"))?.ends_with(0)?;
         }
         operator.ok("odradek config unset topic/fragile retention.ms")?;
@@ -89,7 +92,7 @@ fn a_terminal_is_asked_before_a_loss_and_a_script_is_not() {
 fn a_cluster_without_a_store_names_the_configs_of_tiered_storage() {
     spec(1, 1).run(|cluster| {
         let operator = Operator::new(cluster.bootstrap())?;
-        operator.ok("odradek topic create a b")?;
+        operator.ok("odradek topic create a; odradek topic create b")?;
         for flags in [String::new(), format!("--admin {}", cluster.admin())] {
             for line in ["topic create t -c", "config set topic/a", "config set 'topic/?'"] {
                 let line = format!("{flags} {line} remote.storage.enable=true");

@@ -24,6 +24,7 @@ fn a_mirror_is_operated_and_watched() {
         }
         mistakes_are_explained(&cli, source.bootstrap())?;
         changes_are_shown(&cli, target)?;
+        console.wait_for("/topics/topic?name=orders", "This topic is a copy")?;
         let page = console.wait_for("/mirrors", "has caught up")?;
         ensure!(console.run(&page.command()?)?.contains("mirror m is mirroring"));
         ensure_eq!(console.get("/mirrors?name=%3Cb%3E")?.expect("there is no mirror '<b>'")?.status, 404);

@@ -9,10 +9,10 @@ use tonic::Code;
 
 use crate::admin::error_of;
 use crate::cluster::BrokerClient;
-use crate::cluster::client::refusal;
+use crate::cluster::usage::list_offsets;
 use crate::error::ClientError;
 use crate::kafka::TopicClient;
-use crate::relay::{RelayedChange, carry_out, records, transactions};
+use crate::relay::{RelayedChange, carry_out, transactions};
 use crate::text::{time, units};
 
 /// Offsets by topic and partition. A partition whose leader does not respond is missing.
@@ -25,14 +25,8 @@ pub async fn offsets(
     position: OffsetPosition,
     timestamp_ms: Option<i64>,
 ) -> Result<TopicOffsets, ClientError> {
-    let request = proto::ListOffsetsRequest {
-        topics: whole(topics),
-        position: position.into(),
-        timestamp_ms,
-        ..Default::default()
-    };
-    let listed = brokers.relayed(async |relay| records::list_offsets(relay, request).await).await?;
-    let listed = listed.map_err(|error| refusal("offsets", &error))?.offsets.into_iter();
+    let listed =
+        brokers.relayed(async |relay| list_offsets(relay, topics, position, timestamp_ms).await).await??.into_iter();
     Ok(listed.filter(|one| one.error.is_empty()).map(|one| ((one.topic, one.partition), one.offset)).collect())
 }
 
@@ -42,8 +36,9 @@ pub async fn producers(
     topics: &[String],
 ) -> Result<Vec<proto::PartitionProducers>, ClientError> {
     let request = proto::DescribeProducersRequest { topics: whole(topics), ..Default::default() };
-    let described = brokers.relayed(async |relay| transactions::describe_producers(relay, request).await).await?;
-    Ok(described.map_err(|error| refusal("producers", &error))?.partitions)
+    let described =
+        brokers.relayed_read("producers", async |relay| transactions::describe_producers(relay, request).await);
+    Ok(described.await?.partitions)
 }
 
 /// The first offset of each partition that a deletion before a time keeps. Records from `ends` on are kept in any case.
@@ -81,8 +76,7 @@ pub async fn plan_deletion(
         partitions: first_kept.into_iter().map(deletion).collect(),
         ..Default::default()
     };
-    let plan = brokers.relayed(async |relay| request.plan(relay).await).await?;
-    Ok(plan.map_err(|error| refusal(topic, &error))?.partitions)
+    Ok(brokers.relayed_read(topic, async |relay| request.plan(relay).await).await?.partitions)
 }
 
 /// Deletes the records of a plan, unless its topic was created again since. Waits for slow replicas until the timeout.
