@@ -6,9 +6,11 @@ use std::time::Duration;
 use odradek_client::cluster::losses;
 use odradek_client::cluster::strays::adoption::{self, AdoptionOptions, TopicAdoption};
 use odradek_client::cluster::strays::{self, StraySelection};
+use odradek_client::cluster::topics::tiers;
 use odradek_client::cluster::unserved::{BrokerStray, UnservedSurvey};
 use odradek_client::error::ClientError;
 use odradek_node::unserved::StrayStanding;
+use odradek_proto::admin::DescribeTopicRequest;
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, some_of};
 use serde::Serialize;
 
@@ -98,7 +100,7 @@ async fn remove(context: &Context, args: StrayRemoveArgs, mut survey: UnservedSu
     })
 }
 
-/// Names the logs that may have the only copy of records in the ledger. Without the controllers it says nothing.
+/// Names the logs that may have the only copy of records in the ledger, or of a tiered topic. Without the controllers it says nothing.
 async fn warn_of_losses(context: &Context, strays: &[BrokerStray]) {
     let client = context.within(LEDGER_TIMEOUT);
     let Ok(mut admin) = client.controllers("broker strays remove").await else { return };
@@ -106,6 +108,15 @@ async fn warn_of_losses(context: &Context, strays: &[BrokerStray]) {
     for loss in losses::list(&mut admin, true).await.unwrap_or_default() {
         if let Some(copy) = loss.copies.iter().find(|copy| paths.contains(&(copy.broker_id, copy.path.as_str()))) {
             output::note(&format!("warning: {} may have the only copy of the records of loss {}", copy.path, loss.id));
+        }
+    }
+    let copies = strays.iter().filter(|stray| stray.log.standing == StrayStanding::Copy);
+    for name in BTreeSet::from_iter(copies.flat_map(|stray| &stray.log.known_as)) {
+        let request = DescribeTopicRequest { name: name.clone(), ..Default::default() };
+        if admin.call(name, request).await.is_ok_and(|topic| tiers::is_tiered(&topic)) {
+            output::note(&format!(
+                "warning: {name} is tiered, and a move sets a log aside if the store lacks its records; run `odradek remote verify` first"
+            ));
         }
     }
 }

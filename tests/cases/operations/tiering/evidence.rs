@@ -181,6 +181,7 @@ fn a_move_during_a_switch_off_keeps_both_copies() -> anyhow::Result<()> {
         configure(cluster, "remote.storage.enable=false remote.log.delete.on.disable=true")?;
         cli.ok(&format!("reassign run {TOPIC}:0=2 --watch"))?;
         wait_for("the log is set aside", LIMIT, || cli.says("broker strays", 0, TOPIC).map(Some))?;
+        cli.says(&format!("broker strays remove {TOPIC}"), 0, "run `odradek remote verify` first")?;
         std::thread::sleep(ROUNDS);
         check(cluster, &written)
     });
