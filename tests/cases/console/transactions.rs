@@ -123,7 +123,7 @@ fn an_open_transaction_is_fenced(bootstrap: &str, console: &Console, consumer: &
 
     let successor = begin(bootstrap)?;
     write(bootstrap, "behind the second one")?;
-    Cli::bootstrap(bootstrap).says(&format!("txn fence {OWNER} --dry-run"), 0, "aborts the open transaction")?;
+    Cli::bootstrap(bootstrap).says(&format!("txn fence --dry-run -- {OWNER}"), 0, "aborts the open transaction")?;
     ensure!(console.run(&preview.command()?)?.contains("aborted its transaction"));
     expect_next(consumer, "behind the second one")?;
     ensure!(successor.commit_transaction(LIMIT).is_err(), "the fenced producer committed");
