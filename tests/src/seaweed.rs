@@ -3,7 +3,7 @@
 //! The tests of `common/stores` include this file too, so it uses only the standard library, `tempfile` and `ports`.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -107,6 +107,7 @@ impl Drop for SeaweedServer {
     }
 }
 
+/// Returns the response's status line. The volume server often keeps the connection open after its response.
 fn exchange(port: u16, request: &str, body: &str) -> io::Result<String> {
     let mut socket = TcpStream::connect(("127.0.0.1", port))?;
     socket.set_read_timeout(Some(Duration::from_secs(10)))?;
@@ -114,6 +115,6 @@ fn exchange(port: u16, request: &str, body: &str) -> io::Result<String> {
     let text = format!("{request} HTTP/1.0\r\nHost: 127.0.0.1:{port}\r\nContent-Length: {length}\r\n\r\n{body}");
     socket.write_all(text.as_bytes())?;
     let mut response = String::new();
-    socket.read_to_string(&mut response)?;
+    BufReader::new(socket).read_line(&mut response)?;
     Ok(response)
 }

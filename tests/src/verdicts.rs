@@ -61,8 +61,9 @@ fn alarm_command(console: &Console, line: &str) -> Result<String> {
 /// Makes the rules about nodes and partitions fire and resolve at once. Deletes the one that depends on this machine's disk.
 pub fn hasten_alarms(console: &Console) -> Result<()> {
     alarm_command(console, "delete disk-used")?;
-    // It fires at once by default, and would be counted below.
+    // These fire at once by default, and would be counted below.
     alarm_command(console, "delete lost")?;
+    alarm_command(console, "delete letters")?;
     for rule in RULES {
         alarm_command(console, &format!("add {rule} --kind {rule} --for 0s --level critical"))?;
     }

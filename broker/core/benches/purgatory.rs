@@ -13,7 +13,7 @@ const WAITING: i64 = 1_000;
 fn offsets(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("offset waiters");
     for waiting in [0, WAITING] {
-        let mut waiters = OffsetWaiters::new(usize::MAX);
+        let mut waiters = OffsetWaiters::<_, { usize::MAX }>::default();
         for number in 0..waiting {
             waiters.register(Offset(i64::MAX - number), number).expect("fits");
         }

@@ -23,12 +23,11 @@ pub struct WaiterId {
 #[error("{0} requests wait on this partition already")]
 pub struct Full(pub usize);
 
-/// Waiters for an offset that only grows, least first.
+/// At most `COUNT_MAX` waiters for an offset that only grows, least first.
 #[derive(Debug)]
-pub struct OffsetWaiters<W> {
+pub struct OffsetWaiters<W, const COUNT_MAX: usize> {
     /// Created with the first waiter: a partition has three of these, and most are never used.
     queue: Option<Box<WaiterQueue<W>>>,
-    count_max: usize,
 }
 
 #[derive(Debug)]
@@ -37,11 +36,13 @@ struct WaiterQueue<W> {
     sequence: u64,
 }
 
-impl<W> OffsetWaiters<W> {
-    pub fn new(count_max: usize) -> Self {
-        Self { queue: None, count_max }
+impl<W, const COUNT_MAX: usize> Default for OffsetWaiters<W, COUNT_MAX> {
+    fn default() -> Self {
+        Self { queue: None }
     }
+}
 
+impl<W, const COUNT_MAX: usize> OffsetWaiters<W, COUNT_MAX> {
     pub fn len(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.waiters.len())
     }
@@ -52,8 +53,8 @@ impl<W> OffsetWaiters<W> {
 
     /// Waits until [`OffsetWaiters::reached`] is called with `required` or more.
     pub fn register(&mut self, required: Offset, waiter: W) -> Result<WaiterId, Full> {
-        if self.len() >= self.count_max {
-            return Err(Full(self.count_max));
+        if self.len() >= COUNT_MAX {
+            return Err(Full(COUNT_MAX));
         }
         let queue = self.queue.get_or_insert_with(|| Box::new(WaiterQueue { waiters: BTreeMap::new(), sequence: 0 }));
         queue.sequence += 1;
@@ -155,7 +156,7 @@ mod tests {
 
     #[test]
     fn offsets_complete_in_order_and_once() {
-        let mut waiters = OffsetWaiters::new(4);
+        let mut waiters = OffsetWaiters::<_, 4>::default();
         let a = waiters.register(Offset(10), "a").expect("fits");
         waiters.register(Offset(5), "b").expect("fits");
         waiters.register(Offset(10), "c").expect("fits");
@@ -170,7 +171,7 @@ mod tests {
 
     #[test]
     fn a_removed_waiter_is_not_completed() {
-        let mut waiters = OffsetWaiters::new(4);
+        let mut waiters = OffsetWaiters::<_, 4>::default();
         let a = waiters.register(Offset(1), "a").expect("fits");
         assert_eq!(waiters.remove(a), Some("a"));
         assert!(waiters.reached(Offset(1)).is_empty());

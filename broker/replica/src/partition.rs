@@ -136,10 +136,10 @@ struct PartitionState {
     registration: Arc<PartitionRegistration>,
     config: Arc<PartitionConfig>,
     /// Produces with acks=all, which wait for the high watermark.
-    produces: OffsetWaiters<ProduceWaiter>,
+    produces: OffsetWaiters<ProduceWaiter, PRODUCES_WAITING_MAX>,
     /// Produces with acks=1 in a durable topic, which wait for this replica's flushed end.
-    flushes: OffsetWaiters<ProduceWaiter>,
-    deletions: OffsetWaiters<DeleteWaiter>,
+    flushes: OffsetWaiters<ProduceWaiter, PRODUCES_WAITING_MAX>,
+    deletions: OffsetWaiters<DeleteWaiter, DELETIONS_WAITING_MAX>,
     subscribers: Subscribers,
     /// Readers far behind the log's end; created with the first one.
     cold_readers: Option<Box<ColdReaders>>,
@@ -230,9 +230,9 @@ impl Partition {
             role: Role::Opening,
             registration,
             config,
-            produces: OffsetWaiters::new(PRODUCES_WAITING_MAX),
-            flushes: OffsetWaiters::new(PRODUCES_WAITING_MAX),
-            deletions: OffsetWaiters::new(DELETIONS_WAITING_MAX),
+            produces: OffsetWaiters::default(),
+            flushes: OffsetWaiters::default(),
+            deletions: OffsetWaiters::default(),
             subscribers: Subscribers::default(),
             cold_readers: None,
             appended_bytes: 0,

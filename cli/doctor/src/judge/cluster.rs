@@ -147,7 +147,7 @@ mod tests {
             (
                 "log.retention.hours=168",
                 "log.retention.ms=168000",
-                "note config.retention_time, warning config.differs",
+                "warning config.differs, note config.retention_time",
             ),
             ("log.retention.hours=168", "log.retention.minutes=10080", ""),
             ("log.retention.hours=168", "", ""),

@@ -135,7 +135,8 @@ fn delays(cluster: &Cluster) -> Result<()> {
     cli.ok("consume later --share timers -n 1")?;
     shows(&cli, "group describe timers", &["later 0 0 2 0 0.0 1 0"])?;
     let judged = cli.json("group why timers")?;
-    ensure_eq!(json!([judged["verdict"], judged["why"]]), json!(["good", "caught up; 1 record not due yet"]));
+    let why = "caught up; 1 record not due yet; 1 record retried within 10 min";
+    ensure_eq!(json!([judged["verdict"], judged["why"]]), json!(["good", why]));
     Ok(())
 }
 
