@@ -104,6 +104,9 @@ impl Decider {
         if validate_only {
             return self.answer(outcomes);
         }
+        for changed in outcomes.iter().filter(|one| one.result.is_ok() && one.resource.kind == ResourceType::Topic) {
+            draft.note_own_compaction(&changed.resource.name);
+        }
         draft.elect_by_changed_configs(&self.settings);
         self.decide(draft, outcomes)
     }

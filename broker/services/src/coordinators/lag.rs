@@ -230,18 +230,23 @@ impl LagWatch {
         }
     }
 
-    /// Only its leader knows which deleted records a share group had not finished, and only while it has the share partition loaded.
+    /// Has the leaders load the share partitions whose records were deleted, or lost in an election. Only a loaded one reports its
+    /// unfinished records, or goes back. Mirrors and backups would copy the old state until a member returns.
     async fn have_queues_checked(&self, image: &Image, positions: &GroupPositions) {
         let now_ms = self.world.timestamp().0;
-        let overtaken = positions.iter().filter_map(|(of, position)| {
+        let due = positions.iter().filter_map(|(of, position)| {
             let GroupPosition { read: at, share, .. } = (*position)?;
-            let is_overtaken = share.is_some() && at.committed? < at.log_start;
-            if !(is_overtaken && self.groups.is_share_in_use(&of.group, now_ms)) {
-                return None;
-            }
-            Some(((), locate(image, of)?, UnreadQuery { offset: at.log_start, delayed_group: Some(of.group.clone()) }))
+            let share = share?;
+            let partition = locate(image, of)?;
+            let is_overtaken = at.committed? < at.log_start && self.groups.is_share_in_use(&of.group, now_ms);
+            let mut losses = image.losses().of_partition(partition.id);
+            // A mirror copies lost records again, at the same offsets.
+            let has_gone_back = losses.any(|loss| loss.is_of_election() && loss.leader_epoch > share.leader_epoch)
+                && image.topic(partition.id.topic_id)?.mirrored().is_none();
+            let query = UnreadQuery { offset: at.log_start, delayed_group: Some(of.group.clone()) };
+            (is_overtaken || has_gone_back).then_some(((), partition, query))
         });
-        self.leaders(image).ask_each(EARLIEST, overtaken.collect()).await;
+        self.leaders(image).ask_each(EARLIEST, due.collect()).await;
     }
 
     async fn look(

@@ -155,7 +155,10 @@ impl TopicRound<'_> {
         let former_ms = self.delete_retention_ms(source);
         self.follow_configs(source, &mut mirrored.copied_configs);
         if former_ms < self.delete_retention_ms(source) {
-            let ms = mirrored.former_retention.map_or(former_ms, |earlier| earlier.ms.min(former_ms));
+            // A copy that an older raise concerns is too old for `former_ms` too.
+            let is_recent =
+                |earlier: &FormerDeleteRetention| earlier.until.0.saturating_add(former_ms) > context.now.wall.0;
+            let ms = mirrored.former_retention.filter(is_recent).map_or(former_ms, |earlier| earlier.ms.min(former_ms));
             mirrored.former_retention = Some(FormerDeleteRetention { ms, until: context.now.wall });
         }
         mirrored.is_compacted_alone |= self.is_compacted_alone(source);
@@ -176,7 +179,6 @@ impl TopicRound<'_> {
 
     fn is_compacted_alone(&self, source: &SourceTopic) -> bool {
         let Some(configs) = &source.configs else { return false };
-        let compacts = |policy: Option<&str>| policy.is_some_and(|policy| policy.contains("compact"));
         compacts(self.draft.image.topic_config(&source.name, "cleanup.policy"))
             && !compacts(configs.get("cleanup.policy").map(String::as_str))
     }
@@ -266,7 +268,25 @@ impl TopicRound<'_> {
     }
 }
 
+fn compacts(policy: Option<&str>) -> bool {
+    policy.is_some_and(|policy| policy.contains("compact"))
+}
+
 impl Draft {
+    /// Follows an operator's change of a topic's configs. No round with the source sees it while the mirror is paused.
+    pub(crate) fn note_own_compaction(&mut self, name: &str) {
+        let Some(topic) = self.image.topic_by_name(name).cloned() else { return };
+        let Some(mirrored) = topic.mirrored() else { return };
+        let copied = mirrored.copied_configs.get("cleanup.policy").map(|policy| &**policy);
+        if compacts(self.image.topic_config(name, "cleanup.policy")) && !compacts(copied) {
+            self.update_mirrored(
+                &topic,
+                &MirroredTopic { is_compacted_alone: true, ..MirroredTopic::clone(mirrored) },
+                None,
+            );
+        }
+    }
+
     /// Writes the state if it has changed, or if a partition's leader epoch is too far below `epoch`.
     pub(super) fn update_mirrored(&mut self, topic: &Topic, mirrored: &MirroredTopic, epoch: Option<LeaderEpoch>) {
         let lowest = topic.partitions().map(|(_, partition)| partition.leader_epoch.0).min().unwrap_or(0);

@@ -114,7 +114,11 @@ impl MirroringCluster {
     }
 
     fn change_retention(&mut self, operation: ConfigOperation) {
-        let operations = vec![("retention.ms".to_owned(), operation)];
+        self.change_config("retention.ms", operation);
+    }
+
+    fn change_config(&mut self, name: &str, operation: ConfigOperation) {
+        let operations = vec![(name.to_owned(), operation)];
         let change = ConfigChange { resource: ConfigResource::topic("orders"), operations };
         let outcomes =
             self.cluster.run(|decider, context| decider.incremental_alter_configs(context, &[change], false));
@@ -374,4 +378,27 @@ fn a_reversal_takes_over_only_a_writable_topic() {
     assert_eq!((site.epochs(), site.topic().mirrored().expect("mirrored").cut(FIRST)), (vec![3_001_000; 2], Some(CUT)));
     site.follow(&[orders(&[("retention.ms", "10")])]);
     assert_eq!(site.configs(), ["retention.ms=10"]);
+}
+
+#[test]
+fn compaction_that_an_operator_sets_between_two_rounds_is_remembered() {
+    for (at_source, expected) in [("delete", true), ("compact", false)] {
+        let mut site = MirroringCluster::new();
+        site.follow(&[orders(&[("cleanup.policy", at_source)])]);
+        site.change_config("cleanup.policy", ConfigOperation::Set("compact".to_owned()));
+        site.change_config("cleanup.policy", ConfigOperation::Delete);
+        assert_eq!(site.topic().mirrored().expect("mirrored").is_compacted_alone, expected);
+    }
+}
+
+#[test]
+fn an_early_raise_of_the_delete_retention_is_forgotten_when_the_next_one_covers_it() {
+    let mut site = MirroringCluster::new();
+    for (pause_s, retention_ms, expected) in
+        [(0, "10", None), (0, "5000", Some(10)), (1, "6000", Some(10)), (7, "9000", Some(6000))]
+    {
+        site.cluster.pass(std::time::Duration::from_secs(pause_s), &mut []);
+        site.follow(&[orders(&[("delete.retention.ms", retention_ms)])]);
+        assert_eq!(site.topic().mirrored().expect("mirrored").former_retention.map(|former| former.ms), expected);
+    }
 }

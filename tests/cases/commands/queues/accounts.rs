@@ -98,6 +98,27 @@ fn new_jobs_at_the_offsets_of_lost_ones_are_delivered_unless_the_group_was_reset
 }
 
 #[test]
+fn a_group_goes_back_after_a_lost_log_without_a_member() {
+    Spec::new(1, 1).small_internal_topics().set("odradek.group.lag.interval.ms", 100).run(|cluster| {
+        let cli = cluster.cli();
+        cli.ok("topic create jobs")?;
+        produce(&cli, "jobs", jobs(4))?;
+        cli.ok("config set group/g share.auto.offset.reset=earliest")?;
+        cli.ok("consume jobs --share g -n 4")?;
+        cluster.broker(1).stop()?;
+        std::fs::remove_dir_all(cluster.broker(1).partition_dir("jobs-0"))?;
+        cluster.broker(1).start()?;
+        wait_said(&cli, "status", 1, "jobs:0 may have lost records from offset 0 on")?;
+        produce(&cli, "jobs", jobs(6))?;
+        wait_for("all new jobs count", LIMIT, || {
+            let described = cli.ok("group describe g")?;
+            ensure!(described.split_whitespace().collect::<Vec<_>>().join(" ").contains("jobs 0 0 6 6"), "{described}");
+            Ok(Some(()))
+        })
+    });
+}
+
+#[test]
 fn a_topic_that_replaces_a_purged_one_delivers_its_first_records() {
     Spec::new(1, 1).small_internal_topics().run(|cluster| {
         let cli = cluster.cli();
