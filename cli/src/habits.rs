@@ -83,7 +83,9 @@ fn leading_words(root: &Command, line: &[OsString]) -> Vec<(usize, String)> {
     }
     let mut words = Vec::new();
     let mut rest = line.iter().map(|word| word.to_string_lossy()).enumerate().skip(1);
-    while let Some((position, word)) = rest.next().filter(|_| words.len() < 2) {
+    while words.len() < 2
+        && let Some((position, word)) = rest.next()
+    {
         match flags.iter().filter_map(|flag| word.strip_prefix(flag)).min_by_key(|value| value.len()) {
             Some("") => drop(rest.next()),
             Some(_) => {}
@@ -99,6 +101,7 @@ fn rephrase(root: &Command, words: &[&str]) -> Option<(usize, String)> {
     let has =
         |noun: &str, verb: &str| root.find_subcommand(noun).is_some_and(|noun| noun.find_subcommand(verb).is_some());
     match *words {
+        ["help", task] if TASKS.iter().any(|(known, _)| *known == task) => Some((2, task.to_owned())),
         ["help", ..] => None,
         [verb, noun] if root.find_subcommand(verb).is_none() && has(noun, verb) => Some((2, format!("{noun} {verb}"))),
         ["get", noun] if has(noun, "list") => Some((2, format!("{noun} list"))),
@@ -151,7 +154,10 @@ fn subcommand_tip(error: &clap::Error, command: &Command) -> Option<String> {
 
 /// The counterpart of another tool's flag.
 fn own_tip(error: &clap::Error, command: &Command) -> Option<String> {
-    let flag = error.get(ContextKind::InvalidArg).filter(|_| error.kind() == ErrorKind::UnknownArgument)?.to_string();
+    if error.kind() != ErrorKind::UnknownArgument {
+        return None;
+    }
+    let flag = error.get(ContextKind::InvalidArg)?.to_string();
     let word = flag.trim_start_matches('-');
     let name = command.get_bin_name().unwrap_or("odradek");
     let takes = |id: &str| command.get_arguments().any(|arg| arg.get_id() == id);

@@ -213,9 +213,9 @@ fn details(context: &Context, report: &LetterReport) -> Page {
 /// A key or a value in a table.
 pub(super) fn cell(context: &Context, field: &JsonField) -> String {
     let text = content(field);
-    match text.char_indices().nth(CELL_CHARS_MAX).filter(|_| context.output == OutputFormat::Text) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
+    match text.char_indices().nth(CELL_CHARS_MAX) {
+        Some((end, _)) if context.output == OutputFormat::Text => format!("{}…", &text[..end]),
+        _ => text,
     }
 }
 

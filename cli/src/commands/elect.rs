@@ -13,7 +13,7 @@ use super::{Context, question};
 use crate::args::{ElectCommand, ElectUncleanArgs, TopicOrPartition};
 
 pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), ClientError> {
-    let (election, selection, is_dry_run, asks) = match command {
+    let (election, selection, is_dry_run, may_ask) = match command {
         ElectCommand::Preferred(selection) => (ElectionType::Preferred, selection, false, false),
         ElectCommand::Unclean(ElectUncleanArgs { selection, dry_run, yes }) => {
             (ElectionType::Unclean, selection, dry_run, question::is_due(yes))
@@ -21,11 +21,15 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     };
     let mut admin = context.admin()?;
     let mut chosen = if selection.all { None } else { Some(partitions(&mut admin, &selection.targets).await?) };
-    if is_dry_run || asks {
-        let preview = preview_unclean(context, chosen.as_deref()).await?;
-        if is_dry_run || preview.candidates.is_empty() {
-            return output::print(context.output, &preview, unclean_page);
-        }
+    let mut preview = UncleanPreview::default();
+    if is_dry_run || may_ask {
+        preview = preview_unclean(context, chosen.as_deref()).await?;
+    }
+    if is_dry_run {
+        return output::print(context.output, &preview, unclean_page);
+    }
+    let asks = !preview.candidates.is_empty();
+    if asks {
         question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
         // A partition that has lost its leader since the preview is not confirmed.
         chosen = Some(preview.partitions());
@@ -38,6 +42,9 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     })?;
     let refused = elections.elections.iter().filter(|one| one.is_refused()).count();
     match refused {
+        0 if asks && preview.stranded > 0 => {
+            Err(ClientError::failed(format!("all replicas of {} are down", counted(preview.stranded, "partition"))))
+        }
         0 => Ok(()),
         refused => {
             Err(failure(&elections.elections, format!("{refused} of {} elections failed", elections.elections.len())))
@@ -48,6 +55,13 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
 async fn preview_unclean(context: &Context, chosen: Option<&[PartitionName]>) -> Result<UncleanPreview, ClientError> {
     let named = BTreeSet::from_iter(chosen.into_iter().flatten().map(|one| (one.topic.as_str(), one.partition())));
     let mut brokers = context.brokers().await?;
+    let image = brokers.recent_image().await?;
+    for (topic, index) in &named {
+        let mut partitions = image.topic_by_name(topic).into_iter().flat_map(|topic| topic.partitions());
+        if !partitions.any(|(other, _)| other.0 == *index) {
+            return Err(ClientError::failed(format!("there is no partition {topic}:{index}")));
+        }
+    }
     UncleanPreview::read(&mut brokers, |topic, index| chosen.is_none() || named.contains(&(topic, index))).await
 }
 

@@ -121,3 +121,8 @@ impl ProgressPrinter {
         (self.since, self.volume, self.latencies) = (now, RecordVolume::default(), Histogram::new());
     }
 }
+
+/// Without separators, so that scripts can read the number.
+fn records(count: u64) -> String {
+    if count == 1 { "1 record".to_owned() } else { format!("{count} records") }
+}

@@ -112,6 +112,8 @@ fn a_wrong_address_for_clients_stops_the_roll_at_its_first_broker() {
         let (ran, ids) = bench.roll(flags, restart)?;
         check(&ran, 1, &[&problem])?;
         ensure!(ids.is_empty(), "{ids:?}");
+        let (ran, _) = bench.roll("--role broker --start-over --dry-run", restart)?;
+        check(&ran, 0, &[&format!("warning: {problem}")])?;
 
         fs::write(cluster.broker(1).config(), &config)?;
         restart(cluster.broker(1))?;

@@ -29,11 +29,11 @@ pub fn values(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<NodeName, 
     values
 }
 
-/// The events of the problems, by their node or mirror.
+/// The causes of the problems, by their node or mirror.
 pub fn causes(snapshot: &ClusterSnapshot, kind: RuleKind) -> BTreeMap<String, Vec<String>> {
     let mut causes = BTreeMap::<_, Vec<_>>::new();
     for trouble in troubles(snapshot, kind) {
-        causes.entry(owner(&trouble)).or_default().push(trouble.event);
+        causes.entry(owner(&trouble)).or_default().extend(trouble.causes);
     }
     causes
 }

@@ -58,10 +58,13 @@ fn judge_address(facts: &Facts, node: &Node, address: &HostPort, out: &mut Diagn
     let owner = given().find(|other| other.bound().iter().any(|(_, bound)| bound.port == address.port));
     let id = node.voters().iter().find(|voter| voter.address == *address).map(|voter| voter.id);
     let meant = given().filter_map(Node::controller).find(|config| Some(config.node_id.0) == id);
-    if let Some(owner) = owner.filter(|_| is_here) {
+    if is_here && let Some(owner) = owner {
         let problem = format!("{address} is no controller's listener, but another port of {}", owner.name());
         out.add(severity, "config.controller_port", &problem, effect, remedy);
-    } else if let Some(meant) = meant.filter(|_| is_here && fault.is_some()) {
+    } else if is_here
+        && fault.is_some()
+        && let Some(meant) = meant
+    {
         let port = meant.listener.address.port;
         let problem = format!("the broker dials {address}, and controller {} has the port {port}", meant.node_id);
         out.add(severity, "config.controller_port", &problem, effect, remedy);

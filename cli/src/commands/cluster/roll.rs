@@ -90,13 +90,17 @@ impl RollRun<'_> {
         let plan = RollPlan::new(args, &self.nodes, &survey, &self.journal);
         output::print_verdict(context.output, &plan, RollPlan::page)?;
         output::fail_with_all(plan.refusals.into_iter().map(ClientError::failed).collect())?;
+        let call = ListenerCall::make(&context.world, &survey, |_| true).await;
+        for doubt in call.doubts() {
+            output::note(&format!("warning: {doubt}. The roll may spread that address to the other brokers."));
+        }
         if args.dry_run {
             return Ok(());
         }
         self.check_right_to_elect(&survey).await?;
         let unproven = survey.brokers.keys().copied();
         let unproven = unproven.filter(|id| !survey.is_serving(*id) || self.journal.step(*id).is_some());
-        self.listeners = ListenerCall::make(&context.world, &survey, |_| true).await.into_expected(unproven);
+        self.listeners = call.into_expected(unproven);
         self.left = plan::pending(&self.nodes, &survey, &self.journal);
         self.add_replicas(&plan.additions).await?;
         while !self.left.is_empty() {

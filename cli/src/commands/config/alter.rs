@@ -69,6 +69,12 @@ pub async fn alter(
 fn loss_lines(loss: &ConfigLoss) -> Vec<String> {
     let mut lines =
         Vec::from_iter(loss.retention.iter().flat_map(|records| question::lost_records(records, "deletes up to")));
+    if loss.reached.len() > 1
+        && let Some(records) = &loss.retention
+        && !records.topics.is_empty()
+    {
+        lines.push(format!("The records are in {}.", some_of(&records.topics)));
+    }
     for (topics, effect) in [
         (&loss.compacted, "Compaction deletes all records of a key but the last in"),
         (&loss.untiered, "The records that only the object store has are deleted in"),
@@ -86,9 +92,6 @@ fn loss_lines(loss: &ConfigLoss) -> Vec<String> {
     }
     if loss.is_partial {
         lines.push("The effect on records is not fully known: a default or a topic cannot be read.".to_owned());
-    }
-    if loss.reached.len() > 1 && !loss.is_nothing() {
-        lines.push(format!("It applies to {}.", some_of(loss.reached.iter().map(|topic| &topic.name))));
     }
     lines
 }

@@ -30,7 +30,8 @@ pub struct SelectedLetters {
 
 impl SelectedLetters {
     pub async fn open(context: &Context, group: &str, selection: &LetterSelection) -> Result<Self, ClientError> {
-        let filter = Some(ConsumeFilter::new(&selection.filter)?).filter(|_| !selection.filter.is_empty());
+        let filter = ConsumeFilter::new(&selection.filter)?;
+        let filter = if selection.filter.is_empty() { None } else { Some(filter) };
         let window = ReadWindow {
             from: selection.from.unwrap_or(StartPosition::Earliest),
             until: selection.until,

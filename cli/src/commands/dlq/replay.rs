@@ -55,7 +55,10 @@ async fn add_all(
     replay: &mut LetterReplay,
 ) -> Result<(), ClientError> {
     let world = &context.world;
-    let mut pacer = command.rate.filter(|_| command.execute).map(|rate| CopyPacer::new(rate, world.instant()));
+    let mut pacer = match command.rate {
+        Some(rate) if command.execute => Some(CopyPacer::new(rate, world.instant())),
+        _ => None,
+    };
     for _ in 0..command.selection.limit.unwrap_or(u64::MAX) {
         let Some((letter, original)) = letters.next().await? else { break };
         if let Some((pacer, record)) = pacer.as_mut().zip(original.record())

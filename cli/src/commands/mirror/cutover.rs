@@ -50,7 +50,9 @@ fn promotion(MirrorSelection { name, topics }: MirrorSelection, mode: ExecuteFla
 }
 
 fn show_wait(outcome: &PromoteMirrorResponse) {
-    if let Some((first, others)) = outcome.obstacles.split_first().filter(|_| std::io::stderr().is_terminal()) {
+    if std::io::stderr().is_terminal()
+        && let Some((first, others)) = outcome.obstacles.split_first()
+    {
         let more = if others.is_empty() { String::new() } else { format!(" (and {} more)", others.len()) };
         output::note(&format!("waiting: {}{more}", first.message));
     }

@@ -83,7 +83,10 @@ pub async fn execute(context: &Context, command: PerfConsumeArgs) -> Result<(), 
 fn text(summary: &PerfConsumeSummary) -> String {
     let first = summary.first_record_ms.map_or_else(String::new, |ms| format!("; the first after {ms:.2} ms"));
     format!(
-        "{} records in {:.2} s: {:.1} records/s, {:.2} MB/s{first}",
-        summary.records, summary.seconds, summary.records_per_second, summary.megabytes_per_second
+        "{} in {:.2} s: {:.1} records/s, {:.2} MB/s{first}",
+        super::records(summary.records),
+        summary.seconds,
+        summary.records_per_second,
+        summary.megabytes_per_second
     )
 }

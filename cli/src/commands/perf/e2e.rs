@@ -78,7 +78,7 @@ pub async fn execute(context: &Context, command: PerfE2eArgs) -> Result<(), Clie
         latency_ms: LatencySummary::from(&latencies),
     };
     output::print(context.output, &summary, |summary| {
-        format!("{} records, produced and consumed; {}", summary.records, summary.latency_ms.text())
+        format!("{}, produced and consumed; {}", super::records(summary.records), summary.latency_ms.text())
     })
 }
 

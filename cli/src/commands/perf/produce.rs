@@ -82,8 +82,8 @@ pub async fn execute(context: &Context, command: PerfProduceArgs) -> Result<(), 
 
 fn text(summary: &PerfProduceSummary) -> String {
     format!(
-        "{} records in {:.2} s: {:.1} records/s, {:.2} MB/s; {}",
-        summary.records,
+        "{} in {:.2} s: {:.1} records/s, {:.2} MB/s; {}",
+        super::records(summary.records),
         summary.seconds,
         summary.records_per_second,
         summary.megabytes_per_second,

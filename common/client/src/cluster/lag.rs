@@ -263,7 +263,10 @@ fn partition(offset: &GroupOffset) -> TopicPartition {
 
 /// The position of the first unread record that retention has not deleted.
 fn first_unread(one: &GroupOffset, starts: &BTreeMap<TopicPartition, i64>, image: &Image) -> Option<RecordPosition> {
-    let log_start = *starts.get(&partition(one)).filter(|_| is_open(one))?;
+    if !is_open(one) {
+        return None;
+    }
+    let log_start = *starts.get(&partition(one))?;
     let position = ReadPosition { committed: one.committed, log_start, log_end: one.log_end? };
     Some((image.topic_id(&one.topic)?, one.partition, position.first_retained()))
 }

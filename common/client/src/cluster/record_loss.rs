@@ -38,6 +38,9 @@ pub struct RecordLoss {
     /// The partitions that may lose more, because their offsets or sizes cannot be read.
     pub unknown_partitions: usize,
     pub has_unknown_groups: bool,
+    /// The topics that lose records, the one with the most first.
+    #[serde(skip)]
+    pub topics: Vec<String>,
     #[serde(skip)]
     first_kept: BTreeMap<TopicPartition, i64>,
     /// The share groups with offsets in these partitions.
@@ -181,7 +184,13 @@ impl RecordLoss {
         let mut unread: Vec<_> = unread.filter(|unread| unread.records > 0).collect();
         unread.sort_by_key(|unread| Reverse((unread.span_ms, unread.records)));
         let first_kept = cuts.iter().map(|(at, cut)| (at.clone(), cut.first_kept)).collect();
-        Self { records: cuts.values().map(lost).sum(), bytes: bytes.sum(), unread, first_kept, ..Self::default() }
+        let mut by_topic = BTreeMap::<&String, u64>::new();
+        for (at, cut) in cuts.iter().filter(|(_, cut)| lost(cut) > 0) {
+            *by_topic.entry(&at.topic).or_default() += lost(cut);
+        }
+        let mut topics = Vec::from_iter(by_topic.keys().copied().cloned());
+        topics.sort_by_key(|topic| Reverse(by_topic[topic]));
+        Self { records: by_topic.values().sum(), bytes: bytes.sum(), unread, topics, first_kept, ..Self::default() }
     }
 }
 
@@ -270,7 +279,7 @@ impl PartitionCut {
             start,
             first_kept: at_time.max(by_size).clamp(start, end),
             end,
-            age_ms: kept.ms.filter(|_| at_time >= by_size),
+            age_ms: if at_time >= by_size { kept.ms } else { None },
             bytes: size.map(|size| size * replicas as u64),
         }
     }
@@ -304,6 +313,14 @@ mod tests {
         let offsets = vec![GroupOffset { topic: "orders".to_owned(), committed, lag_ms, ..Default::default() }];
         let group = DescribeGroupResponse { group: "billing".to_owned(), offsets, ..Default::default() };
         RecordLoss::of(&BTreeMap::from([(TopicPartition::new("orders", 0), cut)]), &[group])
+    }
+
+    #[test]
+    fn the_topic_that_loses_most_is_named_first() {
+        let cuts = [("a", 0, 0), ("b", 0, 5), ("c", 0, 3), ("c", 1, 3)].map(|(topic, index, first_kept)| {
+            (TopicPartition::new(topic, index), PartitionCut { first_kept, end: 9, ..Default::default() })
+        });
+        assert_eq!(RecordLoss::of(&cuts.into(), &[]).topics, ["c", "b"]);
     }
 
     #[test]

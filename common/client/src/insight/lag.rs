@@ -240,7 +240,8 @@ fn loss(partitions: &[JudgedPartition<'_>]) -> Option<RecordLoss> {
     let losses = partitions.iter().filter(|(_, standing)| standing.lost > Some(0));
     let records = losses.clone().filter_map(|(_, standing)| standing.lost).reduce(i64::saturating_add)?;
     let topics: BTreeSet<&String> = losses.map(|(offset, _)| &offset.topic).collect();
-    Some(RecordLoss { records, topic: topics.first().filter(|_| topics.len() == 1).map(|topic| (*topic).clone()) })
+    let topic = if topics.len() == 1 { topics.into_iter().next().cloned() } else { None };
+    Some(RecordLoss { records, topic })
 }
 
 /// The doubt that leaves room for the greatest age.
@@ -342,7 +343,9 @@ impl GroupFacts<'_> {
             LagReason::Held { records: queue.held }
         } else if let Some(open) = transaction.filter(blocks) {
             LagReason::OpenTransaction(open.clone())
-        } else if let Some(repeated) = self.rebalance_loop(now_ms).filter(|_| is_late(standing)) {
+        } else if is_late(standing)
+            && let Some(repeated) = self.rebalance_loop(now_ms)
+        {
             repeated
         } else if self.group.members.is_empty() {
             self.standalone(now_ms).unwrap_or(LagReason::NoMembers { since_ms: since("empty") })

@@ -21,6 +21,8 @@ pub struct NodeTrouble {
     pub mirror: Option<String>,
     /// The listeners, stores or configs that the message does not name itself.
     pub subjects: Vec<String>,
+    /// The event with each of its subjects. Unlike the message, these stay the same while the problem lasts.
+    pub causes: Vec<String>,
     pub message: String,
     pub remedy: String,
     pub since_ms: i64,
@@ -103,10 +105,12 @@ impl NodeTrouble {
                 event: event.clone(),
                 mirror: mirror.cloned(),
                 subjects: Vec::new(),
+                causes: Vec::new(),
                 message: message.clone(),
                 remedy: remedy.clone(),
                 since_ms: *since_ms,
             });
+            trouble.causes.push(format!("{event} {subject}"));
             trouble.since_ms = trouble.since_ms.min(*since_ms);
             trouble
                 .subjects
@@ -150,6 +154,8 @@ mod tests {
         let texts =
             Vec::from_iter(NodeTrouble::all_of(&conditions).iter().map(|one| format!("{} {}", one.node, one.text())));
         assert_eq!(texts, ["broker:1 C is closed", "broker:1 A, B: broken", "controller:101 A: broken"]);
+        let causes = NodeTrouble::all_of(&conditions[1..]).into_iter().flat_map(|one| one.causes);
+        assert_eq!(Vec::from_iter(causes), [" C", " A", " B"]);
         let of_one_store = ["tls.store_unusable", "security.not_applied"]
             .map(|event| NodeCondition { event: event.into(), ..conditions[1].clone() });
         let events = Vec::from_iter(NodeTrouble::all_of(&of_one_store).into_iter().map(|one| one.event));

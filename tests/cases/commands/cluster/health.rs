@@ -19,12 +19,15 @@ fn an_unclean_election_at_a_terminal_shows_its_loss_and_asks() {
         cluster.broker(1).stop()?;
         cluster.broker(2).start()?;
         operator.sees(&[("elect unclean --all --dry-run -o json", 0, r#""broker":2,"end":3,"absent":[1]"#)])?;
+        operator.start_at_terminal(100, "odradek elect unclean thin:7")?.ends_with(1)?;
         for (answer, exit) in [("\n", 1), ("y\n", 0)] {
             let mut election = operator.start_at_terminal(100, "odradek elect unclean thin")?;
             election.shows("[y/N]")?;
             election.type_in(answer)?;
             election.ends_with(exit)?;
         }
+        let repeated = operator.start_at_terminal(100, "odradek -o json elect unclean thin")?.ends_with(0)?;
+        anyhow::ensure!(repeated.contains("elections"), "{repeated}");
         operator.sees(&[("loss list --all -o json", 0, r#""acknowledged":true"#), ("consume thin -e", 0, "3")])
     });
 }

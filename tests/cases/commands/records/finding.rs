@@ -62,7 +62,7 @@ pub fn every_form_of_a_time_means_that_time(operator: &Operator) -> anyhow::Resu
     }
     operator.prints("odradek consume timed --from 1 --until 3", "14 15")?;
     operator.prints("odradek consume timed --until -1h --tail 1 --format %L", "2024-12-18 16:00:00.000")?;
-    operator.mentions("odradek perf consume timed --from -1h --fetch-bytes 1MiB", 0, "1 records")?;
+    operator.mentions("odradek perf consume timed --from -1h --fetch-bytes 1MiB", 0, "1 record in")?;
     operator.mentions("odradek records delete timed --before @1734530400", 0, "15:00:00 CET (14:00:00 UTC)")?;
     operator.prints("odradek consume timed -e", "14 15 now")
 }

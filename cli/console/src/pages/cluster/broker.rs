@@ -111,7 +111,7 @@ fn disks(v: &Visit, id: i32, snapshot: &ClusterSnapshot) -> Markup {
                 Some(at_ms) => (v.forecast(at_ms)),
                 None => span.soft { (v.t("not within a year", "一年内不会")) },
             }
-            @if let Some((topic, bytes)) = disk.growing_topic.as_ref().filter(|_| disk.full_at_ms.is_some()) {
+            @if let (Some((topic, bytes)), Some(_)) = (&disk.growing_topic, disk.full_at_ms) {
                 @let (topic, size) = (ui::topic(topic), v.bytes(*bytes));
                 (say!(v, { ": " (topic) " grows by " (size) " a day" }, { "：" (topic) " 每天增长 " (size) }))
             }

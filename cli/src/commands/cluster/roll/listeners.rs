@@ -53,6 +53,13 @@ impl ListenerCall {
         Self(join_all(calls).await.into_iter().collect())
     }
 
+    /// Names the silent listeners that respond on another broker. An earlier restart may have given them a wrong address.
+    pub fn doubts(&self) -> Vec<String> {
+        let responding = BTreeSet::from_iter(self.0.iter().filter(|(_, one)| one.responds).map(|((_, name), _)| name));
+        let silent = self.0.iter().filter(|((_, name), one)| !one.responds && responding.contains(name));
+        silent.map(|(key, one)| unreached(key, &one.address)).collect()
+    }
+
     /// The listeners that have responded. The `unproven` brokers are down, or an earlier run has restarted them: each must have what
     /// another broker has.
     pub fn into_expected(self, unproven: impl Iterator<Item = i32>) -> ExpectedListeners {
@@ -72,11 +79,13 @@ impl ExpectedListeners {
         of_broker: impl Fn(i32) -> bool,
     ) -> Option<String> {
         let call = ListenerCall::make(world, survey, |key| of_broker(key.0) && self.0.contains(key)).await;
-        let ((id, name), CalledListener { address, .. }) = call.0.iter().find(|(_, one)| !one.responds)?;
-        Some(format!(
-            "clients do not reach broker {id} at {address}, which it advertises for {name}; check advertised.listeners"
-        ))
+        let (key, silent) = call.0.iter().find(|(_, one)| !one.responds)?;
+        Some(unreached(key, &silent.address))
     }
+}
+
+fn unreached((id, name): &(i32, String), address: &HostPort) -> String {
+    format!("clients do not reach broker {id} at {address}, which it advertises for {name}; check advertised.listeners")
 }
 
 /// A listener of another protocol gets only a connection, as from a load balancer.

@@ -29,9 +29,9 @@ impl RollRun<'_> {
             RollRole::Controller => step.stage == StepStage::Stopped && survey.is_up(node),
             _ => step.incarnation.is_some() && step.incarnation != survey.incarnation(node.id),
         });
-        let old = match earlier.filter(|_| has_restarted) {
-            Some(step) => step.incarnation,
-            None => self.replace_process(node).await?,
+        let old = match earlier {
+            Some(step) if has_restarted => step.incarnation,
+            _ => self.replace_process(node).await?,
         };
         let survey = self.catch_up(node, old).await?;
         let duration = self.context.world.instant().saturating_since(began);

@@ -108,7 +108,8 @@ pub async fn restore(
     admin.renew();
     let registered = admin.call("brokers", ListBrokersRequest::default()).await?.brokers;
     let mut of_defaults = Vec::new();
-    if options.source.is_some() {
+    let withholds_defaults = options.merge && saved.configs.iter().any(|config| defaults::may_destroy(&config.name));
+    if options.source.is_some() || withholds_defaults {
         let defaults = defaults::read(&mut brokers, &registered).await?;
         of_defaults = defaults::pin(&mut saved, &present, &defaults, options.merge, client.world.timestamp().0);
     }

@@ -20,7 +20,7 @@ use crate::cluster::topics::deleted;
 use crate::relay::Relay;
 
 const TIERED: &str = "remote.storage.enable";
-const UNCLEAN: &str = "unclean.leader.election.enable";
+pub(crate) const UNCLEAN: &str = "unclean.leader.election.enable";
 /// The configs of topics that decide which records they accept and keep.
 pub const POLICY_CONFIGS: [&str; 7] =
     ["cleanup.policy", "max.message.bytes", "min.insync.replicas", TIERED, "retention.bytes", "retention.ms", UNCLEAN];

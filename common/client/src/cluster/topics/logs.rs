@@ -87,6 +87,9 @@ pub async fn delete_records(
     let request = proto::DeleteRecordsRequest::default();
     let plan = proto::DeleteRecordsResponse { partitions, ..Default::default() };
     let deadline = brokers.world.instant() + brokers.timeout;
+    // The image of the plan would confirm its own topic ids.
+    let image = brokers.read_image().await?;
+    brokers.remember(image);
     let mut backoff = Backoff::REQUEST;
     loop {
         match brokers.relayed(async |relay| carry_out(relay, &request, plan.clone()).await).await? {

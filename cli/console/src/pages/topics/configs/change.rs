@@ -282,8 +282,11 @@ async fn preview(v: &Visit, typed: ConfigScope) -> PageResult<Preview<ConfigPlan
     let refusal = refusal.or_else(|| (edit.value.is_none() && !is_own).then(unset));
     let (mut effects, destroys) = topic_effects(v, &scope, edit.change(), &chosen).await;
     let guarded = chosen.topics.iter().find(|topic| is_guarded(&scope, &topic.name, &edit.name));
-    let guarded = guarded.filter(|_| may_delete_records(&edit.change()));
-    effects.splice(..0, guarded.map(|topic| internal_effect(v, &topic.name)));
+    if let Some(topic) = guarded
+        && may_delete_records(&edit.change())
+    {
+        effects.insert(0, internal_effect(v, &topic.name));
+    }
     effects.extend(value_effect(v, &edit, row.as_ref()));
 
     let name = ui::name(&edit.name);

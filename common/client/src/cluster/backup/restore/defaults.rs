@@ -6,6 +6,7 @@ use odradek_common::config::{broker_synonym, topic_default};
 use odradek_proto::admin::{BrokerDescription, ConfigResourceType};
 
 use super::super::contents::{ClusterContents, ConfigEntryOwner, TopicEntry};
+use crate::cluster::configs::loss::{UNCLEAN, UNDELETE_MS};
 use crate::cluster::topics::tiers;
 use crate::cluster::{BrokerClient, configs};
 use crate::error::ClientError;
@@ -24,6 +25,12 @@ const RETAINING: &[&str] = &[
     RETENTION_BYTES,
     RETENTION_MS,
 ];
+
+/// Whether a value of this config of brokers can make topics lose records.
+pub fn may_destroy(broker_config: &str) -> bool {
+    let mut synonyms = RETAINING.iter().chain([&UNCLEAN]).flat_map(|name| broker_synonym(name));
+    broker_config == UNDELETE_MS || synonyms.any(|synonym| synonym == broker_config)
+}
 
 /// The values that the brokers of a cluster give to a topic, by the name of the config.
 pub type BrokerDefaults = BTreeMap<&'static str, BTreeSet<String>>;
@@ -51,20 +58,21 @@ pub fn pin(
     merges: bool,
     now_ms: i64,
 ) -> Vec<String> {
-    let is_restored = |name: &str| {
-        let mut of_all =
-            saved.configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker && one.owner_name.is_empty());
-        !merges && of_all.any(|config| broker_synonym(name).any(|synonym| synonym == config.name))
-    };
+    let of_all = saved.configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker && one.owner_name.is_empty());
+    let of_all = BTreeMap::from_iter(of_all.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?))));
+    let saved_default = |name: &str| topic_default(name, |synonym| of_all.get(synonym).copied());
+    let is_restored = |name: &str| !merges && saved_default(name).is_some();
     let differs = |name: &str, former: &String| {
         !is_restored(name) && defaults.get(name).is_some_and(|values| values.iter().any(|value| value != former))
     };
-    let former = &saved.header.topic_defaults;
+    let mut former = saved.header.topic_defaults.clone();
+    let is_unknown = former.is_empty();
+    // A merge does not give these to the brokers.
+    former.extend(RETAINING.iter().filter_map(|name| Some(((*name).to_owned(), saved_default(name)?.1))));
     let (changed, others): (Vec<_>, Vec<_>) = former
         .iter()
         .filter(|(name, value)| differs(name, value))
         .partition(|(name, _)| RETAINING.contains(&name.as_str()));
-    let is_unknown = former.is_empty();
     // What the new brokers give a topic after the restore, where that is not the former value.
     let new_values =
         |name: &str| defaults.get(name).into_iter().flatten().filter(|_| !is_restored(name)).cloned().collect();
@@ -163,8 +171,34 @@ impl NewRetention {
 mod tests {
     use odradek_proto::admin::RemoteRecords;
 
+    use super::super::super::contents::ConfigEntry;
     use super::super::super::logs::LogEntry;
     use super::*;
+
+    #[test]
+    fn merged_topics_keep_the_retention_that_all_former_brokers_had() {
+        let config = ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: String::new(),
+            name: "log.retention.ms".to_owned(),
+            value: Some("-1".to_owned()),
+            secret: false,
+        };
+        let topic = TopicEntry {
+            name: String::new(),
+            id: String::new(),
+            replicas: vec![vec![1]],
+            configs: BTreeMap::new(),
+            logs: Vec::new(),
+        };
+        let defaults = [(RETENTION_MS, BTreeSet::from(["100".to_owned()]))].into();
+        for (merges, expected) in [(false, None), (true, Some("-1"))] {
+            let mut saved =
+                ClusterContents { topics: vec![topic.clone()], configs: vec![config.clone()], ..Default::default() };
+            pin(&mut saved, &ClusterContents::default(), &defaults, merges, 0);
+            assert_eq!(saved.topics[0].configs.get(RETENTION_MS).map(String::as_str), expected);
+        }
+    }
 
     #[test]
     fn a_backup_without_defaults_loses_no_record_to_the_new_ones() {

@@ -10,7 +10,7 @@ use odradek_proto::admin::{BrokerDescription, ExportedTopic, ReplicaAssignment};
 use super::super::contents::{
     ClusterContents, ConfigEntry, ConfigEntryOwner, OffsetEntry, OffsetsEntry, TopicEntry, UserEntry,
 };
-use super::{BackupPart, RestoreOptions};
+use super::{BackupPart, RestoreOptions, defaults};
 use crate::admin::PAGE;
 use crate::cluster::topics::tiers;
 use crate::cluster::unserved::StrayHolders;
@@ -190,15 +190,30 @@ impl RestorePlan {
         let values: BTreeMap<_, _> = present.configs.iter().map(|config| (key(config), &config.value)).collect();
         let mut ownerless = BTreeSet::new();
         let mut unknown = Vec::new();
+        let mut destroying = Vec::new();
         for config in saved.configs.iter().filter(|config| is_due(options, values.get(&key(config)), &&config.value)) {
             let is_of_one_broker = config.owner == ConfigEntryOwner::Broker && !config.owner_name.is_empty();
             if is_of_one_broker && brokers.iter().all(|broker| broker.broker_id.to_string() != config.owner_name) {
                 ownerless.insert(&config.owner_name);
             } else if config.value.is_none() {
                 unknown.push(format!("{} of {}", config.name, config.owner_text()));
+            } else if options.merge && config.owner == ConfigEntryOwner::Broker && defaults::may_destroy(&config.name) {
+                destroying.push(format!(
+                    "{}={} of {}",
+                    config.name,
+                    config.value.as_deref().unwrap_or_default(),
+                    config.owner_text()
+                ));
             } else {
                 self.missing.configs.push(config.clone());
             }
+        }
+        if !destroying.is_empty() {
+            self.notes.push(format!(
+                "These configs are left out, because they could delete records of the cluster's own topics: {}. `odradek config set` \
+                 shows their effect, and sets them.",
+                destroying.join(", ")
+            ));
         }
         if !ownerless.is_empty() {
             self.notes.push(format!(
@@ -375,9 +390,9 @@ fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
         (records, bytes) = if full { (0, 0) } else { (records, bytes) };
         records += 1 + configs.len() + remote.len() + PAGE.min(*partitions as usize);
         bytes += configs.values().map(String::len).sum::<usize>();
-        match batches.last_mut().filter(|_| !full) {
-            Some(batch) => batch.push(piece),
-            None => batches.push(vec![piece]),
+        match batches.last_mut() {
+            Some(batch) if !full => batch.push(piece),
+            _ => batches.push(vec![piece]),
         }
     }
     batches
@@ -386,6 +401,27 @@ fn batches(pieces: Vec<TopicPiece>) -> Vec<Vec<TopicPiece>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_merge_gives_the_brokers_no_config_that_deletes_records() {
+        let names = ["log.retention.ms", "log.cleanup.policy", "odradek.topic.undelete.ms", "log.segment.bytes"];
+        let configs = names.map(|name| ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: String::new(),
+            name: name.to_owned(),
+            value: Some("1".to_owned()),
+            secret: false,
+        });
+        let saved = ClusterContents { configs: configs.into(), ..Default::default() };
+        let brokers = [BrokerDescription { broker_id: 1, ..Default::default() }];
+        for (merge, restored, notes) in [(false, &names[..], 0), (true, &names[3..], 1)] {
+            let options = RestoreOptions { merge, ..Default::default() };
+            let plan = RestorePlan::new(&options, &saved, &ClusterContents::default(), &brokers, &BTreeMap::new())
+                .expect("a plan");
+            assert_eq!(Vec::from_iter(plan.missing.configs.iter().map(|config| config.name.as_str())), restored);
+            assert_eq!(plan.notes.len(), notes);
+        }
+    }
 
     #[test]
     fn the_preview_names_the_topics_whose_tiered_records_are_left_out() {
