@@ -13,7 +13,7 @@ use super::{Context, question};
 use crate::args::{ElectCommand, ElectUncleanArgs, TopicOrPartition};
 
 pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), ClientError> {
-    let (election, selection, is_dry_run, may_ask) = match command {
+    let (election, selection, is_dry_run, asks) = match command {
         ElectCommand::Preferred(selection) => (ElectionType::Preferred, selection, false, false),
         ElectCommand::Unclean(ElectUncleanArgs { selection, dry_run, yes }) => {
             (ElectionType::Unclean, selection, dry_run, question::is_due(yes))
@@ -22,15 +22,16 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     let mut admin = context.admin()?;
     let mut chosen = if selection.all { None } else { Some(partitions(&mut admin, &selection.targets).await?) };
     let mut preview = UncleanPreview::default();
-    if is_dry_run || may_ask {
+    if is_dry_run || asks {
         preview = preview_unclean(context, chosen.as_deref()).await?;
     }
     if is_dry_run {
         return output::print(context.output, &preview, unclean_page);
     }
-    let asks = !preview.candidates.is_empty();
     if asks {
-        question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
+        if !preview.candidates.is_empty() {
+            question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
+        }
         // A partition that has lost its leader since the preview is not confirmed.
         chosen = Some(preview.partitions());
         admin = context.admin()?;
@@ -38,11 +39,12 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     let outcomes = elections::elect(&mut admin, election, chosen.as_deref(), asks).await?;
     let elections = ElectionsReport { elections: outcomes.into_iter().map(OutcomeEntry::from).collect() };
     output::print(context.output, &elections, |report| {
-        outcome_table(&report.elections, "elected").if_empty("no partition needs an election")
+        let nothing = if preview.stranded > 0 { "no leader was elected" } else { "no partition needs an election" };
+        outcome_table(&report.elections, "elected").if_empty(nothing)
     })?;
     let refused = elections.elections.iter().filter(|one| one.is_refused()).count();
     match refused {
-        0 if asks && preview.stranded > 0 => {
+        0 if preview.stranded > 0 => {
             Err(ClientError::failed(format!("all replicas of {} are down", counted(preview.stranded, "partition"))))
         }
         0 => Ok(()),

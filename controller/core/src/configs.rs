@@ -104,8 +104,8 @@ impl Decider {
         if validate_only {
             return self.answer(outcomes);
         }
-        for changed in outcomes.iter().filter(|one| one.result.is_ok() && one.resource.kind == ResourceType::Topic) {
-            draft.note_own_compaction(&changed.resource.name);
+        for changed in outcomes.iter().filter(|one| one.result.is_ok()) {
+            draft.note_own_compaction(&changed.resource);
         }
         draft.elect_by_changed_configs(&self.settings);
         self.decide(draft, outcomes)

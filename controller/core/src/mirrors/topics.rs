@@ -13,12 +13,13 @@ use odradek_metadata::mirrors::{
     FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic,
 };
 use odradek_metadata::proto::{TopicRecord, record::Kind};
-use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, Topic, partition_record};
+use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, ResourceType, Topic, partition_record};
 
 use super::checks::check_topic_count;
 use super::findings::stop;
 use super::{MirrorNote, MirrorNoteKind, refused, written_by};
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
 use crate::topics::place;
 
@@ -179,8 +180,7 @@ impl TopicRound<'_> {
 
     fn is_compacted_alone(&self, source: &SourceTopic) -> bool {
         let Some(configs) = &source.configs else { return false };
-        compacts(self.draft.image.topic_config(&source.name, "cleanup.policy"))
-            && !compacts(configs.get("cleanup.policy").map(String::as_str))
+        is_compacted(&self.draft.image, &source.name) && !compacts(configs.get("cleanup.policy").map(String::as_str))
     }
 
     fn missing_partitions(
@@ -272,18 +272,31 @@ fn compacts(policy: Option<&str>) -> bool {
     policy.is_some_and(|policy| policy.contains("compact"))
 }
 
+/// Whether a topic's config, or else the dynamic default of any broker, has it compacted.
+fn is_compacted(image: &Image, topic: &str) -> bool {
+    match image.topic_config(topic, "cleanup.policy") {
+        None => image.brokers().any(|broker| compacts(image.broker_config(broker.id, LOG_CLEANUP_POLICY))),
+        own => compacts(own),
+    }
+}
+
 impl Draft {
-    /// Follows an operator's change of a topic's configs. No round with the source sees it while the mirror is paused.
-    pub(crate) fn note_own_compaction(&mut self, name: &str) {
-        let Some(topic) = self.image.topic_by_name(name).cloned() else { return };
-        let Some(mirrored) = topic.mirrored() else { return };
-        let copied = mirrored.copied_configs.get("cleanup.policy").map(|policy| &**policy);
-        if compacts(self.image.topic_config(name, "cleanup.policy")) && !compacts(copied) {
-            self.update_mirrored(
-                &topic,
-                &MirroredTopic { is_compacted_alone: true, ..MirroredTopic::clone(mirrored) },
-                None,
-            );
+    /// Follows an operator's change of configs. No round with the source sees it while the mirror is paused.
+    pub(crate) fn note_own_compaction(&mut self, changed: &ConfigResource) {
+        let topics = match changed.kind {
+            ResourceType::Topic => Vec::from_iter(self.image.topic_by_name(&changed.name).cloned()),
+            ResourceType::Broker => {
+                self.image.topics_by_name().filter(|topic| topic.mirrored().is_some()).cloned().collect()
+            }
+            _ => return,
+        };
+        for topic in topics {
+            let Some(mirrored) = topic.mirrored() else { continue };
+            let copied = mirrored.copied_configs.get("cleanup.policy").map(|policy| &**policy);
+            if is_compacted(&self.image, &topic.name) && !compacts(copied) {
+                let marked = MirroredTopic { is_compacted_alone: true, ..MirroredTopic::clone(mirrored) };
+                self.update_mirrored(&topic, &marked, None);
+            }
         }
     }
 

@@ -392,6 +392,15 @@ fn compaction_that_an_operator_sets_between_two_rounds_is_remembered() {
 }
 
 #[test]
+fn compaction_by_a_default_of_the_brokers_is_remembered() {
+    let mut site = MirroringCluster::new();
+    let operations = vec![("log.cleanup.policy".to_owned(), ConfigOperation::Set("compact".to_owned()))];
+    let change = ConfigChange { resource: ConfigResource::cluster(), operations };
+    site.cluster.run(|decider, context| decider.incremental_alter_configs(context, &[change], false));
+    assert!(site.topic().mirrored().expect("mirrored").is_compacted_alone);
+}
+
+#[test]
 fn an_early_raise_of_the_delete_retention_is_forgotten_when_the_next_one_covers_it() {
     let mut site = MirroringCluster::new();
     for (pause_s, retention_ms, expected) in

@@ -148,8 +148,10 @@ fn console(cluster: &Cluster) -> Result<()> {
     page("workers")?.expect("share.delivery.count.limit 3")?;
     page("count")?.expect("0_0, 1_0")?.expect("count-counts-changelog")?.expect("<count>")?;
     page("waiting")?.expect("waits for the topics of its topology")?;
-    console.wait_for("/topics/delete?name=jobs", "that workers has not read")?.expect("that count has not read")?;
-    console.wait_for("/topics/delete?name=later", "1 record that timers has not read")?;
+    console
+        .wait_for("/topics/delete?name=jobs", "workers gives up 6 unfinished records")?
+        .expect("that count has not read")?;
+    console.wait_for("/topics/delete?name=later", "timers gives up 1 unfinished record")?;
     let form = console.follow(&page("timers")?, "Reset offsets")?;
     let preview = console.submit(&form, "Preview", &[("to", "offset"), ("value", "1")])?;
     console.confirm(preview.expect("also those that it has finished")?, "timers")?;
@@ -201,7 +203,8 @@ fn delete(cli: &Cli) -> Result<()> {
 fn restore(cli: &Cli, file: &str) -> Result<()> {
     cli.says(&format!("cluster diff {file}"), FAILED, "share group workers in jobs")?;
     let restore = format!("cluster restore {file} --merge");
-    cli.ok("group reset-offsets workers --topic jobs --to-latest --execute")?;
+    // A reset would create a share group, because the name has share configs.
+    cli.ok("consume jobs --group workers --from earliest -n 1")?;
     let said = cli.run(&restore)?;
     ensure!(said.code != Some(0) && said.err.contains("exists with another type"), "{said}");
     cli.ok("group delete workers")?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_common::config::{broker_synonym, topic_default};
 use odradek_proto::admin::{BrokerDescription, ConfigResourceType};
 
-use super::super::contents::{ClusterContents, ConfigEntryOwner, TopicEntry};
+use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, TopicEntry};
 use crate::cluster::configs::loss::{UNCLEAN, UNDELETE_MS};
 use crate::cluster::topics::tiers;
 use crate::cluster::{BrokerClient, configs};
@@ -60,15 +60,15 @@ pub fn pin(
 ) -> Vec<String> {
     let of_all = saved.configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker && one.owner_name.is_empty());
     let of_all = BTreeMap::from_iter(of_all.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?))));
-    let saved_default = |name: &str| topic_default(name, |synonym| of_all.get(synonym).copied());
-    let is_restored = |name: &str| !merges && saved_default(name).is_some();
+    let is_restored = |name: &str| !merges && topic_default(name, |synonym| of_all.get(synonym).copied()).is_some();
     let differs = |name: &str, former: &String| {
         !is_restored(name) && defaults.get(name).is_some_and(|values| values.iter().any(|value| value != former))
     };
     let mut former = saved.header.topic_defaults.clone();
     let is_unknown = former.is_empty();
-    // A merge does not give these to the brokers.
-    former.extend(RETAINING.iter().filter_map(|name| Some(((*name).to_owned(), saved_default(name)?.1))));
+    if merges {
+        add_withheld(&mut former, &saved.configs, defaults);
+    }
     let (changed, others): (Vec<_>, Vec<_>) = former
         .iter()
         .filter(|(name, value)| differs(name, value))
@@ -131,6 +131,27 @@ pub fn pin(
     notes
 }
 
+/// A merge does not give the brokers their former configs. Adds those to the `former` defaults that keep more records than the others.
+fn add_withheld(former: &mut BTreeMap<String, String>, configs: &[ConfigEntry], defaults: &BrokerDefaults) {
+    for config in configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker) {
+        for name in RETAINING {
+            let found =
+                topic_default(name, |synonym| if synonym == config.name { config.value.as_deref() } else { None });
+            let Some((_, value)) = found else { continue };
+            let otherwise = former.get(*name).or_else(|| defaults.get(name)?.iter().min_by_key(|it| limit_of(it)));
+            let is_longer = otherwise.is_some_and(|other| limit_of(other) < limit_of(&value));
+            if is_longer || *name == POLICY && !value.contains("delete") {
+                former.insert((*name).to_owned(), value);
+            }
+        }
+    }
+}
+
+/// A negative limit is none.
+fn limit_of(value: &str) -> u64 {
+    value.parse().unwrap_or(u64::MAX)
+}
+
 struct NewRetention {
     policies: Vec<String>,
     ms: Vec<String>,
@@ -171,17 +192,16 @@ impl NewRetention {
 mod tests {
     use odradek_proto::admin::RemoteRecords;
 
-    use super::super::super::contents::ConfigEntry;
     use super::super::super::logs::LogEntry;
     use super::*;
 
     #[test]
-    fn merged_topics_keep_the_retention_that_all_former_brokers_had() {
-        let config = ConfigEntry {
+    fn merged_topics_keep_the_retention_that_the_former_brokers_gave_them() {
+        let config = |broker: &str, value: &str| ConfigEntry {
             owner: ConfigEntryOwner::Broker,
-            owner_name: String::new(),
+            owner_name: broker.to_owned(),
             name: "log.retention.ms".to_owned(),
-            value: Some("-1".to_owned()),
+            value: Some(value.to_owned()),
             secret: false,
         };
         let topic = TopicEntry {
@@ -192,9 +212,18 @@ mod tests {
             logs: Vec::new(),
         };
         let defaults = [(RETENTION_MS, BTreeSet::from(["100".to_owned()]))].into();
-        for (merges, expected) in [(false, None), (true, Some("-1"))] {
-            let mut saved =
-                ClusterContents { topics: vec![topic.clone()], configs: vec![config.clone()], ..Default::default() };
+        for (merges, broker, value, expected) in [
+            (false, "", "-1", None),
+            (true, "", "-1", Some("-1")),
+            (true, "1", "-1", Some("-1")),
+            (true, "1", "5", None),
+            (true, "", "5", None),
+        ] {
+            let mut saved = ClusterContents {
+                topics: vec![topic.clone()],
+                configs: vec![config(broker, value)],
+                ..Default::default()
+            };
             pin(&mut saved, &ClusterContents::default(), &defaults, merges, 0);
             assert_eq!(saved.topics[0].configs.get(RETENTION_MS).map(String::as_str), expected);
         }
