@@ -67,7 +67,7 @@ pub fn pin(
     let mut former = saved.header.topic_defaults.clone();
     let is_unknown = former.is_empty();
     if merges {
-        add_withheld(&mut former, &saved.configs, defaults);
+        add_withheld(&mut former, &saved.configs, present, defaults);
     }
     let (changed, others): (Vec<_>, Vec<_>) = former
         .iter()
@@ -132,7 +132,12 @@ pub fn pin(
 }
 
 /// A merge does not give the brokers their former configs. Adds those to the `former` defaults that keep more records than the others.
-fn add_withheld(former: &mut BTreeMap<String, String>, configs: &[ConfigEntry], defaults: &BrokerDefaults) {
+fn add_withheld(
+    former: &mut BTreeMap<String, String>,
+    configs: &[ConfigEntry],
+    present: &ClusterContents,
+    defaults: &BrokerDefaults,
+) {
     for config in configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker) {
         for name in RETAINING {
             let found =
@@ -140,7 +145,9 @@ fn add_withheld(former: &mut BTreeMap<String, String>, configs: &[ConfigEntry], 
             let Some((_, value)) = found else { continue };
             let otherwise = former.get(*name).or_else(|| defaults.get(name)?.iter().min_by_key(|it| limit_of(it)));
             let is_longer = otherwise.is_some_and(|other| limit_of(other) < limit_of(&value));
-            if is_longer || *name == POLICY && !value.contains("delete") {
+            // Compaction removes records too, so it yields to a policy that this cluster has chosen.
+            let is_chosen_here = present.configs.iter().any(|own| own.name == config.name);
+            if is_longer || *name == POLICY && !value.contains("delete") && !is_chosen_here {
                 former.insert((*name).to_owned(), value);
             }
         }
@@ -226,6 +233,23 @@ mod tests {
             };
             pin(&mut saved, &ClusterContents::default(), &defaults, merges, 0);
             assert_eq!(saved.topics[0].configs.get(RETENTION_MS).map(String::as_str), expected);
+        }
+    }
+
+    #[test]
+    fn a_merge_compacts_no_topic_against_the_policy_of_the_cluster() {
+        let policy = |value: &str| ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: String::new(),
+            name: "log.cleanup.policy".to_owned(),
+            value: Some(value.to_owned()),
+            secret: false,
+        };
+        for (configs, expected) in [(Vec::new(), Some("compact")), (vec![policy("delete")], None)] {
+            let mut former = BTreeMap::new();
+            let present = ClusterContents { configs, ..Default::default() };
+            add_withheld(&mut former, &[policy("compact")], &present, &BrokerDefaults::new());
+            assert_eq!(former.get(POLICY).map(String::as_str), expected);
         }
     }
 
