@@ -37,6 +37,9 @@ const IN_FLIGHT_MAX: usize = 4;
 /// The additional wait for a response, beyond the `request.timeout.ms` for which the leader waits for its followers.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(5);
 
+/// The first wait for a response. A connection that the network has dropped in silence would hold readers up for the whole timeout.
+const FIRST_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+
 /// The markers of one transaction, for all partitions or those of one leader.
 #[derive(Clone)]
 struct MarkerTask {
@@ -47,6 +50,8 @@ struct MarkerTask {
     /// The leader epoch of each partition, once its leader is known.
     leader_epochs: Vec<LeaderEpoch>,
     backoff: Backoff,
+    /// A request has gone without a response, so the leader may be slow.
+    was_unanswered: bool,
 }
 
 #[derive(Default)]
@@ -118,8 +123,15 @@ impl MarkerSender {
     pub fn send(self: &Arc<Self>, coordinator: &Arc<Driver<TransactionShard>>, epoch: LeaderEpoch, markers: Markers) {
         let partitions: Vec<_> = markers.partitions.iter().cloned().collect();
         let coordinator = Arc::downgrade(coordinator);
-        let task =
-            MarkerTask { coordinator, epoch, markers, partitions, leader_epochs: Vec::new(), backoff: Backoff::PEER };
+        let task = MarkerTask {
+            coordinator,
+            epoch,
+            markers,
+            partitions,
+            leader_epochs: Vec::new(),
+            backoff: Backoff::PEER,
+            was_unanswered: false,
+        };
         if task.partitions.is_empty() {
             return self.marked(task, Vec::new());
         }
@@ -206,9 +218,13 @@ impl MarkerSender {
                 queue.tasks.drain(..count).collect()
             };
             let markers = tasks.iter().map(wire_marker).collect::<Vec<_>>();
+            let mut timeout = self.timeout + TIMEOUT_MARGIN;
+            if !tasks.iter().any(|task| task.was_unanswered) {
+                timeout = timeout.min(FIRST_TIMEOUT_MAX);
+            }
             let results = tokio::select! {
                 biased;
-                results = self.write(broker, markers) => results,
+                results = self.write(broker, markers, timeout) => results,
                 () = self.until_moved(broker, &tasks) => {
                     tracing::info!(
                         event = "transaction.marker_retried", %broker,
@@ -224,12 +240,17 @@ impl MarkerSender {
     }
 
     /// Writes markers at a broker, this one or another. No results: it could not be reached.
-    async fn write(&self, broker: BrokerId, markers: Vec<WritableTxnMarker>) -> Vec<WritableTxnMarkerResult> {
+    async fn write(
+        &self,
+        broker: BrokerId,
+        markers: Vec<WritableTxnMarker>,
+        timeout: Duration,
+    ) -> Vec<WritableTxnMarkerResult> {
         if broker == self.local {
             return self.writer.write(&markers).await;
         }
         let request = WriteTxnMarkersRequest { markers, ..WriteTxnMarkersRequest::default() };
-        match self.peers.call(broker, VERSION, &request, self.timeout + TIMEOUT_MARGIN).await {
+        match self.peers.call(broker, VERSION, &request, timeout).await {
             Ok(response) => response.markers,
             Err(error) => {
                 tracing::info!(
@@ -301,7 +322,8 @@ impl MarkerSender {
             }
         }
         if !again.is_empty() {
-            self.later(MarkerTask { partitions: again, ..task.clone() });
+            let was_unanswered = task.was_unanswered || result.is_none();
+            self.later(MarkerTask { partitions: again, was_unanswered, ..task.clone() });
         }
         if !done.is_empty() {
             self.marked(task, done);

@@ -249,6 +249,8 @@ async fn a_marker_is_sent_to_the_next_leader_while_the_former_one_hangs() {
     let sent = silent.accept();
     let world = &bench.cluster.world;
     let _held = world.timeout(LIMIT, sent).await.expect("the marker is sent").expect("a connection");
+    let repeated = world.timeout(Duration::from_secs(30), silent.accept()).await;
+    let _held_too = repeated.expect("it is repeated before `request.timeout.ms`").expect("a connection");
     bench.cluster.elect(bench.data, 1, &[1]);
     bench.publish(1);
     bench.until_complete(1).await;
