@@ -125,6 +125,14 @@ pub struct FormerDeleteRetention {
     pub until: Timestamp,
 }
 
+impl FormerDeleteRetention {
+    /// The retention is raised from `ms`. A raise that is older than that concerns only copies that are too old for `ms` too.
+    pub fn after_raise(earlier: Option<Self>, ms: i64, now: Timestamp) -> Self {
+        let recent = earlier.filter(|earlier| earlier.until.0.saturating_add(ms) > now.0);
+        Self { ms: recent.map_or(ms, |earlier| earlier.ms.min(ms)), until: now }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum MirroredState {
     #[default]

@@ -156,11 +156,8 @@ impl TopicRound<'_> {
         let former_ms = self.delete_retention_ms(source);
         self.follow_configs(source, &mut mirrored.copied_configs);
         if former_ms < self.delete_retention_ms(source) {
-            // A copy that an older raise concerns is too old for `former_ms` too.
-            let is_recent =
-                |earlier: &FormerDeleteRetention| earlier.until.0.saturating_add(former_ms) > context.now.wall.0;
-            let ms = mirrored.former_retention.filter(is_recent).map_or(former_ms, |earlier| earlier.ms.min(former_ms));
-            mirrored.former_retention = Some(FormerDeleteRetention { ms, until: context.now.wall });
+            mirrored.former_retention =
+                Some(FormerDeleteRetention::after_raise(mirrored.former_retention, former_ms, context.now.wall));
         }
         mirrored.is_compacted_alone |= self.is_compacted_alone(source);
         self.draft.update_mirrored(topic, &mirrored, Some(epoch));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use odradek_common::time::Timestamp;
 use odradek_common::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicIdPartition, Uuid};
 use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
 use odradek_controller_core::create_partitions::NewPartitions;
@@ -10,7 +11,9 @@ use odradek_controller_core::mirrors::{
 };
 use odradek_controller_core::topics::{TopicRef, TopicRestoration};
 use odradek_controller_core::{ApiError, Decider, Settings};
-use odradek_metadata::mirrors::{Mirror, MirrorId, MirrorStopKind, NamePatterns, PackedSettings, PermittedCut};
+use odradek_metadata::mirrors::{
+    FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, NamePatterns, PackedSettings, PermittedCut,
+};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 use odradek_metadata::{ConfigResource, Topic, features};
 
@@ -403,11 +406,13 @@ fn compaction_by_a_default_of_the_brokers_is_remembered() {
 #[test]
 fn an_early_raise_of_the_delete_retention_is_forgotten_when_the_next_one_covers_it() {
     let mut site = MirroringCluster::new();
-    for (pause_s, retention_ms, expected) in
-        [(0, "10", None), (0, "5000", Some(10)), (1, "6000", Some(10)), (7, "9000", Some(6000))]
-    {
-        site.cluster.pass(std::time::Duration::from_secs(pause_s), &mut []);
+    let mut former = None;
+    for (retention_ms, expected) in [("10", None), ("5000", Some(10)), ("6000", Some(10))] {
         site.follow(&[orders(&[("delete.retention.ms", retention_ms)])]);
-        assert_eq!(site.topic().mirrored().expect("mirrored").former_retention.map(|former| former.ms), expected);
+        former = site.topic().mirrored().expect("mirrored").former_retention;
+        assert_eq!(former.map(|former| former.ms), expected);
     }
+    let lowest_at =
+        [5_999, 6_000].map(|now_ms| FormerDeleteRetention::after_raise(former, 6_000, Timestamp(now_ms)).ms);
+    assert_eq!(lowest_at, [10, 6_000]);
 }
