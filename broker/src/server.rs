@@ -11,6 +11,7 @@ mod publisher;
 mod readiness;
 mod running;
 mod security;
+mod usage_reports;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -262,7 +263,7 @@ async fn join(
         live,
         cluster_id,
         cache: cache.clone(),
-        controller,
+        controller: controller.clone(),
         replicas: replicas.clone(),
         groups: groups.clone(),
         transactions: transactions.clone(),
@@ -280,6 +281,7 @@ async fn join(
         config,
         epoch,
         cache,
+        controller,
         follower,
         image_writers,
         liveness,

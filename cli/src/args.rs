@@ -1,6 +1,7 @@
 //! The command line. `--help` prints the comments of this module, so they address users.
 
 mod acl;
+mod balance;
 mod cert;
 mod cert_revoke;
 pub mod cluster;
@@ -34,6 +35,7 @@ use self::error::ArgError::Expected;
 pub use odradek_terminal::GlobalArgs;
 
 pub use self::acl::{AclChangeArgs, AclCheckArgs, AclCommand, AclListArgs, AclRevokeArgs};
+pub use self::balance::{BalanceArgs, BalanceCommand, MaintenanceArgs};
 pub use self::cert::{CertCommand, CertIssueArgs, CertRenewArgs, CertificateName};
 pub use self::cert::{CertRotateArgs, RotationStep};
 pub use self::cert_revoke::CertRevokeArgs;
@@ -155,6 +157,9 @@ pub enum Command {
     /// Move partitions to other brokers or disks, or change their number of replicas.
     #[command(subcommand, aliases = ["reassignments"])]
     Reassign(ReassignCommand),
+    /// Show or pause the balancer, which repairs and evens out the placement of replicas.
+    #[command(aliases = ["balancer", "rebalance"])]
+    Balance(BalanceArgs),
     /// Delete records.
     #[command(subcommand)]
     Records(RecordsCommand),
@@ -314,6 +319,8 @@ Examples:
 The cluster continues if the command is interrupted; run it again to see the progress. When everything has moved, the broker is
 unregistered and its process ends. If it is started again, it joins the cluster without replicas.")]
     Decommission(DecommissionArgs),
+    /// Announce that a broker will be away, so that the balancer does not replace its replicas.
+    Maintenance(MaintenanceArgs),
     /// Cancel the decommissioning of a broker. Replicas that have already moved do not return.
     Recommission {
         #[arg(value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]

@@ -55,6 +55,10 @@ pub struct DirEntry {
 pub struct DiskSpace {
     pub total: u64,
     pub available: u64,
+    /// Free, but only for other users.
+    pub reserved: u64,
+    /// The same for all paths in one file system.
+    pub device: u64,
     /// 0 if the file system has no fixed number.
     pub inodes_total: u64,
     pub inodes_available: u64,

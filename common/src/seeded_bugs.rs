@@ -145,6 +145,10 @@ bugs! {
     NameProvesLog = "name-proves-log", noticed by "erring";
     /// A process with the directory id of a registered broker proves that broker's end.
     DirectoryIdProvesEnd = "directory-id-proves-end", noticed by "erring";
+    /// The planner counts a replica that is moving at the broker that it leaves, so that it moves too many, and then moves them back.
+    MovesUnderWayUncounted = "moves-under-way-uncounted", noticed by "growth";
+    /// The balancer replaces the replicas of silent brokers, however many they are.
+    OutageIsRepaired = "outage-is-repaired", noticed by "mass-outage";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]

@@ -4,6 +4,7 @@
 //! `odradek-controller-core` takes the decisions, and `odradek-metadata` defines the records. This crate connects them to sockets,
 //! disks and clocks, always through `odradek_node::World`. Only [`raft`] and [`decider`] use `openraft`.
 
+mod balance;
 pub mod conditions;
 pub mod decider;
 pub mod grpc;

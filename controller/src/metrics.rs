@@ -1,8 +1,9 @@
 //! A controller's metrics, under the names of Kafka's, and its answer to `/ready`.
 //!
-//! `metadata` describes the image, which is the same on every controller. `quorum` describes Raft on this one. This file adds
-//! the work of the decider.
+//! `metadata` describes the image, which is the same on every controller. `quorum` describes Raft on this one, and
+//! `balance` its balancer. This file adds the work of the decider.
 
+mod balance;
 mod metadata;
 mod quorum;
 
@@ -44,6 +45,7 @@ pub fn register(
         metrics.extend(metadata::of_backups(&image, now.wall));
         metrics.extend(metadata::of_loading(view.activity(), now.instant));
         metrics.extend(of_decider(view.activity(), now.instant));
+        metrics.extend(balance::metrics(view.activity()));
         metrics
     });
 }

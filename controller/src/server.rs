@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
+use crate::balance::BalanceSteward;
 use crate::decider::{DeciderHandle, DeciderOptions, DeciderTask, decider};
 use crate::grpc::admin::AdminApi;
 use crate::grpc::gate::Gate;
@@ -153,6 +154,7 @@ impl Front {
             ControllerPort::new(&self.world, &self.config, &self.options.cluster_id, steward.clone(), security.clone());
         let (accepting, incoming) = port.serve(listener);
         let mirrors = MirrorSteward::new(self.world.clone(), node.clone(), handle.clone(), security.route.clone());
+        let balancer = BalanceSteward { world: self.world.clone(), node: node.clone(), decider: handle.clone() };
         let admin = AdminApi::new(
             self.world.clone(),
             node.clone(),
@@ -179,6 +181,7 @@ impl Front {
             failure = announcer.run() => Err(failure.into()),
             () = steward.run() => Ok(()),
             () = mirrors.run() => Ok(()),
+            () = balancer.run() => Ok(()),
             () = admin.run() => Ok(()),
             () = self.take_snapshots(&node) => Ok(()),
             () = async {

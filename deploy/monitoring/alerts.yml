@@ -261,6 +261,15 @@ groups:
           action: >-
             Run `odradek loss list`. Produce the records again if they are needed, and run `odradek loss ack`.
 
+      - alert: OdradekBalancerStuck
+        expr: max by (job) (odradek_balance_problems) > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: The balancer needs a person, or a whole rack is down.
+          action: >-
+            Run `odradek balance`, and follow its next command. Lost replicas may stay missing meanwhile.
+
       - alert: OdradekUploadsStalled
         expr: odradek_remote_upload_wait_seconds > 1800
         for: 5m

@@ -360,6 +360,18 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekBalancerStuck
+    interval: 1m
+    input_series:
+      - series: odradek_balance_problems{job="odradek-sick"}
+        values: 0 0 1+0x20
+      - series: odradek_balance_problems{job="odradek-well"}
+        values: 0 1 1 0+0x20
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekBalancerStuck", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekUploadsStalled
     interval: 1m
     input_series:

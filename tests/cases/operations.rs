@@ -3,6 +3,7 @@
 mod admin_api;
 mod adopt;
 mod backup;
+mod balance;
 pub mod compat;
 mod disk_moves;
 pub mod guide;

@@ -45,6 +45,7 @@ pub mod share;
 pub mod share_state;
 pub mod tiering;
 pub mod transaction;
+pub mod usage;
 
 pub use brokers::Brokers;
 pub use repeats::has_repeats;

@@ -67,6 +67,30 @@ impl ReplicationQuota {
     }
 }
 
+/// What a partition has received while it is copied, in bytes or in offsets. That much of the copy is free of the quota, or a move
+/// with a rate below the partition's inflow would never end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct InflowCredit {
+    end: Option<u64>,
+    credit: u64,
+}
+
+impl InflowCredit {
+    /// Notes the partition's present end. Returns the credit.
+    pub fn advance(&mut self, end: u64) -> u64 {
+        self.credit = self.credit.saturating_add(end.saturating_sub(self.end.unwrap_or(end)));
+        self.end = self.end.max(Some(end));
+        self.credit
+    }
+
+    /// Returns the part of a transfer that the credit does not cover.
+    pub fn spend(&mut self, units: u64) -> u64 {
+        let covered = units.min(self.credit);
+        self.credit -= covered;
+        units - covered
+    }
+}
+
 fn clamped(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }
@@ -77,6 +101,14 @@ mod tests {
 
     fn at(millis: u64) -> Instant {
         Instant(0) + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn only_what_arrives_during_a_copy_is_free() {
+        let mut credit = InflowCredit::default();
+        assert_eq!((credit.advance(1_000), credit.spend(100)), (0, 100));
+        assert_eq!((credit.advance(1_250), credit.spend(100), credit.spend(200)), (250, 0, 50));
+        assert_eq!((credit.advance(1_200), credit.advance(1_260)), (0, 10), "an end that falls is not counted twice");
     }
 
     #[test]

@@ -90,6 +90,7 @@ impl ReplicaManager {
         store: Option<Arc<dyn RemoteStore>>,
     ) -> Arc<Self> {
         let (manager, freed) = Self::new(world, &config, dirs, store);
+        manager.apply_balance_config(&config);
         let unfinished_moves = manager.opener.store.load(config.recovery_threads(manager.world.cores())).await;
         manager.moves.set_found(unfinished_moves);
         manager.spawn_tasks(&config, &controller);
@@ -371,6 +372,10 @@ impl ReplicaManager {
     /// could delete by a default what the topic's new config keeps.
     pub fn set_dynamic_config(&self, config: &Arc<BrokerConfig>, configured: &Image) {
         let before = self.configs.set_live(config.clone());
+        self.apply_balance_config(config);
+        if before.balance != config.balance {
+            self.fetchers.wake_all();
+        }
         if before.topics != config.topics {
             self.assignments.apply_topic_defaults(configured);
         }
@@ -381,6 +386,11 @@ impl ReplicaManager {
         if self.fetchers.set_count(config.replication.fetchers) {
             self.registry.all().iter().for_each(|partition| self.fetchers.refetch(partition));
         }
+    }
+
+    fn apply_balance_config(&self, config: &BrokerConfig) {
+        self.dirs.dirs().for_each(|dir| dir.set_cordoned(config.cordoned_dirs.contains(&dir.path)));
+        self.assignments.quotas.set_balancer_rate(config.balance.bytes_per_second, self.world.instant());
     }
 }
 

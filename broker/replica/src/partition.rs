@@ -57,6 +57,7 @@ use super::types::{
 
 mod appending;
 mod awaited;
+mod balanced;
 mod checkpoints;
 mod cleaning;
 mod configs;
@@ -158,6 +159,8 @@ struct PartitionState {
     /// Set while the log of a new leader has open transactions whose outcomes the store has told.
     stored_outcomes: Option<Box<restored::StoredOutcomes>>,
     mirror: Option<Box<PartitionMirror>>,
+    /// Set while this replica sends or fetches for a move of the balancer.
+    move_credit: Option<Box<balanced::MoveCredit>>,
     /// A change of the log's end without the lock.
     end: LogEnd,
 }
@@ -202,7 +205,7 @@ pub(super) struct Partition {
     /// `false`: the log's files need no check. Changed with `inner` locked.
     may_be_unchecked: AtomicBool,
     has_looked_for_holes: AtomicBool,
-    /// Whether any throttle is configured here, readable without the lock.
+    /// Whether any throttle is configured here or the balancer moves the partition, readable without the lock.
     is_throttled: AtomicBool,
     awaited_at: AwaitedAt,
     pub traffic: Arc<TopicTraffic>,
@@ -224,7 +227,7 @@ impl Partition {
         traffic: Arc<TopicTraffic>,
         image: &Image,
     ) -> Self {
-        let is_throttled = AtomicBool::new(config.has_throttle());
+        let is_throttled = AtomicBool::new(config.has_throttle() || registration.balance_goal.is_some());
         let inner = PartitionState {
             log: None,
             role: Role::Opening,
@@ -242,6 +245,7 @@ impl Partition {
             restored_epoch: None,
             stored_outcomes: None,
             mirror: PartitionMirror::of(id.topic_id, image),
+            move_credit: None,
             end: LogEnd::Free,
         };
         Self {

@@ -3,6 +3,9 @@
 //!
 //! A leader leaves throttled partitions out of its responses to followers that are not in sync. A follower that lags
 //! does not fetch throttled partitions until its quota allows more. Members of an ISR are never throttled.
+//!
+//! The balancer writes none of these configs. Its moves carry a mark, and `odradek.balance.bytes.per.second` limits them in the same
+//! way, with quotas of their own.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +80,9 @@ pub(super) struct Quotas {
     leader: Mutex<ReplicationQuota>,
     follower: Mutex<ReplicationQuota>,
     pub moves: Mutex<ReplicationQuota>,
+    /// For the balancer's moves.
+    pub balancer_sent: Mutex<ReplicationQuota>,
+    pub balancer_fetched: Mutex<ReplicationQuota>,
 }
 
 /// The rate of copies between log directories (KIP-113).
@@ -89,6 +95,11 @@ impl Quotas {
             ReplicationSide::Follower => &self.follower,
         };
         quota.lock()
+    }
+
+    pub fn set_balancer_rate(&self, rate: u64, now: Instant) {
+        self.balancer_sent.lock().set_rate(Some(rate), now);
+        self.balancer_fetched.lock().set_rate(Some(rate), now);
     }
 
     /// Applies this broker's rates from the metadata.

@@ -93,6 +93,7 @@ fn result(directory: LogDirDescription, wanted: Option<&BTreeSet<(Str, i32)>>) -
     });
     DescribeLogDirsResult {
         log_dir,
+        is_cordoned: directory.is_cordoned,
         topics: topics.collect(),
         total_bytes: number(space.total),
         usable_bytes: number(space.available),

@@ -15,7 +15,7 @@ use crate::network::{BoundListener, Network};
 use odradek_broker_replica::ReplicaManager;
 use odradek_broker_services::coordinators::{GroupCoordinators, TransactionCoordinators};
 use odradek_broker_services::life::Liveness;
-use odradek_broker_services::metadata::{ImageWriters, MetadataCache};
+use odradek_broker_services::metadata::{ControllerClient, ImageWriters, MetadataCache};
 
 /// A registered broker with all its parts.
 pub struct RunningBroker {
@@ -23,6 +23,7 @@ pub struct RunningBroker {
     pub config: Arc<BrokerConfig>,
     pub epoch: BrokerEpoch,
     pub cache: MetadataCache,
+    pub controller: ControllerClient,
     pub follower: TaskHandle,
     pub image_writers: ImageWriters,
     pub liveness: Liveness,
@@ -93,6 +94,7 @@ impl RunningBroker {
             }
             never = self.report_offline_dirs() => match never {},
             never = self.report_full_dirs() => match never {},
+            never = self.report_usage() => match never {},
             first = self.replicas.failed() => Some(format!("no log directory is usable any more; {first}")),
         };
         if failure.is_none() {

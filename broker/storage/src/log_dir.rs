@@ -66,6 +66,7 @@ pub struct LogDir {
     on_failure: OnceLock<FailureHook>,
     /// Operations on the directory hang at the moment.
     is_still: AtomicBool,
+    is_cordoned: AtomicBool,
     /// The open files of all logs, shared by all directories.
     pub(crate) files: Arc<OpenFiles>,
     /// `None`: cannot be synced as a whole.
@@ -117,6 +118,7 @@ impl LogDir {
             written: ThreadLocal::new(),
             on_failure: OnceLock::new(),
             is_still: AtomicBool::new(false),
+            is_cordoned: AtomicBool::new(false),
             files,
             whole,
             scanned: AtomicU64::new(0),
@@ -203,6 +205,15 @@ impl LogDir {
 
     pub fn set_last_space(&self, space: DiskSpace) {
         *self.last_space.lock() = Some(space);
+    }
+
+    /// Whether it is in `cordoned.log.dirs`. It then gets a new log only if no other directory can.
+    pub fn is_cordoned(&self) -> bool {
+        self.is_cordoned.load(Ordering::Relaxed)
+    }
+
+    pub fn set_cordoned(&self, is_cordoned: bool) {
+        self.is_cordoned.store(is_cordoned, Ordering::Relaxed);
     }
 
     pub fn is_still(&self) -> bool {

@@ -336,7 +336,9 @@ impl LogDirs {
         let _one_at_a_time = self.placing.lock();
         let usable = || self.opened.iter().filter(|entry| entry.dir.failure().is_none());
         let named = wanted.and_then(|id| usable().find(|entry| entry.dir.id == id));
-        let order = |entry: &&OpenedDir| (entry.dir.is_still(), entry.dir.room(), entry.logs.load(Ordering::Relaxed));
+        let order = |entry: &&OpenedDir| {
+            (entry.dir.is_cordoned(), entry.dir.is_still(), entry.dir.room(), entry.logs.load(Ordering::Relaxed))
+        };
         let entry = named.or_else(|| usable().min_by_key(order))?;
         entry.logs.fetch_add(1, Ordering::Relaxed);
         Some(entry.dir.clone())

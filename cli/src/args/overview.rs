@@ -23,7 +23,8 @@ Find and mend:
 Brokers and controllers:
   broker    list, fence, decommission     quorum    controllers and features
   reassign  move partitions               elect     choose leaders
-  cluster   back up, restore, roll        remote    tiered storage
+  balance   moves that run by themselves  remote    tiered storage
+  cluster   back up, restore, roll
 Access:
   user      passwords                     acl       permissions
   quota     limits of rates               token     delegation tokens

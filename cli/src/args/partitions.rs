@@ -67,7 +67,7 @@ pub enum ReassignCommand {
     /// Show which replicas should move, and their size. Changes nothing.
     #[command(after_help = "\
 Examples:
-  odradek reassign plan                                     spreads replicas evenly over all brokers
+  odradek reassign plan                                     repairs, and evens out all brokers
   odradek reassign plan --topic orders --brokers 2,3,4
   odradek reassign plan --topic orders --replication-factor 3
   odradek reassign plan --brokers 2,3,4 --output json > plan.json && odradek reassign run --plan plan.json --watch")]

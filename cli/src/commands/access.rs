@@ -16,8 +16,9 @@ use crate::args::cluster::ClusterCommand;
 use crate::args::mirror::{MirrorCommand, MirrorPromoteArgs, MirrorResumeArgs};
 use crate::args::strays::{StraysArgs, StraysCommand};
 use crate::args::{
-    AclCommand, AclRevokeArgs, BrokerCommand, Command, ConfigCommand, ElectCommand, GroupCommand, LossCommand,
-    QuorumCommand, QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand, UndoArgs, UserCommand,
+    AclCommand, AclRevokeArgs, BalanceArgs, BalanceCommand, BrokerCommand, Command, ConfigCommand, ElectCommand,
+    GroupCommand, LossCommand, QuorumCommand, QuotaCommand, ReassignCommand, TokenCommand, TopicCommand, TxnCommand,
+    UndoArgs, UserCommand,
 };
 
 /// The longest delay of an error for the sake of a suggestion.
@@ -56,7 +57,7 @@ impl ClusterAccess {
             Broker(BrokerCommand::LogDirs { .. }) | Config(ConfigCommand::Get { .. }) => true,
             Group(GroupCommand::Lag(_) | GroupCommand::Why { .. } | GroupCommand::Delayed { .. }) => true,
             Status(_) | Changes(_) | Undo(_) | Topic(_) | Config(_) | Broker(_) | Group(_) | Elect(_) | Reassign(_)
-            | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) | Loss(_) => false,
+            | Remote(_) | Quorum(_) | Cluster(_) | Mirror(_) | Loss(_) | Balance(_) => false,
         };
         Some(Self { needs_only_brokers, is_verdict: matches!(command, Status(_)), effect: effect(command) })
     }
@@ -140,7 +141,8 @@ fn effect(command: &Command) -> CommandEffect {
         Cluster(ClusterCommand::Roll(roll)) if !roll.dry_run => CommandEffect::Destroys,
         Cluster(ClusterCommand::Restore(restore)) if !restore.dry_run => CommandEffect::Destroys,
         Topic(TopicCommand::Create(_) | TopicCommand::Undelete(_))
-        | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. })
+        | Broker(BrokerCommand::Unfence { .. } | BrokerCommand::Recommission { .. } | BrokerCommand::Maintenance(_))
+        | Balance(BalanceArgs { command: Some(BalanceCommand::Pause { .. } | BalanceCommand::Resume) })
         | Reassign(ReassignCommand::Cancel(_) | ReassignCommand::Disk(_) | ReassignCommand::Throttle { .. })
         | Group(GroupCommand::RemoveMembers { .. })
         | Quorum(QuorumCommand::Add(_))

@@ -27,6 +27,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
             super::log_dirs::execute(context, &ids, &topics).await
         }
         BrokerCommand::Strays(args) => super::strays::execute(context, args.command).await,
+        BrokerCommand::Maintenance(args) => super::balance::maintenance(context, args).await,
         BrokerCommand::Recommission { id } => super::decommission::recommission(context, id).await,
         BrokerCommand::List => {
             let mut report = listing(brokers::list(&mut admin()?).await?);

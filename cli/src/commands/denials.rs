@@ -116,6 +116,10 @@ pub fn needed_grant(command: &Command) -> String {
         Command::Mirror(command) if command.is_read() => "--observer --cluster --topic '*' --group '*'".to_owned(),
         Command::Acl(_) | Command::User(_) | Command::Quorum(_) | Command::Mirror(_) => cluster("alter"),
         Command::Report(ReportCommand::Report(_)) => cluster("alter,describe-configs"),
+        Command::Balance(balance) if matches!(balance.command, None | Some(crate::args::BalanceCommand::Status)) => {
+            "--observer --cluster".to_owned()
+        }
+        Command::Balance(_) | Command::Broker(BrokerCommand::Maintenance(_)) => cluster("describe,alter"),
         Command::Loss(crate::args::LossCommand::Ack { .. }) => cluster("describe,alter"),
         Command::Loss(_) => "--observer --cluster".to_owned(),
         Command::Quota(_) => cluster("alter-configs"),

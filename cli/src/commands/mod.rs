@@ -3,6 +3,7 @@
 mod access;
 mod acl;
 mod adopt;
+mod balance;
 mod broker;
 mod cert;
 mod changes;
@@ -83,6 +84,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Txn(command) => txn::execute(context, command).await,
         Command::Elect(command) => elect::execute(context, command).await,
         Command::Reassign(command) => reassign::execute(context, command).await,
+        Command::Balance(command) => balance::execute(context, command).await,
         Command::Records(command) => records::execute(context, command).await,
         Command::Loss(command) => loss::execute(context, command).await,
         Command::Remote(command) => remote::execute(context, command).await,

@@ -12,7 +12,9 @@ use odradek_client::cluster::partitions::throttle::{self, ThrottleRate};
 use odradek_client::error::ClientError;
 use odradek_client::kafka::log_dirs::ReplicaSizes;
 use odradek_client::text::input::read_text_or_stdin;
-use odradek_proto::admin::{OngoingReassignment, PartitionOutcome, PlanReassignmentRequest, PlannedMove, Reassignment};
+use odradek_proto::admin::{
+    OngoingReassignment, PartitionOutcome, PlanReassignmentRequest, PlanReassignmentResponse, PlannedMove, Reassignment,
+};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, ids};
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +39,7 @@ pub async fn execute(context: &Context, command: ReassignCommand) -> Result<(), 
     }
 }
 
-/// A plan in the format of Kafka's own tool, with two more fields for people.
+/// A plan in the format of Kafka's own tool, with more fields for people.
 #[derive(Serialize, Deserialize)]
 struct ReassignmentPlan {
     version: i32,
@@ -63,6 +65,9 @@ struct PlanEntry {
     current: Vec<i32>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     bytes: Option<u64>,
+    /// Left out of JSON, because `reassign run` of release 0.3.0 warns of it.
+    #[serde(skip)]
+    goal: String,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -98,10 +103,14 @@ async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), Client
         topics: odradek_client::cluster::selection::topic_names(&mut context.admin()?, command.topic).await?,
         brokers: command.brokers,
         replication_factor: command.replication_factor.unwrap_or(0),
+        needs_sizes: true,
         ..Default::default()
     };
     let subject = request.topics.join(",");
-    let moves = context.admin()?.call(&subject, request).await?.moves;
+    let PlanReassignmentResponse { moves, findings, .. } = context.admin()?.call(&subject, request).await?;
+    for finding in findings {
+        output::note(&format!("warning: {}; see `{}`", finding.text, finding.next_command));
+    }
     let sizes = moves::sizes(context, &moves).await;
     let plan = plan_with_sizes(moves, &sizes);
     output::print(context.output, &plan, |plan| text_of_plan(plan, context.output))
@@ -110,8 +119,8 @@ async fn plan(context: &Context, command: ReassignPlanArgs) -> Result<(), Client
 fn plan_with_sizes(moves: Vec<PlannedMove>, sizes: &ReplicaSizes) -> ReassignmentPlan {
     let partitions = moves.into_iter().map(|planned| {
         let bytes = moves::bytes_to_copy(&planned, sizes);
-        let PlannedMove { topic, partition, current, target } = planned;
-        PlanEntry { topic, partition, replicas: target, current, bytes, ..Default::default() }
+        let PlannedMove { topic, partition, current, target, goal } = planned;
+        PlanEntry { topic, partition, replicas: target, current, bytes, goal, ..Default::default() }
     });
     let partitions: Vec<PlanEntry> = partitions.collect();
     let bytes = partitions.iter().map(|partition| partition.bytes).sum();
@@ -122,13 +131,15 @@ fn text_of_plan(plan: &ReassignmentPlan, format: OutputFormat) -> Page {
     let size = |bytes: Option<u64>| output::number(bytes.map(|bytes| format.bytes(bytes)));
     let row = |one: &PlanEntry| {
         let partition = one.partition.to_string();
-        vec![one.topic.clone(), partition, ids(&one.current), ids(&one.replicas), ids(&one.adding()), size(one.bytes)]
+        let lists = [&one.current, &one.replicas, &one.adding()].map(|list| ids(list));
+        [&[one.topic.clone(), partition][..], &lists, &[size(one.bytes), output::dash(&one.goal)]].concat()
     };
     let rows: Vec<Vec<String>> = plan.partitions.iter().map(row).collect();
     let moved: usize = plan.partitions.iter().map(|one| one.adding().len()).sum();
     let total = plan.bytes.map_or_else(|| "of unknown size".to_owned(), output::bytes);
     Page::from(
-        Table::new(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES"], &rows).if_empty("nothing has to move"),
+        Table::new(&["TOPIC", "PARTITION", "FROM", "TO", "NEW ON", "BYTES", "GOAL"], &rows)
+            .if_empty("nothing has to move"),
     )
     .lines((!rows.is_empty()).then(|| {
         format!(

@@ -18,7 +18,7 @@ use odradek_client::insight::health::{ClusterFacts, DataSafety, HealthFinding, H
 use odradek_client::insight::node_troubles::NodeTrouble;
 use odradek_client::insight::quorum::QuorumHealth;
 use odradek_metadata::{Image, Topic};
-use odradek_proto::admin::{ConfigResourceType, OngoingReassignment, OpenLosses, QuorumStatusRequest};
+use odradek_proto::admin::{BalanceFinding, ConfigResourceType, OngoingReassignment, OpenLosses, QuorumStatusRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, bytes, counted};
 use serde::Serialize;
 
@@ -59,6 +59,7 @@ struct ControllerReading {
     node_troubles: Vec<NodeTrouble>,
     refused_peers: Vec<NodeTrouble>,
     open_losses: Option<OpenLosses>,
+    balance: Vec<BalanceFinding>,
     /// 0: the object store has no backup.
     backup_timestamp_ms: i64,
     time: ReadingTime,
@@ -96,6 +97,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
     facts.node_troubles = controllers.as_ref().map(|reading| reading.node_troubles.clone()).unwrap_or_default();
     facts.refused_peers = controllers.as_ref().map(|reading| reading.refused_peers.clone()).unwrap_or_default();
     facts.open_losses = controllers.as_ref().ok().and_then(|reading| reading.open_losses.clone());
+    facts.balance = controllers.as_ref().map(|reading| reading.balance.clone()).unwrap_or_default();
     gaps.extend(controllers.as_ref().err().cloned());
     let is_partial = gaps.iter().any(ClientError::lacks_permission);
     facts.gaps.extend(gaps.into_iter().filter(|gap| !gap.lacks_permission()).map(|gap| gap.message));
@@ -111,7 +113,7 @@ pub async fn execute(context: &Context, command: StatusArgs) -> Result<(), Clien
         healthy: findings.is_empty(),
         verdict: findings.iter().map(|one| one.verdict).fold(facts.safety().verdict(), HealthVerdict::max),
         data: facts.safety(),
-        notes: facts.notes(),
+        notes: facts.notes(context.clock()),
         brokers: facts.nodes.brokers_in(BrokerState::Responding).len(),
         controllers: facts.nodes.quorum.map(|quorum| quorum.voters - quorum.silent.len()),
         topics: facts.topics.map(|topics| topics.iter().filter(|topic| !topic.is_internal).count()),
@@ -167,6 +169,7 @@ async fn from_controllers(context: &Context) -> Result<ControllerReading, Client
         node_troubles,
         refused_peers: NodeTrouble::of_peers(&status.node_conditions),
         open_losses: status.open_losses,
+        balance: status.balance.map(|balance| balance.findings).unwrap_or_default(),
         backup_timestamp_ms: status.remote_backup_timestamp_ms,
         time: just_read(context),
     })

@@ -241,7 +241,7 @@ impl DeltaTracker {
             // The publication compares the images.
             Kind::RemoteClaim(_) | Kind::RemotePurge(_) | Kind::RemoteBackups(_) => {}
             Kind::Loss(_) => self.losses = true,
-            Kind::Cluster(_) | Kind::SecurityInUse(_) => {}
+            Kind::Cluster(_) | Kind::SecurityInUse(_) | Kind::BalanceHold(_) => {}
         }
     }
 

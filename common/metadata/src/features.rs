@@ -32,6 +32,8 @@ pub const REMOTE_RECORD_LEVEL: i16 = 3;
 pub const MIRROR_RECORD_LEVEL: i16 = REMOTE_RECORD_LEVEL;
 /// The level that adds the ledger of losses.
 pub const LOSS_RECORD_LEVEL: i16 = 4;
+/// The same level adds the balancer's holds, and the goals of its moves.
+pub const BALANCE_RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
 /// The highest level of records that this version reads.
 pub const RECORD_LEVEL: i16 = LOSS_RECORD_LEVEL;
 

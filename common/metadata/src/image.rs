@@ -5,8 +5,10 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use odradek_common::time::Timestamp;
 use odradek_common::{BrokerId, ControllerId, PartitionIndex, TopicId};
 
+use crate::balance::HoldSubject;
 use crate::deleted::KeptTopic;
 use crate::losses::LossLedger;
 use crate::mirrors::{Mirror, MirrorId};
@@ -43,6 +45,7 @@ pub struct Image {
     pub(crate) mirrors: OrdMap<MirrorId, Arc<Mirror>>,
     pub(crate) producer_id_floor: i64,
     pub(crate) losses: LossLedger,
+    pub(crate) balance_holds: OrdMap<HoldSubject, Timestamp>,
 }
 
 impl Default for Image {
@@ -65,6 +68,7 @@ impl Default for Image {
             mirrors: OrdMap::new(),
             producer_id_floor: 0,
             losses: LossLedger::default(),
+            balance_holds: OrdMap::new(),
         }
     }
 }

@@ -9,12 +9,13 @@
 //! [`bootstrap`] is the file that a taken-over cluster starts from. [`features`] lists the supported feature levels.
 //! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
 //! [`remote`] has the heads of tiered partitions, and [`mirrors`] what is copied from other clusters. [`losses`] is the
-//! ledger of lost records.
+//! ledger of lost records. [`plan`] plans moves of replicas, and [`balance`] has what is stored of the balancer.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
 
 pub mod acls;
+pub mod balance;
 pub mod batch;
 pub mod bootstrap;
 pub mod broker_copy;

@@ -1,17 +1,35 @@
-//! Plans reassignments with as few moves as possible, for added or removed brokers and changed replication factors.
+//! The planner of moves, for `reassign plan`, decommissions, new partitions and the balancer.
 //!
-//! 1. A replica stays if its broker may keep it, at its position in the list.
-//! 2. Missing replicas go to the broker with the fewest replicas, on a rack without another replica of the partition if possible.
-//! 3. Replicas move for balance only between brokers whose numbers differ by more than one.
-//! 4. Lists are reordered so that each broker is the preferred leader of about as many partitions. That moves no data.
+//! A plan is a series of steps, each of which moves one replica or changes one preferred leader. A step serves one [`Goal`] and harms
+//! none before it. Steps are taken until none is left, so a plan on its own result is empty. Any beginning of the series is an
+//! improvement too, and the balancer runs one such beginning after the other.
+//!
+//! - `usage`: what brokers report of their disks
+//! - `layout`: the cluster as it will be after the moves under way, and one step in it
+//! - `repair`: the steps for replicas, racks and room; `evenness`: those for bytes and spread
+//! - `findings`: what a plan leaves out or cannot reach
+
+mod evenness;
+mod findings;
+mod layout;
+mod repair;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use odradek_common::{ApiError, BrokerId, ErrorCode, TopicPartition};
+use odradek_common::{ApiError, BrokerId, ErrorCode, TopicIdPartition, TopicPartition};
 
-use crate::Image;
+pub use self::findings::{Finding, FindingKind, exposed_to_one_rack};
+pub use self::layout::Layout;
+use self::layout::{FirstMoves, SlotState};
+pub use self::usage::{BrokerUsage, DiskUsage, PlanFacts, ReplicaUsage, Usage};
+use crate::balance::Goal;
+use crate::{Image, Topic};
 
-/// The goal of a plan.
+/// The config of a topic that keeps its placement.
+const BALANCE_ENABLE: &str = "odradek.balance.enable";
+
+/// What an operator asks of a plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlanRequest {
     /// Empty: all topics.
@@ -22,12 +40,40 @@ pub struct PlanRequest {
     pub replication_factor: Option<usize>,
 }
 
+/// The limits of one round of the balancer.
+pub struct RoundRequest<'a> {
+    /// The goals for which moves may begin now.
+    pub goals: &'a [Goal],
+    /// The numbers of partitions that may begin: repairs, other copies, and changes of the preferred leader.
+    pub repairs_max: usize,
+    pub copies_max: usize,
+    pub reorders_max: usize,
+    /// The partitions that operators have reserved.
+    pub held: &'a BTreeMap<TopicIdPartition, Freedom>,
+    /// A topic's `min.insync.replicas`, also if it has fewer replicas.
+    pub min_in_sync: &'a dyn Fn(&Topic) -> usize,
+}
+
+/// The goals for which a partition may move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Freedom {
+    None,
+    /// Only [`Goal::Replicas`].
+    Repair,
+    Any,
+}
+
 /// The change of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PlannedMove {
+    pub at: TopicIdPartition,
     pub partition: TopicPartition,
     pub current: Vec<BrokerId>,
     pub target: Vec<BrokerId>,
+    /// The highest one that it serves.
+    pub goal: Goal,
+    /// The size of one replica, if a broker has reported it.
+    pub replica_bytes: Option<u64>,
 }
 
 impl PlannedMove {
@@ -35,125 +81,27 @@ impl PlannedMove {
     pub fn adding(&self) -> impl Iterator<Item = BrokerId> {
         self.target.iter().copied().filter(|id| !self.current.contains(id))
     }
-}
 
-#[derive(Clone, Debug, Default)]
-struct Load<'a> {
-    rack: Option<&'a str>,
-    replicas: usize,
-    /// The number of partitions with this broker as the preferred leader.
-    leaders: usize,
-}
-
-/// The replicas of each broker that may take more.
-#[derive(Clone, Debug)]
-pub struct Loads<'a>(BTreeMap<BrokerId, Load<'a>>);
-
-impl<'a> Loads<'a> {
-    /// Counts the replicas of the brokers that `may_take` more, as they will be after all running reassignments.
-    pub fn of(image: &'a Image, may_take: impl Fn(BrokerId) -> bool) -> Self {
-        let brokers = image.brokers().filter(|broker| may_take(broker.id));
-        let loads = brokers.map(|broker| (broker.id, Load { rack: broker.rack.as_deref(), ..Load::default() }));
-        let mut loads = Self(loads.collect());
-        for (_, _, partition) in image.partitions() {
-            loads.count(&partition.target_replicas(), 1);
-        }
-        loads
-    }
-
-    fn count(&mut self, replicas: &[BrokerId], change: isize) {
-        for (position, id) in replicas.iter().enumerate() {
-            if let Some(load) = self.0.get_mut(id) {
-                load.replicas = load.replicas.saturating_add_signed(change);
-                if position == 0 {
-                    load.leaders = load.leaders.saturating_add_signed(change);
-                }
-            }
-        }
-    }
-
-    /// Whether this broker shares its rack with any of `replicas`, except the one at `position`.
-    fn shares_rack(&self, id: BrokerId, replicas: &[BrokerId], position: usize) -> bool {
-        let rack = |id: &BrokerId| self.0.get(id).and_then(|load| load.rack);
-        let own = rack(&id);
-        own.is_some() && replicas.iter().enumerate().any(|(other, replica)| other != position && rack(replica) == own)
-    }
-
-    /// The best further broker for the replica at `position`; `None` when all are in `replicas`.
-    fn best(&self, replicas: &[BrokerId], position: usize) -> Option<BrokerId> {
-        let candidates = self.0.iter().filter(|(id, _)| !replicas.contains(id));
-        let cost = |id: BrokerId, load: &Load<'_>| {
-            let leaders = if position == 0 { load.leaders } else { 0 };
-            (self.shares_rack(id, replicas, position), load.replicas, leaders, id)
-        };
-        candidates.map(|(id, load)| cost(*id, load)).min().map(|(_, _, _, id)| id)
-    }
-
-    /// Replaces one replica of a partition, at the same position. `None` when every other broker has one already.
-    pub fn replace(&mut self, replicas: &[BrokerId], leaving: BrokerId) -> Option<Vec<BrokerId>> {
-        let position = replicas.iter().position(|id| *id == leaving)?;
-        let best = self.best(replicas, position)?;
-        let mut target = replicas.to_vec();
-        if let Some(slot) = target.get_mut(position) {
-            *slot = best;
-        }
-        self.count(replicas, -1);
-        self.count(&target, 1);
-        Some(target)
-    }
-
-    /// Fills the empty positions of a list.
-    fn fill(&mut self, slots: &[Option<BrokerId>]) -> Option<Vec<BrokerId>> {
-        let mut target: Vec<BrokerId> = slots.iter().map(|slot| slot.unwrap_or(BrokerId::NONE)).collect();
-        for position in 0..target.len() {
-            if target.get(position) == Some(&BrokerId::NONE) {
-                let best = self.best(&target, position)?;
-                if let Some(slot) = target.get_mut(position) {
-                    *slot = best;
-                }
-            }
-        }
-        self.count(&target, 1);
-        Some(target)
-    }
-
-    /// Moves replicas of the list to brokers with fewer replicas, where that improves the balance.
-    fn even_out(&mut self, target: &mut [BrokerId]) {
-        for position in 0..target.len() {
-            let Some(id) = target.get(position).copied() else { continue };
-            let Some(best) = self.best(target, position) else { continue };
-            let (Some(from), Some(to)) = (self.0.get(&id), self.0.get(&best)) else { continue };
-            let is_worse_rack = self.shares_rack(best, target, position) && !self.shares_rack(id, target, position);
-            if from.replicas > to.replicas + 1 && !is_worse_rack {
-                self.count(target, -1);
-                if let Some(slot) = target.get_mut(position) {
-                    *slot = best;
-                }
-                self.count(target, 1);
-            }
-        }
-    }
-
-    /// Puts the broker with the fewest leaders first, if that improves the balance.
-    fn even_leaders(&mut self, target: &mut [BrokerId]) {
-        let leaders = |id: &BrokerId| self.0.get(id).map_or(usize::MAX, |load| load.leaders);
-        let Some(first) = target.first().map(leaders) else { return };
-        let least = target.iter().enumerate().min_by_key(|(_, id)| leaders(id));
-        if let Some((position, id)) = least
-            && leaders(id).saturating_add(1) < first
-        {
-            self.count(target, -1);
-            target.swap(0, position);
-            self.count(target, 1);
-        }
+    /// `None` if unknown.
+    pub fn bytes_to_copy(&self) -> Option<u64> {
+        self.adding().map(|_| self.replica_bytes).sum()
     }
 }
 
-/// The plan, without the partitions that do not change. Changes nothing itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Plan {
+    /// By topic and index, without the partitions that do not change.
+    pub moves: Vec<PlannedMove>,
+    /// For the balancer: the beginning of the plan that may start now.
+    pub first: Vec<PlannedMove>,
+    pub findings: Vec<Finding>,
+}
+
+/// The plan for an operator. A broker that is down keeps its replicas, unless it is lost or the request leaves it out.
 ///
 /// # Errors
 /// UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED, INVALID_REPLICATION_FACTOR.
-pub fn plan(image: &Image, request: &PlanRequest) -> Result<Vec<PlannedMove>, ApiError> {
+pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<Plan, ApiError> {
     if let Some(unknown) = request.brokers.iter().find(|id| image.broker(**id).is_none()) {
         let message = format!("Broker {unknown} is not registered.");
         return Err(ApiError::new(ErrorCode::BrokerIdNotRegistered, message));
@@ -162,48 +110,103 @@ pub fn plan(image: &Image, request: &PlanRequest) -> Result<Vec<PlannedMove>, Ap
         let message = format!("There is no topic {unknown}.");
         return Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, message));
     }
-    let may_take = |id: BrokerId| {
-        if request.brokers.is_empty() {
-            image.broker(id).is_some_and(|broker| broker.is_active() && !broker.decommissioning)
-        } else {
-            request.brokers.contains(&id)
-        }
-    };
-    let mut loads = Loads::of(image, may_take);
+    let is_demand = !request.brokers.is_empty() || request.replication_factor.is_some();
     let names: BTreeSet<&str> = request.topics.iter().map(String::as_str).collect();
-    let topics = image.topics_by_name().filter(|topic| names.is_empty() || names.contains(&*topic.name));
-    let mut moves = Vec::new();
-    for topic in topics {
-        for (index, partition) in topic.partitions() {
-            let current = partition.target_replicas();
-            let wanted = request.replication_factor.unwrap_or(current.len());
-            if wanted == 0 || wanted > loads.0.len() {
-                let message = format!(
-                    "{}-{index} is to have {wanted} replica(s), and {} broker(s) may take them.",
-                    topic.name,
-                    loads.0.len()
-                );
-                return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
+    let mut layout = Layout::for_operator(image, facts, &request.brokers, is_demand);
+    for span in 0..layout.topics.len() {
+        let topic = layout.topics[span].topic;
+        let freedom = if names.is_empty() {
+            freedom_of(topic, image)
+        } else if names.contains(&*topic.name) {
+            Freedom::Any
+        } else {
+            Freedom::None
+        };
+        for part in layout.topics[span].parts.clone() {
+            layout.parts[part].freedom = freedom;
+            if let Some(wanted) = request.replication_factor
+                && freedom != Freedom::None
+            {
+                check_factor(&layout, part, wanted, wanted > 0 && wanted <= layout.nodes.len())?;
+                layout.resize(part, wanted);
             }
-            loads.count(&current, -1);
-            let mut slots: Vec<Option<BrokerId>> =
-                current.iter().map(|id| Some(*id).filter(|id| loads.0.contains_key(id))).collect();
-            // To remove replicas, empty positions are dropped first, then the last ones.
-            while slots.len() > wanted {
-                let gone = slots.iter().rposition(Option::is_none).unwrap_or(slots.len() - 1);
-                slots.remove(gone);
-            }
-            slots.resize(wanted, None);
-            let target = loads.fill(&slots).expect("there are as many brokers as replicas");
-            moves.push(PlannedMove {
-                partition: TopicPartition::new(&*topic.name, index.0),
-                current: current.to_vec(),
-                target,
-            });
         }
     }
-    moves.iter_mut().for_each(|planned| loads.even_out(&mut planned.target));
-    moves.iter_mut().for_each(|planned| loads.even_leaders(&mut planned.target));
-    moves.retain(|planned| planned.target != planned.current);
-    Ok(moves)
+    layout.run(&Goal::ALL);
+    for (index, part) in layout.parts.iter().enumerate().filter(|(_, part)| part.freedom != Freedom::None) {
+        let is_whole = part.slots.iter().all(|slot| slot.state != SlotState::Lost);
+        check_factor(&layout, index, part.slots.len(), is_whole || !is_demand)?;
+    }
+    let mut findings = layout.findings();
+    findings.extend(layout.absent_brokers());
+    Ok(Plan { moves: layout.moves(), first: Vec::new(), findings })
+}
+
+/// The plan of one round of the balancer.
+pub fn plan_round(image: &Image, facts: &PlanFacts, request: &RoundRequest<'_>) -> Plan {
+    let mut layout = Layout::of(image, facts);
+    for span in &mut layout.topics {
+        span.min_in_sync = (request.min_in_sync)(span.topic);
+        let of_topic = freedom_of(span.topic, image);
+        for part in &mut layout.parts[span.parts.clone()] {
+            // A new replica would raise the number that `acks=all` waits for, and stop producers until it is in sync.
+            let would_block = part.slots.len() < span.min_in_sync;
+            let of_part = if part.size.is_none() || would_block { Freedom::Repair } else { Freedom::Any };
+            part.freedom = request.held.get(&part.at).map_or(of_part, |held| of_part.min(*held)).min(of_topic);
+        }
+    }
+    layout.first = FirstMoves::up_to(request.repairs_max, request.copies_max, request.reorders_max);
+    layout.run(request.goals);
+    Plan { moves: layout.moves(), findings: layout.findings(), first: layout.first.moves }
+}
+
+fn freedom_of(topic: &Topic, image: &Image) -> Freedom {
+    let value = image.topic_config(&topic.name, BALANCE_ENABLE);
+    if value.is_some_and(|value| value.trim().eq_ignore_ascii_case("false")) { Freedom::Repair } else { Freedom::Any }
+}
+
+fn check_factor(layout: &Layout<'_>, part: usize, wanted: usize, is_possible: bool) -> Result<(), ApiError> {
+    if is_possible {
+        return Ok(());
+    }
+    let TopicPartition { topic, partition } = layout.name_of(part);
+    let takers = layout.nodes.iter().filter(|node| node.may_take).count();
+    let message = format!("{topic}-{partition} is to have {wanted} replica(s), and {takers} broker(s) may take them.");
+    Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message))
+}
+
+impl Layout<'_> {
+    /// Takes the steps for `goals` that leave the moves under way alone, and then all others.
+    fn run(&mut self, goals: &[Goal]) {
+        self.weigh();
+        self.improve(goals);
+        self.first.close();
+        if goals.len() < Goal::ALL.len() || self.parts.iter().any(|part| part.is_busy) {
+            self.parts.iter_mut().for_each(|part| part.is_busy = false);
+            self.improve(&Goal::ALL);
+        }
+    }
+
+    /// A step for a lower goal may free the room that a higher one has waited for, so all are tried again after it.
+    fn improve(&mut self, goals: &[Goal]) {
+        loop {
+            let before = self.steps;
+            for goal in goals {
+                match goal {
+                    Goal::Replicas => self.replace_lost(),
+                    Goal::Racks => self.spread_over_racks(),
+                    Goal::Room => self.relieve_disks(),
+                    Goal::Bytes => self.even_out(),
+                    // Its moves of replicas are part of `even_out`, where they serve both goals.
+                    Goal::Spread => {}
+                }
+            }
+            if self.steps == before {
+                break;
+            }
+        }
+        if goals.contains(&Goal::Spread) {
+            self.even_leaders();
+        }
+    }
 }

@@ -3,6 +3,7 @@
 use odradek_common::{PartitionIndex, TopicId};
 use odradek_proto::metadata::{self as proto, Record, record::Kind};
 
+use crate::balance::Goal;
 use crate::deleted::restoration_records;
 use crate::losses::Loss;
 use crate::remote::head_record;
@@ -53,6 +54,7 @@ impl Image {
             .chain(producer_ids)
             .chain(self.security.to_records())
             .chain(self.losses.all().map(Loss::record))
+            .chain(self.balance_holds().map(|(subject, until)| subject.record(until)))
             .map(|kind| Record { kind: Some(kind) })
     }
 }
@@ -101,6 +103,7 @@ pub fn partition_record(
         partition_epoch: registration.partition_epoch.0,
         elr: ids(&registration.elr),
         last_known_elr: ids(&registration.last_known_elr),
+        balance_goal: Goal::number(registration.balance_goal),
     }
 }
 

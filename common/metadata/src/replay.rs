@@ -13,6 +13,7 @@ use odradek_common::{
 use odradek_proto::metadata::{self as proto, Batch, Record, record::Kind};
 use smallvec::SmallVec;
 
+use crate::balance::Goal;
 use crate::remote::RemoteHeadError;
 use crate::types::{
     BrokerPast, BrokerRegistration, ConfigResource, ControllerRegistration, Endpoint, FeatureRange,
@@ -120,6 +121,7 @@ impl Image {
             Kind::MirroredTopic(record) => self.replay_mirrored_topic(record)?,
             Kind::ProducerIdFloor(record) => self.replay_producer_id_floor(record),
             Kind::Loss(record) => self.losses.replay(record)?,
+            Kind::BalanceHold(record) => self.replay_balance_hold(record)?,
         }
         assert_eq!(self.topics.len(), self.topics_by_name.len(), "each topic has one name");
         self.offset = offset;
@@ -196,6 +198,7 @@ impl Image {
             last_known_elr: replicas(&record.last_known_elr),
             removing: replicas(&record.removing_replicas),
             adding: replicas(&record.adding_replicas),
+            balance_goal: goal_of(record.balance_goal, !record.adding_replicas.is_empty()),
             leader: BrokerId(record.leader),
             leader_recovery_state: recovery_state(record.leader_recovery_state)?,
             leader_epoch: LeaderEpoch(record.leader_epoch),
@@ -366,13 +369,16 @@ impl PartitionRegistration {
                 new_replicas.iter().map(directory).collect()
             }
         };
+        let adding = pick(&change.adding_replicas, &self.adding);
+        let goal = change.balance_goal.unwrap_or(Goal::number(self.balance_goal));
         Ok(Self {
+            balance_goal: goal_of(goal, !adding.is_empty()),
             directories: new_directories,
             isr: pick(&change.isr, &self.isr),
             elr: pick(&change.elr, &self.elr),
             last_known_elr: pick(&change.last_known_elr, &self.last_known_elr),
             removing: pick(&change.removing_replicas, &self.removing),
-            adding: pick(&change.adding_replicas, &self.adding),
+            adding,
             replicas: new_replicas,
             leader: change.leader.map_or(self.leader, BrokerId),
             leader_recovery_state: match change.leader_recovery_state {
@@ -384,6 +390,11 @@ impl PartitionRegistration {
             remote: self.remote.clone(),
         })
     }
+}
+
+/// A move of the balancer that adds no replica completes at once.
+fn goal_of(number: u32, is_adding: bool) -> Option<Goal> {
+    if is_adding { Goal::of_number(number) } else { None }
 }
 
 fn replicas(ids: &[i32]) -> Replicas {

@@ -11,6 +11,7 @@ use odradek_common::{BrokerEpoch, BrokerId, ControllerId, LeaderEpoch, Partition
 use odradek_proto::metadata as proto;
 use smallvec::SmallVec;
 
+use crate::balance::Goal;
 use crate::mirrors::MirroredTopic;
 
 /// Ordered replicas. The first one is the preferred leader.
@@ -76,6 +77,8 @@ pub struct PartitionRegistration {
     pub last_known_elr: Replicas,
     pub removing: Replicas,
     pub adding: Replicas,
+    /// Set if the reassignment is the balancer's. Invariant: `None` without a reassignment.
+    pub balance_goal: Option<Goal>,
     /// [`BrokerId::NONE`]: no leader.
     pub leader: BrokerId,
     pub leader_recovery_state: LeaderRecoveryState,

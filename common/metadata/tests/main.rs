@@ -6,6 +6,8 @@ mod broker_copy;
 mod generator;
 #[path = "main/mirrors.rs"]
 mod mirrors;
+#[path = "main/plan.rs"]
+mod plan;
 #[path = "main/properties.rs"]
 mod properties;
 #[path = "main/remote.rs"]

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::balance::BalanceConfig;
 use super::dynamic::DynamicConfigs;
 use super::group::GroupLimits;
 use super::ignored::IgnoredConfig;
@@ -53,6 +54,9 @@ pub struct BrokerConfig {
     pub voters: Vec<Voter>,
     /// `log.dirs`, or `log.dir`. Never empty, no path twice.
     pub log_dirs: Vec<PathBuf>,
+    /// `cordoned.log.dirs`. Each is spelt as in `log_dirs`.
+    pub cordoned_dirs: Vec<PathBuf>,
+    pub balance: BalanceConfig,
     /// `odradek.metrics.listener`: where metrics are served over HTTP, if anywhere.
     pub metrics_listener: Option<HostPort>,
     pub metrics: MetricsConfig,
@@ -139,6 +143,8 @@ impl BrokerConfig {
             controllers: controllers(&mut reader, &voters),
             voters: voters.clone(),
             store: store_settings(&mut reader, &log_dirs),
+            cordoned_dirs: cordoned_dirs(&mut reader, &log_dirs),
+            balance: BalanceConfig::read(&mut reader),
             log_dirs,
             metrics_listener: metrics_listener(&mut reader),
             metrics: MetricsConfig::read(&mut reader),
@@ -217,6 +223,7 @@ impl BrokerConfig {
         "controller.listener.names",
         "controller.quorum.bootstrap.servers",
         "controller.quorum.voters",
+        "cordoned.log.dirs",
         "inter.broker.listener.name",
         "listener.security.protocol.map",
         "listeners",
@@ -238,6 +245,25 @@ fn network(reader: &mut ConfigReader<'_>) -> NetworkConfig {
     // 0 means no limit, as -1 does.
     let queued_request_bytes_max = config.queued_request_bytes_max.filter(|bytes| *bytes > 0);
     NetworkConfig { queued_request_bytes_max, ..config }
+}
+
+fn cordoned_dirs(reader: &mut ConfigReader<'_>, log_dirs: &[PathBuf]) -> Vec<PathBuf> {
+    let name = "cordoned.log.dirs";
+    let named: Vec<String> = reader.value(name);
+    if named == ["*"] {
+        return log_dirs.to_vec();
+    }
+    let mut cordoned = Vec::new();
+    for path in named.into_iter().map(PathBuf::from) {
+        // DescribeLogDirs shows a relative directory with its absolute path.
+        match log_dirs.iter().find(|dir| **dir == path || std::path::absolute(dir).is_ok_and(|dir| dir == path)) {
+            Some(dir) => cordoned.push(dir.clone()),
+            None => {
+                reader.refuse(name, format!("{} is none of log.dirs; name some of those, or only *", path.display()))
+            }
+        }
+    }
+    cordoned
 }
 
 fn number_if_set(reader: &ConfigReader<'_>, name: &str) -> Option<u32> {

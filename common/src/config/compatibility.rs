@@ -40,7 +40,7 @@ fn table(title: &str, definitions: &[ConfigDefinition], support: fn(&str) -> Sup
 
 fn own_configs() -> String {
     let mut text = String::from("\n| config | default | effect |\n| --- | --- | --- |\n");
-    for definition in broker_definitions().iter().chain(group_definitions()) {
+    for definition in broker_definitions().iter().chain(topic_definitions()).chain(group_definitions()) {
         let Some(about) = definition.about else { continue };
         let default = definition.default.filter(|default| !default.is_empty());
         let default = default.map_or_else(String::new, |default| format!("`{default}`"));
@@ -98,6 +98,7 @@ fn all_configs_listed_as_honoured_are_read() {
         ControllerConfig::NAMES,
         QuorumConfig::NAMES,
         BrokersConfig::NAMES,
+        BalanceConfig::NAMES,
         SecurityConfig::NAMES,
         TokenSettings::NAMES,
         QuotaSettings::NAMES,

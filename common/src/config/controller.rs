@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::balance::BalanceConfig;
 use super::group::GroupLimits;
 use super::listener::{self, HostPort, Listener, Voter};
 use super::logging::LoggingConfig;
@@ -45,6 +46,7 @@ pub struct ControllerConfig {
     pub logging: LoggingConfig,
     pub quorum: QuorumConfig,
     pub brokers: BrokersConfig,
+    pub balance: BalanceConfig,
     pub topic_creation: TopicCreationConfig,
     /// Values for configs that a topic does not set, such as `min.insync.replicas`.
     pub topics: TopicDefaults,
@@ -148,6 +150,7 @@ impl ControllerConfig {
         if reader.get("odradek.fence.silent.min.ms").is_some() && reader.get("odradek.fence.witnessed.ms").is_none() {
             brokers.witnessed_delay = brokers.witnessed_delay.max(brokers.silence_min);
         }
+        let balance = BalanceConfig::read(&mut reader);
         let topic_creation = TopicCreationConfig::read(&mut reader);
         let topics = TopicDefaults::read(&mut reader);
         let groups = GroupLimits::read(&reader);
@@ -176,6 +179,7 @@ impl ControllerConfig {
             logging,
             quorum,
             brokers,
+            balance,
             topic_creation,
             topics,
             groups,

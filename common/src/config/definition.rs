@@ -325,8 +325,10 @@ fn parse(json: &'static str, mut more: Vec<ConfigDefinition>) -> Vec<ConfigDefin
 
 static BROKER: LazyLock<Vec<ConfigDefinition>> =
     LazyLock::new(|| parse(include_str!("../../schema/broker-configs-4.4.0.json"), own::CONFIGS.to_vec()));
-static TOPIC: LazyLock<Vec<ConfigDefinition>> =
-    LazyLock::new(|| parse(include_str!("../../schema/topic-configs-4.4.0.json"), vec![INTERNAL_SEGMENT_BYTES]));
+static TOPIC: LazyLock<Vec<ConfigDefinition>> = LazyLock::new(|| {
+    let own = [&[INTERNAL_SEGMENT_BYTES][..], own::TOPIC_CONFIGS].concat();
+    parse(include_str!("../../schema/topic-configs-4.4.0.json"), own)
+});
 static GROUP: LazyLock<Vec<ConfigDefinition>> =
     LazyLock::new(|| parse(include_str!("../../schema/group-configs-4.4.0.json"), own::GROUP_CONFIGS.to_vec()));
 

@@ -363,7 +363,7 @@ mod tests {
             ("log.segment.bytes", "5", false, "log.segment.bytes: Value must be at least 1048576"),
             ("leader.replication.throttled.rate", "-1", true, "Value must be at least 0"),
             ("log.retention.ms", "0", true, "must be unlimited (-1)"),
-            ("cordoned.log.dirs", "/x", false, "cannot be cordoned"),
+            ("cordoned.log.dirs", "/x", true, "broker id must be specified: [cordoned.log.dirs]"),
             ("max.connections.per.ip.overrides", "10.0.0.7", true, "10.0.0.7 is not of the form host:connections"),
         ] {
             let problem = check_dynamic([(name, value)], is_cluster).expect_err(name).to_string();

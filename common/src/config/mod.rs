@@ -10,6 +10,7 @@
 
 #![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
 
+mod balance;
 mod broker;
 mod client_metrics;
 mod controller;
@@ -44,6 +45,7 @@ mod warnings;
 #[cfg(test)]
 mod compatibility;
 
+pub use balance::{BalanceConfig, BalanceMode};
 pub use broker::BrokerConfig;
 pub use client_metrics::{ClientMatch, client_matches};
 pub use controller::{BrokersConfig, ControllerConfig, QuorumConfig};

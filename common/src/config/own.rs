@@ -29,6 +29,50 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "How many files of the audit trail are kept, the current one included. The oldest is deleted first.",
     ),
     own(
+        "odradek.balance.absence.ms",
+        ConfigType::Long,
+        "1800000",
+        "[1000,...]",
+        "The silence of a broker after which the balancer replaces its replicas.",
+    ),
+    own(
+        "odradek.balance.bytes.per.second",
+        ConfigType::Long,
+        "52428800",
+        "[1024,...]",
+        "The rate at which each broker sends and fetches for the balancer's moves, on top of what their partitions receive. \
+         The brokers read it.",
+    ),
+    own(
+        "odradek.balance.disk.percent",
+        ConfigType::Int,
+        "80",
+        "[1,...,100]",
+        "The used share of a disk above which plans and the balancer move replicas away, and add none.",
+    ),
+    own(
+        "odradek.balance.floor.bytes",
+        ConfigType::Long,
+        "1073741824",
+        "[0,...]",
+        "Brokers whose replicas differ by fewer bytes count as equally full.",
+    ),
+    own(
+        "odradek.balance.mode",
+        ConfigType::String,
+        "advise",
+        "[off, advise, repair, full]",
+        "What the balancer does: advise only shows moves, repair acts on lost replicas, racks and full disks, and full also \
+         evens the brokers out. The controllers read it from their file, or from the dynamic configs of all brokers.",
+    ),
+    own(
+        "odradek.balance.settle.ms",
+        ConfigType::Long,
+        "600000",
+        "[0,...]",
+        "How long all brokers must have served before the balancer moves replicas for racks or for evenness.",
+    ),
+    own(
         "odradek.clock.doubt.ms",
         ConfigType::Long,
         "86400000",
@@ -485,6 +529,15 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
          issuers. Changed files apply within seconds, and end the connections of revoked certificates.",
     ),
 ];
+
+/// The configs of topics, by name.
+pub(super) const TOPIC_CONFIGS: &[ConfigDefinition] = &[own(
+    "odradek.balance.enable",
+    ConfigType::Boolean,
+    "true",
+    "",
+    "Whether the balancer may move the replicas of a topic. With false, it only replaces lost ones.",
+)];
 
 /// The configs of groups, by name.
 pub(super) const GROUP_CONFIGS: &[ConfigDefinition] = &[

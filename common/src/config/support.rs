@@ -66,7 +66,7 @@ const BROKER: &[SupportRow] = &[
     ("log.dir", Honoured, ""),
     ("log.dirs", Honoured, "The directories that hold the logs."),
     ("metadata.log.dir", Honoured, ""),
-    ("cordoned.log.dirs", Refused("log directories cannot be cordoned yet"), ""),
+    ("cordoned.log.dirs", Honoured, "Those of log.dirs that take no new replicas; * stands for all."),
     // The quorum.
     ("controller.quorum.voters", Honoured, "The controllers, as ID@HOST:PORT. They form a new quorum."),
     ("controller.quorum.bootstrap.servers", Honoured, ""),
@@ -282,6 +282,7 @@ const BROKER: &[SupportRow] = &[
 ];
 
 const TOPIC: &[SupportRow] = &[
+    ("odradek.*", Honoured, ""),
     ("preallocate", Honoured, "Whether a new segment gets its whole size on disk."),
     (
         "local.retention.bytes",

@@ -138,6 +138,7 @@ macro_rules! topic_config {
 }
 
 topic_config! {
+    balance_enable: bool = "odradek.balance.enable",
     /// Items `compact` and `delete`.
     cleanup_policy: CleanupPolicy = "cleanup.policy",
     compression: CompressionType = "compression.type",

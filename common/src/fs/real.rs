@@ -163,6 +163,8 @@ impl Fs for RealFs {
         Ok(DiskSpace {
             total: stat.f_blocks * stat.f_frsize,
             available: stat.f_bavail * stat.f_frsize,
+            reserved: stat.f_bfree.saturating_sub(stat.f_bavail) * stat.f_frsize,
+            device: std::os::unix::fs::MetadataExt::dev(&std::fs::metadata(path)?),
             inodes_total: stat.f_files,
             inodes_available: stat.f_favail,
         })

@@ -57,7 +57,7 @@ pub const OFFSET_COPIED_FROM: u32 = 10_011;
 /// In DescribeQuorum. The response has the ids of the brokers whose metadata belongs to another history than the controllers'.
 pub const DIVERGED_BROKERS: u32 = 10_030;
 /// In DescribeQuorum. The response has an `odradek.admin.v2.QuorumStatusResponse` with only `node_conditions`,
-/// `open_losses` and `remote_backup_timestamp_ms`.
+/// `open_losses`, `balance` and `remote_backup_timestamp_ms`.
 pub const NODE_CONDITIONS: u32 = 10_031;
 /// In a partition of ListOffsets: share groups with their start offsets, as [`share_delays_field`] writes them. The response has two
 /// numbers for each: the records that are known not to be due yet, or -1 for a group without delays; and the due time of its first

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use odradek_common::api_error::ApiError;
 use odradek_common::config::{
-    ClientMatch, ConfigType, check_dynamic, check_value_size, client_matches, client_metrics_definitions,
-    dynamic_definition, edit_list, topic_definition,
+    BalanceConfig, ClientMatch, ConfigType, check_dynamic, check_value_size, client_matches,
+    client_metrics_definitions, dynamic_definition, edit_list, topic_definition,
 };
 use odradek_common::pattern::{JavaPattern, PatternError};
 use odradek_common::{BrokerId, ControllerId, ErrorCode};
@@ -184,6 +184,7 @@ impl Decider {
             }
             ResourceType::Broker => {
                 check_broker_resource(&resource.name)?;
+                check_balance_of_broker(resource, set.clone().map(|(name, _)| name))?;
                 check_dynamic(set, resource.name.is_empty())
                     .map_err(|problem| ApiError::new(ErrorCode::InvalidRequest, problem.to_string()))?;
                 check_min_insync_of_brokers(&draft.image, resource, &wanted)?;
@@ -286,6 +287,16 @@ fn check_broker_resource(name: &str) -> Result<(), ApiError> {
         Err(_) => "Unable to parse broker name as a base 10 number.",
     };
     Err(ApiError::new(ErrorCode::InvalidRequest, problem))
+}
+
+fn check_balance_of_broker<'a>(
+    resource: &ConfigResource,
+    mut names: impl Iterator<Item = &'a str>,
+) -> Result<(), ApiError> {
+    match names.find(|name| !resource.name.is_empty() && BalanceConfig::is_of_controllers(name)) {
+        Some(name) => Err(invalid_config(format!("{name} holds for the whole cluster. Set it for all brokers."))),
+        None => Ok(()),
+    }
 }
 
 /// With eligible leader replicas all nodes must use the same `min.insync.replicas`. The cluster-wide config is therefore always

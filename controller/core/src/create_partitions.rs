@@ -114,9 +114,9 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
     if draft.records.len() + additional as usize > RECORDS_PER_REQUEST_MAX {
         return Err(too_large());
     }
-    let replication_factor = topic.partition(PartitionIndex(0)).map_or(1, |first| first.replicas.len());
+    let replication_factor = topic.partition(PartitionIndex(0)).map_or(1, |first| first.target_replicas().len());
     let partitions = match &wanted.assignments {
-        None => place(&draft.image, additional, replication_factor as i16, context)?,
+        None => place(draft, additional, replication_factor as i16, context)?,
         Some(assignments) if assignments.len() != additional as usize => {
             let message = format!(
                 "Attempted to add {additional} additional partition(s), but only {} assignment(s) were specified.",
@@ -128,6 +128,7 @@ fn new_partitions(draft: &Draft, context: &mut Context<'_>, wanted: &NewPartitio
             let numbered = assignments.iter().enumerate();
             let partitions = numbered.map(|(position, brokers)| {
                 check_assignment(&draft.image, brokers, Some(replication_factor))?;
+                draft.check_cordons(brokers.iter())?;
                 manual_partition(&draft.image, PartitionIndex(existing + position as i32), brokers)
             });
             partitions.collect::<Result<Vec<_>, ApiError>>()?

@@ -12,13 +12,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use odradek_common::api_error::ApiError;
+use odradek_common::config::BalanceConfig;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition};
 use odradek_metadata::Image;
+use odradek_metadata::balance::Goal;
+use odradek_metadata::plan::Usage;
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
 
 use crate::access::Access;
+use crate::balance::BalanceState;
 use crate::elections::UNCLEAN_ELECTION_INTERVAL;
 use crate::liveness::{FenceReason, Liveness};
 use crate::losses::{IntactReplicas, LogEnds};
@@ -135,6 +139,15 @@ pub enum Event {
     BrokerDecommissioned {
         broker: BrokerId,
     },
+    /// The balancer has begun to move partitions.
+    MovesBegun {
+        goal: Goal,
+        partitions: usize,
+    },
+    /// The balancer has taken new replicas back: their brokers are gone or full, or the lost replicas have returned.
+    MovesWithdrawn {
+        partitions: usize,
+    },
     /// This controller was suspended for this time, which does not count as silence of the brokers.
     ControllerStalled {
         millis: u64,
@@ -182,6 +195,13 @@ impl fmt::Display for Event {
             Self::BrokerDecommissioned { broker } => {
                 write!(f, "broker {broker} is decommissioned: it holds no replica any more and is unregistered")
             }
+            Self::MovesBegun { goal, partitions } => {
+                write!(f, "the balancer moves {partitions} partition(s) {}", goal.purpose())
+            }
+            Self::MovesWithdrawn { partitions } => write!(
+                f,
+                "the balancer takes {partitions} move(s) back: their targets are gone or full, or the lost replicas have returned"
+            ),
             Self::ControllerStalled { millis } => {
                 write!(f, "this controller did not run for {millis} ms; no broker is fenced for that time")
             }
@@ -211,6 +231,7 @@ pub struct Decider {
     pub(crate) token_index: TokenIndex,
     pub(crate) token_check_due: Instant,
     pub(crate) kept_expiry: KeptTopicExpiry,
+    pub(crate) balancer: BalanceState,
 }
 
 impl Decider {
@@ -226,6 +247,7 @@ impl Decider {
             token_index: TokenIndex::default(),
             token_check_due: now,
             kept_expiry: KeptTopicExpiry::default(),
+            balancer: BalanceState::new(now),
             settings,
             replicas: ReplicaIndex::of(&image),
             overlay: image,
@@ -283,6 +305,7 @@ impl Decider {
             voter_levels: self.voter_levels.clone(),
             token_index: TokenIndex::default(),
             kept_expiry: KeptTopicExpiry::default(),
+            balancer: self.balancer.clone(),
             ..*self
         };
         self.answer(decide(&mut copy).response)
@@ -299,6 +322,8 @@ impl Decider {
             intact: self.intact.clone(),
             confirms_loss: false,
             full: self.full.clone(),
+            usage: self.balancer.reports.usage.clone(),
+            balance: self.settings.balance.clone(),
         }
     }
 
@@ -350,6 +375,9 @@ pub(crate) struct Draft {
     pub(crate) confirms_loss: bool,
     /// The directories without room.
     pub(crate) full: FullDirectories,
+    pub(crate) usage: Usage,
+    /// Without the dynamic configs.
+    pub(crate) balance: BalanceConfig,
 }
 
 impl Draft {

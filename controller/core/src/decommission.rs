@@ -10,8 +10,8 @@ use std::time::Duration;
 use odradek_common::api_error::ApiError;
 use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::Instant;
-use odradek_common::{BrokerId, ErrorCode, TopicPartition};
-use odradek_metadata::plan::Loads;
+use odradek_common::{BrokerId, ErrorCode, TopicIdPartition, TopicPartition};
+use odradek_metadata::plan::Layout;
 use odradek_metadata::proto::{self, record::Kind};
 use odradek_metadata::{BrokerRegistration, Image, PartitionRegistration};
 
@@ -60,11 +60,6 @@ pub fn progress(image: &Image, id: BrokerId) -> Result<DecommissionProgress, Api
         is_offline: !partition.has_leader(),
     });
     Ok(DecommissionProgress { is_decommissioning: broker.decommissioning, left: left.collect() })
-}
-
-/// The brokers that can take replicas.
-fn targets(image: &Image) -> Loads<'_> {
-    Loads::of(image, |id| image.broker(id).is_some_and(|broker| broker.is_active() && !broker.decommissioning))
 }
 
 impl Decider {
@@ -149,7 +144,7 @@ impl Decider {
     }
 
     /// Whether the broker is not expected back soon.
-    fn is_gone(&self, image: &Image, id: BrokerId, now: Instant) -> bool {
+    pub(crate) fn is_gone(&self, image: &Image, id: BrokerId, now: Instant) -> bool {
         let Some(broker) = image.broker(id) else { return true };
         let is_silent = self.liveness.silence(id, now) >= TARGET_SILENCE_MAX;
         broker.fenced && (broker.fenced_by_operator || is_silent) && !active(Bug::DeadTargetAwaited)
@@ -173,10 +168,12 @@ fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
         let message = format!("Broker {id} cannot be decommissioned: no other broker serves.");
         return Err(ApiError::new(ErrorCode::InvalidRequest, message));
     }
-    let mut loads = targets(image);
+    let facts = draft.plan_facts();
+    let mut layout = Layout::for_decommission(image, &facts);
     for (topic, index, partition) in draft.held(id) {
         let target = partition.target_replicas();
-        if target.contains(&id) && loads.replace(&target, id).is_none() {
+        let at = TopicIdPartition { topic_id: topic.id, partition: index };
+        if target.contains(&id) && layout.replace(at, id).is_none() {
             let message = format!(
                 "Broker {id} cannot be decommissioned: {}-{index} has {} replicas, and no further broker could take one. \
                  Add a broker, or lower the replication factor.",
@@ -204,19 +201,21 @@ impl Draft {
             return;
         }
         let image = self.image.clone();
-        let mut loads = targets(&image);
+        let facts = self.plan_facts();
+        let mut layout = Layout::for_decommission(&image, &facts);
         for moving in
             self.replicas.held(&image, leaving).filter(|(_, _, partition)| partition.removing.contains(&leaving))
         {
             let (topic, index, partition) = moving;
             let before = partition.target_replicas();
             let awaited = awaited(moving);
+            let at = TopicIdPartition { topic_id: topic.id, partition: index };
             let target = gone
                 .iter()
                 .filter(|id| awaited.contains(id))
-                .fold(before.to_vec(), |target, id| loads.replace(&target, *id).unwrap_or(target));
+                .fold(before.to_vec(), |target, id| layout.replace(at, *id).unwrap_or(target));
             if target != before.as_slice() {
-                self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, settings);
+                self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, None, settings);
             }
         }
     }
@@ -230,15 +229,16 @@ impl Draft {
         let is_copying = |partition: &PartitionRegistration| partition.has_leader() && partition.removing.contains(&id);
         let copying = self.held(id).filter(|(_, _, partition)| is_copying(partition)).count();
         let mut room = MOVES_AT_ONCE.saturating_sub(copying);
-        let mut loads = None;
+        let facts = self.plan_facts();
+        let mut layout = None;
         let staying = self.replicas.held(&image, id).filter(|(_, _, partition)| !partition.removing.contains(&id));
         for (topic, index, partition) in staying {
             if room == 0 && partition.has_leader() || self.records.len() >= RECORDS_PER_REQUEST_MAX {
                 continue;
             }
-            if let Some(target) = loads.get_or_insert_with(|| targets(&image)).replace(&partition.target_replicas(), id)
-            {
-                self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, settings);
+            let layout = layout.get_or_insert_with(|| Layout::for_decommission(&image, &facts));
+            if let Some(target) = layout.replace(TopicIdPartition { topic_id: topic.id, partition: index }, id) {
+                self.reassign(&TopicPartition::new(&*topic.name, index.0), &target, None, settings);
                 room -= usize::from(partition.has_leader());
             }
         }

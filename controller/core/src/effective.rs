@@ -28,22 +28,27 @@ impl TopicSettings {
     }
 
     pub fn of(topic: &Topic, image: &Image, settings: &Settings) -> Self {
-        let lookup = |name| {
-            // Both names are the same for topics and for brokers.
-            let fits = |value: &&str| validate_topic_config(name, value).is_ok();
-            let own = image.topic_config(&topic.name, name).filter(fits);
-            let dynamic = own.or_else(|| image.config(&ConfigResource::cluster(), name).filter(fits));
-            dynamic.or_else(|| settings.topics.get(name).map(|(value, _)| value))
-        };
-        let min_insync = lookup(MIN_INSYNC_REPLICAS).and_then(|value| value.trim().parse::<i64>().ok()).unwrap_or(1);
         let replicas = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.replicas.len());
         Self {
-            min_insync_replicas: usize::try_from(min_insync).unwrap_or(1).clamp(1, replicas.max(1)),
-            unclean_leader_election: lookup(UNCLEAN_LEADER_ELECTION_ENABLE)
+            min_insync_replicas: configured_min_insync(topic, image, settings).clamp(1, replicas.max(1)),
+            unclean_leader_election: lookup(topic, UNCLEAN_LEADER_ELECTION_ENABLE, image, settings)
                 .is_some_and(|value| value.trim().eq_ignore_ascii_case("true")),
             elr_enabled: image.feature_level(ELIGIBLE_LEADER_REPLICAS) >= 1,
         }
     }
+}
+
+/// A topic's `min.insync.replicas`, also if it has fewer replicas.
+pub(crate) fn configured_min_insync(topic: &Topic, image: &Image, settings: &Settings) -> usize {
+    lookup(topic, MIN_INSYNC_REPLICAS, image, settings).and_then(|value| value.trim().parse().ok()).unwrap_or(1)
+}
+
+/// The value of a config that has the same name for topics and for brokers.
+fn lookup<'a>(topic: &Topic, name: &'static str, image: &'a Image, settings: &'a Settings) -> Option<&'a str> {
+    let fits = |value: &&str| validate_topic_config(name, value).is_ok();
+    let own = image.topic_config(&topic.name, name).filter(fits);
+    let dynamic = own.or_else(|| image.config(&ConfigResource::cluster(), name).filter(fits));
+    dynamic.or_else(|| settings.topics.get(name).map(|(value, _)| value))
 }
 
 /// The settings of the last topic, for a decision that changes many partitions and no config.

@@ -10,6 +10,7 @@
 //! - [`brokers`], [`heartbeat`], [`alter_partition`], [`directories`], [`losses`], [`producer_ids`], [`remote`]: requests of brokers
 //! - `liveness`, `witnesses`: when a silent broker counts as dead
 //! - [`placement`], [`partition_change`], [`elections`], `room`: the placement of replicas, and elections
+//! - [`balance`]: the moves that the cluster makes by itself
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
 //! - `tiering`: the guards of tiered topics
@@ -25,6 +26,7 @@
 
 pub mod access;
 pub mod alter_partition;
+pub mod balance;
 pub mod bootstrap;
 pub mod brokers;
 pub mod campaign;

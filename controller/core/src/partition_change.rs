@@ -13,6 +13,7 @@
 //!    replica meanwhile, or its log has lost records, a member of the ELR is remembered instead.
 
 use odradek_common::{BrokerId, TopicIdPartition};
+use odradek_metadata::balance::Goal;
 use odradek_metadata::{DirectoryId, LeaderRecoveryState, PartitionRegistration, Replicas, proto};
 
 /// Which replicas an election may choose.
@@ -62,6 +63,7 @@ pub struct PartitionChange<'a> {
     replicas: Replicas,
     removing: Replicas,
     adding: Replicas,
+    balance_goal: Option<Goal>,
     recovery_state: LeaderRecoveryState,
     unclean_shutdown: Option<BrokerId>,
     lost: Option<BrokerId>,
@@ -93,6 +95,7 @@ impl<'a> PartitionChange<'a> {
             replicas: partition.replicas.clone(),
             removing: partition.removing.clone(),
             adding: partition.adding.clone(),
+            balance_goal: partition.balance_goal,
             recovery_state: partition.leader_recovery_state,
             unclean_shutdown: None,
             lost: None,
@@ -165,6 +168,12 @@ impl<'a> PartitionChange<'a> {
     /// A reassignment. `replicas` include the ones to remove (Kafka's `PartitionReassignmentReplicas`).
     pub fn reassign(mut self, replicas: Replicas, removing: Replicas, adding: Replicas) -> Self {
         (self.replicas, self.removing, self.adding) = (replicas, removing, adding);
+        self
+    }
+
+    /// Marks the reassignment as the balancer's, or with `None` as anybody else's.
+    pub fn balance_goal(mut self, goal: Option<Goal>) -> Self {
+        self.balance_goal = goal;
         self
     }
 
@@ -365,6 +374,9 @@ impl<'a> PartitionChange<'a> {
         }
         if self.adding != self.partition.adding {
             record.adding_replicas = Some(ids(&self.adding));
+        }
+        if self.balance_goal != self.partition.balance_goal {
+            record.balance_goal = Some(Goal::number(self.balance_goal));
         }
     }
 }

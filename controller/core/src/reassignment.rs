@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use odradek_common::api_error::ApiError;
 use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition, TopicPartition};
+use odradek_metadata::balance::Goal;
 use odradek_metadata::{Image, PartitionRegistration, Replicas, Topic};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
@@ -112,6 +113,9 @@ impl Decider {
         let mut draft = self.draft(context);
         let mut outcomes = Vec::with_capacity(wanted.len());
         for Reassignment { partition, replicas } in wanted {
+            let before = find(&draft.image, partition).ok().map(|(topic, found)| {
+                (TopicIdPartition { topic_id: topic.id, partition: partition.partition }, found.balance_goal)
+            });
             let result = match replicas {
                 _ if draft.records.len() >= RECORDS_PER_REQUEST_MAX => Err(too_large()),
                 None => draft.cancel_reassignment(partition, &self.settings),
@@ -119,6 +123,12 @@ impl Decider {
                     reassign(&mut draft, partition, target, allow_replication_factor_change, &self.settings)
                 }
             };
+            match (before, replicas) {
+                _ if result.is_err() => {}
+                (Some((at, Some(_))), None) => draft.hold_cancelled(at),
+                (Some((at, _)), Some(_)) => self.balancer.note_placed_by_hand(at, context.now.instant),
+                _ => {}
+            }
             outcomes.push(ReassignmentOutcome { partition: partition.clone(), result });
         }
         self.decide(draft, outcomes)
@@ -150,19 +160,29 @@ fn reassign(
         let message = format!("The replication factor is changed from {replication_factor} to {}", target.len());
         return Err(ApiError::new(ErrorCode::InvalidReplicationFactor, message));
     }
-    draft.reassign(partition, target, settings);
+    draft.check_cordons(target.iter().filter(|id| !registration.replicas.contains(id)))?;
+    draft.reassign(partition, target, None, settings);
     Ok(())
 }
 
 impl Draft {
     /// Starts a reassignment. The caller has checked that the partition exists, and that `target` names registered brokers, each once.
-    pub(crate) fn reassign(&mut self, partition: &TopicPartition, target: &[BrokerId], settings: &Settings) {
+    /// Only the balancer names a `goal`.
+    pub(crate) fn reassign(
+        &mut self,
+        partition: &TopicPartition,
+        target: &[BrokerId],
+        goal: Option<Goal>,
+        settings: &Settings,
+    ) {
         assert!(!target.is_empty(), "a reassignment leaves a replica");
         let Ok((topic, registration)) = find(&self.image, partition) else { return };
         let at = TopicIdPartition { topic_id: topic.id, partition: partition.partition };
         let topic_settings = TopicSettings::of(topic, &self.image, settings);
         let ReassignmentReplicas { replicas, removing, adding } = ReassignmentReplicas::new(registration, target);
-        self.change_partition(at, topic_settings, |change| change.reassign(replicas, removing, adding));
+        self.change_partition(at, topic_settings, |change| {
+            change.reassign(replicas, removing, adding).balance_goal(goal)
+        });
     }
 
     /// Cancels the running reassignment.

@@ -19,9 +19,10 @@ use crate::decider::Decider;
 
 /// The configs of topics that release 0.1.0 does not know. A broker of that release ignores all configs of a topic that has one of
 /// them, `retention.ms` and `cleanup.policy` included, and would delete its records.
-const NEW_TOPIC_CONFIGS: [&str; 4] = [
+const NEW_TOPIC_CONFIGS: [&str; 5] = [
     "errors.deadletterqueue.group.enable",
     "max.decompressed.message.bytes",
+    "odradek.balance.enable",
     "remote.copy.lag.bytes",
     "remote.copy.lag.ms",
 ];

@@ -98,6 +98,7 @@ impl Decider {
             }
             self.mutations.charge(&self.overlay, context, partitions)
         });
+        self.balancer.unsettle(context.now.instant);
         if restored.is_ok() { self.decide(draft, restored) } else { self.answer(restored) }
     }
 
@@ -132,7 +133,7 @@ impl Decider {
         let grown = draft.image.topic(topic.id).filter(|_| count > 0);
         grown.map_or(Ok(()), |grown| check_not_mirrored(&draft.image, grown))?;
         let epoch_min = grown.map(|grown| first_epoch(grown));
-        let mut partitions = new_partitions(&draft.image, context, topic, first)?;
+        let mut partitions = new_partitions(draft, context, topic, first)?;
         let last_epoch = topic.stray_epoch.max(topic.stored.as_ref().map(|stored| stored.last_epoch));
         let adopted_epoch = last_epoch.map(|last| LeaderEpoch(last.0.saturating_add(EPOCH_GAP)));
         for partition in &mut partitions {
@@ -260,14 +261,15 @@ fn check_identity(image: &Image, topic: &RestoredTopic) -> Result<(), ApiError> 
 
 /// The partitions from `first` on. Their numbers of replicas may differ, as after reassignments.
 fn new_partitions(
-    image: &Image,
+    draft: &Draft,
     context: &mut Context<'_>,
     topic: &RestoredTopic,
     first: usize,
 ) -> Result<Vec<PartitionRegistration>, ApiError> {
     if topic.assignments.is_empty() && topic.stray_epoch.is_none() && first < topic.partitions {
-        return place(image, (topic.partitions - first) as i32, topic.replication_factor, context);
+        return place(draft, (topic.partitions - first) as i32, topic.replication_factor, context);
     }
+    let image = &draft.image;
     let assigned = (first..topic.partitions).map(|index| {
         let index = PartitionIndex(index as i32);
         let missing =

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use odradek_common::ControllerId;
-use odradek_common::config::{ControllerConfig, GroupLimits, TokenSettings, TopicDefaults};
+use odradek_common::config::{BalanceConfig, ControllerConfig, GroupLimits, TokenSettings, TopicDefaults};
 use odradek_common::quota::QuotaWindows;
 
 /// Static settings. [`crate::effective::TopicSettings`] adds the overrides of a topic and of the cluster.
@@ -35,6 +35,8 @@ pub struct Settings {
     pub leader_rebalance_enable: bool,
     /// `leader.imbalance.check.interval.seconds`
     pub leader_imbalance_check_interval: Duration,
+    /// `odradek.balance.*`, without the dynamic configs.
+    pub balance: BalanceConfig,
     /// `controller.quota.window.num` and `controller.quota.window.size.seconds`
     pub mutation_windows: QuotaWindows,
     /// `delegation.token.*`
@@ -58,6 +60,7 @@ impl Default for Settings {
             disconnect_grace: Duration::from_millis(500),
             leader_rebalance_enable: true,
             leader_imbalance_check_interval: Duration::from_secs(300),
+            balance: BalanceConfig::default(),
             tokens: TokenSettings::default(),
             mutation_windows: QuotaWindows::default(),
         }
@@ -80,6 +83,7 @@ impl From<&ControllerConfig> for Settings {
             disconnect_grace: config.brokers.disconnect_grace,
             leader_rebalance_enable: config.brokers.leader_rebalance_enable,
             leader_imbalance_check_interval: config.brokers.leader_imbalance_check_interval,
+            balance: config.balance.clone(),
             mutation_windows: QuotaWindows {
                 count: config.quotas.controller_windows,
                 length: config.quotas.controller_window,

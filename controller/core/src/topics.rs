@@ -122,8 +122,9 @@ impl Decider {
         topic_name::check_collision(&self.overlay, &topic.name)?;
         let configs = self.check_topic_configs(&draft.image, &topic.name, &topic.configs)?;
         let assignments = if topic.assignments.is_empty() {
-            self.place_topic(&draft.image, context, topic)?
+            self.place_topic(draft, context, topic)?
         } else {
+            draft.check_cordons(topic.assignments.iter().flat_map(|(_, brokers)| brokers))?;
             manual_assignments(&draft.image, topic)?
         };
         let records = draft.records.len() + 1 + configs.len() + assignments.len();
@@ -151,7 +152,7 @@ impl Decider {
 
     fn place_topic(
         &self,
-        image: &Image,
+        draft: &Draft,
         context: &mut Context<'_>,
         topic: &NewTopic,
     ) -> Result<Vec<PartitionRegistration>, ApiError> {
@@ -172,7 +173,7 @@ impl Decider {
             -1 => self.settings.default_replication_factor,
             chosen => chosen,
         };
-        place(image, partitions, replication_factor, context)
+        place(draft, partitions, replication_factor, context)
     }
 
     pub(crate) fn new_topic_id(&self, context: &mut Context<'_>) -> TopicId {
@@ -268,7 +269,7 @@ pub(crate) fn check_assignment(
 
 /// Chooses the brokers of `count` new partitions.
 pub(crate) fn place(
-    image: &Image,
+    draft: &Draft,
     count: i32,
     replication_factor: i16,
     context: &mut Context<'_>,
@@ -279,10 +280,20 @@ pub(crate) fn place(
     }
     // A broker in controlled shutdown gets no replicas. A stopped one does, as any fenced broker, because it is expected back.
     let is_stopping = |broker: &odradek_metadata::BrokerRegistration| broker.in_controlled_shutdown && !broker.fenced;
-    let usable = image.brokers().filter(|broker| !is_stopping(broker) && !broker.decommissioning);
+    let image = &draft.image;
+    let facts = draft.plan_facts();
+    let usable =
+        image.brokers().map(|broker| &**broker).filter(|broker| !is_stopping(broker) && !broker.decommissioning);
+    let takers = facts.takers(image, usable.collect(), usize::try_from(replication_factor).unwrap_or(0));
     let candidates =
-        usable.map(|broker| Candidate { id: broker.id, rack: broker.rack.as_deref(), fenced: broker.fenced });
-    let placed = placement::place(candidates, count, replication_factor, context.rng)?;
+        takers.iter().map(|broker| Candidate { id: broker.id, rack: broker.rack.as_deref(), fenced: broker.fenced });
+    let placed = placement::place(candidates, count, replication_factor, context.rng).map_err(|error| {
+        if !image.brokers().any(|broker| facts.is_cordoned(image, broker.id)) {
+            return error;
+        }
+        let refusal = error.message.trim_end_matches('.');
+        ApiError::new(error.code, format!("{refusal} or some brokers have all their log directories cordoned."))
+    })?;
     let partitions = placed.into_iter().map(|replicas| new_partition(image, replicas)).collect::<Option<Vec<_>>>();
     partitions.ok_or_else(|| {
         let message = format!(

@@ -6,6 +6,8 @@ mod access;
 mod alter_partition;
 #[path = "main/api.rs"]
 mod api;
+#[path = "main/balance.rs"]
+mod balance;
 #[path = "main/cluster.rs"]
 mod cluster;
 #[path = "main/configs.rs"]

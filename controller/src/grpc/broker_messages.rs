@@ -9,11 +9,13 @@ use odradek_common::{
 };
 use odradek_controller_core::ApiError;
 use odradek_controller_core::alter_partition::{IsrChange, IsrResult};
+use odradek_controller_core::balance::UsageReport;
 use odradek_controller_core::brokers::RegisterBroker;
 use odradek_controller_core::heartbeat::{Heartbeat, HeartbeatReply};
 use odradek_controller_core::losses::{LogEnd, LogReport};
 use odradek_controller_core::remote::{CommitRemote, RemoteHeadChange};
 use odradek_controller_core::request_outcomes::Attempt;
+use odradek_metadata::plan::{DiskUsage, ReplicaUsage};
 use odradek_metadata::{Endpoint, FeatureRange, LeaderRecoveryState, SecurityProtocol};
 use odradek_proto::broker as proto;
 use odradek_proto::metadata as metadata_proto;
@@ -151,6 +153,29 @@ pub(super) fn log_report(report: &proto::LogReport) -> Result<LogReport, Status>
         partition: TopicIdPartition { topic_id, partition },
         has_lost: report.has_lost,
         end: LogEnd { last_epoch: LeaderEpoch(report.last_epoch), log_end: Offset(report.log_end) },
+    })
+}
+
+pub(super) fn usage_report(request: proto::ReportUsageRequest) -> Result<UsageReport, Status> {
+    let disks = request.disks.iter().map(|disk| DiskUsage {
+        total_bytes: disk.total_bytes,
+        free_bytes: disk.free_bytes,
+        leaving_bytes: disk.leaving_bytes,
+        growth_bytes_per_second: disk.growth_bytes_per_second,
+        is_cordoned: disk.is_cordoned,
+    });
+    let replica = |replica: &proto::ReplicaReport| {
+        let topic_id = uuid(&replica.topic_id, "topic_id")?;
+        let usage = replica.bytes.map(|bytes| ReplicaUsage { disk: replica.disk as usize, bytes });
+        Ok((TopicIdPartition { topic_id, partition: PartitionIndex(replica.partition) }, usage))
+    };
+    Ok(UsageReport {
+        broker_id: BrokerId(request.broker_id),
+        broker_epoch: BrokerEpoch(request.broker_epoch),
+        sequence: request.sequence,
+        disks: disks.collect(),
+        replicas: request.replicas.iter().map(replica).collect::<Result<_, Status>>()?,
+        has_more: request.has_more,
     })
 }
 

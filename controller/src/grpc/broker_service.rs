@@ -25,7 +25,9 @@ use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::admin::lists::until;
-use super::broker_messages::{attempt, isr_change, isr_result, log_report, registration, remote_commit, uuid};
+use super::broker_messages::{
+    attempt, isr_change, isr_result, log_report, registration, remote_commit, usage_report, uuid,
+};
 use super::gate::CallGrant;
 use super::history_guard::{HistoryGuard, named_position};
 use super::liveness_stream::LivenessStream;
@@ -247,6 +249,17 @@ impl BrokerService for BrokerApi {
             self.decider.decide(move |decider, context| decider.report_losses(context, broker, epoch, losses)).await?;
         let error_code = decided.err().map_or(0, |error| i32::from(error.code.code()));
         Ok(Response::new(proto::ReportLossesResponse { error_code }))
+    }
+
+    async fn report_usage(
+        &self,
+        request: Request<proto::ReportUsageRequest>,
+    ) -> Result<Response<proto::ReportUsageResponse>, Status> {
+        let report = usage_report(self.of_follower(request, |request| request.broker_id).await?)?;
+        Ok(Response::new(match self.decider.decide(move |decider, _| decider.report_usage(report)).await? {
+            Ok(wants_all) => proto::ReportUsageResponse { error_code: 0, wants_all },
+            Err(error) => proto::ReportUsageResponse { error_code: i32::from(error.code.code()), wants_all: false },
+        }))
     }
 
     async fn commit_remote(

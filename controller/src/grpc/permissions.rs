@@ -47,6 +47,7 @@ const BROKERS: MethodTable = &[
     ("AssignDirectories", Broker),
     ("ReportLogs", Broker),
     ("ReportLosses", Broker),
+    ("ReportUsage", Broker),
     ("CommitRemote", Broker),
     ("AllocateProducerIds", Broker),
     // The metadata contains the users' credentials.
@@ -85,6 +86,9 @@ const ADMIN: MethodTable = &[
     ("AlterReassignments", OnCluster(Alter)),
     ("ListReassignments", OnCluster(Describe)),
     ("WatchReassignments", OnCluster(Describe)),
+    ("DescribeBalance", OnCluster(Describe)),
+    ("PauseBalance", OnCluster(Alter)),
+    ("SetMaintenance", OnCluster(Alter)),
     ("ListLosses", OnCluster(Describe)),
     ("AcknowledgeLosses", OnCluster(Alter)),
     ("ListConfigs", PerItem),

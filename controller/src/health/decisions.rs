@@ -49,6 +49,12 @@ pub fn log_decision(events: &[Event]) {
             Event::BrokerFenced { .. } => tracing::warn!(event = "broker.fenced", "{event}"),
             Event::ControlledShutdown { .. } => tracing::info!(event = "broker.stopping", "{event}"),
             Event::BrokerDecommissioned { .. } => tracing::info!(event = "broker.decommissioned", "{event}"),
+            Event::MovesBegun { goal, partitions } => {
+                tracing::info!(event = "balance.moves_begun", goal = goal.name(), partitions, "{event}")
+            }
+            Event::MovesWithdrawn { partitions } => {
+                tracing::info!(event = "balance.moves_withdrawn", partitions, "{event}")
+            }
             Event::LeadersLeaveFullDirectories { partitions } => {
                 tracing::warn!(event = "election.full_disk", partitions, "{event}")
             }

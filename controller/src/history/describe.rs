@@ -5,8 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_client::cluster::backup::export::is_secret;
 use odradek_client::relay::status::shortened;
 use odradek_common::{BrokerId, PartitionIndex, Uuid};
+use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::proto::record::Kind;
-use odradek_metadata::proto::{Author, Batch, BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord};
+use odradek_metadata::proto::{
+    Author, BalanceHoldRecord, Batch, BrokerRegistrationChangeRecord, ConfigRecord, PartitionChangeRecord,
+};
 use odradek_metadata::{ConfigResource, Image, ResourceType, Topic};
 use odradek_proto::admin::{BrokerEvent, Change, ChangeAuthor, ChangeKind, GroupReset, PartitionEffects};
 use prost::Message;
@@ -40,9 +43,14 @@ pub(super) fn reset_of(batch: &Batch) -> Option<GroupReset> {
 pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
     let records = || batch.records.iter().filter_map(|record| record.kind.as_ref());
     let mut changes: Vec<Change> = records().filter_map(|record| of_record(record, before, after)).collect();
-    let changed: Vec<&PartitionChangeRecord> = (records())
+    let (begun, changed): (Vec<&PartitionChangeRecord>, Vec<_>) = (records())
         .filter_map(|record| if let Kind::PartitionChange(record) = record { Some(record) } else { None })
-        .collect();
+        .partition(|record| record.balance_goal() > 0);
+    changes.extend(Goal::ALL.into_iter().filter_map(|goal| of_balancer(goal, &begun, after)));
+    changes.extend(records().filter_map(|record| match record {
+        Kind::BalanceHold(record) => of_hold(record, batch.timestamp_ms, before),
+        _ => None,
+    }));
     let mut partitions = BTreeMap::<&str, Vec<&PartitionChangeRecord>>::new();
     for of_one_topic in changed.chunk_by(|a, b| a.topic_id == b.topic_id) {
         // The elections in a restored topic are part of its restoration.
@@ -148,6 +156,44 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
         }
         other => super::security::of_record(other, before, after)?,
     })
+}
+
+fn of_balancer(goal: Goal, begun: &[&PartitionChangeRecord], after: &Image) -> Option<Change> {
+    let own = Vec::from_iter(begun.iter().filter(|record| Goal::of_number(record.balance_goal()) == Some(goal)));
+    let names: BTreeSet<&str> = own.iter().filter_map(|record| Some(&*topic(after, &record.topic_id)?.name)).collect();
+    let owner = match names.len() {
+        1 => format!("topic {}", names.first()?),
+        count => counted(count, "topic"),
+    };
+    let summary = format!("the balancer moves {} of {owner} {}", counted(own.len(), "partition"), goal.purpose());
+    (!own.is_empty()).then(|| Change {
+        topics: names.into_iter().take(TOPICS_PER_CHANGE).map(str::to_owned).collect(),
+        partitions: own.len() as i32,
+        ..change(ChangeKind::PartitionsChanged, String::new(), summary)
+    })
+}
+
+/// `None` for a cancelled move, which is a change of its partition, and for a hold that had run out.
+fn of_hold(record: &BalanceHoldRecord, now_ms: i64, before: &Image) -> Option<Change> {
+    let subject = HoldSubject::of(record).ok()?;
+    let is_end = record.until_timestamp_ms == HoldSubject::ENDED.0;
+    if is_end && !before.balance_holds().any(|(held, until)| held == subject && until.0 > now_ms) {
+        return None;
+    }
+    // The batch has its time a moment after the decision.
+    let seconds = record.until_timestamp_ms.saturating_sub(now_ms).saturating_add(500) / 1_000;
+    let length = odradek_client::insight::span(seconds.saturating_mul(1_000));
+    let (resource, summary) = match subject {
+        HoldSubject::Cluster if is_end => ("brokers".to_owned(), "resumed the balancer".to_owned()),
+        HoldSubject::Cluster if record.until_timestamp_ms == HoldSubject::FOR_EVER.0 => {
+            ("brokers".to_owned(), "paused the balancer".to_owned())
+        }
+        HoldSubject::Cluster => ("brokers".to_owned(), format!("paused the balancer for {length}")),
+        HoldSubject::Broker(id) if is_end => (format!("broker/{id}"), format!("broker {id} ended its maintenance")),
+        HoldSubject::Broker(id) => (format!("broker/{id}"), format!("broker {id} is in maintenance for {length}")),
+        HoldSubject::Partition(_) => return None,
+    };
+    Some(change(ChangeKind::BrokerChanged, resource, summary))
 }
 
 fn broker_events(record: &BrokerRegistrationChangeRecord) -> impl Iterator<Item = (BrokerEvent, &'static str)> {

@@ -10,6 +10,7 @@ use odradek_metadata::proto::record::Kind;
 use odradek_metadata::proto::{PartitionChangeRecord, Record};
 use odradek_metadata::{Image, LeaderRecoveryState};
 use odradek_node::metrics::{Counter, Histogram};
+use odradek_proto::admin::BalanceStatus;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::conditions::ReportedConditions;
@@ -45,6 +46,10 @@ pub struct ControllerActivity {
     /// The [`Instant`] at which the last snapshot was written. 0 is the start of the process.
     pub snapshot_written_at: AtomicU64,
     pub node_conditions: ReportedConditions,
+    /// The result of the balancer's last round, while this controller is active.
+    pub balance: Mutex<Option<BalanceStatus>>,
+    /// The time of all its rounds.
+    pub balance_round_micros: AtomicU64,
     /// The last accepted heartbeat of each broker.
     heartbeats: Mutex<BTreeMap<BrokerId, Instant>>,
     /// The last refusal of each broker whose metadata belongs to another history.

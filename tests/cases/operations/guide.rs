@@ -70,6 +70,7 @@ pages! {
     brokers: "brokers.md",
     controllers: "controllers.md",
     reassignment: "reassignment.md",
+    balancing: "balancing.md",
     storage: "storage.md",
     tiered_storage: "tiered-storage.md",
     tuning: "tuning.md",

@@ -112,6 +112,9 @@ elect preferred orders
 reassign plan --topic orders
 reassign list
 reassign throttle off
+balance
+balance pause --for 1s
+broker maintenance 1 --end
 broker log-dirs
 broker strays
 broker unfence 1

@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 
 use odradek_sim::scenario::SCENARIOS;
 
+mod balancer;
 mod distance;
 mod faults;
 mod known_losses;

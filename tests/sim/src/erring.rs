@@ -10,6 +10,7 @@ mod store;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use odradek_common::rng::Rng;
@@ -18,6 +19,7 @@ use odradek_test_disks::{Crash, MemFs};
 use crate::client::{BatchOptions, RecordToSend};
 use crate::cluster::{Cluster, Shape};
 use crate::faults::{self, Fault, HEALING_MAX};
+use crate::oracle::balance::until_still;
 use crate::oracle::conservation::Conservation;
 use crate::workload::JobContext;
 
@@ -82,7 +84,16 @@ struct ErringOperator {
 }
 
 pub fn run(cluster: &mut Cluster<'_>) {
-    play(cluster, REPERTOIRE, &[]);
+    play(cluster, Rc::default(), REPERTOIRE, &[]);
+}
+
+pub fn run_with_balancer(cluster: &mut Cluster<'_>) {
+    let records = Rc::<Conservation>::default();
+    TOPICS.iter().for_each(|(topic, ..)| records.note_move(topic));
+    play(cluster, records.clone(), REPERTOIRE, &[]);
+    let done = crate::mixes::ask(cluster, |context| vec![Box::pin(until_still(context))]);
+    cluster.run_until("the balancer rests", Duration::from_secs(200), |_| done.load(Ordering::Relaxed));
+    records.check_disks(cluster);
 }
 
 /// Its deleted topics can be restored until the end.
@@ -91,11 +102,16 @@ pub fn tiered_cluster(seed: u64, shape: Shape, settings: &[&str]) -> Cluster<'st
 }
 
 pub fn run_with_store(cluster: &mut Cluster<'_>) {
-    play(cluster, &[REPERTOIRE, STORE_REPERTOIRE].concat(), TIERED);
+    play(cluster, Rc::default(), &[REPERTOIRE, STORE_REPERTOIRE].concat(), TIERED);
 }
 
-fn play(cluster: &mut Cluster<'_>, repertoire: &[(u64, &str, Mistake)], configs: &'static [(&str, &str)]) {
-    let mut operator = ErringOperator { records: Rc::default(), snapshots: BTreeMap::new(), clones: BTreeMap::new() };
+fn play(
+    cluster: &mut Cluster<'_>,
+    records: Rc<Conservation>,
+    repertoire: &[(u64, &str, Mistake)],
+    configs: &'static [(&str, &str)],
+) {
+    let mut operator = ErringOperator { records, snapshots: BTreeMap::new(), clones: BTreeMap::new() };
     commands::create_topics(cluster, configs);
     for (topic, ..) in TOPICS {
         let bootstrap = cluster.bootstrap();
@@ -276,7 +292,7 @@ impl ErringOperator {
             let what = format!("{topic} takes records again");
             cluster.run_until(&what, HEALING_MAX, |_| self.records.count_of(topic) > before);
         }
-        cluster.history.stop.store(true, std::sync::atomic::Ordering::Relaxed);
+        cluster.history.stop.store(true, Ordering::Relaxed);
         cluster.run_for(Duration::from_secs(10));
     }
 }

@@ -11,7 +11,7 @@ use odradek_common::rng::Rng;
 
 use crate::cluster::Cluster;
 use crate::faults::{self, Fault, FaultCost};
-use crate::oracle::{liveness, metadata::Metadata, replicas, restore, store};
+use crate::oracle::{balance, liveness, metadata::Metadata, replicas, restore, store};
 use crate::quorum_changes;
 use crate::workload::access::{self, AsUser};
 use crate::workload::admin::Admin;
@@ -163,6 +163,10 @@ pub fn moves(cluster: &mut Cluster<'_>) {
     play(cluster, mix_moves);
 }
 
+pub fn balance(cluster: &mut Cluster<'_>) {
+    play(cluster, mix_balance);
+}
+
 pub fn people(cluster: &mut Cluster<'_>) {
     play(cluster, mix_people);
 }
@@ -266,6 +270,20 @@ fn mix_moves(mix: &mut Mix<'_, '_>) {
     mix.produce(3, 20);
     let pace = Duration::from_millis(500 + mix.cluster.rng.below(3_000));
     mix.operate(vec![SIMULATED], Some(UNRELIABLE), pace);
+}
+
+fn mix_balance(mix: &mut Mix<'_, '_>) {
+    // The other verdicts need a cluster at rest.
+    mix.parts.insert(0, Rc::new(balance::Stillness));
+    mix.produce(3, 30);
+    if mix.draws(2) {
+        mix.with(&[WHOLE], Transactions::new(WHOLE, 1));
+    } else {
+        mix.with(&[], Admin::new(CHANGING, 2, Duration::from_millis(700)));
+    }
+    if mix.draws(3) {
+        mix.operate(vec![SIMULATED], None, Duration::from_secs(8));
+    }
 }
 
 fn mix_people(mix: &mut Mix<'_, '_>) {

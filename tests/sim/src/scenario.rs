@@ -8,6 +8,7 @@ use crate::cluster::{Cluster, Shape};
 use crate::entropy::on_seeded_thread;
 use crate::links::NodeLinks;
 use crate::mixes;
+use crate::oracle::balance::balancing_cluster;
 use crate::report::{Report, hash_lines};
 
 /// A kind of run.
@@ -69,6 +70,13 @@ pub const SCENARIOS: &[Scenario] = &[
         brokers: 4,
         start: Cluster::of_shape,
         run: mixes::moves,
+    },
+    Scenario {
+        name: "balance",
+        about: "the balancer acts on all goals, with waits that are shorter than the faults",
+        brokers: 4,
+        start: balancing_cluster,
+        run: mixes::balance,
     },
     Scenario {
         name: "people",
@@ -146,6 +154,13 @@ pub const SCENARIOS: &[Scenario] = &[
         brokers: 4,
         start: crate::erring::tiered_cluster,
         run: crate::erring::run_with_store,
+    },
+    Scenario {
+        name: "erring-balance",
+        about: "the same while the balancer acts on all goals",
+        brokers: 4,
+        start: balancing_cluster,
+        run: crate::erring::run_with_balancer,
     },
     Scenario {
         name: "erring-mirror",

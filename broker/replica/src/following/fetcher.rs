@@ -291,16 +291,26 @@ impl Fetcher {
     }
 
     /// Fetches again the partitions whose pause is over or whose quota allows it. Returns when to call this again.
-    fn resume(&self, quotas: &Quotas, now: Instant) -> Option<Instant> {
+    fn resume(&self, context: &FetcherContext, now: Instant) -> Option<Instant> {
         let held = self.followed.lock().held();
         if held.is_empty() {
             return self.followed.lock().resume(now, &[]);
         }
-        let wait = quotas.lock(ReplicationSide::Follower).wait(now);
-        let released = held.iter().filter(|partition| wait.is_zero() || !partition.is_follower_throttled());
-        let released: Vec<_> = released.map(|partition| partition.id).collect();
+        let of_throttle = context.quotas.lock(ReplicationSide::Follower).wait(now);
+        let of_balancer = context.quotas.balancer_fetched.lock().wait(now);
+        let mut released = Vec::new();
+        let mut due = Vec::new();
+        for partition in &held {
+            let waits = [
+                partition.is_follower_throttled().then_some(of_throttle),
+                partition.is_balancer_target(context.registry.local()).then_some(of_balancer),
+            ];
+            match waits.into_iter().flatten().max().filter(|wait| !wait.is_zero()) {
+                Some(wait) => due.push(now + wait),
+                None => released.push(partition.id),
+            }
+        }
         let next = self.followed.lock().resume(now, &released);
-        let quota = (released.len() < held.len()).then_some(now + wait);
-        next.into_iter().chain(quota).min()
+        next.into_iter().chain(due).min()
     }
 }

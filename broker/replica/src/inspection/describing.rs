@@ -22,6 +22,7 @@ pub struct LogDirDescription {
     pub kept_bytes: u64,
     /// The size of the logs that were set aside.
     pub stray_bytes: u64,
+    pub is_cordoned: bool,
 }
 
 /// A copy of a log that is moved to another directory.
@@ -69,7 +70,8 @@ impl ReplicaManager {
             let futures = futures.remove(&dir.path).unwrap_or_default();
             let kept_bytes = self.opener.store.kept.bytes_in(dir.id);
             let stray_bytes = self.dirs.stray_bytes(dir);
-            LogDirDescription { path: dir.path.clone(), space, replicas, futures, kept_bytes, stray_bytes }
+            let is_cordoned = dir.is_cordoned();
+            LogDirDescription { path: dir.path.clone(), space, replicas, futures, kept_bytes, stray_bytes, is_cordoned }
         });
         let mut all: Vec<LogDirDescription> = opened.collect();
         let failed = self.dirs.failures().iter();
@@ -80,6 +82,7 @@ impl ReplicaManager {
             futures: Vec::new(),
             kept_bytes: 0,
             stray_bytes: 0,
+            is_cordoned: false,
         }));
         all
     }

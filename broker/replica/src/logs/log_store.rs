@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use odradek_broker_core::log_source::{self, HomeDir, LogFacts, LogSource, OfflineReason, Suspicion};
 use odradek_broker_storage::{LoadRequest, Log, LogDir, LogDirs, LogError};
+use odradek_common::fs::DiskSpace;
 use odradek_common::time::Timestamp;
 use odradek_common::{Offset, TopicIdPartition, Uuid};
 use odradek_node::World;
@@ -50,9 +51,29 @@ impl LogStore {
     /// Takes a place for the partition's log if it is to be made anew, in the directory that was chosen for it if there is one.
     pub fn place_new(&self, partition: &Partition, chosen: impl FnOnce() -> Option<Uuid>) -> Option<Arc<LogDir>> {
         match log_source::decide(&self.facts(partition)) {
-            LogSource::New(dir) if self.returning_in(partition).is_none() => self.dirs.place(chosen().or(dir)),
+            LogSource::New(dir) if self.returning_in(partition).is_none() => {
+                self.dirs.place(chosen().or(dir).or_else(|| self.roomiest_for(partition)))
+            }
             _ => None,
         }
+    }
+
+    /// The directory for a replica that moves here, if there are several file systems. Plans count on the one with the most room.
+    fn roomiest_for(&self, partition: &Partition) -> Option<Uuid> {
+        let image = self.registry.image();
+        if !image.partition(partition.id.topic_id, partition.id.partition)?.adding.contains(&self.registry.local()) {
+            return None;
+        }
+        let open = self.dirs.online().filter(|dir| !dir.is_cordoned() && !dir.is_still());
+        let spaces: Vec<_> = open.filter_map(|dir| Some((dir, dir.last_space()?))).collect();
+        let spared_percent = 100 - self.configs.live().balance.disk_percent.min(100);
+        let room = |space: &DiskSpace| i128::from(space.available) - i128::from(space.total / 100 * spared_percent);
+        let device = spaces.iter().max_by_key(|(_, space)| room(space))?.1.device;
+        if spaces.iter().all(|(_, space)| space.device == device) {
+            return None;
+        }
+        let on_device = spaces.iter().filter(|(_, space)| space.device == device);
+        on_device.min_by_key(|(dir, _)| self.dirs.log_count(dir)).map(|(dir, _)| dir.id)
     }
 
     /// Gives a place back that [`LogStore::place_new`] has taken.

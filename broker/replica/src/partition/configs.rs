@@ -48,7 +48,7 @@ impl Partition {
         if let Some(log) = &mut inner.log {
             log.set_config(config.log.clone());
         }
-        self.is_throttled.store(config.has_throttle(), Ordering::Relaxed);
+        self.is_throttled.store(config.has_throttle() || inner.registration.balance_goal.is_some(), Ordering::Relaxed);
         let was_durable = inner.config.is_durable();
         inner.config = config;
         let is_durable = inner.config.is_durable();

@@ -22,6 +22,10 @@ impl Partition {
             self.count_isr_change(&inner.registration, registration);
         }
         inner.note_mirror(self.id.topic_id, registration, context.image);
+        if registration.balance_goal.is_none() || registration.leader != inner.registration.leader {
+            inner.move_credit = None;
+        }
+        self.is_throttled.store(inner.config.has_throttle() || registration.balance_goal.is_some(), Ordering::Relaxed);
         inner.registration = registration.clone();
         if let LogEnd::Cut { has_new_metadata } = &mut inner.end {
             // The cut ends with `Superseded`, and then the metadata is applied again.

@@ -136,6 +136,8 @@ impl Reads {
         let throttle = params.replica.and_then(|(replica, _)| partition.leader_throttle(replica));
         let is_held = throttle
             .is_some_and(|throttle| !throttle.is_in_sync && self.quotas.lock(ReplicationSide::Leader).is_exceeded(now));
+        let credit = params.replica.and_then(|(replica, _)| partition.move_credit(replica));
+        let is_held = is_held || credit == Some(0) && self.quotas.balancer_sent.lock().is_exceeded(now);
         let room_here = if is_held {
             AnswerRoom { bytes: 0, min_one: false }
         } else {
@@ -158,6 +160,10 @@ impl Reads {
         }
         if throttle.is_some() && !result.is_empty() {
             self.quotas.lock(ReplicationSide::Leader).record(result.len() as u64, now);
+        }
+        if credit.is_some() && !result.is_empty() {
+            let charged = partition.charge_sent(result.len() as u64);
+            self.quotas.balancer_sent.lock().record(charged, now);
         }
         room.take(result.len());
         result

@@ -169,7 +169,14 @@ impl LogMoves {
         let id = image
             .topic_by_name(&name.topic)
             .map(|topic| TopicIdPartition { topic_id: topic.id, partition: name.partition });
-        let Some(partition) = id.and_then(|id| self.registry.get(id)) else {
+        let partition = id.and_then(|id| self.registry.get(id));
+        let is_there =
+            partition.as_ref().is_some_and(|one| one.current_dir().is_ok_and(|current| current.id == dir.id));
+        if dir.is_cordoned() && !is_there {
+            let message = format!("log directory {} is in cordoned.log.dirs", path.display());
+            return Err(PartitionError::new(ErrorCode::InvalidReplicaAssignment, message));
+        }
+        let Some(partition) = partition else {
             self.directories.choose(name, dir.id);
             let is_known = id.is_some_and(|id| image.partition(id.topic_id, id.partition).is_some());
             return Err(if is_known { not_here() } else { ErrorCode::UnknownTopicOrPartition.into() });

@@ -243,6 +243,15 @@ impl ControllerClient {
             .await
     }
 
+    pub async fn report_usage(
+        &self,
+        request: proto::ReportUsageRequest,
+        limit: Duration,
+    ) -> Result<proto::ReportUsageResponse, ControllerError> {
+        self.call(limit, || request.clone(), |mut client, request| async move { client.report_usage(request).await })
+            .await
+    }
+
     pub async fn report_losses(
         &self,
         request: proto::ReportLossesRequest,

@@ -35,6 +35,10 @@ pub fn reason(snapshot: &ClusterSnapshot, rule: &AlarmRule, name: &str, language
     if rule.kind == RuleKind::Lost && name.is_empty() {
         return Some(snapshot.open_losses()?.newest.first()?.summary.clone());
     }
+    if rule.kind == RuleKind::Balance {
+        let problem = snapshot.balance_problems()?.into_iter().next()?;
+        return Some(format!("{}. Next: {}", problem.text, problem.next_command));
+    }
     let group = snapshot.group(name).filter(|_| rule.kind.subject() == SubjectKind::Group)?;
     let language = language.pick(Language::English, Language::Chinese);
     let reader = Reader { language, zone: TimeZone::system(), now_ms: snapshot.taken_ms };

@@ -82,8 +82,8 @@ impl RuleReadings {
             RuleKind::ControllerDown | RuleKind::Security | RuleKind::Store | RuleKind::Queue => {
                 snapshot.is_fresh(ClusterPart::Quorum) && snapshot.quorum.iter().any(|quorum| quorum.health.voters > 0)
             }
-            // Only the active controller watches mirrors.
-            RuleKind::Mirror => {
+            // Only the active controller watches mirrors, and runs the balancer.
+            RuleKind::Mirror | RuleKind::Balance => {
                 snapshot.is_fresh(ClusterPart::Quorum) && snapshot.quorum.iter().any(|one| one.health.active.is_some())
             }
             RuleKind::DiskOffline | RuleKind::DiskUsed | RuleKind::DiskFull | RuleKind::TopicSize => {
@@ -143,6 +143,7 @@ fn of_kind(snapshot: &ClusterSnapshot, rule: &AlarmRule) -> Vec<SubjectReading> 
         RuleKind::Mirror => {
             snapshot.mirror_troubles().into_iter().map(|(name, count)| troubled(name, Some(count as f64))).collect()
         }
+        RuleKind::Balance => vec![balancer(snapshot)],
         RuleKind::TopicSize => topics(snapshot, |topic| topic.bytes.map(|bytes| bytes as f64)),
     }
 }
@@ -169,6 +170,14 @@ fn ledger(snapshot: &ClusterSnapshot) -> SubjectReading {
     let newest = snapshot.open_losses().and_then(|open| open.newest.first());
     let causes = newest.iter().map(|loss| format!("{} {}", loss.cause, loss.topic)).collect();
     SubjectReading { identity: "/ledger".to_owned(), name: String::new(), value, causes }
+}
+
+/// Apache Kafka has no balancer, and so no problem with one.
+fn balancer(snapshot: &ClusterSnapshot) -> SubjectReading {
+    let problems = snapshot.balance_problems().or_else(|| snapshot.is_kafka().then(Vec::new));
+    let value = problems.as_ref().map(|problems| problems.len() as f64);
+    let causes = problems.into_iter().flatten().map(|problem| problem.kind).collect();
+    SubjectReading { causes, ..named(String::new(), value) }
 }
 
 fn controllers(quorum: &QuorumSummary) -> impl Iterator<Item = SubjectReading> {

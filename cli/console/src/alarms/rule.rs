@@ -72,6 +72,8 @@ pub enum RuleKind {
     Letters,
     /// A mirror has stopped, cannot copy, or falls behind.
     Mirror,
+    /// The balancer cannot go on without a person, or a whole rack is down.
+    Balance,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -107,7 +109,7 @@ pub enum ThresholdUnit {
 impl RuleKind {
     pub fn subject(self) -> SubjectKind {
         match self {
-            Self::Unreachable | Self::Quorum => SubjectKind::Cluster,
+            Self::Unreachable | Self::Quorum | Self::Balance => SubjectKind::Cluster,
             Self::BrokerDown => SubjectKind::Broker,
             Self::ControllerDown => SubjectKind::Controller,
             Self::Security | Self::Store | Self::Queue => SubjectKind::Node,
@@ -217,6 +219,7 @@ impl AlarmRule {
             (RuleKind::Queue, 0, 1, Critical),
             (RuleKind::Mirror, 0, 1, Critical),
             (RuleKind::Letters, 0, 0, Warning),
+            (RuleKind::Balance, 0, 1, Critical),
         ];
         let rule = |(id, (kind, threshold, minutes, level)): (u64, (RuleKind, i64, i64, AlarmLevel))| Self {
             id,

@@ -131,6 +131,7 @@ impl MessageLanguage {
             RuleKind::Security | RuleKind::Store | RuleKind::Queue | RuleKind::Mirror => {
                 (format!("has {amount}"), format!("有 {amount}"))
             }
+            RuleKind::Balance => ("has a balancer that needs a person".into(), "的自动均衡需要处理".into()),
             RuleKind::TopicSize => (format!("holds {amount}"), format!("占用 {amount}")),
         };
         self.pick(english, chinese)
@@ -169,6 +170,7 @@ impl MessageLanguage {
             RuleKind::Queue => ("a broker has a problem with a queue".into(), "Broker 上的队列出现问题".into()),
             RuleKind::Letters => ("a share group has new dead letters".into(), "共享组产生了新的死信".into()),
             RuleKind::Mirror => ("a mirror has a problem".into(), "镜像出现问题".into()),
+            RuleKind::Balance => ("the balancer needs a person".into(), "自动均衡需要人工处理".into()),
             RuleKind::TopicSize => (format!("a topic is larger than {limit}"), format!("主题大小超过 {limit}")),
         };
         self.pick(english, chinese)
@@ -263,6 +265,10 @@ impl MessageLanguage {
             RuleKind::Mirror => self.pick(
                 "Follow the remedy that odradek mirror status shows, before the source's retention deletes records.",
                 "请在源集群因保留策略删除记录之前，按照 odradek mirror status 给出的方法处理。",
+            ),
+            RuleKind::Balance => self.pick(
+                "Follow the next command that odradek balance shows. Lost replicas may stay missing meanwhile.",
+                "请按照 odradek balance 给出的下一步命令处理。在此期间丢失的副本可能无法恢复。",
             ),
             RuleKind::TopicSize => self.pick(
                 "Lower retention.ms or retention.bytes of the topic, or raise the rule's threshold.",

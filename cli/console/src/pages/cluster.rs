@@ -1,7 +1,8 @@
 //! The pages of brokers, controllers, features and moves, and the actions on them.
 //!
-//! All of them work on Apache Kafka too, except `decommission` and `losses`.
+//! All of them work on Apache Kafka too, except `balance`, `decommission` and `losses`.
 
+pub mod balance;
 mod broker;
 mod decommission;
 pub mod elect;
@@ -18,12 +19,14 @@ use crate::prelude::*;
 
 const NODES: &str = "/cluster";
 const MOVES: &str = "/cluster/moves";
+const BALANCE: &str = "/cluster/balance";
 pub const LOSSES: &str = "/cluster/losses";
 pub const ALL_CONFIGS: &str = "/cluster/configs";
 
 pub fn routes(routes: &mut Routes) {
     routes.page(NODES, nodes::show);
     routes.page(MOVES, progress::show);
+    routes.page(BALANCE, balance::show);
     routes.page(ALL_CONFIGS, broker::all_configs);
     routes.page(LOSSES, losses::list);
     routes.page("/cluster/broker", broker::show);
@@ -33,6 +36,7 @@ pub fn routes(routes: &mut Routes) {
     routes.action::<reassign::MovePartition>();
     routes.action::<reassign::Throttle>();
     routes.action::<reassign::CancelMoves>();
+    routes.action::<balance::PauseBalance>();
     routes.action::<elect::ElectPreferred>();
     routes.action::<elect::ElectUnclean>();
     routes.action::<losses::AcknowledgeLosses>();
@@ -44,6 +48,7 @@ fn tabs(v: &Reader, current: &str) -> Markup {
     let tabs = [
         (NODES, v.t("Nodes and features", "节点与特性")),
         (MOVES, v.t("Moves and leaders", "迁移与 Leader")),
+        (BALANCE, v.t("Balancer", "自动均衡")),
         (ALL_CONFIGS, v.t("Configs of all brokers", "所有 Broker 的配置")),
         (LOSSES, v.t("Losses", "数据丢失")),
     ];

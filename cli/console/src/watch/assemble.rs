@@ -70,6 +70,7 @@ impl ClusterReadings {
             GroupLag::sort(&mut facts.groups);
             if snapshot.is_fresh(ClusterPart::Quorum) {
                 facts.node_troubles = snapshot.node_troubles();
+                facts.balance = snapshot.balance_problems().unwrap_or_default();
             }
             facts.open_losses = snapshot.open_losses().cloned();
             let gaps: BTreeSet<_> =

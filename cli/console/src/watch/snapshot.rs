@@ -109,6 +109,12 @@ impl ClusterSnapshot {
         self.quorum.as_ref()?.status.open_losses.as_ref()
     }
 
+    /// The findings of the balancer that need a person, by the last reading of the controllers. `None`: it did not report.
+    pub fn balance_problems(&self) -> Option<Vec<odradek_proto::admin::BalanceFinding>> {
+        let findings = &self.quorum.as_ref()?.status.balance.as_ref()?.findings;
+        Some(findings.iter().filter(|one| one.level == odradek_client::cluster::balance::PROBLEM).cloned().collect())
+    }
+
     /// The number of problems of each mirror that has one.
     pub fn mirror_troubles(&self) -> BTreeMap<String, usize> {
         let mut counts = BTreeMap::new();

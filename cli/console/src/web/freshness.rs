@@ -5,7 +5,7 @@ use crate::watch::ClusterPart::{self, *};
 use crate::watch::NODE_PARTS;
 
 /// Each path with the parts of the snapshot that its headline rests on. Pages read all else during the request.
-const LIVE_PAGES: [(&str, &[ClusterPart]); 17] = [
+const LIVE_PAGES: [(&str, &[ClusterPart]); 18] = [
     ("/", &[Metadata, Brokers, Quorum, Disks, Groups]),
     ("/topics", &NODE_PARTS),
     ("/topics/topic", &[Brokers, Quorum]),
@@ -17,6 +17,7 @@ const LIVE_PAGES: [(&str, &[ClusterPart]); 17] = [
     ("/cluster", &[Brokers, Quorum]),
     ("/cluster/broker", &[Brokers, Quorum]),
     ("/cluster/moves", &[]),
+    ("/cluster/balance", &[]),
     ("/cluster/configs", &[]),
     ("/mirrors", &[]),
     ("/alarms", &[Metadata, Brokers, Quorum, Disks, Groups]),

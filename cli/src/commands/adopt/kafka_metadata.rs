@@ -331,6 +331,7 @@ fn partition(record: wire::PartitionRecord) -> proto::PartitionRecord {
         partition_epoch: record.partition_epoch,
         elr: record.eligible_leader_replicas.unwrap_or_default(),
         last_known_elr: record.last_known_elr.unwrap_or_default(),
+        balance_goal: 0,
     }
 }
 
@@ -350,6 +351,7 @@ fn partition_change(record: wire::PartitionChangeRecord) -> proto::PartitionChan
         directories: record.directories.map(|ids| proto::Directories { ids: directories(&ids) }),
         elr: ids(record.eligible_leader_replicas),
         last_known_elr: ids(record.last_known_elr),
+        balance_goal: None,
     }
 }
 

@@ -5,6 +5,7 @@
 
 pub mod acls;
 pub mod backup;
+pub mod balance;
 pub mod brokers;
 mod client;
 pub mod configs;

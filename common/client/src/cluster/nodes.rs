@@ -95,12 +95,13 @@ pub(super) async fn describe_quorum(brokers: &mut BrokerClient) -> Result<proto:
     let diverged_brokers = diverged.filter_map(|id| id.try_into().ok()).collect();
     let conditions = own::field(&response.unknown_tagged_fields, own::NODE_CONDITIONS);
     let conditions = conditions.and_then(|field| proto::QuorumStatusResponse::decode(field.clone()).ok());
-    let proto::QuorumStatusResponse { node_conditions, open_losses, remote_backup_timestamp_ms, .. } =
+    let proto::QuorumStatusResponse { node_conditions, open_losses, balance, remote_backup_timestamp_ms, .. } =
         conditions.unwrap_or_default();
     Ok(proto::QuorumStatusResponse {
         diverged_brokers,
         node_conditions,
         open_losses,
+        balance,
         remote_backup_timestamp_ms,
         ..quorum_status(&log, &response.nodes)
     })

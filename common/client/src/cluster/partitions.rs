@@ -6,9 +6,11 @@ pub mod moves;
 pub mod throttle;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use odradek_common::{BrokerId, PartitionIndex};
-use odradek_metadata::plan::{PlanRequest, plan};
+use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_metadata::plan::{BrokerUsage, PlanFacts, PlanRequest, ReplicaUsage, Usage, plan};
 use odradek_proto::admin as proto;
 use odradek_wire::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use odradek_wire::elect_leaders_request::TopicPartitions;
@@ -19,6 +21,7 @@ use odradek_wire::{
 use super::client::{check, outcome, refusal};
 use super::{BrokerClient, ClusterCall};
 use crate::error::ClientError;
+use crate::kafka::log_dirs::ReplicaSizes;
 
 impl ClusterCall for proto::ElectLeadersRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
@@ -84,7 +87,7 @@ impl ClusterCall for proto::ListReassignmentsRequest {
     }
 }
 
-/// Only the controllers know which brokers are being decommissioned.
+/// Only the controllers know the disks, and which brokers are lost or being decommissioned.
 impl ClusterCall for proto::PlanReassignmentRequest {
     const PREFERS_CONTROLLERS: bool = true;
 
@@ -96,15 +99,25 @@ impl ClusterCall for proto::PlanReassignmentRequest {
             brokers: self.brokers.into_iter().map(BrokerId).collect(),
             replication_factor: usize::try_from(self.replication_factor).ok().filter(|factor| *factor > 0),
         };
-        let moves = plan(&image, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
-        let moves = moves.into_iter().map(|one| proto::PlannedMove {
-            topic: one.partition.topic,
-            partition: one.partition.partition.0,
-            current: numbers(&one.current),
-            target: numbers(&one.target),
-        });
-        Ok(proto::PlanReassignmentResponse { moves: moves.collect(), ..Default::default() })
+        let facts = PlanFacts { usage: usage_of(&image, &ReplicaSizes::fetch(brokers).await), ..PlanFacts::default() };
+        let plan = plan(&image, &facts, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
+        Ok(super::balance::plan_response(&plan))
     }
+}
+
+fn usage_of(image: &Image, sizes: &ReplicaSizes) -> Usage {
+    let responding = image.brokers().filter(|broker| sizes.has_broker(broker.id.0));
+    let empty = || BrokerUsage { is_complete: true, ..BrokerUsage::default() };
+    let mut all: BTreeMap<BrokerId, BrokerUsage> = responding.map(|broker| (broker.id, empty())).collect();
+    for (topic, index, partition) in image.partitions() {
+        for id in &partition.replicas {
+            if let Some((usage, bytes)) = all.get_mut(id).zip(sizes.replica(id.0, &topic.name, index.0)) {
+                let at = TopicIdPartition { topic_id: topic.id, partition: index };
+                usage.replicas.insert(at, ReplicaUsage { disk: 0, bytes });
+            }
+        }
+    }
+    Arc::new(all.into_iter().map(|(id, usage)| (id, Arc::new(usage))).collect())
 }
 
 /// Like [`ongoing`], for a command that must answer without an active controller too.

@@ -2,7 +2,7 @@
 //!
 //! `odradek status`, and the console's pages, alarms and metrics, all show this judgement.
 
-use odradek_proto::admin::{Loss, OpenLosses};
+use odradek_proto::admin::{BalanceFinding, Loss, OpenLosses};
 use serde::Serialize;
 
 use super::disks::{DirectoryFacts, DiskForecast};
@@ -12,6 +12,7 @@ use super::lag::{GroupLag, command};
 use super::node_troubles::NodeTrouble;
 use super::quorum::{QuorumHealth, RECOVER_COMMAND};
 use super::{ReaderClock, group_findings, span};
+use crate::cluster::balance;
 use crate::text::{bytes, counted, some_of};
 
 /// One client with a wrong password is refused by every broker.
@@ -28,6 +29,7 @@ pub struct ClusterFacts {
     pub node_troubles: Vec<NodeTrouble>,
     pub refused_peers: Vec<NodeTrouble>,
     pub open_losses: Option<OpenLosses>,
+    pub balance: Vec<BalanceFinding>,
     /// The errors of checks that could not be made.
     pub gaps: Vec<String>,
 }
@@ -79,7 +81,7 @@ impl DataSafety {
 #[derive(Clone, Debug, Serialize)]
 pub struct HealthFinding {
     /// `history`, `quorum`, `security`, `store`, `queue`, `mirror`, `twin`, `broker`, `offline`, `writes`, `copies`, `disk`,
-    /// `lost`, `late` or `unknown`.
+    /// `balance`, `lost`, `late` or `unknown`.
     pub kind: &'static str,
     /// Bad or unknown.
     pub verdict: HealthVerdict,
@@ -114,6 +116,7 @@ pub enum FindingSubject {
         trouble: DirectoryTrouble,
     },
     Node(NodeTrouble),
+    Balance(BalanceFinding),
     Loss(Box<Loss>),
     MoreLosses(usize),
     Group(String, GroupTrouble),
@@ -132,7 +135,7 @@ pub enum DirectoryTrouble {
 /// Something that an operator may want to know, and that needs nobody.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct HealthNote {
-    /// `missed`, `strays` or `refused`.
+    /// `balance`, `missed`, `strays` or `refused`.
     pub kind: &'static str,
     pub text: String,
     pub next_command: String,
@@ -186,13 +189,23 @@ impl ClusterFacts {
         ];
         findings.extend(of_brokers_and_topics.into_iter().flatten());
         findings.extend(self.directories.iter().filter_map(|directory| of_directory(directory, clock)));
+        findings.extend(
+            self.balance.iter().filter(|one| one.level == balance::PROBLEM).map(|one| {
+                finding("balance", FindingSubject::Balance(one.clone()), one.text.clone(), &one.next_command)
+            }),
+        );
         findings.extend(self.open_losses.iter().flat_map(of_losses));
         findings.extend(group_findings::findings(&self.groups, late_ms, clock));
         findings.extend(self.gaps.iter().map(|gap| HealthFinding::of_gap(gap)));
         findings
     }
 
-    pub fn notes(&self) -> Vec<HealthNote> {
+    pub fn notes(&self, clock: ReaderClock) -> Vec<HealthNote> {
+        let of_balancer = self.balance.iter().filter(|one| one.level == balance::NOTE).map(|one| HealthNote {
+            kind: "balance",
+            text: balance::text_with_end(one, |time_ms| clock.at(time_ms)),
+            next_command: one.next_command.clone(),
+        });
         let abandoned = self.groups.iter().filter(|group| group.loss.is_some() && group.is_abandoned);
         let abandoned: Vec<&String> = abandoned.map(|group| &group.group).collect();
         let missed = abandoned.first().map(|first| HealthNote {
@@ -215,7 +228,7 @@ impl ClusterFacts {
             text: format!("{} {}: {}", refusal.node.kind, refusal.node.id, refusal.message),
             next_command: "odradek doctor client".to_owned(),
         });
-        missed.into_iter().chain(strays).chain(refused).collect()
+        of_balancer.chain(missed).chain(strays).chain(refused).collect()
     }
 
     fn has_active_controller(&self) -> bool {
@@ -407,7 +420,7 @@ mod tests {
             let loss = Some(crate::insight::lag::RecordLoss { records: 5, topic: None });
             let facts =
                 ClusterFacts { groups: vec![GroupLag { loss, is_abandoned, ..Default::default() }], ..healthy() };
-            assert_eq!((facts.safety(), lines(&facts).len(), facts.notes().len()), expected);
+            assert_eq!((facts.safety(), lines(&facts).len(), facts.notes(CLOCK).len()), expected);
         }
     }
 
@@ -447,6 +460,21 @@ mod tests {
             lines(&ClusterFacts { node_troubles: NodeTrouble::all_of(&conditions), ..healthy() }),
             ["a", "b"].map(|name| format!("mirror {name}: it has stopped | odradek mirror status {name}"))
         );
+    }
+
+    #[test]
+    fn only_a_problem_of_the_balancer_is_a_finding() {
+        let one = |level: &str| BalanceFinding {
+            level: level.into(),
+            text: format!("a {level}"),
+            next_command: "odradek balance".into(),
+            until_timestamp_ms: Some(CLOCK.now_ms + 60_000),
+            ..Default::default()
+        };
+        let facts =
+            ClusterFacts { balance: [balance::PROBLEM, balance::NOTE, balance::DETAIL].map(one).into(), ..healthy() };
+        assert_eq!(lines(&facts), ["a problem | odradek balance"]);
+        assert_eq!(Vec::from_iter(facts.notes(CLOCK).into_iter().map(|note| note.text)), ["a note (until +60s)"]);
     }
 
     #[test]

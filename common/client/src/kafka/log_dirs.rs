@@ -36,6 +36,11 @@ impl ReplicaSizes {
         sizes
     }
 
+    /// Whether the broker has responded.
+    pub fn has_broker(&self, broker: i32) -> bool {
+        self.0.contains_key(&broker)
+    }
+
     /// `None` if the broker did not respond.
     pub fn replica(&self, broker: i32, topic: &str, partition: i32) -> Option<u64> {
         let of_broker = self.0.get(&broker)?;

@@ -88,6 +88,7 @@ pub fn next(image: &Image, number: u32, next_topic: &mut u32) -> Record {
                 partition_epoch: small(17) as i32,
                 elr: vec![first + 1; small(2) as usize],
                 last_known_elr: vec![first; small(2) as usize],
+                balance_goal: small(6),
             }))
         }
         (3..=5, Some(topic)) if topic.partition_count() > 0 => {

@@ -195,7 +195,7 @@ impl TopicRound<'_> {
         let count = source.partitions - existing;
         self.check_room(count as usize)?;
         let leader_epoch = epoch_above(source.leader_epoch)?;
-        let placed = place(&self.draft.image, count, replication_factor, context)?;
+        let placed = place(self.draft, count, replication_factor, context)?;
         Ok(placed.into_iter().map(|partition| PartitionRegistration { leader_epoch, ..partition }).collect())
     }
 

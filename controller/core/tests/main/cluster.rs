@@ -336,6 +336,7 @@ fn kind_of(record: &Record) -> &'static str {
         Kind::MirroredTopic(_) => "mirrored topic",
         Kind::ProducerIdFloor(_) => "producer id floor",
         Kind::Loss(_) => "loss",
+        Kind::BalanceHold(_) => "balance hold",
     }
 }
 

@@ -1,12 +1,12 @@
 //! Brokers that are retired, and the plans that say what goes where.
 
-use odradek_common::{BrokerId, ErrorCode, PartitionIndex};
+use odradek_common::{ApiError, BrokerId, ErrorCode, PartitionIndex};
 use odradek_controller_core::Event;
 use odradek_controller_core::decommission::{DecommissionProgress, MOVES_AT_ONCE, progress};
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::NewTopic;
 use odradek_metadata::Image;
-use odradek_metadata::plan::{PlanRequest, plan};
+use odradek_metadata::plan::{PlanFacts, PlanRequest, PlannedMove};
 
 use crate::alter_partition::set_isr;
 use crate::cluster::{Broker, Cluster, code};
@@ -146,6 +146,10 @@ fn a_broker_without_room_elsewhere_stays() {
     let (mut cluster, _) = Cluster::with_brokers(2);
     assert_eq!(decommission(&mut cluster, 2).map(|progress| progress.left.len()), Ok(0));
     assert!(cluster.image.broker(BrokerId(2)).is_none());
+}
+
+fn plan(image: &Image, request: &PlanRequest) -> Result<Vec<PlannedMove>, ApiError> {
+    odradek_metadata::plan::plan(image, &PlanFacts::default(), request).map(|plan| plan.moves)
 }
 
 fn check_plan(cluster: &Cluster, request: &PlanRequest) -> Vec<(i32, Vec<i32>, Vec<i32>)> {

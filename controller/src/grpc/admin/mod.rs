@@ -11,6 +11,7 @@
 
 mod acls;
 mod backups;
+mod balance;
 mod brokers;
 mod call;
 mod changes;
@@ -191,6 +192,9 @@ const METHODS: &[(&str, MethodHandler)] = methods! {
         PlanReassignmentRequest => partitions::plan_reassignment;
         AlterReassignmentsRequest => partitions::alter_reassignments;
         ListReassignmentsRequest => partitions::list_reassignments;
+        DescribeBalanceRequest => balance::describe;
+        PauseBalanceRequest => balance::pause;
+        SetMaintenanceRequest => balance::set_maintenance;
         ListLossesRequest => losses::list;
         AcknowledgeLossesRequest => losses::acknowledge;
         ListConfigsRequest => configs::list;

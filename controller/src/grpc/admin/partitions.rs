@@ -1,7 +1,9 @@
 //! Elections and reassignments for operators: the same decisions that the Kafka protocol reaches, in the admin service's messages.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use odradek_client::cluster::balance::plan_response;
 use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{self, status};
 use odradek_common::{BrokerId, TopicPartition};
@@ -14,8 +16,12 @@ use odradek_proto::admin as proto;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
-use super::Call;
+use super::call::not_active;
 use super::lists::{self, PROGRESS_ITEMS_MAX, ids, page};
+use super::{AdminApi, Call};
+
+/// A decider that waits for a lost majority must not hold up a plan that can do without sizes.
+const FACTS_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn outcome(partition: TopicPartition, result: Result<(), ApiError>) -> proto::PartitionOutcome {
     let (error, message) = status::outcome(&result);
@@ -57,14 +63,17 @@ pub async fn plan_reassignment(
         brokers: request.brokers.into_iter().map(BrokerId).collect(),
         replication_factor: (replication_factor > 0).then_some(replication_factor),
     };
-    let moves = plan(&call.image, &wanted).map_err(|error| status(&error))?.into_iter();
-    let moves = moves.map(|planned| proto::PlannedMove {
-        topic: planned.partition.topic,
-        partition: planned.partition.partition.0,
-        current: ids(&planned.current),
-        target: ids(&planned.target),
-    });
-    Ok(proto::PlanReassignmentResponse { moves: moves.collect(), ..Default::default() })
+    let AdminApi { world, decider, .. } = &call.api;
+    let asked = decider.decide(|decider, context| decider.answer(decider.plan_facts(context.now)));
+    let facts = if request.needs_sizes {
+        asked.await.map_err(not_active)?
+    } else {
+        world.timeout(FACTS_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or_default()
+    };
+    let image = call.image.clone();
+    // Raft's thread serves the calls, and a large plan takes a while.
+    let planned = world.on_disk(move || plan(&image, &facts, &wanted).map(|plan| plan_response(&plan)));
+    planned.await.map_err(|error| status(&error))
 }
 
 pub async fn alter_reassignments(

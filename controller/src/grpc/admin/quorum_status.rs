@@ -93,6 +93,7 @@ async fn own_view(api: &AdminApi) -> proto::QuorumStatusResponse {
         remote_backup_timestamp_ms: node.view.image().last_backup_at().map_or(0, |time| time.0),
         remote_backup_sequence: node.view.image().backup_horizon().sequence,
         open_losses: losses::open(&node.view.image()),
+        balance: node.view.activity().balance.lock().clone(),
         metadata_offset: known.committed,
     }
 }

@@ -25,13 +25,14 @@ fn named(what: &str, version: i16) -> String {
 pub(super) fn level_created(answer: &mut CreateTopicsResponse) {
     for topic in &mut answer.topics {
         topic.topic_id = Default::default();
-        // Apache Kafka has a way to keep new replicas off a directory, which its text speaks of; and it prints a list
-        // in brackets where a value stands otherwise.
+        // Apache Kafka speaks of cordons even where there is none. It prints a list in brackets where a value stands otherwise.
         if let Some(message) = &mut topic.error_message {
             let told = message.replace(" or some brokers have all their log directories cordoned", "");
             *message = told.replace("[nonsense]", "nonsense").as_str().into();
         }
         if let Some(configs) = &mut topic.configs {
+            // Apache Kafka has no balancer.
+            configs.retain(|config| config.name != *"odradek.balance.enable");
             configs.sort_by(|a, b| a.name.cmp(&b.name));
             level_min_insync_replicas(
                 configs.iter_mut().map(|config| (config.name.as_str(), &mut config.config_source)),

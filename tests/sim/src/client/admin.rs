@@ -209,7 +209,7 @@ impl Client {
 
     /// Decommissions a broker: the cluster moves its replicas away and then unregisters it.
     pub async fn decommission(&mut self, controllers: usize, broker_id: i32) -> Result<(), tonic::Status> {
-        erasures::allow_decommission();
+        erasures::allow_all_moves();
         let request = || DecommissionBrokerRequest { broker_id: Some(broker_id), ..Default::default() };
         let ask = |mut client: AdminServiceClient<_>| async move { client.decommission_broker(request()).await };
         self.ask_controller(controllers, ask).await.map(drop)

@@ -127,7 +127,7 @@ pub(super) fn decommission(operator: &mut ErringOperator, cluster: &mut Cluster<
     // An unregistered id is free for the clone.
     operator.end_clone_of(cluster, &broker);
     cluster.allow_stop(&broker, true);
-    erasures::allow_decommission();
+    erasures::allow_all_moves();
     TOPICS.iter().for_each(|(topic, ..)| operator.records.note_move(topic));
     let broker_id = Some(id_of(&broker));
     let _ = previewed(cluster, &format!("the decommission of {broker}"), move |mut admin, validate_only| async move {

@@ -19,8 +19,8 @@ struct ErasureLedger {
     deletions: BTreeMap<String, usize>,
     deleted: BTreeSet<TopicId>,
     reassigned: BTreeSet<TopicPartition>,
-    /// A decommission moves replicas of all topics, and cancelling it takes them from their new brokers.
-    has_decommission: bool,
+    /// A decommission or the balancer moves replicas of all topics, and a cancellation takes them from their new brokers.
+    are_all_moved: bool,
     broken: Option<String>,
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn allow_reassignment(topic: &str, partition: i32) {
     LEDGER.with_borrow_mut(|ledger| ledger.reassigned.insert(TopicPartition::new(topic, partition)));
 }
 
-pub(crate) fn allow_decommission() {
-    LEDGER.with_borrow_mut(|ledger| ledger.has_decommission = true);
+pub(crate) fn allow_all_moves() {
+    LEDGER.with_borrow_mut(|ledger| ledger.are_all_moved = true);
 }
 
 /// The first erasure that nobody has asked for.
@@ -65,7 +65,7 @@ pub(crate) fn check(disk: &MemFs, path: &Path) {
     let is_copy = |file: &Path| file.ends_with(&tail) && file != own && id_in(disk, file) == Some(id);
     let is_moved_within = departed.is_none() && disk.files().iter().any(|file| is_copy(file));
     LEDGER.with_borrow_mut(|ledger| {
-        let is_moved = departed.is_none() && (ledger.has_decommission || ledger.reassigned.contains(&partition));
+        let is_moved = departed.is_none() && (ledger.are_all_moved || ledger.reassigned.contains(&partition));
         let is_asked = is_moved_within || is_moved || ledger.is_deleted(&partition.topic, id);
         if !is_asked || name.ends_with("-stray") {
             let text =

@@ -110,6 +110,7 @@ impl Metadata {
 
     /// Replays one message. Returns `false` if the stream is of no further use.
     fn take(&self, context: &JobContext, host: &str, image: &mut Image, update: MetadataUpdate) -> bool {
+        let before = matches!(update.kind, Some(Kind::Delta(_))).then(|| image.clone());
         match replay(image, update) {
             Ok(ReplayProgress::Partial) => return true,
             Ok(ReplayProgress::Whole) => {}
@@ -121,6 +122,9 @@ impl Metadata {
             }
         }
         context.history.count_work("metadata entry replayed");
+        if let Some(before) = &before {
+            super::balance::check_entry(context, before, image);
+        }
         for (topic, index, partition) in image.partitions() {
             let at = (topic.id, index.0, partition.leader_epoch.0);
             self.note_leader(context, at, partition.leader.0, host);

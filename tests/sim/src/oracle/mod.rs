@@ -13,8 +13,10 @@
 //! - `conservation`: a record that an operator's mistake destroys is in the ledger, and no other one is lost.
 //! - `store`: the object store has what the manifests reach, and nothing else.
 //! - `restore`: a cluster that has lost all disks comes back from the store as the preview says.
+//! - `balance`: the balancer's moves leave no fewer replicas in sync, and end.
 //! - `liveness`: full service within a bound after the last fault.
 
+pub(crate) mod balance;
 pub mod committed;
 pub(crate) mod conservation;
 pub mod deliveries;

@@ -20,6 +20,7 @@ use crate::report::Report;
 use crate::workload::{self, History, Topic};
 
 mod again;
+mod balancer;
 mod commits;
 mod configs;
 mod controllers;
@@ -67,7 +68,12 @@ pub fn all() -> impl Iterator<Item = &'static Script> {
         liveness::SCRIPTS,
     ];
     let quorum = [membership::SCRIPTS, twins::SCRIPTS, leadership::SCRIPTS, recoveries::SCRIPTS];
-    known.into_iter().chain(people).chain(quorum).chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS]).flatten()
+    known
+        .into_iter()
+        .chain(people)
+        .chain(quorum)
+        .chain([tiers::SCRIPTS, restores::SCRIPTS, mirrors::SCRIPTS, balancer::SCRIPTS])
+        .flatten()
 }
 
 impl Script {

@@ -263,16 +263,24 @@ impl FetcherTask {
 
     /// Counts the bytes of a throttled partition. If it still lags, it is fetched again when the quota allows.
     fn hold_back(&self, partition: &Partition, bytes: usize, lags: bool) {
-        if bytes == 0 || !partition.is_follower_throttled() {
+        let is_throttled = partition.is_follower_throttled();
+        let is_moved = partition.is_balancer_target(self.context.registry.local());
+        if bytes == 0 || !is_throttled && !is_moved {
             return;
         }
         let now = self.context.world.instant();
-        let wait = {
+        let mut must_wait = false;
+        if is_throttled {
             let mut quota = self.context.quotas.lock(ReplicationSide::Follower);
             quota.record(bytes as u64, now);
-            quota.wait(now)
-        };
-        if lags && !wait.is_zero() {
+            must_wait |= quota.is_exceeded(now);
+        }
+        if is_moved && let charged @ 1.. = partition.charge_fetched(bytes as u64) {
+            let mut quota = self.context.quotas.balancer_fetched.lock();
+            quota.record(charged, now);
+            must_wait |= quota.is_exceeded(now);
+        }
+        if lags && must_wait {
             self.fetcher.followed.lock().hold(partition.id);
         }
     }

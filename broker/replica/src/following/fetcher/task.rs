@@ -82,7 +82,7 @@ pub(super) struct FetcherTask {
 impl FetcherTask {
     async fn step(&mut self) {
         let mut now = self.context.world.instant();
-        let mut next = self.fetcher.resume(&self.context.quotas, now);
+        let mut next = self.fetcher.resume(&self.context, now);
         if let Some(source) = self.fetcher.source.clone() {
             if self.prepare_source(&source).await {
                 return;
@@ -289,7 +289,7 @@ impl FetcherTask {
                     response = &mut received => break response.map_err(io::Error::from)??,
                     () = self.fetcher.changed.notified(), if ending.is_none() && self.link.is_none() => {}
                 }
-                self.fetcher.resume(&self.context.quotas, world.instant());
+                self.fetcher.resume(&self.context, world.instant());
                 let end_poll = {
                     let followed = self.fetcher.followed.lock();
                     if followed.needs_request() { followed.session.end_poll() } else { None }

@@ -47,7 +47,8 @@ impl Action for Reassign {
         let rate = throttle_of(v)?;
         let chosen = TopicSelection::with_usage(v, &typed).await?;
         let topics = if typed.is_empty() { Vec::new() } else { chosen.names() };
-        let request = PlanReassignmentRequest { topics, brokers: brokers.clone(), ..Default::default() };
+        let request =
+            PlanReassignmentRequest { topics, brokers: brokers.clone(), needs_sizes: true, ..Default::default() };
         let planned = chosen.client.admin()?.call("plan", request).await.map_err(|error| at_field("brokers", error))?;
         let mut plan = MovePlan { moves: planned.moves, rate };
         // A topic that was created since the selection has no previewed id.
@@ -84,7 +85,7 @@ impl MovePartition {
         let partition = v.parsed("partition")?.unwrap_or(-1);
         let missing = || PageError::not_found(v.t("The topic has no such partition.", "该主题没有这个分区。"));
         let current = chosen.partition(&topic, partition).ok_or_else(missing)?.replicas.clone();
-        Ok(PlannedMove { topic, partition, target: current.clone(), current })
+        Ok(PlannedMove { topic, partition, target: current.clone(), current, goal: String::new() })
     }
 
     fn headline(v: &Reader, planned: &PlannedMove) -> Markup {

@@ -6,7 +6,7 @@ use odradek_client::insight::node_troubles::{NodeTrouble, TroubleArea};
 use odradek_client::insight::quorum::{QuorumHealth, RECOVER_COMMAND};
 use odradek_common::security::NodeKind;
 
-use crate::pages::cluster::losses;
+use crate::pages::cluster::{balance, losses};
 use crate::pages::groups;
 use crate::prelude::*;
 use crate::watch::{ClusterPart, ClusterSnapshot, ReadingGap};
@@ -27,6 +27,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     let mut has_mirror_trouble = false;
     let mut refuses_writes = false;
     let mut has_twin = false;
+    let mut is_balancer_stuck = false;
     let counted = |count: usize, one: &str, many: &str, chinese: &str| match (count, v.number(count)) {
         (0, _) => None,
         (_, count) if v.is_chinese() => Some(format!("{count} {chinese}")),
@@ -65,6 +66,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
             )),
             FindingSubject::Directory { trouble: DirectoryTrouble::Offline, .. } => offline += 1,
             FindingSubject::Directory { .. } => filling += 1,
+            FindingSubject::Balance(_) => is_balancer_stuck = true,
             FindingSubject::Node(trouble) => match trouble.area() {
                 TroubleArea::Security => unhonoured += 1,
                 TroubleArea::Store => has_store_trouble = true,
@@ -89,6 +91,7 @@ pub fn clauses(v: &Reader, snapshot: &ClusterSnapshot) -> Vec<String> {
     clauses.extend(refuses_writes.then(|| v.t("a broker refuses writes", "有 Broker 拒绝写入").to_owned()));
     clauses.extend(counted(offline, "disk is offline", "disks are offline", "块磁盘离线"));
     clauses.extend(counted(filling, "disk fills up", "disks fill up", "块磁盘即将写满"));
+    clauses.extend(is_balancer_stuck.then(|| v.t("the balancer needs you", "自动均衡需要处理").to_owned()));
     clauses.extend(groups::findings::clauses(v, snapshot));
     clauses.extend(counted(snapshot.late_groups().count(), "group falls behind", "groups fall behind", "个消费组落后"));
     clauses
@@ -119,6 +122,7 @@ fn of_finding(v: &Visit, snapshot: &ClusterSnapshot, finding: &HealthFinding) ->
         FindingSubject::Partitions { count, topics } => of_partitions(v, snapshot, finding.kind, *count, topics),
         FindingSubject::Directory { broker, path, trouble } => of_directory(v, snapshot, *broker, path, trouble),
         FindingSubject::Node(trouble) => of_node(v, trouble),
+        FindingSubject::Balance(finding) => balance::concern(v, finding),
         FindingSubject::Loss(loss) => losses::concern(v, loss),
         FindingSubject::MoreLosses(count) => losses::more_concern(v, *count),
         FindingSubject::Group(name, trouble) => groups::findings::concern(v, snapshot, name, *trouble)?,

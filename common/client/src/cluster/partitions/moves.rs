@@ -15,8 +15,9 @@ use crate::kafka::log_dirs::ReplicaSizes;
 
 /// The moves that give each partition of a topic this number of replicas.
 pub async fn plan_factor(admin: &mut ClusterAdmin, topic: &str, factor: i32) -> Result<Vec<PlannedMove>, ClientError> {
+    let topics = vec![topic.to_owned()];
     let request =
-        PlanReassignmentRequest { topics: vec![topic.to_owned()], replication_factor: factor, ..Default::default() };
+        PlanReassignmentRequest { topics, replication_factor: factor, needs_sizes: true, ..Default::default() };
     let mut moves = admin.call(topic, request).await?.moves;
     // A plan also balances the brokers, which nobody requested for a partition with the right number of replicas.
     moves.retain(|one| one.target.len() != one.current.len());

@@ -11,6 +11,8 @@ use odradek_sasl::scram::{ITERATIONS_MAX, ITERATIONS_MIN};
 
 use super::{CheckedFields, FieldChecker};
 
+const HOLDS_MS: std::ops::RangeInclusive<i64> = 0..=366 * 86_400_000;
+
 /// `m` is the message, and `f` collects its wrong fields.
 macro_rules! rules {
     (|$m:ident, $f:ident| $($($message:ty),+ => $rule:expr;)*) => {
@@ -79,6 +81,13 @@ rules! { |m, f|
     RecommissionBrokerRequest, DescribeDecommissionRequest, WatchDecommissionRequest => f.number("broker_id", m.broker_id);
     DescribeLogDirsRequest, WatchReassignmentsRequest => f.each("topics", &m.topics);
     AlterReplicaLogDirsRequest => f.number("broker_id", m.broker_id).name("path", &m.path).list("partitions", &m.partitions);
+
+    DescribeBalanceRequest => {};
+    PauseBalanceRequest => f.ensure("duration_ms", HOLDS_MS.contains(&m.duration_ms()), "must be from 0 to a year");
+    SetMaintenanceRequest => {
+        f.number("broker_id", m.broker_id).required("duration_ms", m.duration_ms.is_some());
+        f.ensure("duration_ms", HOLDS_MS.contains(&m.duration_ms()), "must be from 0 to a year")
+    };
 
     ListLossesRequest => f.number("limit", Some(m.limit));
     AcknowledgeLossesRequest => f.required("ids", !m.ids.is_empty()).ensure("ids", m.ids.len() <= 10_000, "has more than 10,000 items");

@@ -50,6 +50,7 @@ const TOPICS_IN_CHINESE: &[(&str, &str)] = &[
     ("compression.type", "存储批次所用的压缩算法；producer 表示沿用各批次原有的算法。"),
     ("compression.zstd.level", "compression.type 为 zstd 时的压缩级别。"),
     ("delete.retention.ms", "压缩日志保留墓碑记录的时长。"),
+    ("odradek.balance.enable", "是否允许自动均衡迁移此主题的副本。设为 false 时只替换丢失的副本。"),
     ("errors.deadletterqueue.group.enable", "是否允许共享组把被拒绝的记录写入此主题。"),
     ("file.delete.delay.ms", "日志段被删除后，到其文件被移除的间隔。"),
     ("flush.messages", "每写入多少条记录就刷盘一次。"),

@@ -1,0 +1,193 @@
+//! What a broker reports of its disks and of the sizes of its replicas, for plans and for the balancer.
+//!
+//! A report has all file systems, and only those replicas that have changed noticeably since the controller heard of them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_common::fs::DiskSpace;
+use odradek_common::time::Instant;
+use odradek_common::{TopicIdPartition, Uuid};
+use odradek_metadata::plan::{DiskUsage, ReplicaUsage};
+
+/// Further changes follow in the next report.
+pub const REPLICAS_PER_REPORT_MAX: usize = 10_000;
+/// A replica in sync is reported again when its size has changed by this part.
+const CHANGE_PER_SIZE: u64 = 64;
+/// The time over which growth is averaged.
+const GROWTH_WINDOW: Duration = Duration::from_secs(60);
+/// The removal of files may take this much longer than `file.delete.delay.ms`.
+const REMOVAL_MARGIN: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Copy, Debug)]
+pub struct DirectorySample {
+    pub id: Uuid,
+    pub space: DiskSpace,
+    pub is_cordoned: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LogSample {
+    pub at: TopicIdPartition,
+    pub directory: Uuid,
+    pub bytes: u64,
+    pub is_in_sync: bool,
+    /// `file.delete.delay.ms`
+    pub delete_delay: Duration,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UsageChanges {
+    /// 0: the controller forgets the reports before.
+    pub sequence: u64,
+    pub disks: Vec<DiskUsage>,
+    /// `None`: the replica has left.
+    pub replicas: Vec<(TopicIdPartition, Option<ReplicaUsage>)>,
+    pub has_more: bool,
+}
+
+/// Turns samples into reports.
+#[derive(Debug, Default)]
+pub struct UsageTracker {
+    sequence: u64,
+    reported: BTreeMap<TopicIdPartition, ReplicaUsage>,
+    /// The last sample, with the device of each log.
+    logs: BTreeMap<TopicIdPartition, (u64, LogSample)>,
+    sampled_at: Option<Instant>,
+    /// Bytes a second, by device.
+    growth: BTreeMap<u64, f64>,
+    /// The logs that have left: their device, their size, and the time by which their files are gone.
+    leaving: Vec<(u64, u64, Instant)>,
+}
+
+impl UsageTracker {
+    /// The controller may lack a report, so the next one has everything.
+    pub fn begin_anew(&mut self) {
+        self.sequence = 0;
+        self.reported.clear();
+    }
+
+    pub fn report(&mut self, directories: &[DirectorySample], logs: &[LogSample], now: Instant) -> UsageChanges {
+        let device_of = |log: &LogSample| Some(directories.iter().find(|one| one.id == log.directory)?.space.device);
+        self.note_logs(logs.iter().filter_map(|log| Some((log.at, (device_of(log)?, *log)))).collect(), now);
+        let mut devices: Vec<u64> = directories.iter().map(|directory| directory.space.device).collect();
+        devices.sort_unstable();
+        devices.dedup();
+        let gone = self.reported.keys().filter(|at| !self.logs.contains_key(*at)).map(|at| (*at, None));
+        let changed = self.logs.iter().filter_map(|(at, (device, log))| {
+            let usage = ReplicaUsage { disk: devices.binary_search(device).ok()?, bytes: log.bytes };
+            // The progress of a copy is always news.
+            let unnoticed = if log.is_in_sync { log.bytes / CHANGE_PER_SIZE } else { 0 };
+            let is_alike = |old: &ReplicaUsage| old.disk == usage.disk && old.bytes.abs_diff(usage.bytes) <= unnoticed;
+            (!self.reported.get(at).is_some_and(is_alike)).then_some((*at, Some(usage)))
+        });
+        let mut replicas: Vec<_> = gone.chain(changed).collect();
+        // Busy partitions must not keep new ones waiting.
+        replicas.sort_by_key(|(at, usage)| usage.is_some() && self.reported.contains_key(at));
+        let has_more = replicas.get(REPLICAS_PER_REPORT_MAX).is_some_and(|(at, _)| !self.reported.contains_key(at));
+        replicas.truncate(REPLICAS_PER_REPORT_MAX);
+        for (at, usage) in &replicas {
+            match usage {
+                Some(usage) => self.reported.insert(*at, *usage),
+                None => self.reported.remove(at),
+            };
+        }
+        self.sequence += 1;
+        let disks = devices.iter().filter_map(|device| self.disk(*device, directories)).collect();
+        UsageChanges { sequence: self.sequence - 1, disks, replicas, has_more }
+    }
+
+    fn note_logs(&mut self, logs: BTreeMap<TopicIdPartition, (u64, LogSample)>, now: Instant) {
+        let mut grown = BTreeMap::<u64, f64>::new();
+        self.leaving.retain(|(_, _, until)| *until > now);
+        for (at, (device, old)) in std::mem::replace(&mut self.logs, logs) {
+            match self.logs.get(&at) {
+                None => self.leaving.push((device, old.bytes, now + old.delete_delay + REMOVAL_MARGIN)),
+                Some((device, new)) if old.is_in_sync && new.is_in_sync => {
+                    *grown.entry(*device).or_default() += new.bytes as f64 - old.bytes as f64;
+                }
+                Some(_) => {}
+            }
+        }
+        let elapsed = self.sampled_at.replace(now).map_or(Duration::ZERO, |before| now.saturating_since(before));
+        let window = GROWTH_WINDOW.max(elapsed).as_secs_f64();
+        self.growth.values_mut().for_each(|rate| *rate *= 1.0 - elapsed.as_secs_f64() / window);
+        grown.into_iter().for_each(|(device, bytes)| *self.growth.entry(device).or_default() += bytes / window);
+    }
+
+    fn disk(&self, device: u64, directories: &[DirectorySample]) -> Option<DiskUsage> {
+        let mut own = directories.iter().filter(|directory| directory.space.device == device);
+        let space = own.clone().map(|directory| directory.space).min_by_key(|space| space.available)?;
+        Some(DiskUsage {
+            total_bytes: space.total.saturating_sub(space.reserved),
+            free_bytes: space.available,
+            leaving_bytes: self.leaving.iter().filter(|(on, ..)| *on == device).map(|(_, bytes, _)| bytes).sum(),
+            // A negative rate becomes 0.
+            growth_bytes_per_second: self.growth.get(&device).map_or(0, |rate| *rate as u64),
+            is_cordoned: own.all(|directory| directory.is_cordoned),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use odradek_common::PartitionIndex;
+
+    use super::*;
+
+    fn directory(id: u8, device: u64, is_cordoned: bool) -> DirectorySample {
+        let space = DiskSpace { total: 1_100, reserved: 100, available: 600, device, ..DiskSpace::default() };
+        DirectorySample { id: Uuid([id; 16]), space, is_cordoned }
+    }
+
+    fn log(partition: i32, bytes: u64) -> LogSample {
+        let at = TopicIdPartition { topic_id: Uuid([9; 16]), partition: PartitionIndex(partition) };
+        LogSample { at, directory: Uuid([1; 16]), bytes, is_in_sync: true, delete_delay: Duration::from_secs(60) }
+    }
+
+    fn report(tracker: &mut UsageTracker, logs: &[LogSample], seconds: u64) -> UsageChanges {
+        tracker.report(&[directory(1, 7, false)], logs, Instant(0) + Duration::from_secs(seconds))
+    }
+
+    fn sizes(changes: &UsageChanges) -> Vec<(i32, Option<u64>)> {
+        changes.replicas.iter().map(|(at, usage)| (at.partition.0, usage.map(|usage| usage.bytes))).collect()
+    }
+
+    #[test]
+    fn only_changes_are_reported_and_a_log_that_has_left_frees_its_space_later() {
+        let tracker = &mut UsageTracker::default();
+        assert_eq!(sizes(&report(tracker, &[log(0, 6_400), log(1, 0)], 0)), [(0, Some(6_400)), (1, Some(0))]);
+        assert_eq!(sizes(&report(tracker, &[log(0, 6_450), log(1, 1)], 2)), [(1, Some(1))]);
+        let left = report(tracker, &[log(1, 1)], 4);
+        assert_eq!((sizes(&left), left.sequence, left.disks[0].leaving_bytes), (vec![(0, None)], 2, 6_450));
+        tracker.begin_anew();
+        let anew = report(tracker, &[log(1, 1)], 70);
+        assert_eq!((sizes(&anew), anew.sequence, anew.disks[0].leaving_bytes), (vec![(1, Some(1))], 0, 0));
+    }
+
+    #[test]
+    fn a_report_is_bounded_and_the_rest_follows() {
+        let tracker = &mut UsageTracker::default();
+        let logs: Vec<_> = (0..REPLICAS_PER_REPORT_MAX as i32 + 5).map(|partition| log(partition, 1)).collect();
+        let counts = [0, 2, 4].map(|time| report(tracker, &logs, time)).map(|one| (one.replicas.len(), one.has_more));
+        assert_eq!(counts, [(REPLICAS_PER_REPORT_MAX, true), (5, false), (0, false)]);
+    }
+
+    #[test]
+    fn directories_on_one_file_system_share_their_space() {
+        let directories = [directory(1, 7, true), directory(2, 7, false), directory(3, 8, true)];
+        let disks = UsageTracker::default().report(&directories, &[], Instant(0)).disks;
+        let disks = Vec::from_iter(disks.iter().map(|disk| (disk.total_bytes, disk.free_bytes, disk.is_cordoned)));
+        assert_eq!(disks, [(1_000, 600, false), (1_000, 600, true)]);
+    }
+
+    #[test]
+    fn a_copy_is_no_growth() {
+        for (is_in_sync, expected) in [(true, 99), (false, 0)] {
+            let tracker = &mut UsageTracker::default();
+            let reports = (0..300).map(|time| report(tracker, &[LogSample { is_in_sync, ..log(0, time * 100) }], time));
+            let all: Vec<_> = reports.collect();
+            assert_eq!(all[299].disks[0].growth_bytes_per_second, expected);
+        }
+    }
+}

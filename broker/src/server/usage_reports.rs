@@ -1,0 +1,72 @@
+//! Reports disks and the sizes of replicas to the active controller, for plans and for the balancer.
+//!
+//! A report is sent even without news, because its response shows whether another controller has become active.
+
+use std::time::Duration;
+
+use odradek_broker_core::usage::{UsageChanges, UsageTracker};
+use odradek_broker_services::metadata::ControllerError;
+use odradek_proto::broker::{DiskReport, ReplicaReport, ReportUsageRequest};
+
+use super::running::RunningBroker;
+
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// After a refusal, as by a controller of release 0.3.0.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+impl RunningBroker {
+    pub(super) async fn report_usage(&self) -> std::convert::Infallible {
+        let mut tracker = UsageTracker::default();
+        let mut last_bytes = None;
+        loop {
+            let is_opening = self.replicas.is_opening();
+            let logs = self.replicas.sample_logs();
+            let bytes = Some(logs.iter().map(|log| log.bytes).sum::<u64>());
+            let directories =
+                self.replicas.sample_directories(std::mem::replace(&mut last_bytes, bytes) != bytes).await;
+            let changes = tracker.report(&directories, &logs, self.world.instant());
+            drop(logs);
+            let is_continued = changes.sequence > 0;
+            let mut interval = REPORT_INTERVAL;
+            match self.controller.report_usage(self.request(changes, is_opening), TIMEOUT).await {
+                Ok(response) if response.error_code == 0 && !response.wants_all => {}
+                Ok(response) if response.wants_all && is_continued => {
+                    tracker.begin_anew();
+                    continue;
+                }
+                failure => {
+                    tracker.begin_anew();
+                    if let Err(ControllerError::Refused(_)) = failure {
+                        interval = REFUSED_INTERVAL;
+                    }
+                }
+            }
+            self.world.sleep_aligned(interval).await;
+        }
+    }
+
+    fn request(&self, changes: UsageChanges, is_opening: bool) -> ReportUsageRequest {
+        let disks = changes.disks.into_iter().map(|disk| DiskReport {
+            total_bytes: disk.total_bytes,
+            free_bytes: disk.free_bytes,
+            leaving_bytes: disk.leaving_bytes,
+            growth_bytes_per_second: disk.growth_bytes_per_second,
+            is_cordoned: disk.is_cordoned,
+        });
+        let replicas = changes.replicas.into_iter().map(|(at, usage)| ReplicaReport {
+            topic_id: at.topic_id.0.to_vec(),
+            partition: at.partition.0,
+            disk: usage.map_or(0, |usage| usage.disk as u32),
+            bytes: usage.map(|usage| usage.bytes),
+        });
+        ReportUsageRequest {
+            broker_id: self.config.node_id.0,
+            broker_epoch: self.epoch.0,
+            sequence: changes.sequence,
+            disks: disks.collect(),
+            replicas: replicas.collect(),
+            has_more: changes.has_more || is_opening,
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The facts that explain a plan or a wait of the balancer. `odradek_client::cluster::balance` puts them into words.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use odradek_common::time::Timestamp;
+use odradek_common::{BrokerId, TopicPartition};
+
+use super::Freedom;
+use super::layout::{Layout, SlotState};
+use super::repair::racks_of_hosts;
+use crate::Image;
+
+/// Further partitions of a finding are only counted.
+const NAMED_MAX: usize = 3;
+
+/// The gravest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingKind {
+    /// So many brokers are silent that nothing moves.
+    Outage,
+    /// All brokers of a rack are silent.
+    RackSilent,
+    /// The record level is too low for moves of the balancer.
+    OldLevel,
+    /// A lost replica stays: its partition has no leader to copy from.
+    NoSource,
+    /// The same, because every broker that may take one has a replica.
+    NoBroker,
+    /// The same, because none of the other brokers has room.
+    NoRoom,
+    /// The same, because it is an eligible leader and too few others would be in sync.
+    EligibleLeader,
+    /// Moves have copied nothing for a long time.
+    Stalled,
+    /// Replicas share a rack, because the other racks have no room.
+    RackFull,
+    /// A disk stays above its limit.
+    DiskFull,
+    Paused,
+    /// Brokers are down, and keep their replicas for now.
+    Absent,
+    /// The replicas of these brokers are replaced.
+    Lost,
+    Maintenance,
+    /// Partitions are left alone after a cancellation or a reassignment by hand.
+    Held,
+    Decommission,
+    /// The brokers have not all served for long enough.
+    Settling,
+    /// Brokers have not reported their sizes.
+    Unmeasured,
+    /// All replicas of partitions are in one rack.
+    OneRack,
+    /// The mode does not act on moves that a repair needs.
+    Advice,
+    /// Partitions are larger than a broker's share.
+    Oversized,
+    /// The brokers stay unequally full.
+    Uneven,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    pub kind: FindingKind,
+    /// The number of partitions, and the first of them.
+    pub count: usize,
+    pub partitions: Vec<TopicPartition>,
+    pub brokers: Vec<BrokerId>,
+    pub rack: Option<String>,
+    pub bytes: u64,
+    /// The time at which the wait ends by itself.
+    pub until: Option<Timestamp>,
+}
+
+impl Finding {
+    pub fn new(kind: FindingKind) -> Self {
+        Self { kind, count: 0, partitions: Vec::new(), brokers: Vec::new(), rack: None, bytes: 0, until: None }
+    }
+
+    /// `None` without brokers.
+    pub fn of_brokers(kind: FindingKind, brokers: impl IntoIterator<Item = BrokerId>) -> Option<Self> {
+        let brokers = Vec::from_iter(brokers);
+        (!brokers.is_empty()).then(|| Self { brokers, ..Self::new(kind) })
+    }
+
+    /// `None` without partitions.
+    pub fn of_partitions(kind: FindingKind, partitions: impl IntoIterator<Item = TopicPartition>) -> Option<Self> {
+        let mut partitions = Vec::from_iter(partitions);
+        let count = partitions.len();
+        partitions.sort_by(|a, b| (a.topic.starts_with("__"), &a.topic).cmp(&(b.topic.starts_with("__"), &b.topic)));
+        partitions.truncate(NAMED_MAX);
+        (count > 0).then(|| Self { count, partitions, ..Self::new(kind) })
+    }
+}
+
+/// The partitions whose several replicas are all in one rack now, in a cluster with more racks.
+pub fn exposed_to_one_rack(image: &Image) -> Option<Finding> {
+    let racks: BTreeMap<BrokerId, &str> =
+        image.brokers().filter_map(|broker| Some((broker.id, broker.rack.as_deref()?))).collect();
+    if racks.values().collect::<BTreeSet<_>>().len() < 2 {
+        return None;
+    }
+    let exposed = image.partitions().filter(|(_, _, partition)| {
+        let mut own = partition.replicas.iter().filter(|id| !partition.adding.contains(id)).map(|id| racks.get(id));
+        let first = own.next().flatten();
+        first.is_some() && own.clone().next().is_some() && own.all(|rack| rack == first)
+    });
+    let names = exposed.map(|(topic, index, _)| TopicPartition::new(&*topic.name, index.0));
+    Finding::of_partitions(FindingKind::OneRack, names)
+}
+
+impl Layout<'_> {
+    /// What is still wrong after all steps.
+    pub(super) fn findings(&self) -> Vec<Finding> {
+        let racks = racks_of_hosts(&self.nodes);
+        let mut by_kind = BTreeMap::<FindingKind, Vec<TopicPartition>>::new();
+        for part in (0..self.parts.len()).filter(|part| self.parts[*part].freedom != Freedom::None) {
+            if let Some(kind) = self.trouble_of(part, &racks) {
+                by_kind.entry(kind).or_default().push(self.name_of(part));
+            }
+        }
+        let is_uneven = self.gap() > self.tolerance && !by_kind.contains_key(&FindingKind::Oversized);
+        let hosts = || self.nodes.iter().filter(|node| node.is_host);
+        let active = self.nodes.iter().filter(|node| node.is_active);
+        let full = active.filter(|node| node.disks.iter().any(|disk| disk.used > disk.limit));
+        let unmeasured = hosts().filter(|node| !self.facts.has_sizes(node.id));
+        let ends = [hosts().max_by_key(|node| node.excess()), hosts().min_by_key(|node| node.excess())];
+        let uneven = Finding {
+            brokers: ends.into_iter().flatten().map(|node| node.id).collect(),
+            bytes: self.gap().unsigned_abs(),
+            ..Finding::new(FindingKind::Uneven)
+        };
+        let of_brokers = [
+            Finding::of_brokers(FindingKind::DiskFull, full.map(|node| node.id)),
+            Finding::of_brokers(FindingKind::Unmeasured, unmeasured.map(|node| node.id)),
+            is_uneven.then_some(uneven),
+        ];
+        let of_partitions = by_kind.into_iter().filter_map(|(kind, names)| Finding::of_partitions(kind, names));
+        of_partitions.chain(of_brokers.into_iter().flatten()).collect()
+    }
+
+    fn trouble_of(&self, index: usize, racks: &[&str]) -> Option<FindingKind> {
+        let part = &self.parts[index];
+        if part.slots.iter().any(|slot| slot.state == SlotState::Lost) {
+            Some(if !part.has_source() {
+                FindingKind::NoSource
+            } else if self.new_brokers(index).next().is_none() {
+                FindingKind::NoBroker
+            } else if !self.new_brokers(index).any(|node| node.has_room(part.bytes)) {
+                FindingKind::NoRoom
+            } else {
+                FindingKind::EligibleLeader
+            })
+        } else if part.is_free() && !self.rack_sharers(index, racks).is_empty() {
+            Some(FindingKind::RackFull)
+        } else {
+            (part.weight > 0 && part.bytes - part.weight > self.tolerance).then_some(FindingKind::Oversized)
+        }
+    }
+
+    /// For an operator: the brokers that are down and keep their replicas, and those that lose them without a request.
+    pub(super) fn absent_brokers(&self) -> impl Iterator<Item = Finding> {
+        let down = || self.nodes.iter().filter(|node| !node.is_active && node.id != BrokerId::NONE);
+        let kept = down().filter(|node| !node.is_vacated && node.replicas > 0).map(|node| node.id);
+        let moved: BTreeSet<BrokerId> = (self.parts.iter().filter(|part| part.goal.is_some()))
+            .flat_map(|part| part.registration.replicas.iter().copied())
+            .collect();
+        let lost = down().filter(|node| node.is_vacated && moved.contains(&node.id) && !self.is_demand);
+        let lost = Finding::of_brokers(FindingKind::Lost, lost.map(|node| node.id));
+        Finding::of_brokers(FindingKind::Absent, kept).into_iter().chain(lost)
+    }
+}

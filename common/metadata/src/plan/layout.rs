@@ -1,0 +1,538 @@
+//! The cluster as it will be after the moves under way, and the step that moves one replica in it.
+//!
+//! A replica that is moving counts at its target, with its whole size. The disk that it leaves still holds it, so the balancer does
+//! not begin a move that needs this space.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::iter::Peekable;
+use std::ops::Range;
+
+use odradek_common::remote::RemoteHeadKind;
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::{BrokerId, TopicIdPartition, TopicPartition};
+use smallvec::SmallVec;
+
+use super::{BrokerUsage, DiskUsage, Freedom, PlanFacts, PlannedMove, ReplicaUsage};
+use crate::balance::Goal;
+use crate::{BrokerRegistration, Image, PartitionRegistration, Topic};
+
+/// Reported sizes are cut to these, so that no sum overflows.
+const REPLICA_BYTES_MAX: u64 = 1 << 43;
+const DISK_BYTES_MAX: u64 = 1 << 54;
+
+#[derive(Debug)]
+pub(super) struct Disk {
+    pub total: i64,
+    /// `odradek.balance.disk.percent` of `total`.
+    pub limit: i64,
+    /// After all moves.
+    pub used: i64,
+    /// What it holds beside `used` until the moves are over.
+    pub leaving: i64,
+    pub is_cordoned: bool,
+}
+
+/// A broker, registered or not.
+#[derive(Debug, Default)]
+pub(super) struct Node<'a> {
+    pub id: BrokerId,
+    pub rack: Option<&'a str>,
+    pub is_active: bool,
+    /// It may get the replicas that have to move.
+    pub may_take: bool,
+    /// It may get any replica, and has a share of the cluster. Implies `may_take`.
+    pub is_host: bool,
+    /// Its replicas have to move.
+    pub is_vacated: bool,
+    pub is_filling: bool,
+    /// Empty: unknown.
+    pub disks: Vec<Disk>,
+    /// The weight of its replicas, and the weight that is its due.
+    pub weight: i64,
+    pub share: i64,
+    pub replicas: i64,
+    pub leaders: i64,
+    /// The replicas and the preferred leaders of [`Layout::counted`].
+    pub topic_replicas: i64,
+    pub topic_leaders: i64,
+}
+
+impl Node<'_> {
+    pub fn excess(&self) -> i64 {
+        self.weight - self.share
+    }
+
+    /// The disk that a broker chooses for a replica that moves to it.
+    fn roomiest(&self) -> Option<usize> {
+        let open = self.disks.iter().enumerate().filter(|(_, disk)| !disk.is_cordoned);
+        open.max_by_key(|(_, disk)| disk.limit - disk.used).map(|(index, _)| index)
+    }
+
+    /// Whether further bytes keep it within its limit. An unknown disk has room, because a repair needs no measurements.
+    pub fn has_room(&self, bytes: i64) -> bool {
+        self.roomiest().is_none_or(|index| self.disks[index].used + bytes <= self.disks[index].limit)
+    }
+
+    /// As [`Node::has_room`], with a margin, so that a little growth does not move the replica on.
+    pub fn has_ample_room(&self, bytes: i64) -> bool {
+        let fits = |disk: &Disk| disk.used + bytes <= disk.limit - disk.limit / 16;
+        !self.is_filling && self.roomiest().is_none_or(|index| fits(&self.disks[index]))
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlotState {
+    /// In sync, or new.
+    Sound,
+    /// Out of sync, and expected to catch up.
+    Lagging,
+    Lost,
+}
+
+/// One place in a list of replicas.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slot {
+    pub node: usize,
+    pub disk: Option<usize>,
+    pub state: SlotState,
+}
+
+pub(super) struct Part<'a> {
+    pub at: TopicIdPartition,
+    pub span: usize,
+    pub registration: &'a PartitionRegistration,
+    pub slots: SmallVec<[Slot; 3]>,
+    /// `None`: no replica in sync has reported it.
+    pub size: Option<u64>,
+    /// `size`, or else the mean of its topic.
+    pub bytes: i64,
+    /// What it counts in the shares of brokers.
+    pub weight: i64,
+    pub freedom: Freedom,
+    /// It is being reassigned.
+    pub is_busy: bool,
+    /// The highest goal of its steps.
+    pub goal: Option<Goal>,
+}
+
+impl Part<'_> {
+    /// Whether a new replica would find records to copy.
+    pub fn has_source(&self) -> bool {
+        let is_refilled = self.registration.remote.as_ref().is_some_and(|head| head.kind == RemoteHeadKind::Refill);
+        self.registration.has_leader() && !is_refilled
+    }
+
+    /// Whether it may move for any goal.
+    pub fn is_free(&self) -> bool {
+        let is_whole = self.slots.iter().all(|slot| slot.state == SlotState::Sound);
+        self.freedom == Freedom::Any && !self.is_busy && is_whole && self.has_source()
+    }
+}
+
+pub(super) struct TopicSpan<'a> {
+    pub topic: &'a Topic,
+    pub parts: Range<usize>,
+    /// 0 in an operator's plan.
+    pub min_in_sync: usize,
+}
+
+/// The steps of a plan that may begin now. Repairs are independent of each other. Any other step relies on all before it, so the
+/// first one that cannot begin ends the list.
+#[derive(Default)]
+pub(super) struct FirstMoves {
+    pub moves: Vec<PlannedMove>,
+    repairs_left: usize,
+    copies_left: usize,
+    reorders_left: usize,
+}
+
+impl FirstMoves {
+    pub fn up_to(repairs_left: usize, copies_left: usize, reorders_left: usize) -> Self {
+        Self { moves: Vec::new(), repairs_left, copies_left, reorders_left }
+    }
+
+    pub fn close(&mut self) {
+        self.repairs_left = 0;
+        self.copies_left = 0;
+        self.reorders_left = 0;
+    }
+
+    fn admits(&mut self, goal: Goal, is_copy: bool, can_begin: bool) -> bool {
+        let left = match goal {
+            Goal::Replicas => &mut self.repairs_left,
+            _ if is_copy => &mut self.copies_left,
+            _ => &mut self.reorders_left,
+        };
+        let is_admitted = can_begin && *left > 0;
+        *left -= usize::from(is_admitted);
+        if !is_admitted {
+            self.copies_left = 0;
+        }
+        if is_copy || !is_admitted {
+            self.reorders_left = 0;
+        }
+        is_admitted
+    }
+}
+
+/// See the module.
+pub struct Layout<'a> {
+    pub(super) image: &'a Image,
+    pub(super) facts: &'a PlanFacts,
+    pub(super) nodes: Vec<Node<'a>>,
+    node_of: BTreeMap<BrokerId, usize>,
+    pub(super) topics: Vec<TopicSpan<'a>>,
+    /// Ordered by `at`.
+    pub(super) parts: Vec<Part<'a>>,
+    /// The topic that the nodes' counts describe.
+    counted: Option<usize>,
+    /// An operator has demanded the moves for [`Goal::Replicas`], so they take a broker without room if there is no other.
+    pub(super) is_demand: bool,
+    /// Other files than replicas fill all disks, as on a developer's machine. An operator's plan spreads small partitions anyway.
+    pub(super) is_crowded: bool,
+    /// Brokers that differ by less count as equally full.
+    pub(super) tolerance: i64,
+    pub(super) first: FirstMoves,
+    pub(super) steps: usize,
+}
+
+type Reports<'a> = Peekable<std::collections::btree_map::Iter<'a, TopicIdPartition, ReplicaUsage>>;
+
+impl<'a> Layout<'a> {
+    /// The layout in which a decommission chooses its targets.
+    pub fn for_decommission(image: &'a Image, facts: &'a PlanFacts) -> Self {
+        let mut layout = Self { is_demand: true, ..Self::of(image, facts) };
+        layout.weigh();
+        layout
+    }
+
+    pub(super) fn of(image: &'a Image, facts: &'a PlanFacts) -> Self {
+        Self::with_nodes(image, facts, |_, _| {})
+    }
+
+    /// `named` are the only brokers for replicas, unless it is empty.
+    pub(super) fn for_operator(image: &'a Image, facts: &'a PlanFacts, named: &[BrokerId], is_demand: bool) -> Self {
+        let mut layout = Self::with_nodes(image, facts, |node, broker| {
+            if named.is_empty() {
+                node.is_vacated |= broker.decommissioning;
+            } else {
+                node.is_vacated = !named.contains(&node.id);
+                node.may_take = !node.is_vacated && !facts.is_cordoned(image, node.id);
+            }
+        });
+        let is_crowded = |usage: &BrokerUsage| {
+            let own = usage.replicas.values().fold(0, |sum, replica| replica.bytes.saturating_add(sum));
+            let without =
+                |disk: &DiskUsage| DiskUsage { free_bytes: disk.free_bytes.saturating_add(own), ..disk.clone() };
+            usage.disks.iter().all(|disk| without(disk).is_above(facts.config.disk_percent * 15 / 16))
+        };
+        layout.is_crowded = facts.usage.values().all(|usage| is_crowded(usage));
+        layout.is_demand = is_demand;
+        layout
+    }
+
+    fn with_nodes(image: &'a Image, facts: &'a PlanFacts, adjust: impl Fn(&mut Node<'a>, &BrokerRegistration)) -> Self {
+        let filling = facts.filling();
+        let mut nodes = Vec::new();
+        for broker in image.brokers() {
+            let id = broker.id;
+            let disks = facts.usage.get(&id).into_iter().flat_map(|usage| &usage.disks);
+            let is_barred = broker.decommissioning || facts.resting.contains(&id) || facts.is_cordoned(image, id);
+            let mut node = Node {
+                id,
+                rack: broker.rack.as_deref(),
+                is_active: broker.is_active(),
+                may_take: broker.is_active() && !is_barred,
+                is_vacated: facts.lost.contains(&id),
+                is_filling: filling.contains(&id),
+                disks: disks.map(|disk| disk_of(disk, facts.config.disk_percent)).collect(),
+                ..Node::default()
+            };
+            adjust(&mut node, broker);
+            node.is_host = node.may_take && node.is_active;
+            nodes.push(node);
+        }
+        let mut layout = Self {
+            image,
+            facts,
+            node_of: nodes.iter().enumerate().map(|(index, node)| (node.id, index)).collect(),
+            nodes,
+            topics: Vec::with_capacity(image.topic_count()),
+            parts: Vec::with_capacity(image.partition_count()),
+            counted: None,
+            is_demand: false,
+            is_crowded: false,
+            tolerance: 0,
+            first: FirstMoves::default(),
+            steps: 0,
+        };
+        layout.add_topics();
+        layout
+    }
+
+    /// Partitions and reports have the same order, so each broker's report is read once, from its start to its end.
+    fn add_topics(&mut self) {
+        let image = self.image;
+        let facts = self.facts;
+        let of_node = |node: &Node<'_>| facts.usage.get(&node.id).map(|usage| usage.replicas.iter().peekable());
+        let mut reports: Vec<Option<Reports<'a>>> = self.nodes.iter().map(of_node).collect();
+        for topic in image.topics() {
+            let start = self.parts.len();
+            for (index, registration) in topic.partitions() {
+                self.add_part(TopicIdPartition { topic_id: topic.id, partition: index }, registration, &mut reports);
+            }
+            let parts = &mut self.parts[start..];
+            let known = parts.iter().filter(|part| part.size.is_some()).count().max(1) as i64;
+            let mean = parts.iter().map(|part| part.bytes).sum::<i64>() / known;
+            parts.iter_mut().filter(|part| part.size.is_none()).for_each(|part| part.bytes = mean);
+            self.topics.push(TopicSpan { topic, parts: start..self.parts.len(), min_in_sync: 0 });
+        }
+        for (node, rest) in self.nodes.iter_mut().zip(reports) {
+            rest.into_iter().flatten().for_each(|(_, replica)| note_leaving(node, replica));
+        }
+    }
+
+    fn add_part(
+        &mut self,
+        at: TopicIdPartition,
+        registration: &'a PartitionRegistration,
+        reports: &mut [Option<Reports<'a>>],
+    ) {
+        let uncounted = if active(Bug::MovesUnderWayUncounted) { &registration.adding } else { &registration.removing };
+        let mut members = SmallVec::<[(usize, Option<ReplicaUsage>); 4]>::new();
+        let mut size = None;
+        for id in &registration.replicas {
+            let node = self.node(*id);
+            let report =
+                reports.get_mut(node).and_then(|reports| read_on(reports.as_mut()?, at, &mut self.nodes[node]));
+            if registration.isr.contains(id) {
+                size = size.max(report.map(|report| report.bytes.min(REPLICA_BYTES_MAX)));
+            }
+            if uncounted.contains(id) {
+                report.iter().for_each(|report| note_leaving(&mut self.nodes[node], report));
+            } else {
+                members.push((node, report));
+            }
+        }
+        let bytes = size.unwrap_or(0) as i64;
+        let mut slots = SmallVec::<[Slot; 3]>::new();
+        for (index, report) in members {
+            let state = self.state_of(index, registration);
+            let node = &mut self.nodes[index];
+            let disk = match report {
+                _ if state == SlotState::Lost && !node.is_vacated => None,
+                Some(report) => Some(report.disk).filter(|disk| *disk < node.disks.len()),
+                None => node.roomiest(),
+            };
+            if let Some(disk) = disk {
+                // A replica that catches up will have the whole size.
+                node.disks[disk].used += (bytes - report.map_or(0, |report| bytes_of(&report))).max(0);
+            }
+            node.replicas += 1;
+            node.leaders += i64::from(slots.is_empty());
+            slots.push(Slot { node: index, disk, state });
+        }
+        self.parts.push(Part {
+            at,
+            span: self.topics.len(),
+            registration,
+            slots,
+            size,
+            bytes,
+            weight: 0,
+            freedom: Freedom::Any,
+            is_busy: registration.is_reassigning(),
+            goal: None,
+        });
+    }
+
+    fn state_of(&self, node: usize, partition: &PartitionRegistration) -> SlotState {
+        let Node { id, is_active, is_vacated, .. } = self.nodes[node];
+        if is_vacated {
+            SlotState::Lost
+        } else if is_active && partition.isr.contains(&id) {
+            SlotState::Sound
+        } else if is_active && self.has_failed_disk(id, partition) {
+            SlotState::Lost
+        } else if is_active && partition.adding.contains(&id) {
+            SlotState::Sound
+        } else {
+            SlotState::Lagging
+        }
+    }
+
+    pub(super) fn has_failed_disk(&self, id: BrokerId, partition: &PartitionRegistration) -> bool {
+        let is_online = |directory| self.image.broker(id).is_none_or(|broker| broker.has_online_directory(directory));
+        partition.directory(id).is_some_and(|directory| !is_online(directory))
+    }
+
+    /// Adds a node for a broker without a registration.
+    pub(super) fn node(&mut self, id: BrokerId) -> usize {
+        *self.node_of.entry(id).or_insert_with(|| {
+            self.nodes.push(Node { id, is_vacated: !self.facts.awaits_unregistered, ..Node::default() });
+            self.nodes.len() - 1
+        })
+    }
+
+    /// Makes the nodes' counts describe this topic.
+    pub(super) fn count_topic(&mut self, span: usize) {
+        if self.counted == Some(span) {
+            return;
+        }
+        for (span, change) in self.counted.replace(span).map(|former| (former, -1)).into_iter().chain([(span, 1)]) {
+            for part in &self.parts[self.topics[span].parts.clone()] {
+                for (position, slot) in part.slots.iter().enumerate() {
+                    self.nodes[slot.node].topic_replicas += change;
+                    self.nodes[slot.node].topic_leaders += if position == 0 { change } else { 0 };
+                }
+            }
+        }
+    }
+
+    /// Changes the slots of a partition, and all counts with them.
+    pub(super) fn edit(&mut self, part: usize, goal: Goal, change: impl FnOnce(&mut SmallVec<[Slot; 3]>)) {
+        self.count_topic(self.parts[part].span);
+        self.count_part(part, -1);
+        change(&mut self.parts[part].slots);
+        self.count_part(part, 1);
+        let part = &mut self.parts[part];
+        part.goal = Some(part.goal.map_or(goal, |earlier| earlier.min(goal)));
+        self.steps += 1;
+    }
+
+    fn count_part(&mut self, part: usize, change: i64) {
+        let part = &self.parts[part];
+        for (position, slot) in part.slots.iter().enumerate() {
+            let node = &mut self.nodes[slot.node];
+            let as_leader = if position == 0 { change } else { 0 };
+            node.weight += change * part.weight;
+            node.replicas += change;
+            node.topic_replicas += change;
+            node.leaders += as_leader;
+            node.topic_leaders += as_leader;
+        }
+    }
+
+    /// Takes a replica's bytes off its disk.
+    pub(super) fn release(&mut self, part: usize, position: usize) {
+        let Part { slots, size, .. } = &self.parts[part];
+        if let Slot { node, disk: Some(disk), .. } = slots[position] {
+            let disk = &mut self.nodes[node].disks[disk];
+            disk.used -= size.unwrap_or(0) as i64;
+            disk.leaving += size.unwrap_or(0) as i64;
+        }
+    }
+
+    /// Moves one replica. Returns whether its target has the room already.
+    pub(super) fn shift(&mut self, part: usize, position: usize, node: usize, goal: Goal) -> bool {
+        self.release(part, position);
+        let disk = self.nodes[node].roomiest();
+        self.edit(part, goal, |slots| slots[position] = Slot { node, disk, state: SlotState::Sound });
+        let Some(disk) = disk else { return true };
+        let disk = &mut self.nodes[node].disks[disk];
+        disk.used += self.parts[part].bytes;
+        disk.used + disk.leaving <= disk.limit
+    }
+
+    /// Moves one replica, as a step of its own.
+    pub(super) fn step(&mut self, part: usize, position: usize, node: usize, goal: Goal) {
+        let is_first_step = self.parts[part].goal.is_none();
+        let has_room = self.shift(part, position, node, goal);
+        self.offer(part, goal, true, is_first_step && has_room);
+    }
+
+    /// Adds the partition's change to the first moves, if they admit it.
+    pub(super) fn offer(&mut self, part: usize, goal: Goal, is_copy: bool, can_begin: bool) {
+        if self.first.admits(goal, is_copy, can_begin) {
+            let planned = self.move_of(part);
+            self.first.moves.extend(planned);
+        }
+    }
+
+    /// Whether another replica of the partition than that at `position` is in the rack of `node`, and stays there.
+    pub(super) fn shares_rack(&self, part: usize, position: usize, node: usize) -> bool {
+        let rack = self.nodes[node].rack;
+        let is_beside = |(other, slot): (usize, &Slot)| {
+            other != position && slot.state != SlotState::Lost && self.nodes[slot.node].rack == rack
+        };
+        rack.is_some() && self.parts[part].slots.iter().enumerate().any(is_beside)
+    }
+
+    /// Whether the partition may get a replica on this broker. One that has it on a failed disk would not make another.
+    pub(super) fn is_new_to(&self, part: usize, node: usize) -> bool {
+        let Part { slots, registration, goal, .. } = &self.parts[part];
+        let has_lost_it = *goal == Some(Goal::Replicas) && self.has_failed_disk(self.nodes[node].id, registration);
+        !has_lost_it && slots.iter().all(|slot| slot.node != node)
+    }
+
+    /// All partitions, the heaviest topic first, and within it the heaviest partition.
+    pub(super) fn by_weight(&self) -> Vec<usize> {
+        let weight_of =
+            |span: &TopicSpan<'_>| self.parts[span.parts.clone()].iter().map(|part| part.weight).sum::<i64>();
+        let mut spans: Vec<&TopicSpan<'_>> = self.topics.iter().collect();
+        spans.sort_by_cached_key(|span| (Reverse(weight_of(span)), span.topic.name.clone()));
+        let mut order = Vec::with_capacity(self.parts.len());
+        for span in spans {
+            let start = order.len();
+            order.extend(span.parts.clone());
+            order[start..].sort_by_key(|part: &usize| Reverse(self.parts[*part].weight));
+        }
+        order
+    }
+
+    pub(super) fn name_of(&self, part: usize) -> TopicPartition {
+        let Part { span, at, .. } = &self.parts[part];
+        TopicPartition::new(&*self.topics[*span].topic.name, at.partition.0)
+    }
+
+    pub(super) fn target_of(&self, part: usize) -> Vec<BrokerId> {
+        self.parts[part].slots.iter().map(|slot| self.nodes[slot.node].id).collect()
+    }
+
+    fn move_of(&self, index: usize) -> Option<PlannedMove> {
+        let part = &self.parts[index];
+        let goal = part.goal?;
+        let current = part.registration.target_replicas().to_vec();
+        let target = self.target_of(index);
+        let partition = self.name_of(index);
+        let planned = PlannedMove { at: part.at, partition, current, target, goal, replica_bytes: part.size };
+        (planned.target != planned.current).then_some(planned)
+    }
+
+    pub(super) fn moves(&self) -> Vec<PlannedMove> {
+        let mut moves: Vec<PlannedMove> = (0..self.parts.len()).filter_map(|part| self.move_of(part)).collect();
+        moves.sort_by(|a, b| a.partition.topic.cmp(&b.partition.topic));
+        moves
+    }
+}
+
+fn disk_of(usage: &DiskUsage, percent: u64) -> Disk {
+    let total = usage.total_bytes.min(DISK_BYTES_MAX) as i64;
+    let used = usage.used_bytes().min(DISK_BYTES_MAX) as i64;
+    let leaving = used.min(usage.leaving_bytes.min(DISK_BYTES_MAX) as i64);
+    let limit = total * percent.min(100) as i64 / 100;
+    Disk { total, limit, used: used - leaving, leaving, is_cordoned: usage.is_cordoned }
+}
+
+fn bytes_of(replica: &ReplicaUsage) -> i64 {
+    replica.bytes.min(REPLICA_BYTES_MAX) as i64
+}
+
+/// Returns a broker's report of `at`. The replicas before it are no longer that broker's.
+fn read_on(reports: &mut Reports<'_>, at: TopicIdPartition, node: &mut Node<'_>) -> Option<ReplicaUsage> {
+    while let Some((reported, replica)) = reports.next_if(|(reported, _)| **reported <= at) {
+        if *reported == at {
+            return Some(*replica);
+        }
+        note_leaving(node, replica);
+    }
+    None
+}
+
+fn note_leaving(node: &mut Node<'_>, replica: &ReplicaUsage) {
+    if let Some(disk) = node.disks.get_mut(replica.disk) {
+        disk.used -= bytes_of(replica);
+        disk.leaving += bytes_of(replica);
+    }
+}

@@ -1,0 +1,179 @@
+//! The steps for the first three goals: living replicas, many racks, and disks with room.
+
+use std::cmp::Reverse;
+
+use odradek_common::{BrokerId, TopicIdPartition};
+
+use super::Freedom;
+use super::layout::{Layout, Node, Slot, SlotState};
+use crate::balance::Goal;
+
+impl Layout<'_> {
+    /// Replaces one replica of a partition, at the same position, and returns the new list. `None` if no broker may take it.
+    pub fn replace(&mut self, at: TopicIdPartition, leaving: BrokerId) -> Option<Vec<BrokerId>> {
+        let part = self.parts.binary_search_by_key(&at, |part| part.at).ok()?;
+        let position = self.parts[part].slots.iter().position(|slot| self.nodes[slot.node].id == leaving)?;
+        let node = self.best_target(part, position, |_, _| true)?;
+        self.shift(part, position, node, Goal::Replicas);
+        Some(self.target_of(part))
+    }
+
+    /// Gives a partition another number of places. The new ones count as lost, and so get brokers.
+    pub(super) fn resize(&mut self, part: usize, wanted: usize) {
+        while self.parts[part].slots.len() > wanted {
+            let slots = &self.parts[part].slots;
+            let dispensable = |position: &usize| {
+                let Slot { node, state, .. } = slots[*position];
+                (state == SlotState::Lost, state == SlotState::Lagging, self.shares_rack(part, *position, node))
+            };
+            let position = (0..slots.len()).max_by_key(dispensable).unwrap_or(0);
+            self.release(part, position);
+            self.edit(part, Goal::Replicas, |slots| _ = slots.remove(position));
+        }
+        while self.parts[part].slots.len() < wanted {
+            let node = self.node(BrokerId::NONE);
+            self.edit(part, Goal::Replicas, |slots| slots.push(Slot { node, disk: None, state: SlotState::Lost }));
+        }
+    }
+
+    /// The best of the brokers that are `allowed`, which is told whether a broker would share a rack with another replica.
+    fn best_target(
+        &mut self,
+        part: usize,
+        position: usize,
+        allowed: impl Fn(&Node<'_>, bool) -> bool,
+    ) -> Option<usize> {
+        self.count_topic(self.parts[part].span);
+        let bytes = self.parts[part].bytes;
+        let weight = self.parts[part].weight;
+        let rank = |(index, node): (usize, &Node<'_>)| {
+            if !node.may_take || !self.is_new_to(part, index) {
+                return None;
+            }
+            let shares_rack = self.shares_rack(part, position, index);
+            let harm = (!node.is_active, !node.has_room(bytes), shares_rack, node.is_filling);
+            let is_over = weight > 0 && node.excess() + weight > self.tolerance / 4;
+            let leaders = if position == 0 { node.leaders } else { 0 };
+            let load = (is_over, node.topic_replicas, weight.signum() * node.excess(), node.replicas, leaders);
+            allowed(node, shares_rack).then_some((harm, load, index))
+        };
+        self.nodes.iter().enumerate().filter_map(rank).min().map(|(_, _, index)| index)
+    }
+
+    /// [`Goal::Replicas`]. The partitions with the fewest copies go first.
+    pub(super) fn replace_lost(&mut self) {
+        let is_due = |part: &usize| {
+            let part = &self.parts[*part];
+            let may_move = part.freedom != Freedom::None && !part.is_busy && (part.has_source() || self.is_demand);
+            may_move && part.slots.iter().any(|slot| slot.state == SlotState::Lost)
+        };
+        let mut due: Vec<usize> = (0..self.parts.len()).filter(is_due).collect();
+        due.sort_by_key(|part| self.parts[*part].registration.isr.len());
+        for part in due {
+            let before = self.steps;
+            let is_first_step = self.parts[part].goal.is_none();
+            let bytes = self.parts[part].bytes;
+            let is_demand = self.is_demand;
+            let mut has_room = true;
+            for position in self.replaceable(part) {
+                if let Some(node) = self.best_target(part, position, |node, _| is_demand || node.has_room(bytes)) {
+                    has_room &= self.shift(part, position, node, Goal::Replicas);
+                }
+            }
+            if self.steps > before {
+                self.offer(part, Goal::Replicas, true, is_first_step && has_room);
+            }
+        }
+    }
+
+    /// The positions of the lost replicas that may go. An eligible leader goes last, and only if enough are in sync afterwards.
+    fn replaceable(&self, index: usize) -> Vec<usize> {
+        let part = &self.parts[index];
+        let is_eligible = |position: &usize| part.registration.elr.contains(&self.nodes[part.slots[*position].node].id);
+        let mut lost = Vec::from_iter((0..part.slots.len()).filter(|at| part.slots[*at].state == SlotState::Lost));
+        lost.sort_by_key(is_eligible);
+        if lost.last().is_some_and(is_eligible) {
+            let sound = part.slots.iter().filter(|slot| slot.state == SlotState::Sound).count();
+            let targets = self.new_brokers(index).filter(|node| node.has_room(part.bytes)).count();
+            if sound + lost.len().min(targets) < self.topics[part.span].min_in_sync.min(part.slots.len()) {
+                lost.retain(|position| !is_eligible(position));
+            }
+        }
+        lost
+    }
+
+    /// The brokers that could get a replica of the partition, whatever their room.
+    pub(super) fn new_brokers(&self, part: usize) -> impl Iterator<Item = &Node<'_>> {
+        let is_new = move |(index, node): &(usize, &Node<'_>)| node.may_take && self.is_new_to(part, *index);
+        self.nodes.iter().enumerate().filter(is_new).map(|(_, node)| node)
+    }
+
+    /// The positions of the replicas that share a rack, if a host is in a rack that the partition lacks.
+    pub(super) fn rack_sharers(&self, part: usize, racks: &[&str]) -> Vec<usize> {
+        let slots = &self.parts[part].slots;
+        let lacks = |rack: &&str| slots.iter().all(|slot| self.nodes[slot.node].rack != Some(*rack));
+        if !racks.iter().any(lacks) {
+            return Vec::new();
+        }
+        (0..slots.len()).filter(|position| self.shares_rack(part, *position, slots[*position].node)).collect()
+    }
+
+    /// [`Goal::Racks`].
+    pub(super) fn spread_over_racks(&mut self) {
+        let racks = racks_of_hosts(&self.nodes);
+        for part in 0..self.parts.len() {
+            while self.parts[part].is_free() {
+                let sharers = self.rack_sharers(part, &racks);
+                let load = |position: &usize| {
+                    let node = &self.nodes[self.parts[part].slots[*position].node];
+                    (node.excess(), node.replicas)
+                };
+                let Some(position) = sharers.into_iter().max_by_key(load) else { break };
+                let bytes = self.parts[part].bytes;
+                let needs_room = !self.is_crowded || self.parts[part].weight > 0;
+                let is_other_rack = |node: &Node<'_>, shares_rack: bool| {
+                    node.is_host && node.rack.is_some() && !shares_rack && (!needs_room || node.has_room(bytes))
+                };
+                let Some(node) = self.best_target(part, position, is_other_rack) else { break };
+                self.step(part, position, node, Goal::Racks);
+            }
+        }
+    }
+
+    /// [`Goal::Room`]. First go the largest replicas that free no more than is needed, and then the smallest of the others.
+    pub(super) fn relieve_disks(&mut self) {
+        let mut crowding = Vec::new();
+        for (index, part) in self.parts.iter().enumerate().filter(|(_, part)| part.size > Some(0) && part.is_free()) {
+            let positions = (0..part.slots.len()).filter(|position| self.overfill(index, *position) > 0);
+            crowding.extend(positions.map(|position| (index, position)));
+        }
+        crowding.sort_by_key(|(part, _)| Reverse(self.parts[*part].bytes));
+        let largest_first = crowding.iter().map(|replica| (*replica, true));
+        for ((part, position), must_fit) in largest_first.chain(crowding.iter().rev().map(|one| (*one, false))) {
+            let bytes = self.parts[part].bytes;
+            if self.overfill(part, position) < if must_fit { bytes } else { 1 } {
+                continue;
+            }
+            let shared_before = self.shares_rack(part, position, self.parts[part].slots[position].node);
+            let is_roomy = |node: &Node<'_>, shares_rack: bool| {
+                node.is_host && node.has_ample_room(bytes) && (shared_before || !shares_rack)
+            };
+            if let Some(node) = self.best_target(part, position, is_roomy) {
+                self.step(part, position, node, Goal::Room);
+            }
+        }
+    }
+
+    /// The bytes by which a replica's disk is above its limit.
+    fn overfill(&self, part: usize, position: usize) -> i64 {
+        let Slot { node, disk, .. } = self.parts[part].slots[position];
+        disk.map_or(0, |disk| self.nodes[node].disks[disk].used - self.nodes[node].disks[disk].limit)
+    }
+}
+
+pub(super) fn racks_of_hosts<'a>(nodes: &[Node<'a>]) -> Vec<&'a str> {
+    let mut racks: Vec<&str> = nodes.iter().filter(|node| node.is_host).filter_map(|node| node.rack).collect();
+    racks.sort_unstable();
+    racks.dedup();
+    racks
+}

@@ -1,0 +1,288 @@
+//! The balancer: the moves that the cluster makes by itself.
+//!
+//! 1. [`Decider::survey`] judges the brokers, and copies what a round needs. It is cheap.
+//! 2. [`Balancer::round`] plans on that copy. It may take a second, so the shell runs it on another thread.
+//! 3. [`Decider::carry_out`] begins the round's moves, unless the [`Situation`] or their partitions have changed meanwhile.
+//!
+//! Each move is an ordinary reassignment that carries its goal. Beside that only the holds of operators are stored. A new active
+//! controller has heard nobody, so all absences begin anew, and otherwise it simply continues.
+
+mod holds;
+mod reports;
+mod round;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::OrdMap;
+use odradek_common::api_error::ApiError;
+use odradek_common::config::BalanceConfig;
+use odradek_common::time::{Instant, Now, Timestamp};
+use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, TopicIdPartition};
+use odradek_metadata::balance::{Goal, HoldSubject};
+use odradek_metadata::features::BALANCE_RECORD_LEVEL;
+use odradek_metadata::plan::{PlanFacts, PlannedMove};
+use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Replicas};
+
+pub use self::holds::HOLD_AFTER_OPERATOR;
+pub use self::reports::UsageReport;
+use self::reports::UsageReports;
+pub use self::round::{BalanceReport, Balancer, BalancerState, FindingLevel, GoalProgress};
+use crate::decider::{Context, Decider, Decision, Draft, Event};
+use crate::effective::TopicSettings;
+use crate::settings::Settings;
+
+/// Soft state of the active controller. Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct BalanceState {
+    pub reports: UsageReports,
+    began: Instant,
+    /// The brokers that are not in maintenance, and whether each was active at the last survey.
+    members: Vec<(BrokerId, BrokerEpoch, bool)>,
+    /// The last change of `members`.
+    calm_since: Instant,
+    /// The partitions that operators have reassigned, and when.
+    placed_by_hand: OrdMap<TopicIdPartition, Instant>,
+    /// Not after the oldest of these times.
+    first_placed: Option<Instant>,
+}
+
+impl BalanceState {
+    pub fn new(now: Instant) -> Self {
+        Self {
+            reports: UsageReports::default(),
+            began: now,
+            members: Vec::new(),
+            calm_since: now,
+            placed_by_hand: OrdMap::new(),
+            first_placed: None,
+        }
+    }
+
+    /// The cluster is changing, as during a restore.
+    pub fn unsettle(&mut self, now: Instant) {
+        self.calm_since = now;
+    }
+}
+
+/// What the balancer expects of a registered broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    Serving,
+    /// Not fenced, but this controller has not heard it yet.
+    Unheard,
+    /// In maintenance, or it runs and an operator has fenced it.
+    Resting,
+    Decommissioning,
+    /// It does not serve, and may come back.
+    Absent,
+    Lost,
+}
+
+/// All that decides whether moves may begin, except for partitions and sizes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Situation {
+    config: BalanceConfig,
+    brokers: Vec<(Arc<BrokerRegistration>, Standing)>,
+    /// The brokers that a move should no longer wait for.
+    gone: BTreeSet<BrokerId>,
+    /// Those that have not ended.
+    holds: BTreeMap<HoldSubject, Timestamp>,
+    placed_by_hand: usize,
+    is_settled: bool,
+    awaits_unregistered: bool,
+    has_level: bool,
+}
+
+/// The input of a round.
+#[derive(Clone)]
+pub struct Survey {
+    pub situation: Situation,
+    pub image: Image,
+    /// Rises with each report that brings news.
+    pub usage_version: u64,
+    facts: PlanFacts,
+    settings: Settings,
+    placed_by_hand: OrdMap<TopicIdPartition, Instant>,
+    now: Now,
+    /// For how long brokers have been absent. One without a registration is absent since this controller began.
+    absences: BTreeMap<BrokerId, Duration>,
+    leading_for: Duration,
+    calm_for: Duration,
+}
+
+/// The output of a round. Each partition has the epoch that the round has seen.
+#[derive(Clone, Debug)]
+pub struct BalanceOrders {
+    situation: Situation,
+    starts: Vec<(PlannedMove, PartitionEpoch)>,
+    /// The new replicas to take back.
+    withdrawals: Vec<(TopicIdPartition, PartitionEpoch, BrokerId)>,
+}
+
+impl BalanceOrders {
+    pub fn is_empty(&self) -> bool {
+        self.starts.is_empty() && self.withdrawals.is_empty()
+    }
+}
+
+/// The configs in force.
+pub fn balance_config(of_file: &BalanceConfig, image: &Image) -> BalanceConfig {
+    let dynamic = image.resource_configs(&ConfigResource::cluster());
+    of_file.with_dynamic(|name| Some(&**dynamic?.get(name)?))
+}
+
+impl Decider {
+    /// The input of a round. It is called at least once a second, and notes whether the brokers have changed.
+    pub fn survey(&mut self, now: Now) -> Survey {
+        let holds = holds::in_force(&self.overlay, now.wall);
+        let watched = self.overlay.brokers().filter(|broker| !holds.contains_key(&HoldSubject::Broker(broker.id)));
+        let members: Vec<_> = watched.map(|broker| (broker.id, broker.epoch, broker.is_active())).collect();
+        if members != self.balancer.members {
+            self.balancer.members = members;
+            self.balancer.unsettle(now.instant);
+        }
+        self.balancer.forget_old_placements(now.instant);
+        let situation = self.situation(now);
+        Survey {
+            image: self.overlay.clone(),
+            usage_version: self.balancer.reports.version,
+            facts: self.facts_of(&situation),
+            settings: self.settings.clone(),
+            placed_by_hand: self.balancer.placed_by_hand.clone(),
+            now,
+            absences: self.overlay.brokers().map(|broker| (broker.id, self.absence(broker.id, now.instant))).collect(),
+            leading_for: now.instant.saturating_since(self.balancer.began),
+            calm_for: now.instant.saturating_since(self.balancer.calm_since),
+            situation,
+        }
+    }
+
+    /// The facts for an operator's plan, which replaces brokers without a registration at once.
+    pub fn plan_facts(&self, now: Now) -> PlanFacts {
+        PlanFacts { awaits_unregistered: false, ..self.facts_of(&self.situation(now)) }
+    }
+
+    fn facts_of(&self, situation: &Situation) -> PlanFacts {
+        PlanFacts {
+            usage: self.balancer.reports.usage.clone(),
+            config: situation.config.clone(),
+            lost: situation.brokers_in(Standing::Lost).collect(),
+            resting: situation.brokers_in(Standing::Resting).collect(),
+            awaits_unregistered: situation.awaits_unregistered,
+        }
+    }
+
+    fn absence(&self, id: BrokerId, now: Instant) -> Duration {
+        self.liveness.silence(id, now).min(now.saturating_since(self.balancer.began))
+    }
+
+    fn situation(&self, now: Now) -> Situation {
+        let image = &self.overlay;
+        let config = balance_config(&self.settings.balance, image);
+        let holds = holds::in_force(image, now.wall);
+        let standing = |broker: &BrokerRegistration| match broker {
+            BrokerRegistration { decommissioning: true, .. } => Standing::Decommissioning,
+            _ if holds.contains_key(&HoldSubject::Broker(broker.id)) => Standing::Resting,
+            _ if broker.is_active() && self.liveness.has_heard(broker.id) => Standing::Serving,
+            _ if broker.is_active() => Standing::Unheard,
+            _ if broker.fenced_by_operator && self.liveness.is_connected(broker.id, now.instant) => Standing::Resting,
+            _ if broker.fenced && self.absence(broker.id, now.instant) >= config.absence => Standing::Lost,
+            _ => Standing::Absent,
+        };
+        let brokers: Vec<_> = image.brokers().map(|broker| (broker.clone(), standing(broker))).collect();
+        let is_gone = |(broker, standing): &&(Arc<BrokerRegistration>, Standing)| {
+            *standing == Standing::Lost || self.is_gone(image, broker.id, now.instant)
+        };
+        Situation {
+            gone: brokers.iter().filter(is_gone).map(|(broker, _)| broker.id).collect(),
+            placed_by_hand: self.balancer.placed_by_hand.len(),
+            is_settled: now.instant.saturating_since(self.balancer.calm_since) >= config.settle,
+            awaits_unregistered: now.instant.saturating_since(self.balancer.began) < config.absence,
+            has_level: image.record_level() >= BALANCE_RECORD_LEVEL,
+            brokers,
+            holds,
+            config,
+        }
+    }
+
+    /// Carries out the orders of a round, as far as their facts still hold.
+    pub fn carry_out(&mut self, context: &mut Context<'_>, orders: &BalanceOrders) -> Decision<()> {
+        if orders.situation != self.situation(context.now) {
+            return self.answer(());
+        }
+        let mut draft = self.draft(context);
+        let is_as_seen = |at: TopicIdPartition, epoch| {
+            self.overlay.partition(at.topic_id, at.partition).is_some_and(|found| found.partition_epoch == epoch)
+        };
+        let mut withdrawn = 0;
+        for (at, _, target) in orders.withdrawals.iter().filter(|(at, epoch, _)| is_as_seen(*at, *epoch)) {
+            draft.withdraw(*at, *target, &self.settings);
+            withdrawn += 1;
+        }
+        if withdrawn > 0 {
+            draft.event(Event::MovesWithdrawn { partitions: withdrawn });
+        }
+        let mut begun = BTreeMap::<Goal, usize>::new();
+        let mut has_skipped = false;
+        for (planned, epoch) in &orders.starts {
+            if !is_as_seen(planned.at, *epoch) || has_skipped && planned.goal != Goal::Replicas {
+                has_skipped = true;
+                continue;
+            }
+            draft.reassign(&planned.partition, &planned.target, Some(planned.goal), &self.settings);
+            *begun.entry(planned.goal).or_default() += 1;
+            if planned.adding().next().is_none() {
+                // The new preferred leader is elected with the next tick, if `auto.leader.rebalance.enable` allows it.
+                self.balance_due = self.balance_due.min(context.now.instant);
+            }
+        }
+        begun.into_iter().for_each(|(goal, partitions)| draft.event(Event::MovesBegun { goal, partitions }));
+        self.decide(draft, ())
+    }
+}
+
+impl Situation {
+    fn brokers_in(&self, wanted: Standing) -> impl Iterator<Item = BrokerId> {
+        self.brokers.iter().filter(move |(_, standing)| *standing == wanted).map(|(broker, _)| broker.id)
+    }
+}
+
+impl Draft {
+    /// The facts for placements and decommissions, which do not depend on absences.
+    pub(crate) fn plan_facts(&self) -> PlanFacts {
+        PlanFacts {
+            usage: self.usage.clone(),
+            config: balance_config(&self.balance, &self.image),
+            lost: BTreeSet::new(),
+            resting: BTreeSet::new(),
+            awaits_unregistered: true,
+        }
+    }
+
+    /// # Errors
+    /// INVALID_REPLICA_ASSIGNMENT if one of these brokers takes no new replica.
+    pub(crate) fn check_cordons<'a>(&self, mut brokers: impl Iterator<Item = &'a BrokerId>) -> Result<(), ApiError> {
+        let facts = self.plan_facts();
+        let Some(id) = brokers.find(|id| facts.is_cordoned(&self.image, **id)) else { return Ok(()) };
+        let message =
+            format!("The manual partition assignment includes broker {id}, but all its log directories are cordoned.");
+        Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message))
+    }
+
+    /// Takes one new replica back that is not in sync, and keeps the best of the leaving ones in its place. The ISR stays.
+    fn withdraw(&mut self, at: TopicIdPartition, target: BrokerId, settings: &Settings) {
+        let Some(topic) = self.image.topic(at.topic_id) else { return };
+        let Some(partition) = topic.partition(at.partition) else { return };
+        let worth = |id: &&BrokerId| (partition.isr.contains(id), partition.elr.contains(id));
+        let Some(kept) = partition.removing.iter().max_by_key(worth).copied() else { return };
+        let without = |ids: &Replicas, id: BrokerId| Replicas::from_iter(ids.iter().copied().filter(|one| *one != id));
+        let in_place = |id: BrokerId| if id == target { kept } else { id };
+        let replicas = without(&partition.replicas, kept).into_iter().map(in_place).collect();
+        let removing = without(&partition.removing, kept);
+        let adding = without(&partition.adding, target);
+        let topic_settings = TopicSettings::of(topic, &self.image, settings);
+        self.change_partition(at, topic_settings, |change| change.reassign(replicas, removing, adding));
+    }
+}

@@ -1,0 +1,97 @@
+//! How operators hold the balancer back: by a pause, a broker's maintenance, a cancelled move, or a reassignment of their own.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::time::{Instant, Timestamp};
+use odradek_common::{ErrorCode, TopicIdPartition};
+use odradek_metadata::Image;
+use odradek_metadata::balance::HoldSubject;
+use odradek_metadata::features::{BALANCE_RECORD_LEVEL, RECORDS};
+
+use super::BalanceState;
+use crate::brokers::registered;
+use crate::decider::{Context, Decider, Decision, Draft};
+
+/// The balancer leaves a partition alone for this time after an operator has cancelled its move, or has reassigned it.
+pub const HOLD_AFTER_OPERATOR: Duration = Duration::from_secs(3_600);
+/// Reassignments by hand are forgotten in batches, at most this late.
+const FORGETTING_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(super) fn in_force(image: &Image, now: Timestamp) -> BTreeMap<HoldSubject, Timestamp> {
+    image.balance_holds().filter(|(_, until)| *until > now).collect()
+}
+
+pub(super) fn after(time: Timestamp, duration: Duration) -> Timestamp {
+    Timestamp(time.0.saturating_add(i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)))
+}
+
+impl Decider {
+    /// Begins or changes a pause or a maintenance. No `duration` means no end, and zero ends it. Returns the end, if it has one.
+    ///
+    /// # Errors
+    /// UNSUPPORTED_VERSION below record level 4; BROKER_ID_NOT_REGISTERED.
+    pub fn hold_balancer(
+        &mut self,
+        context: &mut Context<'_>,
+        subject: HoldSubject,
+        duration: Option<Duration>,
+    ) -> Decision<Result<Option<Timestamp>, ApiError>> {
+        if self.overlay.record_level() < BALANCE_RECORD_LEVEL {
+            let message = format!(
+                "The balancer moves nothing below level {BALANCE_RECORD_LEVEL} of {RECORDS}. Upgrade all nodes, and then run \
+                 `odradek quorum features upgrade`."
+            );
+            return self.answer(Err(ApiError::new(ErrorCode::UnsupportedVersion, message)));
+        }
+        if let HoldSubject::Broker(id) = subject
+            && let Err(error) = registered(&self.overlay, id)
+        {
+            return self.answer(Err(error));
+        }
+        let until = match duration {
+            None => HoldSubject::FOR_EVER,
+            Some(Duration::ZERO) => HoldSubject::ENDED,
+            Some(duration) => after(context.now.wall, duration),
+        };
+        let mut draft = self.draft(context);
+        draft.hold(subject, until);
+        self.decide(draft, Ok(duration.is_some_and(|duration| !duration.is_zero()).then_some(until)))
+    }
+}
+
+impl Draft {
+    pub(crate) fn hold_cancelled(&mut self, at: TopicIdPartition) {
+        self.hold(HoldSubject::Partition(at), after(self.time, HOLD_AFTER_OPERATOR));
+    }
+
+    /// Also removes the holds that have run out.
+    fn hold(&mut self, subject: HoldSubject, until: Timestamp) {
+        let holds: BTreeMap<HoldSubject, Timestamp> = self.image.balance_holds().collect();
+        for (other, end) in &holds {
+            if *end <= self.time && *other != subject {
+                self.push(other.record(HoldSubject::ENDED));
+            }
+        }
+        if holds.get(&subject).copied().unwrap_or(HoldSubject::ENDED) != until {
+            self.push(subject.record(until));
+        }
+    }
+}
+
+impl BalanceState {
+    pub fn note_placed_by_hand(&mut self, at: TopicIdPartition, now: Instant) {
+        self.placed_by_hand.insert(at, now);
+        self.first_placed.get_or_insert(now);
+    }
+
+    pub(super) fn forget_old_placements(&mut self, now: Instant) {
+        let age = |time: Instant| now.saturating_since(time);
+        if self.first_placed.is_some_and(|first| age(first) >= HOLD_AFTER_OPERATOR + FORGETTING_INTERVAL) {
+            let recent = self.placed_by_hand.iter().filter(|(_, time)| age(**time) < HOLD_AFTER_OPERATOR);
+            self.placed_by_hand = recent.map(|(at, time)| (*at, *time)).collect();
+            self.first_placed = self.placed_by_hand.values().min().copied();
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! The brokers' reports of their disks and of the sizes of their replicas: soft state of the active controller.
+//!
+//! A report names only the replicas that have changed since the one before. A controller that lacks that one asks for all.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use odradek_common::api_error::ApiError;
+use odradek_common::{BrokerEpoch, BrokerId, TopicIdPartition};
+use odradek_metadata::plan::{DiskUsage, ReplicaUsage, Usage};
+
+use crate::decider::{Decider, Decision};
+
+/// A broker's replicas beyond this number stay unknown.
+const REPLICAS_MAX: usize = 1_000_000;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UsageReport {
+    pub broker_id: BrokerId,
+    pub broker_epoch: BrokerEpoch,
+    /// 0 begins anew.
+    pub sequence: u64,
+    pub disks: Vec<DiskUsage>,
+    /// `None`: the broker no longer has the replica.
+    pub replicas: Vec<(TopicIdPartition, Option<ReplicaUsage>)>,
+    pub has_more: bool,
+}
+
+/// Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct UsageReports {
+    pub usage: Usage,
+    pub version: u64,
+    last: BTreeMap<BrokerId, (BrokerEpoch, u64)>,
+}
+
+impl Decider {
+    /// Takes in a report. Returns whether the broker has to begin anew.
+    ///
+    /// # Errors
+    /// STALE_BROKER_EPOCH.
+    pub fn report_usage(&mut self, report: UsageReport) -> Decision<Result<bool, ApiError>> {
+        let UsageReport { broker_id, broker_epoch, sequence, disks, replicas, has_more } = report;
+        if let Err(error) = self.check_broker_epoch(broker_id, broker_epoch) {
+            return self.answer(Err(error));
+        }
+        let reports = &mut self.balancer.reports;
+        // A report is repeated if its response was lost.
+        let continues =
+            |(epoch, last): &(BrokerEpoch, u64)| *epoch == broker_epoch && sequence.wrapping_sub(*last) <= 1;
+        if sequence > 0 && !reports.last.get(&broker_id).is_some_and(continues) {
+            return self.answer(Ok(true));
+        }
+        reports.last.insert(broker_id, (broker_epoch, sequence));
+        let is_known = reports.usage.get(&broker_id).is_some_and(|known| {
+            let are_alike = known.disks.len() == disks.len() && known.disks.iter().zip(&disks).all(is_alike);
+            are_alike && (known.is_complete || has_more)
+        });
+        if sequence == 0 || !replicas.is_empty() || !is_known {
+            let all = Arc::make_mut(&mut reports.usage);
+            if sequence == 0 {
+                all.retain(|id, _| *id != broker_id && self.overlay.broker(*id).is_some());
+                reports.last.retain(|id, _| self.overlay.broker(*id).is_some());
+            }
+            let usage = Arc::make_mut(all.entry(broker_id).or_default());
+            usage.disks = disks;
+            usage.is_complete |= !has_more;
+            for (at, replica) in replicas {
+                match replica {
+                    Some(replica) if usage.replicas.len() < REPLICAS_MAX => usage.replicas.insert(at, replica),
+                    _ => usage.replicas.remove(&at),
+                };
+            }
+            reports.version += 1;
+        }
+        self.answer(Ok(false))
+    }
+}
+
+/// Whether a plan would be about the same with both. Other files change the free space all the time.
+fn is_alike((old, new): (&DiskUsage, &DiskUsage)) -> bool {
+    let fixed = |disk: &DiskUsage| {
+        (disk.total_bytes, disk.leaving_bytes, disk.is_cordoned, disk.growth_bytes_per_second.checked_ilog2())
+    };
+    fixed(old) == fixed(new) && old.free_bytes.abs_diff(new.free_bytes) <= new.total_bytes / 1_000
+}

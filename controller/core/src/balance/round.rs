@@ -1,0 +1,382 @@
+//! One round of the balancer: which goals may act now, the plan, and the reason for each wait.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use odradek_common::config::BalanceMode;
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::{Instant, Timestamp};
+use odradek_common::{BrokerId, TopicIdPartition, TopicPartition};
+use odradek_metadata::balance::{Goal, HoldSubject};
+use odradek_metadata::plan::{
+    Finding, FindingKind, Freedom, Plan, PlannedMove, RoundRequest, exposed_to_one_rack, plan_round,
+};
+use odradek_metadata::{PartitionRegistration, Topic};
+
+use super::holds::{HOLD_AFTER_OPERATOR, after};
+use super::{BalanceOrders, Standing, Survey};
+use crate::decommission::MOVES_AT_ONCE;
+use crate::effective::configured_min_insync;
+use crate::elections::ELECTIONS_PER_BALANCE_MAX;
+use crate::reassignment::original_replicas;
+
+/// A move that copies nothing for this time needs a person.
+const STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BalancerState {
+    Off,
+    Balanced,
+    /// Moves would help, and the mode does not act on their goals.
+    Advising,
+    Waiting,
+    Moving,
+    Paused,
+    /// Only a person can help.
+    Stuck,
+}
+
+impl BalancerState {
+    pub const ALL: [Self; 7] =
+        [Self::Off, Self::Balanced, Self::Advising, Self::Waiting, Self::Moving, Self::Paused, Self::Stuck];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Off => "off",
+            Self::Balanced => "balanced",
+            Self::Advising => "advising",
+            Self::Waiting => "waiting",
+            Self::Moving => "moving",
+            Self::Paused => "paused",
+            Self::Stuck => "stuck",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingLevel {
+    /// It makes the cluster unhealthy.
+    Problem,
+    /// `odradek status` shows it.
+    Note,
+    Detail,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct GoalProgress {
+    pub goal: Goal,
+    pub running: usize,
+    pub planned: usize,
+    /// `None` if a size is unknown.
+    pub bytes_left: Option<u64>,
+    pub is_automatic: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BalanceReport {
+    pub mode: BalanceMode,
+    pub state: BalancerState,
+    /// Those with moves.
+    pub goals: Vec<GoalProgress>,
+    /// The gravest first.
+    pub findings: Vec<(FindingLevel, Finding)>,
+    pub running: Vec<PlannedMove>,
+}
+
+/// Runs the rounds of one leadership.
+#[derive(Debug, Default)]
+pub struct Balancer {
+    /// What each running move has copied, and since when.
+    copied: BTreeMap<TopicIdPartition, (u64, Instant)>,
+}
+
+/// A move of the balancer under way.
+struct RunningMove<'a> {
+    planned: PlannedMove,
+    partition: &'a PartitionRegistration,
+    copied_bytes: u64,
+}
+
+impl Balancer {
+    pub fn round(&mut self, survey: &Survey) -> (BalanceOrders, BalanceReport) {
+        let mode = survey.situation.config.mode;
+        let (running, holders) = survey.scan();
+        let mut findings = survey.silences(&holders);
+        findings.extend(exposed_to_one_rack(&survey.image));
+        findings.extend(self.stalled(&running, survey.now.instant));
+        let mut plan = Plan::default();
+        if mode == BalanceMode::Off {
+            findings.retain(|finding| matches!(finding.kind, FindingKind::RackSilent | FindingKind::OneRack));
+        } else {
+            let (held, hold) = survey.held_partitions();
+            findings.extend(hold.into_iter().chain(survey.waits(&holders)));
+            plan = survey.plan(&open_goals(mode, &findings), &running, &held);
+            findings.extend(plan.findings.iter().filter(|one| one.kind != FindingKind::Unmeasured).cloned());
+        }
+        let goals = progress(mode, &running, &plan.moves);
+        let has_pending = goals.iter().any(|goal| goal.is_automatic && goal.planned > 0);
+        findings.retain(|one| has_pending || !matches!(one.kind, FindingKind::Settling | FindingKind::Decommission));
+        let advised = plan.moves.iter().filter(|one| one.goal <= Goal::Room && !goals_of(mode).contains(&one.goal));
+        findings.extend(Finding::of_partitions(FindingKind::Advice, advised.map(|one| one.partition.clone())));
+
+        let state = state_of(mode, &findings, &goals, !running.is_empty() || !plan.first.is_empty());
+        let mut findings = Vec::from_iter(findings.into_iter().map(|finding| (level_of(&finding, mode), finding)));
+        findings.sort_by_key(|(level, finding)| (*level, finding.kind));
+        let with_epoch = |planned: PlannedMove| {
+            let epoch = survey.image.partition(planned.at.topic_id, planned.at.partition)?.partition_epoch;
+            Some((planned, epoch))
+        };
+        let withdrawal =
+            |one: &RunningMove<'_>| Some((one.planned.at, one.partition.partition_epoch, survey.needless_target(one)?));
+        let orders = BalanceOrders {
+            situation: survey.situation.clone(),
+            starts: plan.first.into_iter().filter_map(with_epoch).collect(),
+            withdrawals: running.iter().filter_map(withdrawal).collect(),
+        };
+        let running = running.into_iter().map(|one| one.planned).collect();
+        (orders, BalanceReport { mode, state, goals, findings, running })
+    }
+
+    fn stalled(&mut self, running: &[RunningMove<'_>], now: Instant) -> Option<Finding> {
+        let before = std::mem::take(&mut self.copied);
+        let mut stalled = Vec::new();
+        for RunningMove { planned, copied_bytes, .. } in running {
+            let unchanged = before.get(&planned.at).filter(|(bytes, _)| bytes == copied_bytes);
+            let since = unchanged.map_or(now, |(_, since)| *since);
+            self.copied.insert(planned.at, (*copied_bytes, since));
+            stalled.extend((now.saturating_since(since) >= STALL_TIMEOUT).then(|| planned.partition.clone()));
+        }
+        Finding::of_partitions(FindingKind::Stalled, stalled)
+    }
+}
+
+impl Survey {
+    /// The balancer's moves under way, and the brokers that have replicas.
+    fn scan(&self) -> (Vec<RunningMove<'_>>, BTreeSet<BrokerId>) {
+        let mut running = Vec::new();
+        let mut holders = BTreeSet::new();
+        for (topic, index, partition) in self.image.partitions() {
+            holders.extend(partition.replicas.iter().copied());
+            let Some(goal) = partition.balance_goal else { continue };
+            let at = TopicIdPartition { topic_id: topic.id, partition: index };
+            let planned = PlannedMove {
+                at,
+                partition: TopicPartition::new(&*topic.name, index.0),
+                current: original_replicas(partition).to_vec(),
+                target: partition.target_replicas().to_vec(),
+                goal,
+                replica_bytes: self.facts.size(at, partition),
+            };
+            let copies = partition.adding.iter().filter_map(|id| self.facts.replica(*id, at));
+            let copied_bytes = copies.fold(0, |sum, replica| replica.bytes.saturating_add(sum));
+            running.push(RunningMove { planned, partition, copied_bytes });
+        }
+        (running, holders)
+    }
+
+    fn in_time(&self, limit: Duration, passed: Duration) -> Timestamp {
+        after(self.now.wall, limit.saturating_sub(passed))
+    }
+
+    /// The findings of brokers that do not serve. One without replicas is missed by nobody.
+    fn silences(&self, holders: &BTreeSet<BrokerId>) -> Vec<Finding> {
+        let situation = &self.situation;
+        let holding = |standing| situation.brokers_in(standing).filter(|id| holders.contains(id));
+        let silent: BTreeSet<BrokerId> = holding(Standing::Absent).chain(holding(Standing::Lost)).collect();
+        let counted = situation.brokers.iter().map(|(broker, _)| broker);
+        let counted = Vec::from_iter(counted.filter(|broker| broker.is_active() || holders.contains(&broker.id)));
+        let mut racks = BTreeMap::<&str, Vec<BrokerId>>::new();
+        for broker in &counted {
+            broker.rack.iter().for_each(|rack| racks.entry(rack).or_default().push(broker.id));
+        }
+        let mut findings = Vec::new();
+        for (rack, brokers) in racks.iter().filter(|(_, ids)| ids.iter().all(|id| silent.contains(id))) {
+            let finding = Finding { brokers: brokers.clone(), ..Finding::new(FindingKind::RackSilent) };
+            findings.extend((racks.len() > 1).then(|| Finding { rack: Some((*rack).to_owned()), ..finding }));
+        }
+        let is_rack_out = findings.iter().any(|rack| rack.brokers.len() > 1);
+        if silent.len() > 1 && (is_rack_out || silent.len() * 3 >= counted.len()) && !active(Bug::OutageIsRepaired) {
+            findings.extend(Finding::of_brokers(FindingKind::Outage, silent));
+            return findings;
+        }
+        let unregistered = || holders.iter().copied().filter(|id| self.image.broker(*id).is_none());
+        let mut absent = Vec::from_iter(holding(Standing::Absent));
+        if situation.awaits_unregistered {
+            absent.extend(unregistered());
+        }
+        let longest = absent.iter().map(|id| self.absences.get(id).copied().unwrap_or(self.leading_for)).max();
+        let until = longest.map(|passed| self.in_time(situation.config.absence, passed));
+        let lost = holding(Standing::Lost).chain(unregistered().filter(|id| !absent.contains(id)));
+        findings.extend(Finding::of_brokers(FindingKind::Lost, lost));
+        findings.extend(Finding::of_brokers(FindingKind::Absent, absent).map(|one| Finding { until, ..one }));
+        findings
+    }
+
+    /// The other reasons for which goals wait.
+    fn waits(&self, holders: &BTreeSet<BrokerId>) -> Vec<Finding> {
+        let situation = &self.situation;
+        let mut findings = Vec::new();
+        for (subject, until) in &situation.holds {
+            let finding = match subject {
+                HoldSubject::Cluster => Some(Finding::new(FindingKind::Paused)),
+                HoldSubject::Broker(id) if self.image.broker(*id).is_some() => {
+                    Finding::of_brokers(FindingKind::Maintenance, [*id])
+                }
+                HoldSubject::Broker(_) | HoldSubject::Partition(_) => None,
+            };
+            let until = Some(*until).filter(|until| *until != HoldSubject::FOR_EVER);
+            findings.extend(finding.map(|finding| Finding { until, ..finding }));
+        }
+        let is_old = !situation.has_level && situation.config.mode >= BalanceMode::Repair;
+        findings.extend(is_old.then(|| Finding::new(FindingKind::OldLevel)));
+        let leaving = situation.brokers_in(Standing::Decommissioning).filter(|id| holders.contains(id));
+        findings.extend(Finding::of_brokers(FindingKind::Decommission, leaving));
+        let unmeasured = situation.brokers_in(Standing::Serving).filter(|id| !self.facts.has_sizes(*id));
+        let unmeasured = unmeasured.chain(situation.brokers_in(Standing::Unheard));
+        findings.extend(Finding::of_brokers(FindingKind::Unmeasured, unmeasured));
+        if !situation.is_settled {
+            let until = Some(self.in_time(situation.config.settle, self.calm_for));
+            findings.push(Finding { until, ..Finding::new(FindingKind::Settling) });
+        }
+        findings
+    }
+
+    /// A cancellation stops even a repair. After a reassignment by hand, lost replicas are still replaced.
+    fn held_partitions(&self) -> (BTreeMap<TopicIdPartition, Freedom>, Option<Finding>) {
+        let mut held = BTreeMap::new();
+        let mut until = None;
+        let by_hand = self.placed_by_hand.iter().map(|(at, time)| {
+            (*at, Freedom::Repair, self.in_time(HOLD_AFTER_OPERATOR, self.now.instant.saturating_since(*time)))
+        });
+        let cancelled = self.situation.holds.iter().filter_map(|(subject, end)| match subject {
+            HoldSubject::Partition(at) => Some((*at, Freedom::None, *end)),
+            HoldSubject::Cluster | HoldSubject::Broker(_) => None,
+        });
+        // Advice should not pretend that all is well.
+        let acts = self.situation.config.mode >= BalanceMode::Repair;
+        for (at, freedom, end) in by_hand.chain(cancelled) {
+            if acts && self.image.topic(at.topic_id).is_some() {
+                held.insert(at, freedom);
+                until = until.max(Some(end));
+            }
+        }
+        let name =
+            |at: &TopicIdPartition| Some(TopicPartition::new(&*self.image.topic(at.topic_id)?.name, at.partition.0));
+        let finding = Finding::of_partitions(FindingKind::Held, held.keys().filter_map(name));
+        (held, finding.map(|finding| Finding { until, ..finding }))
+    }
+
+    fn plan(&self, goals: &[Goal], running: &[RunningMove<'_>], held: &BTreeMap<TopicIdPartition, Freedom>) -> Plan {
+        // A broker that this controller has not heard may be one of many that have died.
+        let is_unsure = self.situation.brokers_in(Standing::Unheard).next().is_some();
+        let at_once = MOVES_AT_ONCE.max(2 * self.situation.brokers.len());
+        let repairs = running.iter().filter(|one| one.planned.goal == Goal::Replicas).count();
+        let request = RoundRequest {
+            goals: if is_unsure { &[] } else { goals },
+            repairs_max: at_once.saturating_sub(repairs),
+            // A repair gets the whole throttle.
+            copies_max: if repairs > 0 { 0 } else { at_once.saturating_sub(running.len()) },
+            reorders_max: if running.is_empty() { ELECTIONS_PER_BALANCE_MAX } else { 0 },
+            held,
+            min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image, &self.settings),
+        };
+        plan_round(&self.image, &self.facts, &request)
+    }
+
+    /// A new replica that the move should give up: its broker is gone or full, or the lost replica has caught up first.
+    fn needless_target(&self, RunningMove { planned, partition, .. }: &RunningMove<'_>) -> Option<BrokerId> {
+        let has_returned =
+            planned.goal == Goal::Replicas && partition.removing.iter().any(|id| partition.isr.contains(id));
+        let is_full = |id: BrokerId| {
+            let disk = self
+                .facts
+                .replica(id, planned.at)
+                .and_then(|replica| self.facts.usage.get(&id)?.disks.get(replica.disk));
+            disk.is_some_and(|disk| disk.is_above(self.facts.config.disk_percent))
+        };
+        let is_gone = |id: BrokerId| match self.image.broker(id).zip(partition.directory(id)) {
+            Some((broker, directory)) => self.situation.gone.contains(&id) || !broker.has_online_directory(directory),
+            None => true,
+        };
+        // A replica that has been in sync may have the only copy of some records.
+        let is_dispensable =
+            |id: &BrokerId| partition.has_leader() && !partition.isr.contains(id) && !partition.elr.contains(id);
+        partition.adding.iter().copied().filter(is_dispensable).find(|id| has_returned || is_gone(*id) || is_full(*id))
+    }
+}
+
+fn goals_of(mode: BalanceMode) -> &'static [Goal] {
+    match mode {
+        BalanceMode::Off | BalanceMode::Advise => &[],
+        BalanceMode::Repair => &[Goal::Replicas, Goal::Racks, Goal::Room],
+        BalanceMode::Full => &Goal::ALL,
+    }
+}
+
+/// The goals of the mode that no finding holds back.
+fn open_goals(mode: BalanceMode, findings: &[Finding]) -> Vec<Goal> {
+    let holds_back = |finding: &Finding, goal: Goal| match finding.kind {
+        FindingKind::Outage | FindingKind::Paused | FindingKind::OldLevel => true,
+        FindingKind::Unmeasured => goal != Goal::Replicas,
+        FindingKind::Absent | FindingKind::Settling | FindingKind::Decommission => {
+            !matches!(goal, Goal::Replicas | Goal::Room)
+        }
+        _ => false,
+    };
+    goals_of(mode).iter().copied().filter(|goal| !findings.iter().any(|finding| holds_back(finding, *goal))).collect()
+}
+
+fn progress(mode: BalanceMode, running: &[RunningMove<'_>], planned: &[PlannedMove]) -> Vec<GoalProgress> {
+    let of_goal = |goal: Goal| {
+        let running = running.iter().filter(move |one| one.planned.goal == goal);
+        let planned = planned.iter().filter(move |one| one.goal == goal);
+        let rests = running.clone().map(|one| Some(one.planned.bytes_to_copy()?.saturating_sub(one.copied_bytes)));
+        let mut all = rests.chain(planned.clone().map(PlannedMove::bytes_to_copy));
+        GoalProgress {
+            goal,
+            running: running.count(),
+            planned: planned.count(),
+            bytes_left: all.try_fold(0, |sum, bytes| Some(bytes?.saturating_add(sum))),
+            is_automatic: goals_of(mode).contains(&goal),
+        }
+    };
+    Goal::ALL.into_iter().map(of_goal).filter(|goal| goal.running + goal.planned > 0).collect()
+}
+
+fn needs_person(kind: FindingKind) -> bool {
+    use FindingKind::*;
+    matches!(kind, Outage | OldLevel | NoSource | NoBroker | NoRoom | EligibleLeader | Stalled | RackFull | DiskFull)
+}
+
+/// Only a balancer that is meant to act makes the cluster unhealthy, so an upgrade changes no verdict.
+fn level_of(finding: &Finding, mode: BalanceMode) -> FindingLevel {
+    use FindingKind::*;
+    match finding.kind {
+        RackSilent if finding.brokers.len() > 1 => FindingLevel::Problem,
+        RackSilent | OneRack | Advice => FindingLevel::Note,
+        Unmeasured | Oversized | Uneven => FindingLevel::Detail,
+        _ if mode < BalanceMode::Repair => FindingLevel::Detail,
+        kind if needs_person(kind) => FindingLevel::Problem,
+        _ => FindingLevel::Note,
+    }
+}
+
+fn state_of(mode: BalanceMode, findings: &[Finding], goals: &[GoalProgress], is_moving: bool) -> BalancerState {
+    use FindingKind::*;
+    let has = |kinds: &[FindingKind]| findings.iter().any(|finding| kinds.contains(&finding.kind));
+    if mode == BalanceMode::Off {
+        BalancerState::Off
+    } else if has(&[Paused]) {
+        BalancerState::Paused
+    } else if is_moving && !has(&[Stalled, Outage]) {
+        BalancerState::Moving
+    } else if findings.iter().any(|finding| needs_person(finding.kind)) {
+        BalancerState::Stuck
+    } else if has(&[Absent, Held, Unmeasured]) || goals.iter().any(|goal| goal.is_automatic) {
+        BalancerState::Waiting
+    } else if goals.is_empty() {
+        BalancerState::Balanced
+    } else {
+        BalancerState::Advising
+    }
+}

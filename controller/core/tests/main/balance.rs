@@ -1,0 +1,549 @@
+//! The balancer: when it moves, when it waits, and what it says.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use odradek_common::time::{Now, Timestamp};
+use odradek_common::{BrokerId, ErrorCode, PartitionIndex, TopicIdPartition, TopicPartition, Uuid};
+use odradek_controller_core::alter_partition::{AlterPartition, IsrChange};
+use odradek_controller_core::balance::BalancerState::*;
+use odradek_controller_core::balance::{BalanceReport, Balancer, BalancerState, FindingLevel, UsageReport};
+use odradek_controller_core::brokers::RegisterBroker;
+use odradek_controller_core::configs::{ConfigChange, ConfigOperation};
+use odradek_controller_core::directories::AssignDirectories;
+use odradek_controller_core::heartbeat::Heartbeat;
+use odradek_controller_core::reassignment::Reassignment;
+use odradek_controller_core::topics::{NewTopic, TopicRef};
+use odradek_controller_core::{ApiError, Context, Decider, Decision, Settings};
+use odradek_metadata::balance::{Goal, HoldSubject};
+use odradek_metadata::features::RECORDS;
+use odradek_metadata::plan::{DiskUsage, FindingKind, ReplicaUsage};
+use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
+use odradek_metadata::{ConfigResource, PartitionRegistration};
+
+use crate::cluster::{Broker, Cluster, code, settings};
+
+const GIB: u64 = 1 << 30;
+/// Longer than the absence and than the time to settle.
+const LONG: u64 = 25;
+
+/// A cluster with its balancer. Every replica has 10 GiB.
+struct Scene {
+    cluster: Cluster,
+    settings: Settings,
+    balancer: Balancer,
+    running: BTreeMap<i32, Broker>,
+    racks: Vec<&'static str>,
+    /// The brokers whose disks other files have filled.
+    full: BTreeSet<i32>,
+    /// The moves that have begun.
+    moves: usize,
+}
+
+impl Scene {
+    /// An empty rack stands for none.
+    fn new(mode: &str, racks: &[&'static str]) -> Self {
+        let mode = format!("odradek.balance.mode={mode}");
+        let lines =
+            ["min.insync.replicas=2", "odradek.balance.absence.ms=20000", "odradek.balance.settle.ms=10000", &mode];
+        let mut this = Self {
+            cluster: Cluster::new(settings(&lines)),
+            settings: settings(&lines),
+            balancer: Balancer::default(),
+            running: BTreeMap::new(),
+            racks: racks.to_vec(),
+            full: BTreeSet::new(),
+            moves: 0,
+        };
+        (1..=racks.len() as i32).for_each(|id| this.start(id));
+        this
+    }
+
+    fn run<R>(&mut self, decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<R>) -> R {
+        self.cluster.run(|decider, context| {
+            context.now.wall = Timestamp((context.now.instant.0 / 1_000_000) as i64);
+            decide(decider, context)
+        })
+    }
+
+    /// After a clean stop. The broker has two log directories.
+    fn start(&mut self, id: i32) {
+        let rack = self.racks.get(id as usize - 1).filter(|rack| !rack.is_empty()).map(|rack| (*rack).to_owned());
+        let known = self.cluster.image.broker(BrokerId(id)).map(|broker| broker.epoch);
+        let fresh = self.cluster.registration(id);
+        let previous_broker_epoch = known.unwrap_or(fresh.previous_broker_epoch);
+        let log_dirs = vec![Uuid([100 + id as u8; 16]), Uuid([200 + id as u8; 16])];
+        let request = RegisterBroker { rack, previous_broker_epoch, log_dirs, ..fresh };
+        let epoch = self.cluster.register(&request).expect("registered");
+        let mut broker = Broker { id: BrokerId(id), epoch, incarnation: request.incarnation, stream: epoch.0 as u64 };
+        self.cluster.beat(&mut broker).expect("registered");
+        self.running.insert(id, broker);
+    }
+
+    fn kill(&mut self, ids: &[i32]) {
+        ids.iter().for_each(|id| self.cluster.kill(&self.running.remove(id).expect("it runs")));
+    }
+
+    fn create(&mut self, name: &str, lists: &[&[i32]], configs: &[(&str, &str)]) {
+        let assignments = (0..).zip(lists).map(|(index, ids)| (PartitionIndex(index), brokers(ids))).collect();
+        let configs = configs.iter().map(|(name, value)| ((*name).to_owned(), Some((*value).to_owned()))).collect();
+        let topic = NewTopic { name: name.to_owned(), partitions: -1, replication_factor: -1, assignments, configs };
+        self.cluster.create(topic).expect("created");
+    }
+
+    fn set(&mut self, resource: ConfigResource, name: &str, value: &str) -> Result<(), ApiError> {
+        let change =
+            ConfigChange { resource, operations: vec![(name.to_owned(), ConfigOperation::Set(value.to_owned()))] };
+        self.run(|decider, context| decider.incremental_alter_configs(context, &[change], false)).remove(0).result
+    }
+
+    fn reassign(&mut self, topic: &str, replicas: Option<&[i32]>) -> Result<(), ApiError> {
+        let wanted = [Reassignment { partition: TopicPartition::new(topic, 0), replicas: replicas.map(brokers) }];
+        self.run(|decider, context| decider.alter_partition_reassignments(context, &wanted, true)).remove(0).result
+    }
+
+    fn hold(&mut self, subject: HoldSubject, seconds: Option<u64>) -> Result<Option<Timestamp>, ApiError> {
+        self.run(|decider, context| decider.hold_balancer(context, subject, seconds.map(Duration::from_secs)))
+    }
+
+    fn fail_over(&mut self) {
+        self.cluster.change_leader(self.settings.clone());
+        self.balancer = Balancer::default();
+    }
+
+    fn report_usage(&mut self) {
+        for (id, broker) in self.running.clone() {
+            let held =
+                self.cluster.image.partitions().filter(|(.., partition)| partition.replicas.contains(&broker.id));
+            let replicas = held.map(|(topic, partition, found)| {
+                let bytes = if found.adding.contains(&broker.id) { GIB } else { 10 * GIB };
+                (TopicIdPartition { topic_id: topic.id, partition }, Some(ReplicaUsage { disk: 0, bytes }))
+            });
+            let free_bytes = if self.full.contains(&id) { 100 * GIB } else { 900 * GIB };
+            let report = UsageReport {
+                broker_id: broker.id,
+                broker_epoch: broker.epoch,
+                disks: vec![DiskUsage { total_bytes: 1_000 * GIB, free_bytes, ..DiskUsage::default() }],
+                replicas: replicas.collect(),
+                ..UsageReport::default()
+            };
+            assert_eq!(self.run(|decider, _| decider.report_usage(report)), Ok(false));
+        }
+    }
+
+    fn now(&self) -> Now {
+        Now { instant: self.cluster.now, wall: Timestamp((self.cluster.now.0 / 1_000_000) as i64) }
+    }
+
+    fn round(&mut self) -> BalanceReport {
+        let now = self.now();
+        let (orders, report) = self.balancer.round(&self.cluster.decider.survey(now));
+        let before = self.cluster.image.clone();
+        self.run(|decider, context| decider.carry_out(context, &orders));
+        for ((.., old), (.., new)) in before.partitions().zip(self.cluster.image.partitions()) {
+            assert_eq!(BTreeSet::from_iter(&old.isr), BTreeSet::from_iter(&new.isr), "the balancer changes no ISR");
+            self.moves += usize::from(!old.is_reassigning() && new.is_reassigning());
+        }
+        report
+    }
+
+    /// Time passes with a round each second, and nothing is copied. Returns the last report.
+    fn pass(&mut self, seconds: u64) -> BalanceReport {
+        for _ in 0..seconds {
+            self.cluster.pass(Duration::from_secs(1), &mut Vec::from_iter(self.running.values_mut()));
+            self.report_usage();
+            self.round();
+        }
+        self.round()
+    }
+
+    /// The replicas of running brokers catch up, except those of `slow`.
+    fn catch_up(&mut self, slow: &[i32]) {
+        let image = self.cluster.image.clone();
+        for (topic, partition, found) in image.partitions().filter(|(.., found)| found.has_leader()) {
+            let follows = |id: &&BrokerId| self.running.contains_key(&id.0) && !slow.contains(&id.0);
+            let change = IsrChange {
+                topic_id: topic.id,
+                partition,
+                leader_epoch: found.leader_epoch,
+                new_isr: found.replicas.iter().filter(follows).map(|id| (*id, self.running[&id.0].epoch)).collect(),
+                leader_recovery_state: found.leader_recovery_state,
+                partition_epoch: found.partition_epoch,
+            };
+            let leader = &self.running[&found.leader.0];
+            let request = AlterPartition { broker_id: leader.id, broker_epoch: leader.epoch, partitions: vec![change] };
+            self.run(|decider, context| decider.alter_partition(context, &request)).expect("registered");
+        }
+    }
+
+    /// Rounds and copies, until nothing moves.
+    fn finish(&mut self) -> BalanceReport {
+        for _ in 0..20 {
+            self.catch_up(&[]);
+            let report = self.pass(1);
+            if report.state != Moving {
+                return report;
+            }
+        }
+        panic!("the moves do not end");
+    }
+
+    fn replicas(&self, topic: &str) -> Vec<i32> {
+        self.cluster.partition(topic).replicas.iter().map(|id| id.0).collect()
+    }
+
+    fn count_on(&self, id: i32) -> usize {
+        self.cluster.image.partitions().filter(|(.., partition)| partition.replicas.contains(&BrokerId(id))).count()
+    }
+}
+
+fn brokers(ids: &[i32]) -> Vec<BrokerId> {
+    ids.iter().copied().map(BrokerId).collect()
+}
+
+fn summary(report: &BalanceReport) -> (BalancerState, Vec<FindingKind>) {
+    let findings = report.findings.iter().map(|(_, finding)| finding.kind);
+    (report.state, findings.filter(|kind| !matches!(kind, FindingKind::Uneven | FindingKind::Oversized)).collect())
+}
+
+#[test]
+fn a_dead_broker_is_replaced_after_its_absence_and_stays_registered() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    let waiting = it.pass(18);
+    assert_eq!((summary(&waiting), it.moves), ((Waiting, vec![FindingKind::Absent]), 0));
+    assert_eq!(waiting.findings[0].1.until, Some(Timestamp(it.now().wall.0 + 2_000)));
+    let moving = it.pass(3);
+    assert_eq!((moving.state, moving.goals[0].bytes_left), (Moving, Some(9 * GIB)));
+    assert_eq!(it.cluster.partition("t").balance_goal, Some(Goal::Replicas));
+    assert_eq!(summary(&it.finish()), (Balanced, vec![]));
+    assert_eq!((it.replicas("t"), it.cluster.partition("t").balance_goal), (vec![1, 4, 3], None));
+    assert!(it.cluster.image.broker(BrokerId(2)).is_some());
+}
+
+#[test]
+fn the_default_only_advises_and_the_mode_is_dynamic() {
+    assert_eq!(settings(&[]).balance.mode.name(), "advise");
+    let mut it = Scene::new("advise", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    let report = it.pass(LONG);
+    assert_eq!((summary(&report), it.moves), ((Advising, vec![FindingKind::Advice, FindingKind::Lost]), 0));
+    assert!(report.findings.iter().all(|(level, _)| *level != FindingLevel::Problem));
+    let for_one = it.set(ConfigResource::broker(BrokerId(1)), "odradek.balance.mode", "repair");
+    assert_eq!(code(for_one), ErrorCode::InvalidConfig);
+    it.set(ConfigResource::cluster(), "odradek.balance.mode", "off").expect("valid");
+    assert_eq!(summary(&it.pass(1)), (Off, vec![]));
+    it.set(ConfigResource::cluster(), "odradek.balance.mode", "repair").expect("valid");
+    assert_eq!((it.pass(1).state, it.moves), (Moving, 1));
+}
+
+#[test]
+fn new_brokers_get_their_share_when_all_have_settled() {
+    for (mode, expected) in [("repair", (Advising, 0)), ("full", (Balanced, 4))] {
+        let mut it = Scene::new(mode, &[""; 2]);
+        it.create("t", &[&[1, 2], &[2, 1], &[1, 2], &[2, 1], &[1, 2], &[2, 1]], &[]);
+        it.pass(LONG);
+        it.start(3);
+        let report = it.pass(8);
+        assert_eq!((summary(&report).1.contains(&FindingKind::Settling), it.moves), (mode == "full", 0));
+        it.pass(5);
+        assert_eq!((it.finish().state, it.count_on(3)), expected);
+        assert_eq!(it.moves, expected.1, "moves under way count at their targets");
+    }
+}
+
+#[test]
+fn a_rolling_restart_moves_nothing() {
+    let mut it = Scene::new("full", &["a", "a", "b", "b"]);
+    it.create("t", &[&[1, 3], &[3, 2], &[2, 4], &[4, 1]], &[]);
+    assert_eq!(it.pass(LONG).state, Balanced);
+    for id in 1..=4 {
+        it.kill(&[id]);
+        it.pass(15);
+        it.start(id);
+        it.pass(2);
+        it.catch_up(&[]);
+    }
+    assert_eq!((it.pass(LONG).state, it.moves), (Balanced, 0));
+}
+
+#[test]
+fn a_new_controller_counts_absences_anew_and_continues_the_moves() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    it.pass(15);
+    it.fail_over();
+    assert_eq!((it.pass(15).state, it.moves), (Waiting, 0));
+    it.pass(6);
+    it.fail_over();
+    assert_eq!(it.pass(2).running.len(), 1);
+    it.finish();
+    assert_eq!((it.replicas("t"), it.moves), (vec![1, 4, 3], 1));
+}
+
+#[test]
+fn nothing_moves_while_a_rack_or_a_third_is_silent() {
+    use FindingKind::{Outage, RackSilent};
+    for (racks, dead, expected) in [
+        (&[""; 6][..], &[1, 2][..], (Stuck, vec![Outage])),
+        (&["a", "a", "b", "b", "b", "c", "c", "c"], &[1, 2], (Stuck, vec![Outage, RackSilent])),
+        (&[""; 7], &[1, 2], (Balanced, vec![])),
+        (&["a", "b", "c", "c"], &[1], (Balanced, vec![])),
+    ] {
+        let mut it = Scene::new("repair", racks);
+        it.create("t", &[&[3, 1]], &[]);
+        it.create("u", &[&[4, 2]], &[]);
+        it.kill(dead);
+        it.pass(LONG);
+        let report = it.finish();
+        assert_eq!(
+            (summary(&report), it.count_on(1)),
+            (expected.clone(), usize::from(expected.0 == Stuck)),
+            "{racks:?}"
+        );
+        assert_eq!(report.findings.iter().any(|(level, _)| *level == FindingLevel::Problem), expected.0 == Stuck);
+    }
+}
+
+#[test]
+fn a_replacement_is_undone_where_the_returned_replica_catches_up_first() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[2, 1, 3]], &[]);
+    it.kill(&[2]);
+    it.pass(LONG);
+    it.start(2);
+    assert_eq!(it.pass(2).state, Moving, "it has not caught up");
+    it.catch_up(&[4]);
+    it.pass(1);
+    assert_eq!((it.replicas("t"), it.cluster.partition("t").isr.len()), (vec![2, 1, 3], 3));
+    assert_eq!((it.pass(LONG).state, it.moves), (Balanced, 1));
+}
+
+#[test]
+fn a_partition_without_a_living_replica_in_sync_is_not_touched() {
+    let mut it = Scene::new("full", &[""; 4]);
+    it.create("t", &[&[1]], &[]);
+    it.kill(&[1]);
+    assert_eq!(summary(&it.pass(LONG)), (Stuck, vec![FindingKind::NoSource, FindingKind::Lost]));
+    assert_eq!((it.replicas("t"), it.cluster.partition("t").has_leader()), (vec![1], false));
+}
+
+#[test]
+fn an_eligible_leader_goes_only_if_enough_are_in_sync_afterwards() {
+    let mut it = Scene::new("repair", &[""; 7]);
+    it.create("t", &[&[1, 2, 3]], &[("min.insync.replicas", "3")]);
+    it.full.extend([5, 6, 7]);
+    it.kill(&[2, 3]);
+    assert!(summary(&it.pass(LONG)).1.contains(&FindingKind::EligibleLeader));
+    assert_eq!((it.cluster.partition("t").elr.to_vec(), it.moves), (brokers(&[2, 3]), 0));
+    it.full.remove(&5);
+    it.finish();
+    assert_eq!((it.replicas("t"), it.cluster.partition("t").isr.len()), (vec![1, 4, 5], 3));
+}
+
+#[test]
+fn three_brokers_need_a_fourth_and_still_repair_topics_with_two_replicas() {
+    let mut it = Scene::new("repair", &[""; 3]);
+    it.create("three", &[&[1, 2, 3]], &[]);
+    it.create("two", &[&[1, 3]], &[]);
+    it.kill(&[3]);
+    it.pass(LONG);
+    assert_eq!(summary(&it.finish()), (Stuck, vec![FindingKind::NoBroker, FindingKind::Lost]));
+    assert_eq!((it.replicas("three"), it.replicas("two")), (vec![1, 2, 3], vec![1, 2]));
+}
+
+#[test]
+fn a_target_that_dies_or_fills_up_is_replaced() {
+    for dies in [true, false] {
+        let mut it = Scene::new("repair", &[""; 7]);
+        it.create("t", &[&[1, 2, 3]], &[]);
+        it.kill(&[2]);
+        it.pass(LONG);
+        assert_eq!(it.replicas("t"), [1, 4, 3, 2]);
+        if dies {
+            it.kill(&[4]);
+        } else {
+            it.full.insert(4);
+        }
+        it.pass(LONG);
+        it.finish();
+        assert_eq!((it.replicas("t"), it.moves), (vec![1, 5, 3], 2));
+    }
+}
+
+#[test]
+fn a_move_that_copies_nothing_needs_a_person() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    assert_eq!(it.pass(300).state, Moving);
+    assert_eq!(summary(&it.pass(LONG)), (Stuck, vec![FindingKind::Stalled, FindingKind::Lost]));
+}
+
+#[test]
+fn a_broker_in_maintenance_keeps_its_replicas_while_another_is_repaired() {
+    let mut it = Scene::new("repair", &[""; 5]);
+    it.create("t", &[&[3, 1]], &[]);
+    it.create("u", &[&[4, 2]], &[]);
+    assert_eq!(code(it.hold(HoldSubject::Broker(BrokerId(9)), Some(60))), ErrorCode::BrokerIdNotRegistered);
+    it.hold(HoldSubject::Broker(BrokerId(1)), Some(60)).expect("registered");
+    it.kill(&[1, 2]);
+    it.pass(LONG);
+    assert_eq!(summary(&it.finish()).1, [FindingKind::Maintenance]);
+    assert_eq!((it.count_on(1), it.count_on(2)), (1, 0));
+    it.pass(40);
+    it.finish();
+    assert_eq!(it.count_on(1), 0, "the maintenance is over");
+}
+
+#[test]
+fn a_pause_survives_a_failover_and_stops_orders_that_were_planned_before_it() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    it.cluster.pass(Duration::from_secs(LONG), &mut Vec::from_iter(it.running.values_mut()));
+    let now = it.now();
+    let (orders, _) = it.balancer.round(&it.cluster.decider.survey(now));
+    assert!(!orders.is_empty());
+    assert_eq!(it.hold(HoldSubject::Cluster, None), Ok(None));
+    it.run(|decider, context| decider.carry_out(context, &orders));
+    assert_eq!(it.replicas("t"), [1, 2, 3]);
+    let mut restored = odradek_metadata::Image::new();
+    restored.apply_records(&Vec::from_iter(it.cluster.image.to_records()), it.cluster.image.offset()).expect("valid");
+    assert_eq!(restored, it.cluster.image, "a snapshot has the pause");
+    it.fail_over();
+    assert_eq!((it.pass(LONG).state, it.moves), (Paused, 0));
+    it.hold(HoldSubject::Cluster, Some(0)).expect("resumed");
+    assert_eq!((it.pass(1).state, it.cluster.image.balance_holds().count()), (Moving, 0));
+}
+
+#[test]
+fn a_cancelled_move_rests_for_an_hour_also_after_a_failover() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 3, 2]], &[]);
+    it.kill(&[2]);
+    it.pass(LONG);
+    it.reassign("t", None).expect("it moves");
+    it.fail_over();
+    assert_eq!((summary(&it.pass(3_590)), it.moves), ((Waiting, vec![FindingKind::Lost, FindingKind::Held]), 1));
+    assert_eq!((it.pass(11).state, it.moves), (Moving, 2));
+}
+
+#[test]
+fn a_person_wins_over_the_balancer() {
+    let mut it = Scene::new("full", &["a", "a", "b", "b"]);
+    it.create("t", &[&[1, 2]], &[]);
+    it.create("pinned", &[&[3, 4]], &[("odradek.balance.enable", "false")]);
+    it.pass(LONG);
+    assert_eq!((it.cluster.partition("t").balance_goal, it.moves), (Some(Goal::Racks), 1));
+    it.reassign("t", Some(&[4, 3])).expect("valid");
+    assert_eq!(it.cluster.partition("t").balance_goal, None, "it is no longer throttled as the balancer's");
+    it.finish();
+    it.pass(LONG);
+    assert_eq!((it.replicas("t"), it.replicas("pinned")), (vec![4, 3], vec![3, 4]));
+    // A lost replica is replaced in both.
+    it.kill(&[4]);
+    it.pass(LONG);
+    it.finish();
+    assert_eq!(it.count_on(4), 0);
+}
+
+#[test]
+fn evenness_waits_for_a_decommission() {
+    let mut it = Scene::new("full", &[""; 3]);
+    it.create("t", &[&[1, 2], &[1, 2], &[1, 2], &[1, 3]], &[]);
+    it.start(4);
+    it.run(|decider, context| decider.decommission_broker(context, BrokerId(3), false)).expect("there is room");
+    assert_eq!((summary(&it.pass(LONG)), it.moves), ((Waiting, vec![FindingKind::Decommission]), 0));
+}
+
+#[test]
+fn the_replicas_of_a_failed_disk_are_replaced_at_once() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    let broker = it.running[&2].clone();
+    let failed = Uuid([202; 16]);
+    let at =
+        TopicIdPartition { topic_id: it.cluster.image.topic_id("t").expect("created"), partition: PartitionIndex(0) };
+    let request = AssignDirectories { broker_id: broker.id, broker_epoch: broker.epoch, replicas: vec![(at, failed)] };
+    it.run(|decider, context| decider.assign_directories(context, &request)).expect("registered");
+    it.cluster
+        .heartbeat(&broker, Heartbeat { offline_log_dirs: vec![failed], ..Heartbeat::default() })
+        .expect("registered");
+    it.pass(1);
+    assert_eq!(it.replicas("t"), [1, 4, 3, 2]);
+}
+
+#[test]
+fn a_deleted_topic_takes_its_moves_along() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    assert_eq!(it.pass(LONG).running.len(), 1);
+    it.run(|decider, context| decider.delete_topics(context, &[TopicRef::Name("t".to_owned())]));
+    assert_eq!(summary(&it.pass(1)), (Balanced, vec![]));
+}
+
+#[test]
+fn a_topic_whose_producers_a_move_would_stop_is_only_repaired() {
+    let mut it = Scene::new("full", &[""; 2]);
+    it.create("single", &[&[1], &[1], &[1], &[1]], &[]);
+    it.pass(LONG);
+    assert_eq!(it.moves, 0, "min.insync.replicas is 2");
+    it.set(ConfigResource::topic("single"), "min.insync.replicas", "1").expect("valid");
+    it.finish();
+    assert_eq!(it.count_on(2), 2);
+}
+
+#[test]
+fn nothing_of_the_balancer_is_written_below_its_record_level() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    let lower = Kind::FeatureLevel(FeatureLevelRecord { name: RECORDS.to_owned(), level: 3 });
+    let offset = it.cluster.image.offset();
+    it.cluster.image.replay(&Record { kind: Some(lower) }, offset).expect("it fits");
+    it.fail_over();
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    assert_eq!((it.pass(LONG).findings[0].1.kind, it.moves), (FindingKind::OldLevel, 0));
+    assert_eq!(code(it.hold(HoldSubject::Cluster, None)), ErrorCode::UnsupportedVersion);
+}
+
+#[test]
+fn new_partitions_and_decommissions_avoid_full_and_cordoned_brokers() {
+    let mut it = Scene::new("advise", &[""; 5]);
+    it.full.insert(3);
+    it.report_usage();
+    it.set(ConfigResource::broker(BrokerId(4)), "cordoned.log.dirs", "*").expect("valid");
+    let topic = |name: &str, replication_factor| NewTopic {
+        name: name.to_owned(),
+        partitions: 6,
+        replication_factor,
+        ..NewTopic::default()
+    };
+    it.cluster.create(topic("t", 2)).expect("created");
+    it.run(|decider, context| decider.decommission_broker(context, BrokerId(5), false)).expect("there is room");
+    assert_eq!((it.count_on(3), it.count_on(4)), (0, 0));
+    it.cluster.create(topic("u", 3)).expect("the full broker is the last resort");
+    let refusal = it.cluster.create(topic("v", 4)).expect_err("too few brokers");
+    assert!(refusal.message.ends_with("all their log directories cordoned."), "{refusal:?}");
+    assert_eq!(code(it.reassign("t", Some(&[1, 4]))), ErrorCode::InvalidReplicaAssignment);
+}
+
+#[test]
+fn a_controller_that_lacks_a_report_asks_for_all() {
+    let mut it = Scene::new("advise", &[""]);
+    let broker = it.running[&1].clone();
+    let report = |it: &mut Scene, sequence| {
+        let report =
+            UsageReport { broker_id: broker.id, broker_epoch: broker.epoch, sequence, ..UsageReport::default() };
+        it.run(|decider, _| decider.report_usage(report)).expect("registered")
+    };
+    assert_eq!([1, 0, 1, 1, 3, 2].map(|sequence| report(&mut it, sequence)), [true, false, false, false, true, false]);
+    let now = it.now();
+    assert_eq!(it.cluster.decider.survey(now).usage_version, 1, "reports without news cause no round");
+    it.fail_over();
+    assert!(report(&mut it, 3));
+}
