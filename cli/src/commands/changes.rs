@@ -1,10 +1,10 @@
 //! `odradek changes`: the history of the metadata, from the controllers.
 
-use odradek_client::changes::concerns;
+use odradek_client::changes::{concerns, is_churn};
 use odradek_client::error::ClientError;
 use odradek_client::text::names::NamePattern;
 use odradek_client::text::time;
-use odradek_proto::admin::{Change, ChangeAuthor, ChangeKind, ListChangesRequest};
+use odradek_proto::admin::{Change, ChangeAuthor, ListChangesRequest};
 use odradek_terminal::output::{self, OutputFormat, Page, Table, counted, number};
 use serde::Serialize;
 
@@ -98,7 +98,7 @@ pub async fn execute(context: &Context, ChangesArgs { of, since, until, all }: C
         next = page.changes.last().filter(|last| page.more && last.timestamp_ms <= until).map(|last| last.offset);
         report.complete_since_ms = Some(page.complete_since_ms).filter(|complete| *complete > since);
         for change in page.changes.into_iter().filter(|one| one.timestamp_ms <= until && concerns(one, is_named)) {
-            if !all && change.author.is_none() && change.kind() == ChangeKind::PartitionsChanged {
+            if !all && is_churn(&change) {
                 report.left_out += 1;
             } else {
                 report.changes.push(change.into())

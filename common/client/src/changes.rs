@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use odradek_proto::admin::{Change, ListChangesResponse};
+use odradek_proto::admin::{Change, ChangeKind, ListChangesResponse};
 use prost::Message;
 
 /// Somewhat more than the controllers keep of each kind.
@@ -13,6 +13,11 @@ const LIST_BYTES_MAX: usize = 4 << 20;
 pub fn concerns(change: &Change, is_named: impl Fn(&str) -> bool) -> bool {
     let mut resources = change.topics.iter().map(|topic| format!("topic/{topic}")).chain([change.resource.clone()]);
     resources.any(|resource| is_named(&resource) || resource.split_once('/').is_some_and(|(_, name)| is_named(name)))
+}
+
+/// Whether the cluster has changed leaders or ISRs by itself. One restart causes dozens of such changes. The balancer's moves are none.
+pub fn is_churn(change: &Change) -> bool {
+    change.author.is_none() && change.kind() == ChangeKind::PartitionsChanged && change.resource.is_empty()
 }
 
 /// The authenticated user, or else the client id.

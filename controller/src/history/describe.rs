@@ -169,7 +169,7 @@ fn of_balancer(goal: Goal, begun: &[&PartitionChangeRecord], after: &Image) -> O
     (!own.is_empty()).then(|| Change {
         topics: names.into_iter().take(TOPICS_PER_CHANGE).map(str::to_owned).collect(),
         partitions: own.len() as i32,
-        ..change(ChangeKind::PartitionsChanged, String::new(), summary)
+        ..change(ChangeKind::PartitionsChanged, "balancer".to_owned(), summary)
     })
 }
 

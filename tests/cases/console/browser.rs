@@ -102,6 +102,7 @@ fn plan(console: &Console, chromium: &str, long_name: &str) -> serde_json::Value
         },
         "required": [
             "/topics", "/groups", "/transactions", "/cluster", "/alarms", "/timeline", "/cluster/broker", "/topics/delete",
+            "/cluster/balance",
             "/messages/again", "/groups/reset", "/transactions/transaction", "/access", "/access/users", "/access/quotas",
             "/access/check", "/access/grant", "/access/revoke", "/access/create-user", "/access/password",
             "/access/delete-user", "/access/set-quota", "/access/remove-quota", "/topics/deleted", "/topics/restore",

@@ -9,8 +9,8 @@ mod words;
 
 use std::time::Duration;
 
-use odradek_client::changes::{CachedChange, ChangeCache};
-use odradek_proto::admin::{Change, ChangeKind};
+use odradek_client::changes::{CachedChange, ChangeCache, is_churn};
+use odradek_proto::admin::Change;
 
 pub use self::feed::ChangeFeed;
 use self::feed::FeedStatus;
@@ -81,10 +81,9 @@ pub async fn is_recorded(v: &Visit) -> bool {
 }
 
 /// The newest changes as a list, or a sentence about their absence. The list of all changes leaves out the cluster's own
-/// changes of leaders and ISRs, of which one restart causes dozens.
+/// changes of leaders and ISRs.
 pub async fn recent(v: &Visit, subject: ChangeSubject<'_>, limit: usize) -> Markup {
     let reading = feed::read(v, PART_WAIT_MAX).await;
-    let is_churn = |change: &Change| change.author.is_none() && change.kind() == ChangeKind::PartitionsChanged;
     let changes = subject.changes(&reading.cache).map(CachedChange::decode);
     let changes = changes.filter(|change| !(matches!(subject, ChangeSubject::All) && is_churn(change)));
     let entries: Vec<_> = TimelineEntry::group(changes, 1).take(limit).collect();

@@ -196,6 +196,13 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
             format!("the balancer only advises, and would move {partitions} for lost replicas, racks or room"),
             odradek("config set brokers odradek.balance.mode=repair"),
         ),
+        FindingKind::LittleRoom => (
+            "little_room",
+            format!(
+                "{brokers} {is} close to odradek.balance.disk.percent or filling fast, so no move for evenness goes there"
+            ),
+            odradek("broker log-dirs"),
+        ),
         FindingKind::Oversized => (
             "oversized",
             format!(

@@ -184,7 +184,10 @@ impl Layout<'_> {
             self.count_topic(self.parts[part].span);
             let from = &self.nodes[source];
             let shared_before = self.shares_rack(part, position, source);
-            for (target, to) in self.nodes.iter().enumerate().filter(|(_, to)| to.is_host) {
+            for (target, to) in self.nodes.iter().enumerate() {
+                if !to.is_host || !self.improves(rule, from, to, weight, least) {
+                    continue;
+                }
                 let gains = (
                     to.topic_replicas - from.topic_replicas,
                     weight.signum() * (to.excess() - from.excess()),
@@ -192,7 +195,6 @@ impl Layout<'_> {
                 );
                 let candidate = Some((gains, from.topic_leaders * -i64::from(position == 0), position, target));
                 if (best.is_none() || candidate < best)
-                    && self.improves(rule, from, to, weight, least)
                     && self.is_new_to(part, target)
                     && (shared_before || !self.shares_rack(part, position, target))
                     && (self.is_crowded && weight == 0 || to.has_ample_room(bytes))

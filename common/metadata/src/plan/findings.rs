@@ -6,7 +6,7 @@ use odradek_common::time::Timestamp;
 use odradek_common::{BrokerId, TopicPartition};
 
 use super::Freedom;
-use super::layout::{Layout, SlotState};
+use super::layout::{Layout, Node, SlotState};
 use super::repair::racks_of_hosts;
 use crate::Image;
 
@@ -53,6 +53,8 @@ pub enum FindingKind {
     OneRack,
     /// The mode does not act on moves that a repair needs.
     Advice,
+    /// Brokers are nearly full, or soon will be, and get replicas only for repairs.
+    LittleRoom,
     /// Partitions are larger than a broker's share.
     Oversized,
     /// The brokers stay unequally full.
@@ -122,7 +124,9 @@ impl Layout<'_> {
         let is_uneven = self.gap() > self.tolerance && !by_kind.contains_key(&FindingKind::Oversized);
         let hosts = || self.nodes.iter().filter(|node| node.is_host);
         let active = self.nodes.iter().filter(|node| node.is_active);
-        let full = active.filter(|node| node.disks.iter().any(|disk| disk.used > disk.limit));
+        let is_full = |node: &Node<'_>| node.disks.iter().any(|disk| disk.used > disk.limit);
+        let full = active.filter(|node| is_full(node));
+        let tight = hosts().filter(|node| !self.is_crowded && !is_full(node) && !node.has_ample_room(0));
         let unmeasured = hosts().filter(|node| !self.facts.has_sizes(node.id));
         let ends = [hosts().max_by_key(|node| node.excess()), hosts().min_by_key(|node| node.excess())];
         let uneven = Finding {
@@ -133,6 +137,7 @@ impl Layout<'_> {
         let of_brokers = [
             Finding::of_brokers(FindingKind::DiskFull, full.map(|node| node.id)),
             Finding::of_brokers(FindingKind::Unmeasured, unmeasured.map(|node| node.id)),
+            Finding::of_brokers(FindingKind::LittleRoom, tight.map(|node| node.id)),
             is_uneven.then_some(uneven),
         ];
         let of_partitions = by_kind.into_iter().filter_map(|(kind, names)| Finding::of_partitions(kind, names));

@@ -274,11 +274,13 @@ fn a_broker_without_room_or_soon_full_gets_nothing() {
     let full = SceneBroker { total: 1_000 * GIB, foreign: 810 * GIB, ..Default::default() };
     let filling = SceneBroker { total: 1_000 * GIB, growth: 400 * MIB, ..Default::default() };
     let cordoned = SceneBroker { total: 1_000 * GIB, is_cordoned: true, ..Default::default() };
-    for broker in [full, filling, cordoned] {
+    for (broker, reason) in
+        [(full, Some(FindingKind::DiskFull)), (filling, Some(FindingKind::LittleRoom)), (cordoned, None)]
+    {
         let mut scene = Scene::of(&[None; 3]);
         scene.brokers.push(broker);
         scene.add(3, 2, [58 * MIB; 12]);
-        scene.run();
+        assert_eq!(kinds(&scene.run()), Vec::from_iter(reason));
         assert_eq!(scene.bytes()[3], 0, "{:?}", scene.brokers[3]);
         let image = scene.image();
         let takers = |replicas| {

@@ -354,7 +354,7 @@ fn level_of(finding: &Finding, mode: BalanceMode) -> FindingLevel {
     match finding.kind {
         RackSilent if finding.brokers.len() > 1 => FindingLevel::Problem,
         RackSilent | OneRack | Advice => FindingLevel::Note,
-        Unmeasured | Oversized | Uneven => FindingLevel::Detail,
+        Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
         _ if mode < BalanceMode::Repair => FindingLevel::Detail,
         kind if needs_person(kind) => FindingLevel::Problem,
         _ => FindingLevel::Note,

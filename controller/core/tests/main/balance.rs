@@ -15,11 +15,11 @@ use odradek_controller_core::heartbeat::Heartbeat;
 use odradek_controller_core::reassignment::Reassignment;
 use odradek_controller_core::topics::{NewTopic, TopicRef};
 use odradek_controller_core::{ApiError, Context, Decider, Decision, Settings};
+use odradek_metadata::ConfigResource;
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::features::RECORDS;
 use odradek_metadata::plan::{DiskUsage, FindingKind, ReplicaUsage};
 use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
-use odradek_metadata::{ConfigResource, PartitionRegistration};
 
 use crate::cluster::{Broker, Cluster, code, settings};
 

@@ -71,7 +71,7 @@ pub fn of(v: &Reader, change: &Change) -> ChangeSentence {
             v.t("Topic {0} grew from {2} to {1}", "主题 {0} 从 {2} 个分区增加到 {1}"),
             vec![subject, partitions, Words(v.number(change.partitions - change.added_partitions))],
         ),
-        ChangeKind::PartitionsChanged if has_numbers => (
+        ChangeKind::PartitionsChanged if has_numbers && change.resource.is_empty() => (
             v.t("{0} of {1}: {2}", "{1} 的 {0}：{2}"),
             vec![partitions, topics(v, &change.topics), Words(effects(v, change.effects.unwrap_or_default()))],
         ),
