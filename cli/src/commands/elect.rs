@@ -21,12 +21,17 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     };
     let mut admin = context.admin()?;
     let mut chosen = if selection.all { None } else { Some(partitions(&mut admin, &selection.targets).await?) };
+    let mut preview = UncleanPreview::default();
     if is_dry_run || asks {
-        let preview = preview_unclean(context, chosen.as_deref()).await?;
-        if is_dry_run || preview.candidates.is_empty() {
-            return output::print(context.output, &preview, unclean_page);
+        preview = preview_unclean(context, chosen.as_deref()).await?;
+    }
+    if is_dry_run {
+        return output::print(context.output, &preview, unclean_page);
+    }
+    if asks {
+        if !preview.candidates.is_empty() {
+            question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
         }
-        question::confirm(unclean_page(&preview), "Nothing takes this back. Elect them?")?;
         // A partition that has lost its leader since the preview is not confirmed.
         chosen = Some(preview.partitions());
         admin = context.admin()?;
@@ -34,10 +39,14 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
     let outcomes = elections::elect(&mut admin, election, chosen.as_deref(), asks).await?;
     let elections = ElectionsReport { elections: outcomes.into_iter().map(OutcomeEntry::from).collect() };
     output::print(context.output, &elections, |report| {
-        outcome_table(&report.elections, "elected").if_empty("no partition needs an election")
+        let nothing = if preview.stranded > 0 { "no leader was elected" } else { "no partition needs an election" };
+        outcome_table(&report.elections, "elected").if_empty(nothing)
     })?;
     let refused = elections.elections.iter().filter(|one| one.is_refused()).count();
     match refused {
+        0 if preview.stranded > 0 => {
+            Err(ClientError::failed(format!("all replicas of {} are down", counted(preview.stranded, "partition"))))
+        }
         0 => Ok(()),
         refused => {
             Err(failure(&elections.elections, format!("{refused} of {} elections failed", elections.elections.len())))
@@ -48,6 +57,13 @@ pub async fn execute(context: &Context, command: ElectCommand) -> Result<(), Cli
 async fn preview_unclean(context: &Context, chosen: Option<&[PartitionName]>) -> Result<UncleanPreview, ClientError> {
     let named = BTreeSet::from_iter(chosen.into_iter().flatten().map(|one| (one.topic.as_str(), one.partition())));
     let mut brokers = context.brokers().await?;
+    let image = brokers.recent_image().await?;
+    for (topic, index) in &named {
+        let mut partitions = image.topic_by_name(topic).into_iter().flat_map(|topic| topic.partitions());
+        if !partitions.any(|(other, _)| other.0 == *index) {
+            return Err(ClientError::failed(format!("there is no partition {topic}:{index}")));
+        }
+    }
     UncleanPreview::read(&mut brokers, |topic, index| chosen.is_none() || named.contains(&(topic, index))).await
 }
 

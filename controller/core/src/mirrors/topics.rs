@@ -13,12 +13,13 @@ use odradek_metadata::mirrors::{
     FormerDeleteRetention, Mirror, MirrorId, MirrorStopKind, MirroredState, MirroredTopic,
 };
 use odradek_metadata::proto::{TopicRecord, record::Kind};
-use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, Topic, partition_record};
+use odradek_metadata::{ConfigResource, Configs, Image, PartitionRegistration, ResourceType, Topic, partition_record};
 
 use super::checks::check_topic_count;
 use super::findings::stop;
 use super::{MirrorNote, MirrorNoteKind, refused, written_by};
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
+use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
 use crate::topics::place;
 
@@ -155,7 +156,10 @@ impl TopicRound<'_> {
         let former_ms = self.delete_retention_ms(source);
         self.follow_configs(source, &mut mirrored.copied_configs);
         if former_ms < self.delete_retention_ms(source) {
-            let ms = mirrored.former_retention.map_or(former_ms, |earlier| earlier.ms.min(former_ms));
+            // A copy that an older raise concerns is too old for `former_ms` too.
+            let is_recent =
+                |earlier: &FormerDeleteRetention| earlier.until.0.saturating_add(former_ms) > context.now.wall.0;
+            let ms = mirrored.former_retention.filter(is_recent).map_or(former_ms, |earlier| earlier.ms.min(former_ms));
             mirrored.former_retention = Some(FormerDeleteRetention { ms, until: context.now.wall });
         }
         mirrored.is_compacted_alone |= self.is_compacted_alone(source);
@@ -176,9 +180,7 @@ impl TopicRound<'_> {
 
     fn is_compacted_alone(&self, source: &SourceTopic) -> bool {
         let Some(configs) = &source.configs else { return false };
-        let compacts = |policy: Option<&str>| policy.is_some_and(|policy| policy.contains("compact"));
-        compacts(self.draft.image.topic_config(&source.name, "cleanup.policy"))
-            && !compacts(configs.get("cleanup.policy").map(String::as_str))
+        is_compacted(&self.draft.image, &source.name) && !compacts(configs.get("cleanup.policy").map(String::as_str))
     }
 
     fn missing_partitions(
@@ -266,7 +268,38 @@ impl TopicRound<'_> {
     }
 }
 
+fn compacts(policy: Option<&str>) -> bool {
+    policy.is_some_and(|policy| policy.contains("compact"))
+}
+
+/// Whether a topic's config, or else the dynamic default of any broker, has it compacted.
+fn is_compacted(image: &Image, topic: &str) -> bool {
+    match image.topic_config(topic, "cleanup.policy") {
+        None => image.brokers().any(|broker| compacts(image.broker_config(broker.id, LOG_CLEANUP_POLICY))),
+        own => compacts(own),
+    }
+}
+
 impl Draft {
+    /// Follows an operator's change of configs. No round with the source sees it while the mirror is paused.
+    pub(crate) fn note_own_compaction(&mut self, changed: &ConfigResource) {
+        let topics = match changed.kind {
+            ResourceType::Topic => Vec::from_iter(self.image.topic_by_name(&changed.name).cloned()),
+            ResourceType::Broker => {
+                self.image.topics_by_name().filter(|topic| topic.mirrored().is_some()).cloned().collect()
+            }
+            _ => return,
+        };
+        for topic in topics {
+            let Some(mirrored) = topic.mirrored() else { continue };
+            let copied = mirrored.copied_configs.get("cleanup.policy").map(|policy| &**policy);
+            if is_compacted(&self.image, &topic.name) && !compacts(copied) {
+                let marked = MirroredTopic { is_compacted_alone: true, ..MirroredTopic::clone(mirrored) };
+                self.update_mirrored(&topic, &marked, None);
+            }
+        }
+    }
+
     /// Writes the state if it has changed, or if a partition's leader epoch is too far below `epoch`.
     pub(super) fn update_mirrored(&mut self, topic: &Topic, mirrored: &MirroredTopic, epoch: Option<LeaderEpoch>) {
         let lowest = topic.partitions().map(|(_, partition)| partition.leader_epoch.0).min().unwrap_or(0);

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use odradek_common::config::{broker_synonym, topic_default};
 use odradek_proto::admin::{BrokerDescription, ConfigResourceType};
 
-use super::super::contents::{ClusterContents, ConfigEntryOwner, TopicEntry};
+use super::super::contents::{ClusterContents, ConfigEntry, ConfigEntryOwner, TopicEntry};
+use crate::cluster::configs::loss::{UNCLEAN, UNDELETE_MS};
 use crate::cluster::topics::tiers;
 use crate::cluster::{BrokerClient, configs};
 use crate::error::ClientError;
@@ -24,6 +25,12 @@ const RETAINING: &[&str] = &[
     RETENTION_BYTES,
     RETENTION_MS,
 ];
+
+/// Whether a value of this config of brokers can make topics lose records.
+pub fn may_destroy(broker_config: &str) -> bool {
+    let mut synonyms = RETAINING.iter().chain([&UNCLEAN]).flat_map(|name| broker_synonym(name));
+    broker_config == UNDELETE_MS || synonyms.any(|synonym| synonym == broker_config)
+}
 
 /// The values that the brokers of a cluster give to a topic, by the name of the config.
 pub type BrokerDefaults = BTreeMap<&'static str, BTreeSet<String>>;
@@ -51,20 +58,21 @@ pub fn pin(
     merges: bool,
     now_ms: i64,
 ) -> Vec<String> {
-    let is_restored = |name: &str| {
-        let mut of_all =
-            saved.configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker && one.owner_name.is_empty());
-        !merges && of_all.any(|config| broker_synonym(name).any(|synonym| synonym == config.name))
-    };
+    let of_all = saved.configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker && one.owner_name.is_empty());
+    let of_all = BTreeMap::from_iter(of_all.filter_map(|one| Some((one.name.as_str(), one.value.as_deref()?))));
+    let is_restored = |name: &str| !merges && topic_default(name, |synonym| of_all.get(synonym).copied()).is_some();
     let differs = |name: &str, former: &String| {
         !is_restored(name) && defaults.get(name).is_some_and(|values| values.iter().any(|value| value != former))
     };
-    let former = &saved.header.topic_defaults;
+    let mut former = saved.header.topic_defaults.clone();
+    let is_unknown = former.is_empty();
+    if merges {
+        add_withheld(&mut former, &saved.configs, defaults);
+    }
     let (changed, others): (Vec<_>, Vec<_>) = former
         .iter()
         .filter(|(name, value)| differs(name, value))
         .partition(|(name, _)| RETAINING.contains(&name.as_str()));
-    let is_unknown = former.is_empty();
     // What the new brokers give a topic after the restore, where that is not the former value.
     let new_values =
         |name: &str| defaults.get(name).into_iter().flatten().filter(|_| !is_restored(name)).cloned().collect();
@@ -123,6 +131,27 @@ pub fn pin(
     notes
 }
 
+/// A merge does not give the brokers their former configs. Adds those to the `former` defaults that keep more records than the others.
+fn add_withheld(former: &mut BTreeMap<String, String>, configs: &[ConfigEntry], defaults: &BrokerDefaults) {
+    for config in configs.iter().filter(|one| one.owner == ConfigEntryOwner::Broker) {
+        for name in RETAINING {
+            let found =
+                topic_default(name, |synonym| if synonym == config.name { config.value.as_deref() } else { None });
+            let Some((_, value)) = found else { continue };
+            let otherwise = former.get(*name).or_else(|| defaults.get(name)?.iter().min_by_key(|it| limit_of(it)));
+            let is_longer = otherwise.is_some_and(|other| limit_of(other) < limit_of(&value));
+            if is_longer || *name == POLICY && !value.contains("delete") {
+                former.insert((*name).to_owned(), value);
+            }
+        }
+    }
+}
+
+/// A negative limit is none.
+fn limit_of(value: &str) -> u64 {
+    value.parse().unwrap_or(u64::MAX)
+}
+
 struct NewRetention {
     policies: Vec<String>,
     ms: Vec<String>,
@@ -165,6 +194,40 @@ mod tests {
 
     use super::super::super::logs::LogEntry;
     use super::*;
+
+    #[test]
+    fn merged_topics_keep_the_retention_that_the_former_brokers_gave_them() {
+        let config = |broker: &str, value: &str| ConfigEntry {
+            owner: ConfigEntryOwner::Broker,
+            owner_name: broker.to_owned(),
+            name: "log.retention.ms".to_owned(),
+            value: Some(value.to_owned()),
+            secret: false,
+        };
+        let topic = TopicEntry {
+            name: String::new(),
+            id: String::new(),
+            replicas: vec![vec![1]],
+            configs: BTreeMap::new(),
+            logs: Vec::new(),
+        };
+        let defaults = [(RETENTION_MS, BTreeSet::from(["100".to_owned()]))].into();
+        for (merges, broker, value, expected) in [
+            (false, "", "-1", None),
+            (true, "", "-1", Some("-1")),
+            (true, "1", "-1", Some("-1")),
+            (true, "1", "5", None),
+            (true, "", "5", None),
+        ] {
+            let mut saved = ClusterContents {
+                topics: vec![topic.clone()],
+                configs: vec![config(broker, value)],
+                ..Default::default()
+            };
+            pin(&mut saved, &ClusterContents::default(), &defaults, merges, 0);
+            assert_eq!(saved.topics[0].configs.get(RETENTION_MS).map(String::as_str), expected);
+        }
+    }
 
     #[test]
     fn a_backup_without_defaults_loses_no_record_to_the_new_ones() {
