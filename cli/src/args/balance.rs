@@ -34,7 +34,7 @@ pub enum BalanceCommand {
         #[arg(long = "for", value_name = "DURATION", value_parser = hold)]
         duration: Option<Duration>,
     },
-    /// End a pause.
+    /// End a pause, and the rest of partitions that were cancelled or reassigned by hand.
     Resume,
 }
 

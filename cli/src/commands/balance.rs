@@ -150,7 +150,8 @@ fn page(context: &Context, report: &BalanceReport, status: &BalanceStatus) -> Pa
         let label = if finding.level == balance::PROBLEM { "problem" } else { "note" };
         [(label, balance::text_with_end(finding, |at_ms| time(context, at_ms))), ("next", finding.next_command.clone())]
     });
-    let is_advised = report.goals.iter().any(|goal| !goal.is_automatic && goal.planned > 0);
+    let has_own_advice = report.findings.iter().any(|finding| finding.kind == "advice");
+    let is_advised = !has_own_advice && report.goals.iter().any(|goal| !goal.is_automatic && goal.planned > 0);
     let advice =
         "`odradek reassign plan` lists the moves; `odradek config set brokers odradek.balance.mode=full` runs them";
     page.fields(reasons).lines(is_advised.then(|| advice.to_owned()))

@@ -10,6 +10,7 @@
 mod holds;
 mod reports;
 mod round;
+mod swings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,11 +19,12 @@ use std::time::Duration;
 use imbl::OrdMap;
 use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
+use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, TopicIdPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::features::BALANCE_RECORD_LEVEL;
-use odradek_metadata::plan::{PlanFacts, PlannedMove};
+use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove};
 use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Replicas};
 
 pub use self::holds::HOLD_AFTER_OPERATOR;
@@ -42,6 +44,10 @@ pub(crate) struct BalanceState {
     members: Vec<(BrokerId, BrokerEpoch, bool)>,
     /// The last change of `members`.
     calm_since: Instant,
+    /// The part of each broker's silence that fell into outages. Machines do not boot together, so it is no absence.
+    excused: BTreeMap<BrokerId, Duration>,
+    /// The time of the last survey, if that has found an outage.
+    outage_at: Option<Instant>,
     /// The partitions that operators have reassigned, and when.
     placed_by_hand: OrdMap<TopicIdPartition, Instant>,
     /// Not after the oldest of these times.
@@ -55,6 +61,8 @@ impl BalanceState {
             began: now,
             members: Vec::new(),
             calm_since: now,
+            excused: BTreeMap::new(),
+            outage_at: None,
             placed_by_hand: OrdMap::new(),
             first_placed: None,
         }
@@ -103,6 +111,8 @@ pub struct Survey {
     /// Rises with each report that brings news.
     pub usage_version: u64,
     facts: PlanFacts,
+    /// The findings of silent racks, and of an outage.
+    outage: Vec<Finding>,
     settings: Settings,
     placed_by_hand: OrdMap<TopicIdPartition, Instant>,
     now: Now,
@@ -144,8 +154,12 @@ impl Decider {
             self.balancer.unsettle(now.instant);
         }
         self.balancer.forget_old_placements(now.instant);
+        self.excuse_outage(now.instant);
         let situation = self.situation(now);
+        let outage = situation.outage(|id| self.replicas.held(&self.overlay, id).next().is_some());
+        self.balancer.outage_at = outage.iter().any(|one| one.kind == FindingKind::Outage).then_some(now.instant);
         Survey {
+            outage,
             image: self.overlay.clone(),
             usage_version: self.balancer.reports.version,
             facts: self.facts_of(&situation),
@@ -174,8 +188,22 @@ impl Decider {
         }
     }
 
-    fn absence(&self, id: BrokerId, now: Instant) -> Duration {
+    fn silence(&self, id: BrokerId, now: Instant) -> Duration {
         self.liveness.silence(id, now).min(now.saturating_since(self.balancer.began))
+    }
+
+    fn absence(&self, id: BrokerId, now: Instant) -> Duration {
+        self.silence(id, now).saturating_sub(self.balancer.excused.get(&id).copied().unwrap_or_default())
+    }
+
+    fn excuse_outage(&mut self, now: Instant) {
+        let passed = self.balancer.outage_at.map(|at| now.saturating_since(at)).unwrap_or_default();
+        let excuse = |id: BrokerId| {
+            let before = self.balancer.excused.get(&id).copied().unwrap_or_default();
+            (id, (before + passed).min(self.silence(id, now)))
+        };
+        let fenced = self.overlay.brokers().filter(|broker| broker.fenced);
+        self.balancer.excused = fenced.map(|broker| excuse(broker.id)).collect();
     }
 
     fn situation(&self, now: Now) -> Situation {
@@ -231,6 +259,8 @@ impl Decider {
                 has_skipped = true;
                 continue;
             }
+            // A report of an earlier copy would be taken for this one.
+            planned.adding().for_each(|id| self.balancer.reports.forget(id, planned.at));
             draft.reassign(&planned.partition, &planned.target, Some(planned.goal), &self.settings);
             *begun.entry(planned.goal).or_default() += 1;
             if planned.adding().next().is_none() {
@@ -247,16 +277,42 @@ impl Situation {
     fn brokers_in(&self, wanted: Standing) -> impl Iterator<Item = BrokerId> {
         self.brokers.iter().filter(move |(_, standing)| *standing == wanted).map(|(broker, _)| broker.id)
     }
+
+    /// The findings of silent racks, and of an outage. A broker without replicas is missed by nobody.
+    fn outage(&self, has_replicas: impl Fn(BrokerId) -> bool) -> Vec<Finding> {
+        let silent = self.brokers_in(Standing::Absent).chain(self.brokers_in(Standing::Lost));
+        let silent: BTreeSet<BrokerId> = silent.filter(|id| has_replicas(*id)).collect();
+        let counted = self.brokers.iter().map(|(broker, _)| broker);
+        let counted = Vec::from_iter(counted.filter(|broker| broker.is_active() || has_replicas(broker.id)));
+        let mut racks = BTreeMap::<&str, Vec<BrokerId>>::new();
+        for broker in &counted {
+            broker.rack.iter().for_each(|rack| racks.entry(rack).or_default().push(broker.id));
+        }
+        let mut findings = Vec::new();
+        for (rack, brokers) in racks.iter().filter(|(_, ids)| ids.iter().all(|id| silent.contains(id))) {
+            let finding = Finding { brokers: brokers.clone(), ..Finding::new(FindingKind::RackSilent) };
+            findings.extend((racks.len() > 1).then(|| Finding { rack: Some((*rack).to_owned()), ..finding }));
+        }
+        let is_rack_out = findings.iter().any(|rack| rack.brokers.len() > 1);
+        if silent.len() > 1 && (is_rack_out || silent.len() * 3 >= counted.len()) && !active(Bug::OutageIsRepaired) {
+            findings.extend(Finding::of_brokers(FindingKind::Outage, silent));
+        }
+        findings
+    }
 }
 
 impl Draft {
     /// The facts for placements and decommissions, which do not depend on absences.
     pub(crate) fn plan_facts(&self) -> PlanFacts {
+        let in_maintenance = |(subject, until): (HoldSubject, Timestamp)| match subject {
+            HoldSubject::Broker(id) if until > self.time => Some(id),
+            _ => None,
+        };
         PlanFacts {
             usage: self.usage.clone(),
             config: balance_config(&self.balance, &self.image),
             lost: BTreeSet::new(),
-            resting: BTreeSet::new(),
+            resting: self.image.balance_holds().filter_map(in_maintenance).collect(),
             awaits_unregistered: true,
         }
     }

@@ -58,10 +58,11 @@ impl LogStore {
         }
     }
 
-    /// The directory for a replica that moves here, if there are several file systems. Plans count on the one with the most room.
+    /// The directory for a replica that the balancer moves here, if there are several file systems. It counts on the one with most room.
     fn roomiest_for(&self, partition: &Partition) -> Option<Uuid> {
         let image = self.registry.image();
-        if !image.partition(partition.id.topic_id, partition.id.partition)?.adding.contains(&self.registry.local()) {
+        let registration = image.partition(partition.id.topic_id, partition.id.partition)?;
+        if registration.balance_goal.is_none() || !registration.adding.contains(&self.registry.local()) {
             return None;
         }
         let open = self.dirs.online().filter(|dir| !dir.is_cordoned() && !dir.is_still());

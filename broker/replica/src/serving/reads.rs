@@ -137,7 +137,9 @@ impl Reads {
         let is_held = throttle
             .is_some_and(|throttle| !throttle.is_in_sync && self.quotas.lock(ReplicationSide::Leader).is_exceeded(now));
         let credit = params.replica.and_then(|(replica, _)| partition.move_credit(replica));
-        let is_held = is_held || credit == Some(0) && self.quotas.balancer_sent.lock().is_exceeded(now);
+        // Less credit would let a trickle of records release whole fetches.
+        let lacks_credit = credit.is_some_and(|credit| credit < (entry.bytes_max as u64).max(1));
+        let is_held = is_held || lacks_credit && self.quotas.balancer_sent.lock().is_exceeded(now);
         let room_here = if is_held {
             AnswerRoom { bytes: 0, min_one: false }
         } else {

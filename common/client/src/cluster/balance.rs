@@ -165,13 +165,30 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Maintenance => (
             "maintenance",
-            format!("{brokers} {is} in maintenance, and neither loses nor gets replicas"),
+            format!("{brokers} {is} in maintenance, so the balancer moves no replica from or to there"),
             odradek(&format!("broker maintenance {broker} --end")),
         ),
         FindingKind::Held => (
             "held",
-            format!("the balancer leaves alone what an operator has cancelled or reassigned: {partitions}"),
-            odradek("reassign plan"),
+            format!("the balancer leaves {partitions} alone, because an operator has cancelled the move"),
+            odradek("balance resume"),
+        ),
+        FindingKind::Placed => (
+            "placed",
+            format!("the balancer only repairs what an operator has reassigned: {partitions}"),
+            odradek("balance resume"),
+        ),
+        FindingKind::Reassigning => (
+            "reassigning",
+            format!("the balancer waits for an operator's reassignment of {partitions}"),
+            odradek("reassign list"),
+        ),
+        FindingKind::Blocked => (
+            "blocked",
+            format!("an operator's reassignment of {partitions} cannot end, because {brokers} {is} lost"),
+            first
+                .map(|one| command("reassign cancel", &format!("{}:{}", one.topic, one.partition)))
+                .unwrap_or_default(),
         ),
         FindingKind::Decommission => (
             "decommission",
@@ -213,7 +230,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::Uneven => (
             "uneven",
             format!(
-                "broker {broker} stays {} fuller than broker {other}: racks, room or the sizes of partitions allow no better move",
+                "after all moves, broker {broker} is {} fuller than broker {other}: racks, room or the sizes of partitions allow no better move",
                 bytes(finding.bytes)
             ),
             odradek("broker log-dirs"),

@@ -32,6 +32,8 @@ pub enum FindingKind {
     EligibleLeader,
     /// Moves have copied nothing for a long time.
     Stalled,
+    /// An operator's reassignment waits for a lost broker.
+    Blocked,
     /// Replicas share a rack, because the other racks have no room.
     RackFull,
     /// A disk stays above its limit.
@@ -42,8 +44,12 @@ pub enum FindingKind {
     /// The replicas of these brokers are replaced.
     Lost,
     Maintenance,
-    /// Partitions are left alone after a cancellation or a reassignment by hand.
+    /// Partitions are left alone after a cancellation.
     Held,
+    /// Partitions are only repaired after a reassignment by hand.
+    Placed,
+    /// Moves wait for the end of an operator's reassignment.
+    Reassigning,
     Decommission,
     /// The brokers have not all served for long enough.
     Settling,

@@ -30,6 +30,8 @@ pub(super) struct Disk {
     pub used: i64,
     /// What it holds beside `used` until the moves are over.
     pub leaving: i64,
+    /// Up to the limit, at the last report.
+    pub room_now: i64,
     pub is_cordoned: bool,
 }
 
@@ -48,6 +50,8 @@ pub(super) struct Node<'a> {
     pub is_filling: bool,
     /// Empty: unknown.
     pub disks: Vec<Disk>,
+    /// The bytes of further copies that may begin now.
+    pub landing_room: i64,
     /// The weight of its replicas, and the weight that is its due.
     pub weight: i64,
     pub share: i64,
@@ -67,6 +71,15 @@ impl Node<'_> {
     fn roomiest(&self) -> Option<usize> {
         let open = self.disks.iter().enumerate().filter(|(_, disk)| !disk.is_cordoned);
         open.max_by_key(|(_, disk)| disk.limit - disk.used).map(|(index, _)| index)
+    }
+
+    /// A broker does not know the sizes of the copies that it gets, and puts each on the disk with the most room at that moment. So
+    /// copies that begin together must fit on one disk, and on each that the copies under way may make the roomiest.
+    fn least_landing_room(&self) -> i64 {
+        let open = || self.disks.iter().filter(|disk| !disk.is_cordoned);
+        let room_later = |disk: &Disk| disk.limit - disk.used - disk.leaving;
+        let most = open().map(room_later).max().unwrap_or(0);
+        open().filter(|disk| disk.room_now >= most).map(room_later).min().unwrap_or(i64::MAX)
     }
 
     /// Whether further bytes keep it within its limit. An unknown disk has room, because a repair needs no measurements.
@@ -200,9 +213,12 @@ pub struct Layout<'a> {
 type Reports<'a> = Peekable<std::collections::btree_map::Iter<'a, TopicIdPartition, ReplicaUsage>>;
 
 impl<'a> Layout<'a> {
-    /// The layout in which a decommission chooses its targets.
+    /// The layout in which a decommission chooses its targets. A broker in maintenance is the last choice.
     pub fn for_decommission(image: &'a Image, facts: &'a PlanFacts) -> Self {
         let mut layout = Self { is_demand: true, ..Self::of(image, facts) };
+        for (node, broker) in layout.nodes.iter_mut().zip(image.brokers()) {
+            node.may_take = node.is_active && !broker.decommissioning && !facts.is_cordoned(image, node.id);
+        }
         layout.weigh();
         layout
     }
@@ -290,6 +306,7 @@ impl<'a> Layout<'a> {
         }
         for (node, rest) in self.nodes.iter_mut().zip(reports) {
             rest.into_iter().flatten().for_each(|(_, replica)| note_leaving(node, replica));
+            node.landing_room += node.least_landing_room();
         }
     }
 
@@ -328,6 +345,10 @@ impl<'a> Layout<'a> {
             if let Some(disk) = disk {
                 // A replica that catches up will have the whole size.
                 node.disks[disk].used += (bytes - report.map_or(0, |report| bytes_of(&report))).max(0);
+            }
+            if report.is_none() && node.disks.len() > 1 && registration.adding.contains(&node.id) {
+                // The disk of this copy is not known yet.
+                node.landing_room -= bytes;
             }
             node.replicas += 1;
             node.leaders += i64::from(slots.is_empty());
@@ -430,9 +451,10 @@ impl<'a> Layout<'a> {
         let disk = self.nodes[node].roomiest();
         self.edit(part, goal, |slots| slots[position] = Slot { node, disk, state: SlotState::Sound });
         let Some(disk) = disk else { return true };
-        let disk = &mut self.nodes[node].disks[disk];
-        disk.used += self.parts[part].bytes;
-        disk.used + disk.leaving <= disk.limit
+        let node = &mut self.nodes[node];
+        node.disks[disk].used += self.parts[part].bytes;
+        node.landing_room -= self.parts[part].bytes;
+        node.landing_room >= 0
     }
 
     /// Moves one replica, as a step of its own.
@@ -512,7 +534,7 @@ fn disk_of(usage: &DiskUsage, percent: u64) -> Disk {
     let used = usage.used_bytes().min(DISK_BYTES_MAX) as i64;
     let leaving = used.min(usage.leaving_bytes.min(DISK_BYTES_MAX) as i64);
     let limit = total * percent.min(100) as i64 / 100;
-    Disk { total, limit, used: used - leaving, leaving, is_cordoned: usage.is_cordoned }
+    Disk { total, limit, used: used - leaving, leaving, room_now: limit - used, is_cordoned: usage.is_cordoned }
 }
 
 fn bytes_of(replica: &ReplicaUsage) -> i64 {

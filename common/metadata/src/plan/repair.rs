@@ -51,7 +51,7 @@ impl Layout<'_> {
                 return None;
             }
             let shares_rack = self.shares_rack(part, position, index);
-            let harm = (!node.is_active, !node.has_room(bytes), shares_rack, node.is_filling);
+            let harm = (!node.is_host, !node.has_room(bytes), shares_rack, node.is_filling);
             let is_over = weight > 0 && node.excess() + weight > self.tolerance / 4;
             let leaders = if position == 0 { node.leaders } else { 0 };
             let load = (is_over, node.topic_replicas, weight.signum() * node.excess(), node.replicas, leaders);

@@ -105,8 +105,8 @@ impl PlanFacts {
         self.usage.iter().filter(|(_, usage)| usage.seconds_until_full() < limit).map(|(id, _)| *id).collect()
     }
 
-    /// Those of `brokers` that get new partitions: none that is cordoned, and none without room if the others suffice for
-    /// `replicas` in as many racks.
+    /// Those of `brokers` that get new partitions: none that is cordoned, and none in maintenance or without room if the others
+    /// suffice for `replicas` in as many racks.
     pub fn takers<'a>(
         &self,
         image: &Image,
@@ -120,17 +120,15 @@ impl PlanFacts {
             let is_below = usage.open_disks().any(|disk| !disk.is_above(self.config.disk_percent));
             Some(is_below && !filling.contains(&broker.id))
         };
-        if !brokers.iter().any(|broker| broker.is_active() && has_room(broker) == Some(true)) {
-            return brokers;
-        }
+        let has_any_room = brokers.iter().any(|broker| broker.is_active() && has_room(broker) == Some(true));
         let reach = |brokers: &[&BrokerRegistration]| {
             let active = brokers.iter().filter(|broker| broker.is_active());
             let racks: BTreeSet<_> = active.clone().map(|broker| broker.rack.clone()).collect();
             (active.count().min(replicas), racks.len().min(replicas), brokers.len().min(replicas))
         };
         let wanted = reach(&brokers);
-        let full: Vec<BrokerId> = brokers.iter().filter(|one| has_room(one) == Some(false)).map(|one| one.id).collect();
-        for id in full {
+        let full = brokers.iter().filter(|one| has_any_room && has_room(one) == Some(false)).map(|one| one.id);
+        for id in Vec::from_iter(full.chain(self.resting.iter().copied())) {
             let others: Vec<_> = brokers.iter().copied().filter(|broker| broker.id != id).collect();
             if reach(&others) == wanted {
                 brokers = others;

@@ -292,6 +292,30 @@ fn a_broker_without_room_or_soon_full_gets_nothing() {
 }
 
 #[test]
+fn copies_that_begin_together_fit_on_one_disk_of_their_broker() {
+    let mut scene = Scene::of(&[None; 3]);
+    scene.add_on(&[1, 2], &[15 * GIB; 8]);
+    scene.brokers[1].is_down = true;
+    scene.brokers[1].is_lost = true;
+    let mut facts = scene.facts();
+    let disk = DiskUsage { total_bytes: 100 * GIB, free_bytes: 100 * GIB, ..Default::default() };
+    let usage = BrokerUsage { disks: vec![disk; 2], is_complete: true, ..Default::default() };
+    Arc::make_mut(&mut facts.usage).insert(BrokerId(3), Arc::new(usage));
+    let request = RoundRequest {
+        goals: &[Goal::Replicas],
+        repairs_max: 20,
+        copies_max: 20,
+        reorders_max: 0,
+        held: &BTreeMap::new(),
+        min_in_sync: &|_| 1,
+    };
+    let plan = plan_round(&scene.image(), &facts, &request);
+    assert_eq!((plan.first.len(), plan.moves.len()), (5, 8));
+    scene.start(&plan.first);
+    assert_eq!(plan_round(&scene.image(), &facts, &request).first, [], "until the broker has reported their disk");
+}
+
+#[test]
 fn a_full_disk_loses_no_more_than_it_must() {
     let mut scene = Scene::of(&[None; 2]);
     scene.config.floor_bytes = 10_000 * GIB;

@@ -29,6 +29,7 @@ pub(super) fn after(time: Timestamp, duration: Duration) -> Timestamp {
 
 impl Decider {
     /// Begins or changes a pause or a maintenance. No `duration` means no end, and zero ends it. Returns the end, if it has one.
+    /// The end of a pause also releases all partitions that rest after an operator's act.
     ///
     /// # Errors
     /// UNSUPPORTED_VERSION below record level 4; BROKER_ID_NOT_REGISTERED.
@@ -57,6 +58,13 @@ impl Decider {
         };
         let mut draft = self.draft(context);
         draft.hold(subject, until);
+        if (subject, until) == (HoldSubject::Cluster, HoldSubject::ENDED) {
+            let cancelled = draft.image.balance_holds().filter(|(held, _)| matches!(held, HoldSubject::Partition(_)));
+            for (held, _) in Vec::from_iter(cancelled) {
+                draft.push(held.record(HoldSubject::ENDED));
+            }
+            self.balancer.placed_by_hand.clear();
+        }
         self.decide(draft, Ok(duration.is_some_and(|duration| !duration.is_zero()).then_some(until)))
     }
 }

@@ -34,6 +34,14 @@ pub(crate) struct UsageReports {
     last: BTreeMap<BrokerId, (BrokerEpoch, u64)>,
 }
 
+impl UsageReports {
+    pub(super) fn forget(&mut self, id: BrokerId, at: TopicIdPartition) {
+        if self.usage.get(&id).is_some_and(|usage| usage.replicas.contains_key(&at)) {
+            Arc::make_mut(&mut self.usage).entry(id).and_modify(|usage| _ = Arc::make_mut(usage).replicas.remove(&at));
+        }
+    }
+}
+
 impl Decider {
     /// Takes in a report. Returns whether the broker has to begin anew.
     ///

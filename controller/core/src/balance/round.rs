@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use odradek_common::config::BalanceMode;
-use odradek_common::seeded_bugs::{Bug, active};
 use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{BrokerId, TopicIdPartition, TopicPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::plan::{
-    Finding, FindingKind, Freedom, Plan, PlannedMove, RoundRequest, exposed_to_one_rack, plan_round,
+    Finding, FindingKind, Freedom, Plan, PlanFacts, PlannedMove, RoundRequest, exposed_to_one_rack, plan_round,
 };
 use odradek_metadata::{PartitionRegistration, Topic};
 
 use super::holds::{HOLD_AFTER_OPERATOR, after};
+use super::swings::Swings;
 use super::{BalanceOrders, Standing, Survey};
 use crate::decommission::MOVES_AT_ONCE;
 use crate::effective::configured_min_insync;
@@ -88,6 +88,7 @@ pub struct BalanceReport {
 pub struct Balancer {
     /// What each running move has copied, and since when.
     copied: BTreeMap<TopicIdPartition, (u64, Instant)>,
+    swings: Swings,
 }
 
 /// A move of the balancer under way.
@@ -110,12 +111,16 @@ impl Balancer {
         } else {
             let (held, hold) = survey.held_partitions();
             findings.extend(hold.into_iter().chain(survey.waits(&holders)));
-            plan = survey.plan(&open_goals(mode, &findings), &running, &held);
+            let facts = self.swings.damped(&survey.facts, survey.image.brokers().map(|broker| broker.id).collect());
+            plan = survey.plan(&facts, &open_goals(mode, &findings), &running, &held);
+            self.swings.note(&plan.first, &facts);
             findings.extend(plan.findings.iter().filter(|one| one.kind != FindingKind::Unmeasured).cloned());
         }
         let goals = progress(mode, &running, &plan.moves);
-        let has_pending = goals.iter().any(|goal| goal.is_automatic && goal.planned > 0);
-        findings.retain(|one| has_pending || !matches!(one.kind, FindingKind::Settling | FindingKind::Decommission));
+        let pending = || plan.moves.iter().filter(|one| goals_of(mode).contains(&one.goal));
+        findings.extend(survey.awaited_reassignments(pending()));
+        let needs_calm = pending().any(|one| !matches!(one.goal, Goal::Replicas | Goal::Room));
+        findings.retain(|one| needs_calm || !matches!(one.kind, FindingKind::Settling | FindingKind::Decommission));
         let advised = plan.moves.iter().filter(|one| one.goal <= Goal::Room && !goals_of(mode).contains(&one.goal));
         findings.extend(Finding::of_partitions(FindingKind::Advice, advised.map(|one| one.partition.clone())));
 
@@ -182,21 +187,8 @@ impl Survey {
     fn silences(&self, holders: &BTreeSet<BrokerId>) -> Vec<Finding> {
         let situation = &self.situation;
         let holding = |standing| situation.brokers_in(standing).filter(|id| holders.contains(id));
-        let silent: BTreeSet<BrokerId> = holding(Standing::Absent).chain(holding(Standing::Lost)).collect();
-        let counted = situation.brokers.iter().map(|(broker, _)| broker);
-        let counted = Vec::from_iter(counted.filter(|broker| broker.is_active() || holders.contains(&broker.id)));
-        let mut racks = BTreeMap::<&str, Vec<BrokerId>>::new();
-        for broker in &counted {
-            broker.rack.iter().for_each(|rack| racks.entry(rack).or_default().push(broker.id));
-        }
-        let mut findings = Vec::new();
-        for (rack, brokers) in racks.iter().filter(|(_, ids)| ids.iter().all(|id| silent.contains(id))) {
-            let finding = Finding { brokers: brokers.clone(), ..Finding::new(FindingKind::RackSilent) };
-            findings.extend((racks.len() > 1).then(|| Finding { rack: Some((*rack).to_owned()), ..finding }));
-        }
-        let is_rack_out = findings.iter().any(|rack| rack.brokers.len() > 1);
-        if silent.len() > 1 && (is_rack_out || silent.len() * 3 >= counted.len()) && !active(Bug::OutageIsRepaired) {
-            findings.extend(Finding::of_brokers(FindingKind::Outage, silent));
+        let mut findings = self.outage.clone();
+        if findings.iter().any(|finding| finding.kind == FindingKind::Outage) {
             return findings;
         }
         let unregistered = || holders.iter().copied().filter(|id| self.image.broker(*id).is_none());
@@ -242,31 +234,60 @@ impl Survey {
     }
 
     /// A cancellation stops even a repair. After a reassignment by hand, lost replicas are still replaced.
-    fn held_partitions(&self) -> (BTreeMap<TopicIdPartition, Freedom>, Option<Finding>) {
-        let mut held = BTreeMap::new();
-        let mut until = None;
+    fn held_partitions(&self) -> (BTreeMap<TopicIdPartition, Freedom>, Vec<Finding>) {
         let by_hand = self.placed_by_hand.iter().map(|(at, time)| {
-            (*at, Freedom::Repair, self.in_time(HOLD_AFTER_OPERATOR, self.now.instant.saturating_since(*time)))
+            (*at, (Freedom::Repair, self.in_time(HOLD_AFTER_OPERATOR, self.now.instant.saturating_since(*time))))
         });
         let cancelled = self.situation.holds.iter().filter_map(|(subject, end)| match subject {
-            HoldSubject::Partition(at) => Some((*at, Freedom::None, *end)),
+            HoldSubject::Partition(at) => Some((*at, (Freedom::None, *end))),
             HoldSubject::Cluster | HoldSubject::Broker(_) => None,
         });
         // Advice should not pretend that all is well.
         let acts = self.situation.config.mode >= BalanceMode::Repair;
-        for (at, freedom, end) in by_hand.chain(cancelled) {
-            if acts && self.image.topic(at.topic_id).is_some() {
-                held.insert(at, freedom);
-                until = until.max(Some(end));
-            }
-        }
+        let held: BTreeMap<_, _> = if acts { by_hand.chain(cancelled).collect() } else { BTreeMap::new() };
         let name =
             |at: &TopicIdPartition| Some(TopicPartition::new(&*self.image.topic(at.topic_id)?.name, at.partition.0));
-        let finding = Finding::of_partitions(FindingKind::Held, held.keys().filter_map(name));
-        (held, finding.map(|finding| Finding { until, ..finding }))
+        let finding = |(kind, wanted): (FindingKind, Freedom)| {
+            let own = || held.iter().filter(|(_, (freedom, _))| *freedom == wanted);
+            let until = own().map(|(_, (_, end))| *end).max();
+            Some(Finding { until, ..Finding::of_partitions(kind, own().filter_map(|(at, _)| name(at)))? })
+        };
+        let kinds = [(FindingKind::Held, Freedom::None), (FindingKind::Placed, Freedom::Repair)];
+        let findings = kinds.into_iter().filter_map(finding).collect();
+        (held.into_iter().map(|(at, (freedom, _))| (at, freedom)).collect(), findings)
     }
 
-    fn plan(&self, goals: &[Goal], running: &[RunningMove<'_>], held: &BTreeMap<TopicIdPartition, Freedom>) -> Plan {
+    /// The reassignments of operators that `pending` moves wait for. A decommission has a finding of its own.
+    fn awaited_reassignments<'a>(&self, pending: impl Iterator<Item = &'a PlannedMove>) -> Vec<Finding> {
+        let is_leaving = |id: &BrokerId| self.image.broker(*id).is_some_and(|broker| broker.decommissioning);
+        let is_lost = |id: &BrokerId| self.facts.lost.contains(id) || self.image.broker(*id).is_none();
+        let mut lost = BTreeSet::new();
+        let mut blocked = Vec::new();
+        let mut running = Vec::new();
+        for planned in pending {
+            let Some(partition) = self.image.partition(planned.at.topic_id, planned.at.partition) else { continue };
+            if partition.balance_goal.is_some()
+                || !partition.is_reassigning()
+                || partition.removing.iter().any(is_leaving)
+            {
+                continue;
+            }
+            lost.extend(partition.adding.iter().copied().filter(is_lost));
+            let list = if partition.adding.iter().any(is_lost) { &mut blocked } else { &mut running };
+            list.push(planned.partition.clone());
+        }
+        let blocked = Finding::of_partitions(FindingKind::Blocked, blocked);
+        let blocked = blocked.map(|finding| Finding { brokers: lost.into_iter().collect(), ..finding });
+        blocked.into_iter().chain(Finding::of_partitions(FindingKind::Reassigning, running)).collect()
+    }
+
+    fn plan(
+        &self,
+        facts: &PlanFacts,
+        goals: &[Goal],
+        running: &[RunningMove<'_>],
+        held: &BTreeMap<TopicIdPartition, Freedom>,
+    ) -> Plan {
         // A broker that this controller has not heard may be one of many that have died.
         let is_unsure = self.situation.brokers_in(Standing::Unheard).next().is_some();
         let at_once = MOVES_AT_ONCE.max(2 * self.situation.brokers.len());
@@ -280,7 +301,7 @@ impl Survey {
             held,
             min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image, &self.settings),
         };
-        plan_round(&self.image, &self.facts, &request)
+        plan_round(&self.image, facts, &request)
     }
 
     /// A new replica that the move should give up: its broker is gone or full, or the lost replica has caught up first.
@@ -345,7 +366,10 @@ fn progress(mode: BalanceMode, running: &[RunningMove<'_>], planned: &[PlannedMo
 
 fn needs_person(kind: FindingKind) -> bool {
     use FindingKind::*;
-    matches!(kind, Outage | OldLevel | NoSource | NoBroker | NoRoom | EligibleLeader | Stalled | RackFull | DiskFull)
+    matches!(
+        kind,
+        Outage | OldLevel | NoSource | NoBroker | NoRoom | EligibleLeader | Stalled | Blocked | RackFull | DiskFull
+    )
 }
 
 /// Only a balancer that is meant to act makes the cluster unhealthy, so an upgrade changes no verdict.
@@ -354,7 +378,7 @@ fn level_of(finding: &Finding, mode: BalanceMode) -> FindingLevel {
     match finding.kind {
         RackSilent if finding.brokers.len() > 1 => FindingLevel::Problem,
         RackSilent | OneRack | Advice => FindingLevel::Note,
-        Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
+        Placed | Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
         _ if mode < BalanceMode::Repair => FindingLevel::Detail,
         kind if needs_person(kind) => FindingLevel::Problem,
         _ => FindingLevel::Note,

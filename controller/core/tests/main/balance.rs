@@ -27,7 +27,7 @@ const GIB: u64 = 1 << 30;
 /// Longer than the absence and than the time to settle.
 const LONG: u64 = 25;
 
-/// A cluster with its balancer. Every replica has 10 GiB.
+/// A cluster with its balancer. A replica has 10 GiB, unless `sizes` names its topic.
 struct Scene {
     cluster: Cluster,
     settings: Settings,
@@ -36,6 +36,7 @@ struct Scene {
     racks: Vec<&'static str>,
     /// The brokers whose disks other files have filled.
     full: BTreeSet<i32>,
+    sizes: BTreeMap<&'static str, u64>,
     /// The moves that have begun.
     moves: usize,
 }
@@ -53,6 +54,7 @@ impl Scene {
             running: BTreeMap::new(),
             racks: racks.to_vec(),
             full: BTreeSet::new(),
+            sizes: BTreeMap::new(),
             moves: 0,
         };
         (1..=racks.len() as i32).for_each(|id| this.start(id));
@@ -116,7 +118,8 @@ impl Scene {
             let held =
                 self.cluster.image.partitions().filter(|(.., partition)| partition.replicas.contains(&broker.id));
             let replicas = held.map(|(topic, partition, found)| {
-                let bytes = if found.adding.contains(&broker.id) { GIB } else { 10 * GIB };
+                let size = self.sizes.get(&*topic.name).copied().unwrap_or(10 * GIB);
+                let bytes = if found.adding.contains(&broker.id) { GIB } else { size };
                 (TopicIdPartition { topic_id: topic.id, partition }, Some(ReplicaUsage { disk: 0, bytes }))
             });
             let free_bytes = if self.full.contains(&id) { 100 * GIB } else { 900 * GIB };
@@ -255,6 +258,27 @@ fn new_brokers_get_their_share_when_all_have_settled() {
 }
 
 #[test]
+fn sizes_that_swing_stop_moving_a_partition_back_and_forth() {
+    let mut it = Scene::new("full", &[""; 2]);
+    for (topic, broker, size) in [("saw", 1, 20), ("steady", 2, 20), ("small", 1, 2)] {
+        it.create(topic, &[&[broker]], &[("min.insync.replicas", "1")]);
+        it.sizes.insert(topic, size * GIB);
+    }
+    it.pass(LONG);
+    let mut swing = |times: usize| {
+        for size in [15, 25].repeat(times) {
+            it.sizes.insert("saw", size * GIB);
+            it.pass(1);
+            it.finish();
+        }
+        it.moves
+    };
+    let moves = swing(5);
+    assert!((3..=6).contains(&moves), "{moves} moves");
+    assert_eq!(swing(20), moves);
+}
+
+#[test]
 fn a_rolling_restart_moves_nothing() {
     let mut it = Scene::new("full", &["a", "a", "b", "b"]);
     it.create("t", &[&[1, 3], &[3, 2], &[2, 4], &[4, 1]], &[]);
@@ -306,6 +330,99 @@ fn nothing_moves_while_a_rack_or_a_third_is_silent() {
         );
         assert_eq!(report.findings.iter().any(|(level, _)| *level == FindingLevel::Problem), expected.0 == Stuck);
     }
+}
+
+#[test]
+fn an_outage_is_no_absence_so_the_broker_that_boots_last_keeps_its_replicas() {
+    let mut it = Scene::new("repair", &["a", "a", "b", "b", "c", "c"]);
+    it.create("t", &[&[1, 3, 5], &[2, 4, 6]], &[]);
+    it.kill(&[5, 6]);
+    it.pass(3 * LONG);
+    it.start(5);
+    assert_eq!((summary(&it.pass(15)), it.moves), ((Waiting, vec![FindingKind::Absent]), 0));
+    assert_eq!((it.pass(10).state, it.moves), (Moving, 1));
+}
+
+#[test]
+fn short_outages_do_not_keep_a_dead_broker_from_being_replaced() {
+    let mut it = Scene::new("repair", &[""; 5]);
+    it.create("t", &[&[1, 2], &[3, 4]], &[]);
+    it.kill(&[2]);
+    for _ in 0..5 {
+        it.pass(6);
+        it.kill(&[4]);
+        it.pass(3);
+        it.start(4);
+    }
+    assert_eq!(it.moves, 1);
+}
+
+#[test]
+fn a_reassignment_by_hand_to_a_lost_broker_needs_a_person() {
+    let mut it = Scene::new("repair", &[""; 5]);
+    it.create("t", &[&[1, 2]], &[]);
+    it.reassign("t", Some(&[1, 5])).expect("valid");
+    it.kill(&[5]);
+    it.fail_over();
+    assert_eq!((summary(&it.pass(LONG)), it.moves), ((Stuck, vec![FindingKind::Blocked, FindingKind::Lost]), 0));
+    it.reassign("t", None).expect("it moves");
+    assert_eq!(summary(&it.pass(1)), (Balanced, vec![]));
+}
+
+#[test]
+fn a_resumption_releases_a_cancelled_repair() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 3, 2]], &[]);
+    it.kill(&[2]);
+    it.pass(LONG);
+    it.reassign("t", None).expect("it moves");
+    assert_eq!(it.pass(5).state, Waiting);
+    it.hold(HoldSubject::Cluster, Some(0)).expect("the level allows it");
+    assert_eq!((it.pass(1).state, it.moves), (Moving, 2));
+}
+
+#[test]
+fn a_broker_in_maintenance_is_the_last_choice_of_new_partitions_and_decommissions() {
+    let mut it = Scene::new("advise", &[""; 4]);
+    it.create("t", &[&[1, 2], &[1, 2], &[1, 2], &[1, 2]], &[]);
+    it.hold(HoldSubject::Broker(BrokerId(4)), Some(3_600)).expect("registered");
+    let topic = NewTopic {
+        name: "new".to_owned(),
+        partitions: 8,
+        replication_factor: 2,
+        assignments: Vec::new(),
+        configs: Vec::new(),
+    };
+    it.cluster.create(topic).expect("created");
+    assert_eq!(it.count_on(4), 0);
+    it.run(|decider, context| decider.decommission_broker(context, BrokerId(2), false)).expect("there is room");
+    assert_eq!(it.count_on(4), 0);
+}
+
+#[test]
+fn a_withdrawn_copy_is_not_mistaken_for_the_next_one() {
+    let mut it = Scene::new("repair", &[""; 4]);
+    it.create("t", &[&[1, 2, 3]], &[]);
+    it.kill(&[2]);
+    it.pass(LONG);
+    let broker = it.running[&4].clone();
+    let topic_id = it.cluster.image.topic_id("t").expect("created");
+    let disk = |free_bytes| DiskUsage { total_bytes: 1_000 * GIB, free_bytes, ..DiskUsage::default() };
+    let report = UsageReport {
+        broker_id: broker.id,
+        broker_epoch: broker.epoch,
+        disks: vec![disk(GIB), disk(900 * GIB)],
+        replicas: vec![(
+            TopicIdPartition { topic_id, partition: PartitionIndex(0) },
+            Some(ReplicaUsage { disk: 0, bytes: GIB }),
+        )],
+        ..UsageReport::default()
+    };
+    it.run(|decider, _| decider.report_usage(report)).expect("registered");
+    for _ in 0..10 {
+        it.round();
+    }
+    assert_eq!((it.replicas("t"), it.moves), (vec![1, 4, 3, 2], 2));
 }
 
 #[test]

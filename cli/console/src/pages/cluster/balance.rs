@@ -49,7 +49,7 @@ pub async fn show(v: &Visit) -> PageResult {
         (tabs(v, BALANCE))
         div {
             @if !status.findings.is_empty() { (ui::attention(status.findings.iter().map(|one| line(v, one, html! {})))) }
-            p.buttons {
+            p.actions {
                 @if status.state != "off" { (ui::action(v, &Url::new(PauseBalance::PATH), pause)) }
                 (ui::action(v, &Url::new(Reassign::PATH), v.t("Plan a reassignment…", "规划重分配…")))
                 (ui::button(&Url::new(super::ALL_CONFIGS), v.t("Configs of all brokers", "所有 Broker 的配置")))
@@ -79,18 +79,19 @@ fn line(v: &Reader, finding: &BalanceFinding, next: Markup) -> Markup {
         "no_source" | "no_broker" | "no_room" | "eligible_leader" => {
             v.t("Lost replicas cannot be replaced", "无法替换丢失的副本")
         }
-        "stalled" => v.t("Moves make no progress", "迁移没有进展"),
+        "stalled" | "blocked" => v.t("Moves make no progress", "迁移没有进展"),
         "rack_full" | "one_rack" => v.t("Replicas share a rack", "多个副本位于同一机架"),
         "disk_full" => v.t("A disk stays too full", "磁盘仍然过满"),
         "paused" => v.t("No move begins", "不会开始新的迁移"),
         "absent" => v.t("A broker may return", "Broker 可能恢复"),
         "lost" => v.t("A broker counts as lost", "Broker 被视为丢失"),
         "maintenance" => v.t("A broker is in maintenance", "Broker 正在维护"),
-        "held" => v.t("Partitions are left alone", "部分分区暂不迁移"),
+        "held" | "placed" | "reassigning" => v.t("Partitions are left alone", "部分分区暂不迁移"),
         "decommission" => v.t("A decommission goes first", "等待 Broker 下线完成"),
         "settling" => v.t("The brokers have changed lately", "Broker 近期有变动"),
         "unmeasured" => v.t("Sizes are not known", "数据大小未知"),
         "advice" => v.t("A repair is advised", "建议修复"),
+        "little_room" => v.t("A broker has little room", "Broker 剩余空间不足"),
         "oversized" | "uneven" => v.t("The brokers cannot be equally full", "各 Broker 无法完全均衡"),
         _ => v.t("The balancer reports", "自动均衡提示"),
     };
