@@ -145,19 +145,23 @@ pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<P
 /// The plan of one round of the balancer.
 pub fn plan_round(image: &Image, facts: &PlanFacts, request: &RoundRequest<'_>) -> Plan {
     let mut layout = Layout::of(image, facts);
+    let mut few = Vec::new();
     for span in &mut layout.topics {
         span.min_in_sync = (request.min_in_sync)(span.topic);
         let of_topic = freedom_of(span.topic, image);
         for part in &mut layout.parts[span.parts.clone()] {
             // A new replica would raise the number that `acks=all` waits for, and stop producers until it is in sync.
             let would_block = part.slots.len() < span.min_in_sync;
+            few.extend(would_block.then(|| TopicPartition::new(&*span.topic.name, part.at.partition.0)));
             let of_part = if part.size.is_none() || would_block { Freedom::Repair } else { Freedom::Any };
             part.freedom = request.held.get(&part.at).map_or(of_part, |held| of_part.min(*held)).min(of_topic);
         }
     }
     layout.first = FirstMoves::up_to(request.repairs_max, request.copies_max, request.reorders_max);
     layout.run(request.goals);
-    Plan { moves: layout.moves(), findings: layout.findings(), first: layout.first.moves }
+    let mut findings = layout.findings();
+    findings.extend(Finding::of_partitions(FindingKind::FewReplicas, few));
+    Plan { moves: layout.moves(), findings, first: layout.first.moves }
 }
 
 fn freedom_of(topic: &Topic, image: &Image) -> Freedom {

@@ -147,8 +147,8 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         FindingKind::DiskFull => (
             "disk_full",
             format!(
-                "{brokers} {has} a disk above odradek.balance.disk.percent, and no move can relieve it; add disks or a broker, or \
-                 shorten retention"
+                "{brokers} {has} a disk above odradek.balance.disk.percent, and no permitted move relieves it; remove strays, \
+                 add disks or a broker, or shorten retention"
             ),
             odradek("broker log-dirs"),
         ),
@@ -194,6 +194,19 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
             "decommission",
             format!("moves for racks and evenness wait for the decommission of {brokers}"),
             odradek(&format!("broker decommission {broker}")),
+        ),
+        FindingKind::Freeing => (
+            "freeing",
+            format!("the next moves need room that other replicas are about to free: {partitions}"),
+            odradek("broker log-dirs"),
+        ),
+        FindingKind::FewReplicas => (
+            "few_replicas",
+            format!(
+                "a move would stop the producers of {partitions}, so only lost replicas are replaced; raise the replication factor \
+                 to min.insync.replicas"
+            ),
+            describe,
         ),
         FindingKind::Settling => (
             "settling",

@@ -51,6 +51,8 @@ pub enum FindingKind {
     /// Moves wait for the end of an operator's reassignment.
     Reassigning,
     Decommission,
+    /// Moves wait for the room that other replicas are about to free.
+    Freeing,
     /// The brokers have not all served for long enough.
     Settling,
     /// Brokers have not reported their sizes.
@@ -59,6 +61,8 @@ pub enum FindingKind {
     OneRack,
     /// The mode does not act on moves that a repair needs.
     Advice,
+    /// Partitions are only repaired, because they have fewer replicas than `min.insync.replicas`.
+    FewReplicas,
     /// Brokers are nearly full, or soon will be, and get replicas only for repairs.
     LittleRoom,
     /// Partitions are larger than a broker's share.

@@ -112,7 +112,11 @@ impl Balancer {
             let (held, hold) = survey.held_partitions();
             findings.extend(hold.into_iter().chain(survey.waits(&holders)));
             let facts = self.swings.damped(&survey.facts, survey.image.brokers().map(|broker| broker.id).collect());
-            plan = survey.plan(&facts, &open_goals(mode, &findings), &running, &held);
+            let open = open_goals(mode, &findings);
+            plan = survey.plan(&facts, &open, &running, &held);
+            if running.is_empty() && plan.first.is_empty() {
+                findings.extend(survey.awaited_room(&plan, &open));
+            }
             self.swings.note(&plan.first, &facts);
             findings.extend(plan.findings.iter().filter(|one| one.kind != FindingKind::Unmeasured).cloned());
         }
@@ -257,6 +261,32 @@ impl Survey {
         (held.into_iter().map(|(at, (freedom, _))| (at, freedom)).collect(), findings)
     }
 
+    /// For a round that begins nothing: the moves that nothing else holds back.
+    fn awaited_room(&self, plan: &Plan, open: &[Goal]) -> Option<Finding> {
+        let is_unsure = self.situation.brokers_in(Standing::Unheard).next().is_some();
+        let is_busy = |at: TopicIdPartition| {
+            self.image.partition(at.topic_id, at.partition).is_none_or(|one| one.is_reassigning())
+        };
+        let targets: BTreeSet<BrokerId> =
+            plan.moves.iter().filter(|one| open.contains(&one.goal)).flat_map(PlannedMove::adding).collect();
+        let freeing: BTreeSet<BrokerId> = targets.into_iter().filter(|id| self.is_freeing(*id)).collect();
+        let waits = |one: &&PlannedMove| {
+            !is_unsure && open.contains(&one.goal) && !is_busy(one.at) && one.adding().any(|id| freeing.contains(&id))
+        };
+        Finding::of_partitions(FindingKind::Freeing, plan.moves.iter().filter(waits).map(|one| one.partition.clone()))
+    }
+
+    /// Whether the broker has files of replicas that have left it, or are leaving.
+    fn is_freeing(&self, id: BrokerId) -> bool {
+        let has_left = |at: &TopicIdPartition| {
+            self.image.partition(at.topic_id, at.partition).is_none_or(|one| !one.target_replicas().contains(&id))
+        };
+        let usage = self.facts.usage.get(&id);
+        usage.is_some_and(|usage| {
+            usage.disks.iter().any(|disk| disk.leaving_bytes > 0) || usage.replicas.keys().any(has_left)
+        })
+    }
+
     /// The reassignments of operators that `pending` moves wait for. A decommission has a finding of its own.
     fn awaited_reassignments<'a>(&self, pending: impl Iterator<Item = &'a PlannedMove>) -> Vec<Finding> {
         let is_leaving = |id: &BrokerId| self.image.broker(*id).is_some_and(|broker| broker.decommissioning);
@@ -378,7 +408,7 @@ fn level_of(finding: &Finding, mode: BalanceMode) -> FindingLevel {
     match finding.kind {
         RackSilent if finding.brokers.len() > 1 => FindingLevel::Problem,
         RackSilent | OneRack | Advice => FindingLevel::Note,
-        Placed | Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
+        Placed | FewReplicas | Unmeasured | LittleRoom | Oversized | Uneven => FindingLevel::Detail,
         _ if mode < BalanceMode::Repair => FindingLevel::Detail,
         kind if needs_person(kind) => FindingLevel::Problem,
         _ => FindingLevel::Note,

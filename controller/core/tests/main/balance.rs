@@ -400,6 +400,22 @@ fn a_broker_in_maintenance_is_the_last_choice_of_new_partitions_and_decommission
 }
 
 #[test]
+fn a_repair_that_waits_for_the_removal_of_files_says_so() {
+    let mut it = Scene::new("repair", &[""; 3]);
+    it.create("t", &[&[1, 2]], &[]);
+    it.full.insert(3);
+    it.kill(&[2]);
+    it.pass(LONG);
+    let broker = it.running[&3].clone();
+    let disk =
+        DiskUsage { total_bytes: 1_000 * GIB, free_bytes: 100 * GIB, leaving_bytes: 500 * GIB, ..DiskUsage::default() };
+    let report =
+        UsageReport { broker_id: broker.id, broker_epoch: broker.epoch, disks: vec![disk], ..UsageReport::default() };
+    it.run(|decider, _| decider.report_usage(report)).expect("registered");
+    assert_eq!((summary(&it.round()), it.moves), ((Waiting, vec![FindingKind::Lost, FindingKind::Freeing]), 0));
+}
+
+#[test]
 fn a_withdrawn_copy_is_not_mistaken_for_the_next_one() {
     let mut it = Scene::new("repair", &[""; 4]);
     it.create("t", &[&[1, 2, 3]], &[]);
@@ -442,7 +458,7 @@ fn a_replacement_is_undone_where_the_returned_replica_catches_up_first() {
 #[test]
 fn a_partition_without_a_living_replica_in_sync_is_not_touched() {
     let mut it = Scene::new("full", &[""; 4]);
-    it.create("t", &[&[1]], &[]);
+    it.create("t", &[&[1]], &[("min.insync.replicas", "1")]);
     it.kill(&[1]);
     assert_eq!(summary(&it.pass(LONG)), (Stuck, vec![FindingKind::NoSource, FindingKind::Lost]));
     assert_eq!((it.replicas("t"), it.cluster.partition("t").has_leader()), (vec![1], false));
@@ -608,7 +624,7 @@ fn a_deleted_topic_takes_its_moves_along() {
 fn a_topic_whose_producers_a_move_would_stop_is_only_repaired() {
     let mut it = Scene::new("full", &[""; 2]);
     it.create("single", &[&[1], &[1], &[1], &[1]], &[]);
-    it.pass(LONG);
+    assert_eq!(summary(&it.pass(LONG)).1, [FindingKind::FewReplicas]);
     assert_eq!(it.moves, 0, "min.insync.replicas is 2");
     it.set(ConfigResource::topic("single"), "min.insync.replicas", "1").expect("valid");
     it.finish();
