@@ -158,7 +158,7 @@ pub enum Command {
     #[command(subcommand, aliases = ["reassignments"])]
     Reassign(ReassignCommand),
     /// Show or pause the balancer, which repairs and evens out the placement of replicas.
-    #[command(aliases = ["balancer", "rebalance"])]
+    #[command(alias = "balancer")]
     Balance(BalanceArgs),
     /// Delete records.
     #[command(subcommand)]

@@ -29,7 +29,7 @@ const PHRASES: &[(&str, &str)] = &[
 const TASKS: &[(&str, &str)] = &[
     ("queue", "a queue is a share group: `odradek group` shows it, and `odradek dlq` its dead letters"),
     ("restore", "`odradek cluster restore` restores a backup, and `odradek topic undelete` a deleted topic"),
-    ("rebalance", "`odradek reassign plan` spreads replicas, and `odradek elect preferred --all` leaders"),
+    ("rebalance", "`odradek balance` shows the balancer; by hand, `odradek reassign plan` spreads replicas"),
     ("upgrade", "`odradek cluster roll` restarts the nodes, and `odradek quorum features upgrade` ends an upgrade"),
 ];
 
