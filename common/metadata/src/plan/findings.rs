@@ -63,7 +63,7 @@ pub enum FindingKind {
     Advice,
     /// Partitions are only repaired, because they have fewer replicas than `min.insync.replicas`.
     FewReplicas,
-    /// Brokers are nearly full, or soon will be, and get replicas only for repairs.
+    /// Brokers stay below their shares, because they are nearly full or soon will be.
     LittleRoom,
     /// Partitions are larger than a broker's share.
     Oversized,
@@ -136,7 +136,11 @@ impl Layout<'_> {
         let active = self.nodes.iter().filter(|node| node.is_active);
         let is_full = |node: &Node<'_>| node.disks.iter().any(|disk| disk.used > disk.limit);
         let full = active.filter(|node| is_full(node));
-        let tight = hosts().filter(|node| !self.is_crowded && !is_full(node) && !node.has_ample_room(0));
+        let mean_bytes = self.parts.iter().map(|part| part.bytes).sum::<i64>() / self.parts.len().max(1) as i64;
+        let mean_replicas = hosts().map(|node| node.replicas).sum::<i64>() / hosts().count().max(1) as i64;
+        let is_short = |node: &Node<'_>| node.replicas < mean_replicas - 1 || node.excess() < -self.tolerance / 2;
+        let is_tight = |node: &Node<'_>| !is_full(node) && !node.has_ample_room(mean_bytes);
+        let tight = hosts().filter(|node| !self.is_crowded && is_short(node) && is_tight(node));
         let unmeasured = hosts().filter(|node| !self.facts.has_sizes(node.id));
         let ends = [hosts().max_by_key(|node| node.excess()), hosts().min_by_key(|node| node.excess())];
         let uneven = Finding {

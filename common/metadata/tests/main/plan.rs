@@ -292,6 +292,16 @@ fn a_broker_without_room_or_soon_full_gets_nothing() {
 }
 
 #[test]
+fn a_broker_whose_room_is_too_small_for_any_partition_is_named() {
+    let mut scene = Scene::of(&[None; 3]);
+    scene.brokers[2].foreign = 730 * GIB;
+    scene.add(2, 2, [50 * GIB; 7]);
+    let plan = scene.run();
+    let named = plan.findings.iter().find(|finding| finding.kind == FindingKind::LittleRoom).expect("a reason");
+    assert_eq!((scene.bytes()[2], &named.brokers[..]), (0, &[BrokerId(3)][..]));
+}
+
+#[test]
 fn copies_that_begin_together_fit_on_one_disk_of_their_broker() {
     let mut scene = Scene::of(&[None; 3]);
     scene.add_on(&[1, 2], &[15 * GIB; 8]);
