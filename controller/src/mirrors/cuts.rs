@@ -22,6 +22,8 @@ use super::{MirrorSteward, uncommitted};
 const LOST_IN_EPOCH: &str =
     "the source has lost records without a new leader epoch; delete the topic here, and mirror it anew";
 const COPY_ANEW: &str = "save what only this cluster has, and delete the topic here; then mirror it anew";
+/// A partition whose leader has changed is searched again, with the source's present leaders.
+const SEARCH_ROUNDS_MAX: usize = 5;
 
 #[derive(Default)]
 pub struct PlannedCuts {
@@ -63,7 +65,7 @@ pub async fn plan_reversal(steward: &MirrorSteward, mirror: &Mirror) -> Result<(
     for topic in &topics {
         planned.add(&sides, topic, diverged_tails(&sides, topic, &prefixes)?);
     }
-    planned.complete(&sides, &topics).await?;
+    planned.complete(&mut sides, mirror, &topics).await?;
     let mut state = SourceState::default();
     SourceReader { client: &mut steward.source(mirror).await?, mirror }.read_access(&mut state).await?;
     planned.preview.notes.extend(state.remarks.problems);
@@ -132,7 +134,7 @@ pub async fn plan_truncation(
         }
         planned.add(&sides, topic, cuts);
     }
-    planned.complete(&sides, &diverged).await?;
+    planned.complete(&mut sides, mirror, &diverged).await?;
     Ok(planned)
 }
 
@@ -184,7 +186,12 @@ impl PlannedCuts {
     }
 
     /// Adds what these topics lose beside their tails: the records that the source has deleted, and commits.
-    async fn complete(&mut self, sides: &MirrorSides, topics: &[Arc<Topic>]) -> Result<(), ApiError> {
+    async fn complete(
+        &mut self,
+        sides: &mut MirrorSides,
+        mirror: &Mirror,
+        topics: &[Arc<Topic>],
+    ) -> Result<(), ApiError> {
         if let (true, Some(note)) = (self.topics.is_empty(), self.preview.notes.last()) {
             return Err(refusal(format!("{}; {}", note.message, note.remedy)));
         }
@@ -194,6 +201,10 @@ impl PlannedCuts {
         let topics = Vec::from_iter(topics.iter().filter(is_planned).cloned());
         let starts = list_offsets(&sides.local, &topics, OffsetQuery::EARLIEST).await;
         let ends = list_offsets(&sides.local, &topics, OffsetQuery::LATEST).await;
+        // The source's leaders may have changed while a far source answered.
+        if !topics.is_empty() {
+            sides.refresh(mirror, &topics).await?;
+        }
         let source_starts = list_offsets(&sides.source, &topics, OffsetQuery::EARLIEST).await;
         let cuts = self.preview.cuts.iter().map(|cut| (TopicPartition::new(&*cut.topic, cut.partition), cut.clone()));
         let mut cuts = BTreeMap::from_iter(cuts);
@@ -210,13 +221,27 @@ impl PlannedCuts {
             searched.extend(cut.filter(|cut| start < cut.from_offset).map(|cut| (cut, start)));
         }
         let compaction = &sides.compaction(&topics).await?;
-        let found = each(searched, |(cut, start)| async move {
-            let is_compacted = compaction.get(&cut.topic).is_some_and(|it| it.source || it.local);
-            uncommitted::find(sides, &cut, start, is_compacted).await
-        });
-        for found in found.await {
-            self.preview.uncommitted.extend(found?);
+        for round in 1..=SEARCH_ROUNDS_MAX {
+            let known = &*sides;
+            let results = each(std::mem::take(&mut searched), |(cut, start)| async move {
+                let is_compacted = compaction.get(&cut.topic).is_some_and(|it| it.source || it.local);
+                let found = uncommitted::find(known, &cut, start, is_compacted).await;
+                (cut, start, found)
+            });
+            for (cut, start, found) in results.await {
+                match found {
+                    Err(error) if error.code == ErrorCode::NotLeaderOrFollower && round < SEARCH_ROUNDS_MAX => {
+                        searched.push((cut, start));
+                    }
+                    found => self.preview.uncommitted.extend(found?),
+                }
+            }
+            if searched.is_empty() {
+                break;
+            }
+            sides.refresh(mirror, &topics).await?;
         }
+        self.preview.uncommitted.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
         Ok(())
     }
 }
