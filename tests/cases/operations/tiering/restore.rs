@@ -78,8 +78,9 @@ fn a_secured_cluster_comes_back_from_its_store_and_takes_its_objects_over() -> a
     let line = backup.lines().find(|line| line.contains("given-up")).context("a topic")?;
     let manifest = serde_json::from_str::<serde_json::Value>(line)?["logs"][0]["head"]["manifest"].clone();
     let manifest = store.join(manifest.as_str().context("a manifest")?);
-    fs::remove_file(&manifest)?;
+    // The restore writes another manifest in its place.
     let given_up_objects = fs::read_dir(manifest.parent().context("a partition's directory")?)?.count() as u64;
+    fs::remove_file(&manifest)?;
     let former_backups = files(store, "backup")?;
     let former = files(store, "segment")?;
 
