@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use odradek_client::cluster::ClusterAdmin;
 use odradek_client::cluster::partitions::elections::{self, UncleanCandidate, UncleanPreview};
 use odradek_client::error::ClientError;
+use odradek_common::PartitionIndex;
 use odradek_proto::admin::{DescribeTopicRequest, ElectionType, PartitionName, PartitionOutcome};
 use odradek_terminal::output::{self, Page, Table, counted};
 use serde::Serialize;
@@ -59,8 +60,7 @@ async fn preview_unclean(context: &Context, chosen: Option<&[PartitionName]>) ->
     let mut brokers = context.brokers().await?;
     let image = brokers.recent_image().await?;
     for (topic, index) in &named {
-        let mut partitions = image.topic_by_name(topic).into_iter().flat_map(|topic| topic.partitions());
-        if !partitions.any(|(other, _)| other.0 == *index) {
+        if image.partition_by_name(topic, PartitionIndex(*index)).is_none() {
             return Err(ClientError::failed(format!("there is no partition {topic}:{index}")));
         }
     }
