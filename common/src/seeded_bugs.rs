@@ -149,6 +149,10 @@ bugs! {
     MovesUnderWayUncounted = "moves-under-way-uncounted", noticed by "growth";
     /// The balancer replaces the replicas of silent brokers, however many they are.
     OutageIsRepaired = "outage-is-repaired", noticed by "mass-outage";
+    /// The schema registry forgets an id with its permanent deletion, and gives it to another schema.
+    DeletedIdReused = "deleted-id-reused", noticed by "registry";
+    /// A broker answers that a schema does not exist before it has caught up with the registry's log.
+    StaleRegistryAnswers = "stale-registry-answers", noticed by "registry";
 }
 
 #[cfg(not(feature = "seeded-bugs"))]
