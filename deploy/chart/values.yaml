@@ -107,6 +107,10 @@ clients:
   # PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL. Default: SASL_SSL with security.enabled, else PLAINTEXT.
   protocol: ""
 
+# The schema registry, on port 8081 of the service for clients, with the TLS and the logins of `clients`.
+registry:
+  enabled: false
+
 # The listener EXTERNAL, with one service for each broker and one for the first contact.
 external:
   # NodePort or LoadBalancer. "" turns the listener off.

@@ -17,6 +17,8 @@ from .record import NodeEntry
 PORT_OFFSETS = {BROKER: 0, CONSOLE: 99, CONTROLLER: 100}
 INTERNAL_OFFSET = 110
 METRICS_OFFSET = 200
+REGISTRY_OFFSET = 320
+REGISTRY_LISTENER = "odradek.registry.listener"
 # A broker hands over its leaderships within 30 s, and then flushes its logs.
 STOP_SECONDS_MAX = 120
 PROVIDERS = "config.providers"
@@ -103,6 +105,21 @@ def own_configs(inventory: Inventory, host: Host, role: str) -> dict[str, str]:
     return {name: value for name, value in values.items() if role == BROKER or name not in LISTENERS}
 
 
+def _registry(inventory: Inventory, host: Host, is_secure: bool) -> dict[str, str]:
+    """Names the listener, so that a further one of the inventory does not change the registry's logins."""
+    listener = f"{'CLIENTS' if is_secure else 'PLAINTEXT'}://:{host.port + REGISTRY_OFFSET}"
+    return {REGISTRY_LISTENER: listener} if inventory.registry else {}
+
+
+def registry_urls(inventory: Inventory, brokers: list[Node], is_secure: bool) -> str:
+    urls = []
+    for host in (node.host for node in brokers if node.host):
+        values = _registry(inventory, host, is_secure) | own_configs(inventory, host, BROKER)
+        port = values.get(REGISTRY_LISTENER, "").rpartition(":")[2]
+        urls += [f"{'https' if is_secure else 'http'}://{endpoint(host.address, int(port))}"] if port.isdigit() else []
+    return ",".join(urls)
+
+
 def server_properties(inventory: Inventory, placement: Placement, node: Node, secrets: ClusterSecrets | None) -> str:
     host, role = node.host, node.role
     assert host and bool(secrets) == placement.record.secure
@@ -131,6 +148,7 @@ def server_properties(inventory: Inventory, placement: Placement, node: Node, se
         values["advertised.listeners"] = ",".join(advertised)
         values |= {"broker.rack": host.rack} if host.rack else {}
         values |= _store(inventory.store) if inventory.store else {}
+        values |= _registry(inventory, host, bool(secrets))
     values |= _security(host, role, secrets) if secrets else {}
     for name, value in sorted(own_configs(inventory, host, role).items()):
         values[name] = f"{values[name]},{value}" if name in (*LISTENERS, PROVIDERS) and name in values else value

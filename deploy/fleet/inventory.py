@@ -20,7 +20,7 @@ from .output import UsageError
 BROKER, CONTROLLER, CONSOLE = "broker", "controller", "console"
 FILE_BYTES_MAX = 1 << 20
 CONTROLLERS_MAX = 9
-# The metrics of a controller are 300 above the broker's port.
+# The schema registry is 320 above the broker's port.
 PORT_MAX = 65200
 
 # Configs that follow from the inventory, each with the setting to use instead.
@@ -73,6 +73,7 @@ class Inventory:
     hosts: list[Host]
     controllers: int | None
     secure: bool
+    registry: bool
     # By role: the configs of `[all]`, overridden by those of `[brokers]` and `[store]`, or of `[controllers]`.
     configs: dict[str, dict[str, str]]
     console_host: str | None
@@ -98,6 +99,10 @@ def _choice(*choices: str) -> Callable[[str], str]:
         return text.lower()
 
     return parse
+
+
+def _yes_or_no(text: str) -> bool:
+    return _choice("yes", "no", "true", "false")(text) in ("yes", "true")
 
 
 def _number(most: int) -> Callable[[str], int]:
@@ -180,7 +185,8 @@ SETTINGS: dict[str, dict[str, Callable[[str], Any]]] = {
     "all": {
         **SHARED_SETTINGS,
         "controllers": _number(CONTROLLERS_MAX),
-        "secure": lambda text: _choice("yes", "no", "true", "false")(text) in ("yes", "true"),
+        "secure": _yes_or_no,
+        "registry": _yes_or_no,
     },
     "host": {**SHARED_SETTINGS, "ssh": _address, "address": _advertised},
     "brokers": {},
@@ -299,6 +305,7 @@ def parse(text: str, source: str) -> Inventory:
     single = {kind: InventorySection(kind, "", 0) for kind in SETTINGS} | {one.kind: one for one in sections}
     defaults = dict(single["all"].settings)
     controllers, secure = defaults.pop("controllers", None), defaults.pop("secure", False)
+    registry = defaults.pop("registry", False)
     hosts: list[Host] = []
     for section in (one for one in sections if one.kind == "host"):
         settings = {"ssh": section.name, **defaults, **section.settings}
@@ -321,7 +328,8 @@ def parse(text: str, source: str) -> Inventory:
     if store.line:
         _check_store(store, source)
         configs[BROKER] |= store.configs
-    return Inventory(hosts, controllers, secure, configs, console.settings.get("host"), console.configs, store.settings)
+    console_host = console.settings.get("host")
+    return Inventory(hosts, controllers, secure, registry, configs, console_host, console.configs, store.settings)
 
 
 def decode(data: bytes, source: str) -> str:

@@ -240,6 +240,8 @@ def _print_addresses(fleet: Fleet) -> None:
         f"{counted(len(controllers), 'controller')} and {counted(len(brokers), 'broker')} serve. Bootstrap servers:\n\n"
         + indented(configs.addresses(brokers))
     )
+    if urls := configs.registry_urls(fleet.inventory, brokers, placement.record.secure):
+        say(f"\nSchema registry: {urls}")
 
     def login(machine: Machine, *options: str) -> str:
         words = [word for word in ssh.arguments(machine.host, machine.ssh.config) if word != "--"]

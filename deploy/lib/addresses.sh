@@ -1,15 +1,22 @@
 # shellcheck shell=bash
 # Reads the nodes' addresses from their server.properties, and checks their ports. Part of deploy/cluster.
 
-declare dir port pid secure internal_port_offset
+declare dir port pid secure registry internal_port_offset
+declare -a broker_nodes
 
 host=127.0.0.1
+# The ports of the schema registry follow those of the controllers' metrics.
+registry_port_offset=320
+# shellcheck disable=SC2034 # deploy/cluster reads it.
+registry_brokers_max=79
 
 # By node: HOST:PORT of the first listener, HOST:PORT of the metrics, and odradek.logging.file. The last two may be empty.
 # The address of a secure cluster's broker is that of its listener CLIENTS.
 declare -A address_of metrics_of log_file_of
 # By node: HOST:PORT of the listener CLIENTS, of all listeners with blanks, and the hosts for its certificate, each after a comma.
 declare -A clients_of listeners_of hosts_of
+# By node: HOST:PORT of its schema registry, or nothing.
+declare -A registry_of
 
 default_port() { # NODE
     case $1 in
@@ -65,7 +72,8 @@ read_addresses() { # NODE
     local file=$dir/$1/server.properties line value default listeners='' advertised='' items item
     default=$(default_port "$1")
     address_of[$1]=$host:$default metrics_of[$1]=$host:$((default + 200)) log_file_of[$1]=
-    clients_of[$1]='' listeners_of[$1]='' hosts_of[$1]=''
+    clients_of[$1]='' listeners_of[$1]='' hosts_of[$1]='' registry_of[$1]=''
+    [[ $registry != 1 || $1 != broker-* ]] || registry_of[$1]=$host:$((default + registry_port_offset))
     if [[ ! -r $file ]]; then
         [[ $secure != 1 || $1 != broker-* ]] || listeners_of[$1]=$host:$((default + internal_port_offset))
         return 0
@@ -79,6 +87,7 @@ read_addresses() { # NODE
         listeners) listeners=$value address_of[$1]=$(reachable "${value#*://}") ;;
         advertised.listeners) advertised=$value ;;
         odradek.metrics.listener) metrics_of[$1]=$(reachable "$value") ;;
+        odradek.registry.listener) [[ $1 != broker-* ]] || registry_of[$1]=$(reachable "${value#*://}") ;;
         odradek.logging.file) log_file_of[$1]=$value ;;
         esac
     done < <(plain_text "$file")
@@ -124,6 +133,22 @@ addresses() { # NODE...
     printf '%s' "${all[*]}"
 }
 
+registry_urls() {
+    local node scheme=http all=() IFS=,
+    ((!secure)) || scheme=https
+    for node in "${broker_nodes[@]}"; do
+        [[ -z ${registry_of[$node]} ]] || all+=("$scheme://${registry_of[$node]}")
+    done
+    printf '%s' "${all[*]}"
+}
+
+# A listener that the file has already stays, also an empty one.
+add_registry_listener() { # NODE
+    local file=$dir/$1/server.properties
+    [[ -z ${registry_of[$1]} || -n $(property "$file" odradek.registry.listener) ]] ||
+        set_property "$file" "odradek.registry.listener=${registry_of[$1]}"
+}
+
 log_file() { # NODE
     printf '%s' "${log_file_of[$1]:-$dir/$1/log}"
 }
@@ -154,6 +179,7 @@ check_ports() { # NODE...
             if [[ $other != "${address_of[$node]}" ]] && listens "$other" "$sockets"; then busy+=", ${other##*:} (for $node)"; fi
         done
         if listens "${metrics_of[$node]}" "$sockets"; then busy+=", ${metrics_of[$node]##*:} (for the metrics of $node)"; fi
+        if listens "${registry_of[$node]}" "$sockets"; then busy+=", ${registry_of[$node]##*:} (for the registry of $node)"; fi
     done
     [[ -z $busy ]] || fail "another program listens on port ${busy#, }; end it, or choose another port \
 (--port for a new cluster, server.properties for a node)"
@@ -165,7 +191,7 @@ warn_of_ephemeral_ports() { # NODE...
     read -r low high < <(cat /proc/sys/net/ipv4/ip_local_port_range 2>/dev/null) || return 0
     IFS=, read -r -a reserved < <(cat /proc/sys/net/ipv4/ip_local_reserved_ports 2>/dev/null) || true
     for node in "$@"; do
-        for number in "${address_of[$node]##*:}" "${metrics_of[$node]##*:}"; do
+        for number in "${address_of[$node]##*:}" "${metrics_of[$node]##*:}" "${registry_of[$node]##*:}"; do
             [[ $number =~ ^[1-9][0-9]*$ && $number -ge $low && $number -le $high ]] || continue
             for range in "${reserved[@]}"; do
                 ((number < ${range%-*} || number > ${range#*-})) || continue 2

@@ -107,6 +107,12 @@ create_admin() {
     printf 'SCRAM-SHA-%s=[name=admin,password=%s]\n' 256 "$password" 512 "$password"
 }
 
+write_registry_login() {
+    [[ -f $dir/librdkafka.properties ]] || return 0
+    write_private "$dir/registry.curlrc" "user = \"admin:$(property "$dir/librdkafka.properties" sasl.password)\"" \
+        "cacert = \"$dir/certs/ca.pem\""
+}
+
 check_admin_settings() {
     ((!secure)) || [[ -f $dir/client.properties ]] ||
         fail "$dir/client.properties is missing; docs/guide/securing.md shows how to replace a lost password of admin"
@@ -115,5 +121,5 @@ check_admin_settings() {
 remove_security_files() {
     ((secure)) || return 0
     rm -rf "${dir:?}/certs"
-    rm -f "$dir"/{client.properties,librdkafka.properties,metrics.curlrc}{,.new}
+    rm -f "$dir"/{client.properties,librdkafka.properties,{metrics,registry}.curlrc}{,.new}
 }

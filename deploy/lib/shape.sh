@@ -13,7 +13,7 @@ node_id() { # NODE
 
 load() { # reads DIR/cluster
     [[ -f $dir/cluster ]] || fail "there is no cluster in $dir; deploy/cluster up makes one"
-    cluster_id='' controllers=0 brokers=0 port=0 secure=0
+    cluster_id='' controllers=0 brokers=0 port=0 secure=0 registry=0
     local name value
     while IFS='=' read -r name value; do
         case $name in
@@ -22,6 +22,7 @@ load() { # reads DIR/cluster
         brokers) brokers=$value ;;
         port) port=$value ;;
         secure) [[ $value == false ]] || secure=1 ;;
+        registry) [[ $value == false ]] || registry=1 ;;
         esac
     done <"$dir/cluster"
     [[ -n $cluster_id && $controllers =~ ^[1-9][0-9]*$ && $brokers =~ ^[1-9][0-9]*$ && $port =~ ^[1-9][0-9]*$ ]] ||
@@ -48,8 +49,11 @@ locate_nodes() {
 }
 
 write_env() {
+    local urls
+    urls=$(registry_urls)
     printf 'BOOTSTRAP=%s\nADMIN=%s\n' "$(addresses "${broker_nodes[@]}")" "$(addresses "${controller_nodes[@]}")" \
         >"$dir/env.new"
+    [[ -z $urls ]] || printf 'SCHEMA_REGISTRY=%s\n' "$urls" >>"$dir/env.new"
     if ((secure)); then
         local file=$dir/client.properties
         [[ $file =~ ^[[:alnum:]/._-]+$ ]] || file=${file@Q}
@@ -69,6 +73,7 @@ save_shape() {
     printf 'cluster.id=%s\ncontrollers=%s\nbrokers=%s\nport=%s\n' "$cluster_id" "$controllers" "$brokers" "$port" \
         >"$dir/cluster.new"
     ((!secure)) || printf 'secure=true\n' >>"$dir/cluster.new"
+    ((!registry)) || printf 'registry=true\n' >>"$dir/cluster.new"
     # A full disk must not leave the file empty.
     mv -f "$dir/cluster.new" "$dir/cluster"
 }

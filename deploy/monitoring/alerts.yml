@@ -315,6 +315,15 @@ groups:
             Look for coordinator.load_failed in the broker's log. Check that replica with `odradek log verify`, or let
             another one lead.
 
+      - alert: OdradekForeignRegistry
+        expr: max by (job) (increase(odradek_registry_foreign_records_total[15m])) > 0
+        for: 0m
+        labels: { severity: critical }
+        annotations:
+          summary: Another schema registry writes to _schemas in {{ $labels.job }}. Both may give one id to two schemas.
+          action: >-
+            Stop the other registry, and give its clients the brokers' URLs. Until then, let only one of the two register.
+
       - alert: OdradekHangingTransaction
         expr: kafka_server_replicamanager_partitionswithlatetransactionscount > 0
         for: 1m

@@ -436,6 +436,18 @@ tests:
         eval_time: 10m
         exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
 
+  - name: OdradekForeignRegistry
+    interval: 1m
+    input_series:
+      - series: odradek_registry_foreign_records_total{job="odradek-sick"}
+        values: 0+0x5 2+0x35
+      - series: odradek_registry_foreign_records_total{job="odradek-well"}
+        values: 0+0x40
+    promql_expr_test:
+      - expr: count by (job) (ALERTS{alertname="OdradekForeignRegistry", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: [{ labels: '{job="odradek-sick"}', value: 1 }]
+
   - name: OdradekHangingTransaction
     interval: 1m
     input_series:

@@ -22,7 +22,7 @@ from .release import Release, note
 USER_ID = 1000
 HOME = "/home/odradek"
 DATA_DIR = "/var/lib/kafka/data"
-PORTS = (9092, 9093, 9404)
+PORTS = (8081, 9092, 9093, 9404)
 MEDIA_TYPE = "application/vnd.oci.image."
 SECOND_NS = 10**9
 

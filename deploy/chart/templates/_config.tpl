@@ -8,6 +8,8 @@
 {{- $name := printf "%s%s" $prefix $key -}}
 {{- if not (regexMatch "^[A-Za-z0-9._-]+$" $name) -}}
 {{- fail (printf "%q is no name of a config; write each config as NAME: VALUE" $name) -}}
+{{- else if eq $name "odradek.registry.listener" -}}
+{{- fail "the chart sets the config odradek.registry.listener; set registry.enabled=true in its place" -}}
 {{- else if has $name $own -}}
 {{- fail (printf "the chart sets the config %s; remove it from the values" $name) -}}
 {{- else if kindIs "map" $value -}}
@@ -60,6 +62,9 @@ offsets.topic.replication.factor={{ $copies }}
 transaction.state.log.replication.factor={{ $copies }}
 transaction.state.log.min.isr={{ max 1 (sub $copies 1) }}
 odradek.controlled.shutdown.timeout.ms={{ mul $values.terminationGracePeriodSeconds 500 }}
+{{- if include "odradek.registry" $ }}
+odradek.registry.listener=CLIENTS://:8081
+{{- end }}
 {{- if values $protocols | join "," | contains "SASL" }}
 sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256
 {{- end }}

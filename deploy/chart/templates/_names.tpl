@@ -45,6 +45,13 @@ labels:
 {{ include "odradek.name" . }}.{{ include "odradek.domain" . }}:9092
 {{- end -}}
 
+{{/* The URL of the schema registry, or nothing. The reused values of an earlier chart lack `registry`. */}}
+{{- define "odradek.registry" -}}
+{{- if (default dict .Values.registry).enabled -}}
+http{{ if hasSuffix "SSL" (include "odradek.protocol" (list . .Values.clients)) }}s{{ end }}://{{ include "odradek.name" . }}.{{ include "odradek.domain" . }}:8081
+{{- end -}}
+{{- end -}}
+
 {{- define "odradek.voters" -}}
 {{- range $ordinal := until (int .Values.controllers.replicas) -}}
 {{ if $ordinal }},{{ end }}{{ add 9000 $ordinal }}@{{ include "odradek.name" $ }}-controller-{{ $ordinal }}.{{ include "odradek.headless" (list $ "controller") }}:9093

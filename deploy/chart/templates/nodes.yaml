@@ -123,6 +123,9 @@ spec:
             {{- if $isBroker }}
             - { name: internal, containerPort: 9091 }
             - { name: clients, containerPort: 9092 }
+            {{- if include "odradek.registry" $ }}
+            - { name: registry, containerPort: 8081 }
+            {{- end }}
             {{- if $.Values.external.type }}
             - { name: external, containerPort: 9094 }
             {{- end }}

@@ -8,6 +8,9 @@ spec:
   selector: {{ toJson $selector }}
   ports:
     - { name: tcp-clients, port: 9092 }
+    {{- if include "odradek.registry" . }}
+    - { name: tcp-registry, port: 8081 }
+    {{- end }}
 {{- $external := .Values.external }}
 {{- if $external.type }}
 {{- range $offset, $id := prepend (until (int .Values.brokers.replicas) | toStrings) "bootstrap" }}

@@ -144,6 +144,7 @@ fn wrong_values_are_refused() -> anyhow::Result<()> {
         ("--set=image.repository=odradek:1", "repository"),
         ("--set=fullnameOverride=1st", "set fullnameOverride"),
         ("--set=config.node.id=7", "the chart sets the config node.id"),
+        ("--set=config.odradek.registry.listener=:1", "set registry.enabled=true"),
         (r#"--set-json=config={"a=b":1}"#, "no name of a config"),
         (r#"--set-json=config={"log.retention.ms":9223372036854775807}"#, "put it in quotes"),
         ("--set=security.enabled=true", "needs security.brokerSecret"),
@@ -176,7 +177,8 @@ fn only_a_changed_config_restarts_nodes() -> anyhow::Result<()> {
         ("brokers.config.log.retention.hours=1", [false, true]),
         ("config.num.partitions=3", [true, true]),
         ("tieredStorage.url=gs://a,tieredStorage.secret=a", [false, true]),
-        ("tieredStorage=null", [false, false]),
+        ("tieredStorage=null,registry=null", [false, false]),
+        ("registry.enabled=true", [false, true]),
     ] {
         let changed: Vec<bool> = checksums(settings)?.iter().zip(&before).map(|(new, old)| new != old).collect();
         ensure!(changed == expected, "{settings}: {changed:?}");

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ConfigValue = Union[str, int, float, bool]  # noqa: UP007 (Python 3.9 evaluates it)
 
 # These would direct a command to another cluster, or add a login.
-FOREIGN_VARIABLES = ("ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG")
+FOREIGN_VARIABLES = ("ODRADEK_PROFILE", "ODRADEK_COMMAND_CONFIG", "ODRADEK_SCHEMA_REGISTRY", "SCHEMA_REGISTRY")
 
 
 class Cluster:
@@ -32,6 +32,7 @@ class Cluster:
         topics: Topics that exist from the start: their names, or a mapping from name to number of partitions.
         config: Configs of the cluster by Kafka's names, such as {"auto.create.topics.enable": False}.
         brokers: The number of brokers.
+        registry: Whether the brokers serve a schema registry, at `schema_registry`.
         port: The first broker's port. The default, 0, takes a free one.
         directory: Keeps the data for a later cluster. By default the data is in memory.
         timeout: The longest wait, in seconds, for the start, the stop and each command.
@@ -43,6 +44,7 @@ class Cluster:
         topics: Iterable[str] | Mapping[str, int] = (),
         config: Mapping[str, ConfigValue] | None = None,
         brokers: int = 1,
+        registry: bool = False,
         port: int = 0,
         directory: str | os.PathLike[str] | None = None,
         timeout: float = 60,
@@ -52,6 +54,7 @@ class Cluster:
         self._flags = [
             f"--port={port}",
             f"--brokers={brokers}",
+            *(["--registry"] if registry else []),
             *(f"--topic={topic}" for topic in ([topics] if isinstance(topics, str) else topics)),
             *config_flags("--set", config),
             *([] if directory is None else [f"--dir={os.fspath(directory)}"]),
@@ -71,6 +74,15 @@ class Cluster:
         return str(self._fact("admin"))
 
     @property
+    def schema_registry(self) -> str:
+        """The value for a serializer's schema.registry.url: URL,..."""
+        try:
+            return str(self._fact("schema_registry"))
+        except KeyError:
+            remedy = "pass registry=True, or let the fixture odradek_registry return True"
+            raise OdradekError(f"the cluster has no schema registry; {remedy}") from None
+
+    @property
     def cluster_id(self) -> str:
         return str(self._fact("cluster_id"))
 
@@ -82,6 +94,8 @@ class Cluster:
     def environment(self) -> dict[str, str]:
         """The variables that `odradek dev -- COMMAND` sets, for child processes."""
         variables = {"BOOTSTRAP": self.bootstrap, "ADMIN": self.admin}
+        if "schema_registry" in self._facts:
+            variables["SCHEMA_REGISTRY"] = self.schema_registry
         return {**variables, **{f"ODRADEK_{name}": value for name, value in variables.items()}}
 
     def start(self) -> Self:

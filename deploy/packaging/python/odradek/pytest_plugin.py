@@ -20,15 +20,21 @@ def odradek_config() -> Mapping[str, ConfigValue]:
 
 
 @pytest.fixture(scope="session")
-def odradek_cluster(odradek_config: Mapping[str, ConfigValue]) -> Iterator[Cluster]:
+def odradek_registry() -> bool:
+    """Whether the clusters serve a schema registry, at `.schema_registry`. Override it as `odradek_config`."""
+    return False
+
+
+@pytest.fixture(scope="session")
+def odradek_cluster(odradek_config: Mapping[str, ConfigValue], odradek_registry: bool) -> Iterator[Cluster]:
     """A cluster that all tests share; `.bootstrap` is its address. Each worker of pytest-xdist starts its own."""
-    yield from running(Cluster(config=odradek_config))
+    yield from running(Cluster(config=odradek_config, registry=odradek_registry))
 
 
 @pytest.fixture
-def odradek_fresh_cluster(odradek_config: Mapping[str, ConfigValue]) -> Iterator[Cluster]:
+def odradek_fresh_cluster(odradek_config: Mapping[str, ConfigValue], odradek_registry: bool) -> Iterator[Cluster]:
     """An empty cluster for this test alone."""
-    yield from running(Cluster(config=odradek_config))
+    yield from running(Cluster(config=odradek_config, registry=odradek_registry))
 
 
 @pytest.fixture

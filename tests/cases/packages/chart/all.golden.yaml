@@ -105,6 +105,7 @@ data:
     transaction.state.log.replication.factor=1
     transaction.state.log.min.isr=1
     odradek.controlled.shutdown.timeout.ms=60000
+    odradek.registry.listener=CLIENTS://:8081
     sasl.enabled.mechanisms=SCRAM-SHA-512,SCRAM-SHA-256
     listener.name.clients.scram-sha-512.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
     listener.name.clients.scram-sha-256.sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required;
@@ -221,6 +222,7 @@ spec:
   selector: {"app.kubernetes.io/component":"broker","app.kubernetes.io/instance":"shop","app.kubernetes.io/name":"odradek"}
   ports:
     - { name: tcp-clients, port: 9092 }
+    - { name: tcp-registry, port: 8081 }
 ---
 apiVersion: v1
 kind: Service
@@ -417,7 +419,7 @@ spec:
         app.kubernetes.io/name: odradek
         team: "123"
       annotations:
-        checksum/config: 58b9ba838deccedadd5bd3cefb0986070626a5d870a13f2ec3e350362be78b5b
+        checksum/config: 1ef0a939584dc953be40f87c31129d2b57904d571f867ae148a77e9aea0e3260
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
@@ -472,6 +474,7 @@ spec:
           ports:
             - { name: internal, containerPort: 9091 }
             - { name: clients, containerPort: 9092 }
+            - { name: registry, containerPort: 8081 }
             - { name: external, containerPort: 9094 }
             - { name: metrics, containerPort: 9404 }
           startupProbe:

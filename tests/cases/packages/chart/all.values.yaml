@@ -26,6 +26,7 @@ tieredStorage:
   region: eu-central-1
   secret: store
   serviceAccountAnnotations: { example.org/role: brokers }
+registry: { enabled: true }
 rack: { label: "" }
 external:
   type: LoadBalancer

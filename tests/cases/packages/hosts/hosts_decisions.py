@@ -137,6 +137,19 @@ class NewClusterTest(unittest.TestCase):
         self.assertEqual([name for name in files[CONTROLLER] if "remote" in name], [])
         self.assertEqual([files[role]["config.providers"] for role in (BROKER, CONTROLLER)], ["store,env", "env"])
 
+    def test_brokers_serve_the_registry_on_request(self) -> None:
+        hosts = "[host a]\n[host b]\naddress = ::1\nodradek.registry.listener = :8081\n"
+        for setting, listener, urls in [
+            ("yes", "PLAINTEXT://:9412", "http://a:9412,http://[::1]:8081"),
+            ("no", None, "http://[::1]:8081"),
+        ]:
+            found = read(f"[all]\nregistry = {setting}\n{hosts}")
+            placed = placement.place_new(found, {})
+            files = [configs.server_properties(found, placed, node, None) for node in placed.nodes]
+            listeners = [assignments(file).get(configs.REGISTRY_LISTENER) for file in files]
+            self.assertEqual(listeners, [None, listener, ":8081"])
+            self.assertEqual(configs.registry_urls(found, placed.of_role(BROKER), False), urls)
+
     def test_text_stays_text_in_configs_and_units(self) -> None:
         found = read('[all]\na.b = 1\n[brokers]\na.b = 2\n[host a]\nrack = x\\y\ndir = /a "b" $c %d\naddress = ::1')
         placed = placement.place_new(found, {})

@@ -20,11 +20,17 @@ from pathlib import Path
 import odradek
 import pytest
 from confluent_kafka import Consumer, Producer
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
 
 @pytest.fixture(scope="session")
 def odradek_config() -> dict[str, odradek.ConfigValue]:
     return {"num.partitions": 2, "auto.create.topics.enable": False}
+
+
+@pytest.fixture(scope="session")
+def odradek_registry() -> bool:
+    return True
 
 
 def topics(cluster: odradek.Cluster) -> dict[str, int]:
@@ -76,6 +82,14 @@ def test_a_fresh_cluster_is_empty(odradek_fresh_cluster: odradek.Cluster, odrade
     assert "compact" in odradek_fresh_cluster.run("topic", "describe", "--", "-orders")
     with pytest.raises(odradek.OdradekError, match="status 5:\n.*exists"):
         odradek_fresh_cluster.create_topic("-orders")
+
+
+def test_a_schema_registry_serves_on_request(odradek_cluster: odradek.Cluster) -> None:
+    SchemaRegistryClient({"url": odradek_cluster.schema_registry}).register_schema("notes-value", Schema('"string"'))
+    assert "notes-value" in odradek_cluster.run("schema", "list")
+    assert odradek_cluster.environment["SCHEMA_REGISTRY"] == odradek_cluster.schema_registry
+    with odradek.Cluster() as plain, pytest.raises(odradek.OdradekError, match="registry=True"):
+        print(plain.schema_registry)
 
 
 def test_a_directory_keeps_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
