@@ -16,6 +16,7 @@
 //	interop franz-go|sarama every-admin-call BOOTSTRAP PASSWORD TOPIC
 //	                                       calls every admin function once, as `admin` on a single broker with SASL/PLAIN;
 //	                                       TOPIC has one partition with three records
+//	interop franz-go registry URLS         makes each call to an empty schema registry
 //
 // Each prints OK at its end. Whatever does not hold panics with what was seen.
 package main
@@ -39,6 +40,11 @@ func main() {
 	name, scenario, bootstrap := os.Args[1], os.Args[2], os.Args[3]
 	if scenario == "secured" {
 		secured(name, os.Args[3])
+		fmt.Println("OK")
+		return
+	}
+	if scenario == "registry" {
+		withRegistry(os.Args[3])
 		fmt.Println("OK")
 		return
 	}
