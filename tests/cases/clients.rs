@@ -11,4 +11,5 @@ mod kafka_tools;
 mod kafkajs;
 mod librdkafka;
 mod python;
+mod registry;
 mod share_workers;

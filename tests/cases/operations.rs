@@ -13,6 +13,7 @@ mod metrics_export;
 mod mirroring;
 mod quorum;
 pub mod reassignment;
+mod registry;
 mod roll;
 mod share_state;
 mod strays;

@@ -26,6 +26,7 @@ use crate::faults::{LinkEnd, Network};
 pub use crate::permit::Permit;
 pub use crate::ports::{free_port, free_port_range};
 use crate::process::{self, Process};
+use crate::registry::RegistryClient;
 use crate::secure::{Secured, Security};
 use crate::{Cli, wait_for};
 
@@ -35,6 +36,7 @@ const START_LIMIT: Duration = Duration::from_secs(30);
 const STOP_LIMIT: Duration = Duration::from_secs(20);
 /// Lines of each log that are shown when a test fails.
 const LOG_LINES: usize = 40;
+const REGISTRY_LISTENER: &str = "odradek.registry.listener";
 
 /// The directory with the binaries under test.
 pub fn bin_dir() -> PathBuf {
@@ -133,6 +135,12 @@ impl Spec {
             .set("share.coordinator.state.topic.replication.factor", 1)
             .set("share.coordinator.state.topic.num.partitions", 1)
             .set("share.coordinator.state.topic.min.isr", 1)
+    }
+
+    /// Each broker serves the schema registry, for [`Cluster::registry`].
+    pub fn with_registry(self) -> Self {
+        let brokers = 1..=i32::from(self.brokers);
+        brokers.fold(self, |spec, id| spec.set_broker(id, REGISTRY_LISTENER, format!("127.0.0.1:{}", free_port())))
     }
 
     /// Puts a proxy in front of each node, for `Cluster::isolate` and `Cluster::network`.
@@ -600,6 +608,21 @@ impl Cluster {
 
     pub fn client(&self) -> Client {
         Client::new(&self.bootstrap)
+    }
+
+    /// A client of one broker's schema registry, without TLS.
+    ///
+    /// # Panics
+    /// If the cluster was not made with `Spec::with_registry`.
+    pub fn registry(&self, broker: i32) -> RegistryClient {
+        let mut properties = self.spec.broker_properties.iter();
+        let listener = properties.find(|(id, name, _)| *id == broker && name == REGISTRY_LISTENER);
+        RegistryClient::new(&listener.expect("the cluster was made with Spec::with_registry").2)
+    }
+
+    /// The URLs of all brokers' registries, as serializers take them.
+    pub fn registry_urls(&self) -> String {
+        Vec::from_iter(self.brokers().map(|broker| self.registry(broker.id).url())).join(",")
     }
 
     pub fn nodes(&self) -> &[Node] {

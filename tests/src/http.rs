@@ -59,9 +59,23 @@ pub fn send(
     headers: &BTreeMap<String, String>,
     body: &[u8],
 ) -> Result<HttpResponse> {
-    let mut stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
+    exchange(connect(address)?, method, path, headers, body)
+}
+
+pub(crate) fn connect(address: &str) -> Result<TcpStream> {
+    let stream = TcpStream::connect(address).with_context(|| format!("connect to {address}"))?;
     stream.set_read_timeout(Some(SILENCE_MAX))?;
     stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+pub(crate) fn exchange(
+    mut stream: impl Read + Write + Send + 'static,
+    method: &str,
+    path: &str,
+    headers: &BTreeMap<String, String>,
+    body: &[u8],
+) -> Result<HttpResponse> {
     let lines: String = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
     let head =
         format!("{method} {path} HTTP/1.1\r\nconnection: close\r\ncontent-length: {}\r\n{lines}\r\n", body.len());
@@ -95,13 +109,13 @@ fn line(reader: &mut impl BufRead) -> io::Result<String> {
 }
 
 /// Reads a chunked body. A body without its last chunk is an error.
-struct ChunkReader {
-    reader: BufReader<TcpStream>,
+struct ChunkReader<R> {
+    reader: R,
     /// The rest of the current chunk; `None` after the last one.
     left: Option<u64>,
 }
 
-impl Read for ChunkReader {
+impl<R: BufRead> Read for ChunkReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.left == Some(0) {
             let size = line(&mut self.reader)?;

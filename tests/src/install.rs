@@ -23,7 +23,7 @@ const FURTHER_PROGRAMS: &str = "further programs";
 pub fn install(project: &str) -> Option<PathBuf> {
     let need = match project {
         "python" | "grpc" => "Python",
-        "node" => "Node.js",
+        "node" | "node-registry" => "Node.js",
         "go" => "Go",
         "browser" => "a browser",
         "seaweedfs" => FURTHER_PROGRAMS,

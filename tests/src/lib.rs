@@ -9,10 +9,12 @@
 //! `history` remembers what was acknowledged and compares it with what is stored, `writer` is a producer that tells it;
 //! `disk` is a disk that can be filled, `slow_disk` one that can stall; `console` runs the web console and reads its pages;
 //! `cli` runs `odradek`, and `http` sends requests to the console and to the nodes' metrics; `verdicts` reads their claims of health.
+//! `registry` is a client of schema registries, and `apicurio` runs another project's.
 //! `permit` bounds how many cases run at a time, `skips` reports those that cannot run, and `environment` cleans what programs inherit.
 //! The tests themselves are in `cases/`. The harness builds nothing: it takes the binaries from `ODRADEK_BIN_DIR`, or
 //! else from `target/release`.
 
+pub mod apicurio;
 pub mod cli;
 pub mod client;
 pub mod cluster;
@@ -33,6 +35,7 @@ mod ports;
 pub mod preload;
 pub mod process;
 pub mod real;
+pub mod registry;
 pub mod scripts;
 pub mod seaweed;
 pub mod secure;

@@ -29,8 +29,8 @@ pub fn free_port() -> u16 {
 }
 
 /// The first of `count` (99 at most) neighbouring free ports that also has `count` free ones 100, 200 and 300 above, and one 99
-/// above. None is one that [`free_port`] gives. The range is the calling case's until that ends or takes another, also while nothing
-/// listens there.
+/// above. The ports of registries, from 320 above, lie in the same range. None is one that [`free_port`] gives. The range is the
+/// calling case's until that ends or takes another, also while nothing listens there.
 pub fn free_port_range(count: u16) -> u16 {
     const FIRST: u16 = 28_000;
     const RANGES: u16 = 11;

@@ -47,6 +47,7 @@ fn prometheus_reads_the_metrics_and_fills_the_dashboards() {
 
 fn after_known_work(check: impl FnOnce(&Cluster) -> anyhow::Result<()>) {
     let spec = Spec::new(1, 2)
+        .with_registry()
         .set("odradek.metrics.listener", "127.0.0.1:0")
         .set("odradek.group.lag.interval.ms", 100)
         .set("group.initial.rebalance.delay.ms", 0)

@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use odradek_tests::client::{Client, NewTopic};
 use odradek_tests::cluster::{Permit, bin_dir, free_port_range, repository};
 use odradek_tests::process::{ProcessOutput, run, run_ok};
+use odradek_tests::registry::RegistryClient;
 
 use crate::values;
 
@@ -120,7 +121,8 @@ fn settings_reach_the_nodes() -> anyhow::Result<()> {
     let _permit = Permit::take();
     let dir = tempfile::tempdir()?;
     let dir = dir.path();
-    let port = free_port_range(1).to_string();
+    let first_port = free_port_range(2);
+    let port = first_port.to_string();
     let _down = ClusterGuard(dir);
     let up = ["up", "--controllers", "1", "--brokers", "1", "--port", &port, "--set", "num.partitions=5"];
     run_ok(script(dir, &up), LIMIT)?;
@@ -128,6 +130,18 @@ fn settings_reach_the_nodes() -> anyhow::Result<()> {
     client.create_topic(&NewTopic::new("by-default", -1, -1))?;
     let partitions = client.metadata(Some(&["by-default"]))?.topics["by-default"].partitions.len();
     ensure!(partitions == 5, "num.partitions=5 gave {partitions}");
+
+    // A running broker gets the registry with its restart, and a later broker at once.
+    ensure!(!fs::read_to_string(dir.join("env"))?.contains("SCHEMA_REGISTRY"), "the registry is on by default");
+    let said = run_ok(script(dir, &["up", "--registry"]), LIMIT)?;
+    ensure!(said.contains("until they are restarted"), "{said}");
+    run_ok(script(dir, &["restart", "broker-1"]), LIMIT)?;
+    let said = run_ok(script(dir, &["up", "--brokers", "2"]), LIMIT)?;
+    let urls = [320, 321].map(|offset| format!("http://127.0.0.1:{}", first_port + offset));
+    let env = fs::read_to_string(dir.join("env"))?;
+    ensure!(env.contains(&format!("\nSCHEMA_REGISTRY={}\n", urls.join(","))) && said.contains(&urls[1]), "{env}{said}");
+    let id = RegistryClient::new(&urls[0]).register("notes-value", r#""string""#)?;
+    assert_eq!(RegistryClient::new(&urls[1]).get("/subjects/notes-value/versions/1")?["id"], id);
     Ok(())
 }
 

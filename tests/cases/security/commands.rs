@@ -138,7 +138,11 @@ fn kafkas_tools_and_curl_use_the_files_of_a_secure_cluster() -> anyhow::Result<(
     let _permit = Permit::take();
     let cluster = DeployedCluster::new()?;
     let operator = &cluster.operator;
-    cluster.run(&format!("up --secure --controllers 1 --brokers 1 --no-console --port {}", cluster.port))?;
+    let up = format!("up --secure --registry --controllers 1 --brokers 1 --no-console --port {}", cluster.port);
+    cluster.run(&up)?;
+    let config = format!("{}/config", cluster.value("env", "SCHEMA_REGISTRY")?);
+    operator.mentions(&format!("curl -fsS -K .odradek/registry.curlrc {config}"), 0, "BACKWARD")?;
+    operator.mentions(&format!("curl -fsS --cacert .odradek/certs/ca.pem {config}"), 22, "401")?;
     let url = format!("https://127.0.0.1:{}/metrics", cluster.port + 200);
     operator.mentions(&format!("curl -fsS -K .odradek/metrics.curlrc {url}"), 0, "odradek_tls_certificate")?;
     operator.mentions(&format!("curl -fsS --cacert .odradek/certs/ca.pem {url}"), 22, "401")?;

@@ -66,8 +66,10 @@ fn exposed(scrapes: &[Scrape]) -> Families {
 pub(super) fn check(brokers: &[Scrape], controllers: &[Scrape]) -> anyhow::Result<()> {
     let page = std::fs::read_to_string(repository().join("docs/METRICS.md"))?;
     let mut problems = Vec::new();
-    for (heading, scrapes) in [("Brokers", brokers), ("Controllers", controllers)] {
-        let documented = documented(&page, &[heading, "All nodes"]);
+    let of_brokers = &["Brokers", "Schema registry", "All nodes"][..];
+    for (headings, scrapes) in [(of_brokers, brokers), (&["Controllers", "All nodes"], controllers)] {
+        let heading = headings[0];
+        let documented = documented(&page, headings);
         let exposed = exposed(scrapes);
         for name in documented.keys().chain(exposed.keys()).collect::<BTreeSet<_>>() {
             let on_page = documented.get(name);

@@ -1,0 +1,84 @@
+//! Mirrors and the restore from a bucket carry schemas with their ids. Where they may lose some, no id is given again.
+
+use anyhow::{Context, Result, ensure};
+use odradek_tests::client::NewTopic;
+use odradek_tests::registry::RegistryClient;
+use odradek_tests::{Cluster, ensure_eq, wait_for};
+use serde_json::json;
+
+use super::{LIMIT, SCHEMAS, code_of, one_broker, record, text_of};
+use crate::operations::tiering::files;
+
+const SKIPPED_IDS_MIN: u32 = 1_000_000;
+
+fn add(registry: &RegistryClient, name: &str) -> Result<u32> {
+    registry.register(&format!("{name}-value"), &record(name, &[]))
+}
+
+fn await_copy(target: &Cluster, name: &str, id: u32) -> Result<()> {
+    ensure_eq!(wait_for(name, LIMIT, || text_of(&target.registry(1), id).map(Some))?, json!(record(name, &[])));
+    let body = json!({"schema": r#""int""#});
+    ensure_eq!(code_of(&target.registry(1), "POST", "/subjects/misdirected/versions", body)?, 42205);
+    Ok(())
+}
+
+#[test]
+fn a_promotion_continues_the_ids_and_a_failover_skips_some() {
+    one_broker().run(|east| {
+        one_broker().run_beside(east, |west| {
+            // The mirror copies records that the registry does not admit.
+            east.client().create_topic(&NewTopic::new("orders", 1, 1))?;
+            east.client().produce("orders", 0, &["plain text".into()])?;
+            east.cli().ok("config set topic/orders confluent.value.schema.validation=true")?;
+            let first = add(&east.registry(1), "orders")?;
+            ensure_eq!(west.registry(1).get("/subjects")?, json!([]));
+            west.cli().ok(&format!("mirror create m --source {} --topics *", east.bootstrap()))?;
+            await_copy(west, "orders", first)?;
+            west.cli().ok("mirror promote m --quiet-for 100ms --execute")?;
+            ensure_eq!(west.client().end_offset("orders", 0)?, 1);
+            let second = wait_for("the promotion", LIMIT, || add(&west.registry(1), "payments").map(Some))?;
+            ensure_eq!(second, first + 1);
+
+            east.cli().ok(&format!("mirror reverse m --source {} --topics * --execute", west.bootstrap()))?;
+            await_copy(east, "payments", second)?;
+            west.kill_all()?;
+            east.cli().ok("mirror failover m --execute")?;
+            let third = wait_for("the failover", LIMIT, || add(&east.registry(1), "refunds").map(Some))?;
+            ensure!(third >= second + SKIPPED_IDS_MIN, "id {third} follows {second}, and the source may have given it");
+            ensure_eq!(add(&east.registry(1), "orders")?, first);
+            Ok(())
+        })
+    });
+}
+
+#[test]
+fn a_restore_brings_the_ids_back_and_skips_those_that_it_may_have_lost() -> Result<()> {
+    let store = tempfile::tempdir()?;
+    let url = format!("file://{}", store.path().display());
+    let spec = || {
+        let spec = one_broker().set("remote.log.storage.system.enable", true).set("odradek.remote.url", &url);
+        spec.set("remote.log.manager.task.interval.ms", 100).set("odradek.remote.max.loss.ms", 2_000)
+    };
+    let mut saved = 0;
+    spec().run(|cluster| {
+        saved = add(&cluster.registry(1), "orders")?;
+        let end = format!("\"end\":{},", cluster.client().end_offset(SCHEMAS, 0)?);
+        wait_for("a backup has the schema", LIMIT, || {
+            let newest = std::fs::read_to_string(files(store.path(), "backup")?.last().context("a backup")?)?;
+            Ok(newest.contains(&end).then_some(()))
+        })
+    });
+    spec().run(|cluster| {
+        let registry = cluster.registry(1);
+        ensure_eq!(registry.get("/subjects")?, json!([]));
+        cluster.cli().ok(&format!("cluster restore --from-bucket {url}"))?;
+        ensure_eq!(
+            wait_for("the schema", LIMIT, || text_of(&registry, saved).map(Some))?,
+            json!(record("orders", &[]))
+        );
+        let next = add(&registry, "payments")?;
+        ensure!(next >= saved + SKIPPED_IDS_MIN, "id {next} follows {saved}, and the lost cluster may have given it");
+        Ok(())
+    });
+    Ok(())
+}
