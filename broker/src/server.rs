@@ -27,7 +27,7 @@ use odradek_node::{Shutdown, World};
 use tokio::sync::oneshot;
 
 use self::controller_requests::ControllerRequests;
-use self::listeners::{bind_all, endpoints};
+use self::listeners::{bind_all, bind_registry, endpoints};
 pub use self::process::{LOGGERS, load, share_process};
 use self::publisher::Publisher;
 use self::readiness::BrokerProgress;
@@ -47,6 +47,7 @@ use odradek_broker_services::metadata::{
     ActiveController, ActiveControllerState, ControllerClient, Follower, ImageFiles, LiveConfig, MetadataCache,
     TopicCreator, stored_position,
 };
+use odradek_broker_services::registry::{RegistryParts, SchemaRegistry};
 use odradek_broker_services::share::{ShareManager, ShareParts};
 
 /// Aborted tasks release the log directories a little later: how long `run` waits for that, and how often it checks.
@@ -165,6 +166,7 @@ async fn join(
     let OpenedLogs { dirs, replicas, cluster_id, directory_ids, previous } = opened;
     let world = &security.world;
     let listeners = bind_all(world, config, &security).await?;
+    let registry_listener = bind_registry(world, config, &security).await?;
     let endpoints = endpoints(world, config, &listeners)?;
     progress.on_bound();
     let incarnation = world.random_uuid();
@@ -219,7 +221,15 @@ async fn join(
         states: share_states.clone(),
         dead_letters,
     });
+    let registry = SchemaRegistry::new(RegistryParts {
+        world: world.clone(),
+        live: live.clone(),
+        cache: cache.clone(),
+        replicas: replicas.clone(),
+        topics: topic_creator.clone(),
+    });
     let publisher = Publisher {
+        registry: registry.clone(),
         cache: cache.clone(),
         config: live.clone(),
         replicas: replicas.clone(),
@@ -273,6 +283,8 @@ async fn join(
         topic_creator,
         shares,
         share_states,
+        registry,
+        registry_port: registry_listener.as_ref().map(|listener| listener.port),
     });
     let world = world.clone();
     let config = config.clone();
@@ -292,6 +304,7 @@ async fn join(
         dirs,
         lag,
         security,
+        registry_listener,
     };
     Ok(Some((running, listeners)))
 }

@@ -1,1 +1,36 @@
-//! The decisions of the schema registry.
+//! The decisions of the schema registry, which has Confluent's HTTP API and keeps its state in the topic `_schemas`.
+//!
+//! - `records` has that topic's format. [`RegistryState`] results from replaying its committed batches.
+//! - `request` has the routes, each with its permission. [`RegistryState::decide`] turns a request into records and a response:
+//!   `reads`, `registration`, `deletion` and `settings`.
+//! - `parsing` finds equal schemas, `ids` hands out new ids, and `validation` checks the records of producers.
+//!
+//! **Invariant:** an id never gets a second meaning. Nothing here has a clock, a socket, a file or a lock, and the replay parses
+//! no schema.
+
+#![cfg_attr(not(test), deny(clippy::unwrap_used, clippy::indexing_slicing))]
+
+mod decision;
+mod deletion;
+mod error;
+mod ids;
+mod parsing;
+mod reads;
+mod records;
+mod registration;
+mod replay;
+mod request;
+mod settings;
+mod state;
+mod subject;
+#[cfg(test)]
+mod tests;
+mod validation;
+
+pub use decision::{Decision, DecisionContext, TopicCondition};
+pub use error::{Problem, RegistryError};
+pub use odradek_formats::STACK_BYTES;
+pub use replay::{LogProgress, ReplayReport};
+pub use request::{BODY_BYTES_MAX, Permission, RegistryRequest};
+pub use state::{RegistryState, UnreadableRecord};
+pub use validation::{RecordFault, ValidationRule};

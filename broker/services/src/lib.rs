@@ -1,11 +1,12 @@
-//! The broker's services beside its replicas: the metadata that it follows, its life in the cluster, the coordinators and the
-//! deliveries of share groups.
+//! The broker's services beside its replicas: the metadata that it follows, its life in the cluster, the coordinators, the
+//! deliveries of share groups, and the schema registry.
 //!
 //! They work for each request or change, but not for each record, so this crate needs no full optimisation. Calls go one way:
-//! `share` -> `dead_letters` -> `coordinators` -> `metadata` and `odradek-broker-replica`.
+//! `share` -> `dead_letters` -> `coordinators` -> `metadata` and `odradek-broker-replica`. `registry` uses the last three.
 
 pub mod coordinators;
 pub mod dead_letters;
 pub mod life;
 pub mod metadata;
+pub mod registry;
 pub mod share;

@@ -81,6 +81,11 @@ impl Authorizer {
         })
     }
 
+    /// For callers that have no connection in Kafka's protocol.
+    pub fn of_node(&self) -> &NodeAuthorizer {
+        &self.node
+    }
+
     /// `None` without `authorizer.class.name`.
     pub fn policy(&self) -> Option<&AclPolicy> {
         self.node.policy().map(|policy| &**policy)

@@ -1,10 +1,11 @@
-//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics, traffic and mirrors.
+//! DescribeCluster (KIP-700, KIP-919, KIP-1073), with Odradek's own fields for diagnostics, traffic, mirrors and the schema
+//! registry.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use odradek_common::ErrorCode;
-use odradek_common::config::HostPort;
+use odradek_common::config::{HostPort, Listener};
 use odradek_common::rng::Rng;
 use odradek_common::security::NodeKind;
 use odradek_metadata::{Image, broker_copy};
@@ -38,6 +39,17 @@ impl Api {
             endpoint_type: BROKERS,
             ..DescribeClusterResponse::default()
         };
+        if let Some(call) = own::field(&request.unknown_tagged_fields, own::REGISTRY_CALL).cloned() {
+            if !self.authorize(&context, ApiKey::DescribeCluster, Operation::ClusterAction, Resource::Cluster) {
+                let message = "the registries of brokers need the permission ClusterAction on the cluster".to_owned();
+                return HandlerOutcome::Done(error(ErrorCode::ClusterAuthorizationFailed, message));
+            }
+            let registry = self.registry.clone();
+            return HandlerOutcome::waiting(async move {
+                let reply = RawTaggedField { tag: own::REGISTRY_CALL, data: registry.serve_peer(call).await };
+                DescribeClusterResponse { unknown_tagged_fields: vec![reply], ..DescribeClusterResponse::default() }
+            });
+        }
         let response = match request.endpoint_type {
             // The brokers are no secret: Metadata lists them, too.
             BROKERS => self.cluster(&context, &request),
@@ -179,7 +191,28 @@ impl Api {
             let data = format!("{}\n{}", configured.join(","), registered.join(",")).into();
             response.unknown_tagged_fields.push(RawTaggedField { tag: own::CONTROLLER_ADDRESSES, data });
         }
+        if own::field(&request.unknown_tagged_fields, own::REGISTRY_URL).is_some()
+            && let Some(url) = self.registry_url(&context.listener)
+        {
+            response.unknown_tagged_fields.push(RawTaggedField { tag: own::REGISTRY_URL, data: url.into() });
+        }
         response
+    }
+
+    /// The URL of this broker's registry, for the clients of a listener. They reach it at the host that they know, unless it is bound
+    /// to another address than that listener.
+    pub fn registry_url(&self, listener: &str) -> Option<String> {
+        let registry = self.config.registry.as_ref()?;
+        let own = &registry.address;
+        let is_beside = |other: &Listener| other.name == listener && other.address.host == own.host;
+        let is_shared = own.host.is_empty() || own.is_unspecified() || self.config.listeners.iter().any(is_beside);
+        let image = self.cache.image();
+        let advertised = image.broker(self.broker_id).and_then(|broker| broker.endpoint(listener));
+        let host = match advertised {
+            Some(endpoint) if is_shared => &endpoint.host,
+            _ => &own.host,
+        };
+        Some(registry.url(host, self.registry_port?))
     }
 
     /// Responses name some alive broker as the controller, as Kafka does in KRaft mode: it forwards the requests that are meant

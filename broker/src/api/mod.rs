@@ -94,6 +94,7 @@ use odradek_broker_services::coordinators::{
     GroupCoordinators, MarkerWriter, Peers, ProducerIds, ShareStates, TransactionCoordinators,
 };
 use odradek_broker_services::metadata::{ControllerClient, LiveConfig, MetadataCache, TopicCreator};
+use odradek_broker_services::registry::SchemaRegistry;
 use odradek_broker_services::share::ShareManager;
 
 /// The parts of the broker that handlers use, with their own state.
@@ -111,6 +112,9 @@ pub struct Api {
     pub transactions: Arc<TransactionCoordinators>,
     pub shares: Arc<ShareManager>,
     pub share_states: Arc<ShareStates>,
+    pub registry: Arc<SchemaRegistry>,
+    /// The port that the registry's listener is bound to.
+    registry_port: Option<u16>,
     markers: Arc<MarkerWriter>,
     peers: Arc<Peers>,
     pub authorizer: Arc<Authorizer>,
@@ -137,6 +141,8 @@ pub struct ApiParts {
     pub transactions: Arc<TransactionCoordinators>,
     pub shares: Arc<ShareManager>,
     pub share_states: Arc<ShareStates>,
+    pub registry: Arc<SchemaRegistry>,
+    pub registry_port: Option<u16>,
     pub markers: Arc<MarkerWriter>,
     pub peers: Arc<Peers>,
     pub producer_ids: Arc<ProducerIds>,
@@ -166,6 +172,8 @@ impl Api {
             transactions: parts.transactions,
             shares: parts.shares,
             share_states: parts.share_states,
+            registry: parts.registry,
+            registry_port: parts.registry_port,
             markers: parts.markers,
             peers: parts.peers,
             producer_ids: parts.producer_ids,

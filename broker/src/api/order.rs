@@ -49,7 +49,7 @@ impl Client {
         match waiting {
             // Records would be locked for nobody, and use up a delivery.
             ApiKey::ShareFetch => true,
-            // It waits only while it samples the stacks.
+            // It waits only while it samples the stacks, or for another broker's registry, which repeats its call.
             ApiKey::DescribeCluster => true,
             // The follower repeats it on another connection.
             ApiKey::Fetch => self.is_broker(),

@@ -1,6 +1,7 @@
 //! Produce: checks each partition's records, appends them, and answers when `acks` is met.
 //!
 //! A batch that begins a transaction in its partition waits until the transaction's coordinator knows of it (`enlist`).
+//! One that names a schema waits until the registry knows whether its topic takes that.
 //! A request that waits for followers has released its records and its memory.
 
 #![deny(clippy::unwrap_used, clippy::indexing_slicing)]
@@ -152,8 +153,29 @@ impl Api {
         let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let mut appending =
             PendingProduce { draft, entries, refused: BTreeMap::new(), context, link, acks, timeout, began };
+        let doubtful = self.registry.doubtful(&appending.entries);
+        if doubtful.is_empty() {
+            return self.enlist_and_append(appending, transactional_id, permit);
+        }
+        // Later batches of the same client must be appended after these.
+        let link = appending.link.clone();
+        HandlerOutcome::Ordered(Box::pin(async move {
+            for (place, refusal) in link.api.registry.refusals(doubtful).await {
+                appending.refuse(place, refusal);
+            }
+            link.api.enlist_and_append(appending, transactional_id, permit)
+        }))
+    }
+
+    #[inline]
+    fn enlist_and_append(
+        &self,
+        mut appending: PendingProduce,
+        transactional_id: Option<Str>,
+        permit: MemoryPermit,
+    ) -> HandlerOutcome<ProduceOutcome> {
         let Some(transactional_id) = transactional_id else { return self.append(appending, permit) };
-        let enlisting = Enlisting::of_version(version, TRANSACTION_ABORTABLE);
+        let enlisting = Enlisting::of_version(appending.draft.version, TRANSACTION_ABORTABLE);
         let Some(mut unverified) = self.begin_verification(&mut appending, enlisting) else {
             return self.append(appending, permit);
         };

@@ -121,7 +121,12 @@ impl ListenerGate {
         Some(AdmittedClient { socket, client, session: session.expires_at().map(|_| session), lease })
     }
 
-    async fn shake_hands(&self, world: &World, tls: &TlsAcceptor, socket: Socket) -> Option<(Socket, Identity)> {
+    pub(super) async fn shake_hands(
+        &self,
+        world: &World,
+        tls: &TlsAcceptor,
+        socket: Socket,
+    ) -> Option<(Socket, Identity)> {
         let peer = socket.peer;
         let listener = &*self.name;
         match tls.accept(world, socket, HANDSHAKE_TIMEOUT).await {

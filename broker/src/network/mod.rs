@@ -1,4 +1,4 @@
-//! Sockets: listeners, their TLS and SASL, connections and frames.
+//! Sockets: listeners, their TLS and SASL, connections and frames. `registry` is the HTTP server of the schema registry.
 //!
 //! This module does not know what a request means: it hands a frame to `api::Api::handle` and sends the response. Received bytes
 //! may be anything; at worst they close their own connection.
@@ -13,6 +13,7 @@ mod health;
 mod limits;
 mod meter;
 mod reauthentication;
+mod registry;
 mod sending;
 #[cfg(test)]
 mod stepped_clock;
@@ -87,6 +88,11 @@ impl Network {
         });
         let tasks = acceptors.chain([limits]).collect();
         Self { tasks, _health: health::watch(connections.clone(), names, memory), connections }
+    }
+
+    /// Also serves the schema registry.
+    pub fn serve_registry(&mut self, api: &Arc<Api>, listener: BoundListener) {
+        self.tasks.push(api.world.spawn("registry acceptor", registry::serve(api.clone(), listener)));
     }
 
     /// Closes every listener and connection. Unsent responses are lost.

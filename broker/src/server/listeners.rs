@@ -1,7 +1,7 @@
 //! The ports that a broker binds, and the addresses that it registers for them.
 
 use anyhow::Context as _;
-use odradek_common::config::{BrokerConfig, Listener, SecurityProtocol};
+use odradek_common::config::{BrokerConfig, Listener, RegistryListener, SecurityProtocol};
 use odradek_node::World;
 use odradek_proto::metadata::Endpoint;
 
@@ -26,6 +26,18 @@ pub async fn bind_all(
         bound.push(socket.with_context(|| format!("cannot listen on {listener}"))?);
     }
     Ok(bound)
+}
+
+/// Binds `odradek.registry.listener`, with the security of the listener that it follows.
+pub async fn bind_registry(
+    world: &World,
+    config: &BrokerConfig,
+    security: &BrokerSecurity,
+) -> anyhow::Result<Option<BoundListener>> {
+    let Some(RegistryListener { address, listener, .. }) = &config.registry else { return Ok(None) };
+    let gate = security.gate(listener).cloned();
+    let bound = network::bind(world, listener, address, config.network.listen_backlog, gate).await;
+    bound.map(Some).with_context(|| format!("cannot listen on {address} (odradek.registry.listener)"))
 }
 
 /// What the broker registers: `advertised.listeners` with missing hosts and ports filled in.

@@ -58,7 +58,8 @@ pub fn register_running(metrics: &Metrics, broker: &RunningBroker) {
     register_weak(metrics, &broker.api, |api| {
         let coordinators = api.groups.metrics(api.world.instant()).into_iter().chain(api.transactions.metrics());
         let shares = api.share_states.coordinators.metrics(api.world.instant()).into_iter().chain(api.shares.metrics());
-        api.metrics().into_iter().chain(coordinators).chain(shares).chain(metadata_metrics(api)).collect()
+        let others = api.registry.metrics().into_iter().chain(metadata_metrics(api));
+        api.metrics().into_iter().chain(coordinators).chain(shares).chain(others).collect()
     });
     if let Some(load) = broker.world.tasks.serving_load() {
         let threads = ThreadLoad { windows: Mutex::new([(broker.world.instant(), load.busy); 2]) };

@@ -1,5 +1,5 @@
-//! Hands new metadata to the broker's parts, one delta after another, in one fixed order: cache, configs, replicas,
-//! coordinators. Configs come before replicas because the log of a new partition starts with the defaults in force.
+//! Hands new metadata to the broker's parts, one delta after another, in one fixed order: rules of validation, cache,
+//! configs, replicas, coordinators, schema registry. Configs come before replicas because the log of a new partition starts with the defaults in force.
 //!
 //! No other code applies deltas. ACLs, credentials and quotas are read from the cache.
 
@@ -12,6 +12,7 @@ use odradek_node::world::BoxFuture;
 use odradek_broker_replica::ReplicaManager;
 use odradek_broker_services::coordinators::{GroupCoordinators, ShareStates, TransactionCoordinators};
 use odradek_broker_services::metadata::{LiveConfig, MetadataCache, Publish};
+use odradek_broker_services::registry::SchemaRegistry;
 
 pub struct Publisher {
     pub cache: MetadataCache,
@@ -20,6 +21,7 @@ pub struct Publisher {
     pub groups: Arc<GroupCoordinators>,
     pub transactions: Arc<TransactionCoordinators>,
     pub share_states: Arc<ShareStates>,
+    pub registry: Arc<SchemaRegistry>,
 }
 
 impl Publish for Publisher {
@@ -29,6 +31,7 @@ impl Publish for Publisher {
 
     fn publish(&self, delta: Delta) {
         let offset = delta.after.offset();
+        self.registry.publish_rules(&delta);
         self.cache.set_image(Arc::new(delta.after.clone()));
         if self.config.is_touched(&delta) {
             let config = self.config.publish(&delta.after);
@@ -46,6 +49,7 @@ impl Publish for Publisher {
             self.share_states.coordinators.publish(&delta);
             self.groups.publish(&delta);
             self.transactions.publish(&delta);
+            self.registry.publish(&delta);
         }
         self.cache.set_published(offset);
     }

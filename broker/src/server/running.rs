@@ -35,27 +35,30 @@ pub struct RunningBroker {
     /// The task that measures the lag of groups.
     pub lag: Option<TaskHandle>,
     pub security: Arc<BrokerSecurity>,
+    /// Until it is served.
+    pub registry_listener: Option<BoundListener>,
 }
 
 impl RunningBroker {
     /// Serves clients until the shutdown, or until this broker cannot go on. The logs stay open.
     pub async fn serve_until_stopped(
-        self,
+        mut self,
         listeners: Vec<BoundListener>,
         progress: &BrokerProgress,
         shutdown: &Shutdown,
     ) -> anyhow::Result<()> {
         let mut published = self.cache.subscribe_published();
+        let of_registry = self.registry_listener.take();
         // Before its own registration, the metadata may lack ACLs and credentials, and the first responses would be empty.
-        let listeners = tokio::select! {
+        let (listeners, of_registry) = tokio::select! {
             biased;
-            _ = published.wait_for(|offset| *offset >= self.epoch.0) => listeners,
-            () = shutdown.wait() => Vec::new(),
+            _ = published.wait_for(|offset| *offset >= self.epoch.0) => (listeners, of_registry),
+            () = shutdown.wait() => (Vec::new(), None),
         };
         let security = SecurityFollower::start(self.security.clone(), self.api.live.clone()).await;
         let security = self.world.spawn("security configs", security.run());
         let failure = match self.security.check_start(self.config.node_id, &self.cache.image()).await {
-            Ok(()) => self.serve(listeners, progress, shutdown).await,
+            Ok(()) => self.serve(listeners, of_registry, progress, shutdown).await,
             Err(error) => Some(format!("{error:#}")),
         };
         security.abort();
@@ -64,6 +67,7 @@ impl RunningBroker {
         self.transactions.stop();
         self.groups.stop();
         self.api.shares.stop();
+        self.api.registry.stop();
         self.api.share_states.coordinators.stop();
         self.liveness.stop();
         self.image_writers.close().await;
@@ -77,11 +81,17 @@ impl RunningBroker {
     async fn serve(
         &self,
         listeners: Vec<BoundListener>,
+        of_registry: Option<BoundListener>,
         progress: &BrokerProgress,
         shutdown: &Shutdown,
     ) -> Option<String> {
         let mut status = self.liveness.status();
-        let network = Network::serve(&self.world, &self.api, listeners);
+        let mut network = Network::serve(&self.world, &self.api, listeners);
+        if let Some(listener) = of_registry {
+            let url = self.api.registry_url(&listener.name).unwrap_or_default();
+            tracing::info!(event = "registry.serving", broker = %self.config.node_id, %url, "serving the schema registry");
+            network.serve_registry(&self.api, listener);
+        }
         progress.on_serving(self.liveness.status(), self.cache.clone());
         tracing::info!(event = "broker.serving", broker = %self.config.node_id, "serving");
         let failure = tokio::select! {

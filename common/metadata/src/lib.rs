@@ -10,6 +10,7 @@
 //! An image also holds deleted topics that can be restored, ACLs, credentials and quotas; [`acls`] decides on permissions.
 //! [`remote`] has the heads of tiered partitions, and [`mirrors`] what is copied from other clusters. [`losses`] is the
 //! ledger of lost records. [`plan`] plans moves of replicas, and [`balance`] has what is stored of the balancer.
+//! [`registry`] has what concerns the schema registry.
 //!
 //! This crate takes no decisions and reads no clock. Records that do not fit the image (from a damaged disk or a wrong peer) are an
 //! error and leave the image unchanged.
@@ -28,6 +29,7 @@ pub mod losses;
 pub mod mirrors;
 pub mod plan;
 mod records;
+pub mod registry;
 pub mod remote;
 mod removed;
 mod replay;

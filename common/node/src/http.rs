@@ -94,6 +94,10 @@ impl HttpRequest {
         Self { method: Method::PATCH, ..Self::post(url, content_type, body) }
     }
 
+    pub fn put(url: &HttpUrl, content_type: &str, body: impl Into<Bytes>) -> Self {
+        Self { method: Method::PUT, ..Self::post(url, content_type, body) }
+    }
+
     pub fn delete(url: &HttpUrl, content_type: &str, body: impl Into<Bytes>) -> Self {
         Self { method: Method::DELETE, ..Self::post(url, content_type, body) }
     }

@@ -168,6 +168,28 @@ pub struct RawRecord<'a> {
     pub behind_timestamp: &'a [u8],
 }
 
+impl<'a> RawRecord<'a> {
+    /// Reads the value and the headers, which [`raw_records`] has only checked.
+    #[inline]
+    pub fn value_and_headers(
+        &self,
+    ) -> (Option<&'a [u8]>, impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone + use<'a>) {
+        let mut rest = self.behind_timestamp;
+        let has_key_field = read_varint(&mut rest).is_ok() && skip_nullable(&mut rest).is_ok();
+        let value = if has_key_field { take_nullable(&mut rest) } else { None };
+        let count = read_varint(&mut rest).unwrap_or(0);
+        (value, (0..count).map_while(move |_| Some((take_nullable(&mut rest)?, take_nullable(&mut rest)))))
+    }
+}
+
+#[inline]
+fn take_nullable<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(read_varint(rest).ok()?).ok()?;
+    let (bytes, after) = (*rest).split_at_checked(length)?;
+    *rest = after;
+    Some(bytes)
+}
+
 /// Returns the encoded records of a whole batch, decompressed to at most `decompressed_bytes_max` bytes.
 pub fn payload<'a>(
     header: &BatchHeader,

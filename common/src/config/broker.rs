@@ -18,6 +18,7 @@ use super::node::{
 use super::properties::Properties;
 use super::providers::{ConfigProviders, LoginFile};
 use super::reader::{ConfigError, ConfigErrors, ConfigReader, ConfigWarning};
+use super::registry::RegistryListener;
 use super::remote::{RemoteConfig, store_settings};
 use super::sections::{
     CleanerConfig, GroupConfig, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,
@@ -59,6 +60,8 @@ pub struct BrokerConfig {
     pub balance: BalanceConfig,
     /// `odradek.metrics.listener`: where metrics are served over HTTP, if anywhere.
     pub metrics_listener: Option<HostPort>,
+    /// Where the schema registry is served, if anywhere.
+    pub registry: Option<RegistryListener>,
     pub metrics: MetricsConfig,
     pub otlp: OtlpConfig,
     pub logging: LoggingConfig,
@@ -137,6 +140,7 @@ impl BrokerConfig {
             security: SecurityConfig::of_broker(&mut reader, &listeners, &inter_broker_listener)
                 .with_duties(node, host, true),
             quotas: QuotaSettings::read(&mut reader),
+            registry: RegistryListener::read(&mut reader, &listeners, &inter_broker_listener),
             inter_broker_listener,
             listeners,
             advertised_listeners,
@@ -232,6 +236,9 @@ impl BrokerConfig {
         "node.id",
         "num.io.threads",
         "odradek.metrics.listener",
+        // The registry reads it from the metadata.
+        "odradek.registry.generation",
+        "odradek.registry.listener",
         "process.roles",
         "security.inter.broker.protocol",
     ];

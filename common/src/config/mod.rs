@@ -29,6 +29,7 @@ mod own;
 mod properties;
 mod providers;
 mod reader;
+mod registry;
 mod remote;
 mod sections;
 mod security;
@@ -65,6 +66,7 @@ pub use metrics::{MetricsConfig, OtlpConfig};
 pub use properties::{Properties, Property, PropertyPosition};
 pub use providers::ConfigSources;
 pub use reader::{ConfigError, ConfigErrors, ConfigWarning};
+pub use registry::{RegistryListener, SubjectStrategy};
 pub use remote::RemoteConfig;
 pub use sections::{
     CleanerConfig, GroupConfig, IpOverride, LifeConfig, ListenerLimits, LogManagerConfig, NetworkConfig, OffsetsConfig,

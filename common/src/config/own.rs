@@ -371,6 +371,22 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
         "The store of the controllers' Raft log: sled, or segments, which are files of Odradek's own format. It \
          cannot change while a log exists.",
     ),
+    own(
+        "odradek.registry.generation",
+        ConfigType::Long,
+        "0",
+        "[0,...]",
+        "After a change of this dynamic config of all brokers, the schema registry skips far ahead with its ids. The \
+         controllers raise it when _schemas is deleted. Raise it if that topic has lost records in a way that they cannot see.",
+    ),
+    own(
+        "odradek.registry.listener",
+        ConfigType::String,
+        "",
+        "",
+        "HOST:PORT at which a broker serves the schema registry. It has the TLS and the logins of the most protected listener \
+         for clients; NAME://HOST:PORT chooses the listener. Empty serves none.",
+    ),
     own("odradek.remote.access.key.id", ConfigType::Password, "", "", "The id of the access key for an s3:// store."),
     own(
         "odradek.remote.addressing.style",
@@ -531,13 +547,48 @@ pub(super) const CONFIGS: &[ConfigDefinition] = &[
 ];
 
 /// The configs of topics, by name.
-pub(super) const TOPIC_CONFIGS: &[ConfigDefinition] = &[own(
-    "odradek.balance.enable",
-    ConfigType::Boolean,
-    "true",
-    "",
-    "Whether the balancer may move the replicas of a topic. With false, it only replaces lost ones.",
-)];
+pub(super) const TOPIC_CONFIGS: &[ConfigDefinition] = &[
+    own(
+        "confluent.key.schema.validation",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether brokers refuse records whose key names no schema of its subject in the registry. A null key passes.",
+    ),
+    own(
+        "confluent.key.subject.name.strategy",
+        ConfigType::String,
+        TOPIC_NAME_STRATEGY,
+        SUBJECT_STRATEGIES,
+        "The subject of a validated key: TOPIC-key, the name of its record type, or TOPIC- with that name.",
+    ),
+    own(
+        "confluent.value.schema.validation",
+        ConfigType::Boolean,
+        "false",
+        "",
+        "Whether brokers refuse records whose value names no schema of its subject in the registry. A null value passes.",
+    ),
+    own(
+        "confluent.value.subject.name.strategy",
+        ConfigType::String,
+        TOPIC_NAME_STRATEGY,
+        SUBJECT_STRATEGIES,
+        "The subject of a validated value: TOPIC-value, the name of its record type, or TOPIC- with that name.",
+    ),
+    own(
+        "odradek.balance.enable",
+        ConfigType::Boolean,
+        "true",
+        "",
+        "Whether the balancer may move the replicas of a topic. With false, it only replaces lost ones.",
+    ),
+];
+
+const TOPIC_NAME_STRATEGY: &str = "io.confluent.kafka.serializers.subject.TopicNameStrategy";
+const SUBJECT_STRATEGIES: &str = "[io.confluent.kafka.serializers.subject.TopicNameStrategy, \
+                                  io.confluent.kafka.serializers.subject.RecordNameStrategy, \
+                                  io.confluent.kafka.serializers.subject.TopicRecordNameStrategy]";
 
 /// The configs of groups, by name.
 pub(super) const GROUP_CONFIGS: &[ConfigDefinition] = &[

@@ -282,6 +282,7 @@ const BROKER: &[SupportRow] = &[
 ];
 
 const TOPIC: &[SupportRow] = &[
+    ("confluent.*", Honoured, ""),
     ("odradek.*", Honoured, ""),
     ("preallocate", Honoured, "Whether a new segment gets its whole size on disk."),
     (
@@ -519,7 +520,7 @@ mod tests {
             [(TOPIC, ConfigOwner::Topic), (GROUP, ConfigOwner::Group), (CLIENT_METRICS, ConfigOwner::ClientMetrics)]
         {
             // `own` has the purposes of Odradek's configs.
-            for (name, _, purpose) in table.iter().filter(|(name, ..)| *name != "odradek.*") {
+            for (name, _, purpose) in table.iter().filter(|(name, ..)| !["confluent.*", "odradek.*"].contains(name)) {
                 assert!(!purpose.is_empty() && documentation(owner, name).starts_with(purpose), "{name}");
             }
         }

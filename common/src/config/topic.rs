@@ -15,6 +15,7 @@ use super::ignored::{IgnoredConfig, KEEPING, MAX_COMPACTION_LAG, MIN_COMPACTION_
 use super::invalid::InvalidConfig;
 use super::properties::Properties;
 use super::reader::ConfigReader;
+use super::registry::SubjectStrategy;
 use super::tiering;
 
 const MINUTE_MS: i64 = 60 * 1000;
@@ -158,6 +159,8 @@ topic_config! {
     index_interval_bytes: i32 = "index.interval.bytes",
     /// Overrides `segment.bytes`, without its lower bound.
     internal_segment_bytes: Option<i32> = "internal.segment.bytes",
+    key_schema_validation: bool = "confluent.key.schema.validation",
+    key_subject_strategy: SubjectStrategy = "confluent.key.subject.name.strategy",
     /// -2: as `retention.bytes`. [`Self::effective_local_retention_bytes`] resolves it.
     local_retention_bytes: i64 = "local.retention.bytes",
     /// -2: as `retention.ms`. [`Self::effective_local_retention_ms`] resolves it.
@@ -191,6 +194,8 @@ topic_config! {
     segment_jitter_ms: i64 = "segment.jitter.ms",
     segment_ms: i64 = "segment.ms",
     unclean_leader_election_enable: bool = "unclean.leader.election.enable",
+    value_schema_validation: bool = "confluent.value.schema.validation",
+    value_subject_strategy: SubjectStrategy = "confluent.value.subject.name.strategy",
 }
 
 impl TopicConfig {
@@ -429,6 +434,16 @@ impl TopicConfigValue for CompressionType {
             Some("lz4") => Self::Lz4,
             Some("zstd") => Self::Zstd,
             _ => Self::Producer,
+        }
+    }
+}
+
+impl TopicConfigValue for SubjectStrategy {
+    fn read(text: Option<&str>) -> Self {
+        match text.and_then(|text| text.trim().rsplit('.').next()) {
+            Some("RecordNameStrategy") => Self::Record,
+            Some("TopicRecordNameStrategy") => Self::TopicAndRecord,
+            _ => Self::Topic,
         }
     }
 }

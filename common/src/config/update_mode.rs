@@ -125,6 +125,7 @@ const CLUSTER_WIDE: &[&str] = &[
     "odradek.balance.floor.bytes",
     "odradek.balance.mode",
     "odradek.balance.settle.ms",
+    "odradek.registry.generation",
     "odradek.topic.undelete.ms",
     "producer.id.expiration.ms",
     "remote.fetch.max.wait.ms",

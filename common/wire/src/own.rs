@@ -97,6 +97,11 @@ pub const OFFSET_MIRRORED: u32 = 10_052;
 pub const START_PRODUCERS: u32 = 10_080;
 /// In ElectLeaders, without content: as `confirms_loss` of the admin API.
 pub const CONFIRMS_LOSS: u32 = 10_070;
+/// In DescribeCluster, to a broker. The response has the URL of that broker's schema registry, if it serves one.
+pub const REGISTRY_URL: u32 = 10_100;
+/// In DescribeCluster, between brokers: a call of the schema registry, and its reply. `odradek_broker_services::registry` defines
+/// both.
+pub const REGISTRY_CALL: u32 = 10_101;
 
 /// The record has no timestamp.
 pub const NO_TIMESTAMP: i64 = -1;

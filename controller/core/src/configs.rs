@@ -15,6 +15,7 @@ use odradek_metadata::{ConfigResource, Image, ResourceType};
 
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::effective::{MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION_ENABLE};
+use crate::registry::{self, CLEANUP_POLICY};
 use crate::settings::Settings;
 use crate::tiering::LOG_CLEANUP_POLICY;
 use crate::topic_name;
@@ -179,6 +180,9 @@ impl Decider {
         match resource.kind {
             ResourceType::Topic => {
                 check_topic_resource(&resource.name)?;
+                if let Some(policy) = wanted.get(CLEANUP_POLICY) {
+                    registry::check_cleanup_policy(&draft.image, &resource.name, policy.as_deref())?;
+                }
                 self.check_config_readers(set.map(|(name, _)| name))?;
                 let after = after.iter().map(|(name, value)| (*name, *value));
                 let is_changed = |name: &str| wanted.contains_key(name);

@@ -13,7 +13,7 @@
 //! - [`balance`]: the moves that the cluster makes by itself
 //! - [`access`], `mutations`: the caller's rights and its mutation quota
 //! - `record_level`: the guard against records that an older node cannot read
-//! - `tiering`: the guards of tiered topics
+//! - `tiering`, `registry`: the guards of tiered topics, and of the schema registry's topic
 //! - [`mirrors`]: topics, ACLs and quotas that follow another cluster
 //! - [`formation`], [`starts`]: the formation of the quorum, and copies of a controller's directory
 //! - [`features`], [`bootstrap`], [`update_features`]: the first records of a cluster, and feature levels
@@ -58,6 +58,7 @@ pub mod quorum;
 pub mod reassignment;
 mod record_level;
 pub mod recovery;
+mod registry;
 pub mod remote;
 mod replica_index;
 pub mod request_outcomes;

@@ -16,10 +16,15 @@ use odradek_metadata::features::{
 };
 
 use crate::decider::Decider;
+use crate::registry;
 
 /// The configs of topics that release 0.1.0 does not know. A broker of that release ignores all configs of a topic that has one of
 /// them, `retention.ms` and `cleanup.policy` included, and would delete its records.
-const NEW_TOPIC_CONFIGS: [&str; 5] = [
+const NEW_TOPIC_CONFIGS: [&str; 9] = [
+    "confluent.key.schema.validation",
+    "confluent.key.subject.name.strategy",
+    "confluent.value.schema.validation",
+    "confluent.value.subject.name.strategy",
     "errors.deadletterqueue.group.enable",
     "max.decompressed.message.bytes",
     "odradek.balance.enable",
@@ -97,14 +102,16 @@ impl Decider {
 
     /// # Errors
     /// INVALID_CONFIG for a config of a topic that release 0.1.0 does not know, while a broker of that release may still register.
-    pub(crate) fn check_config_readers<'a>(&self, mut names: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
-        match names.find(|name| self.overlay.record_level() == 0 && NEW_TOPIC_CONFIGS.contains(name)) {
-            Some(name) => {
+    /// The same for one that a registered broker would ignore.
+    pub(crate) fn check_config_readers<'a>(&self, names: impl Iterator<Item = &'a str>) -> Result<(), ApiError> {
+        for name in names {
+            if self.overlay.record_level() == 0 && NEW_TOPIC_CONFIGS.contains(&name) {
                 let message = format!("Brokers of release 0.1.0 do not know the config {name}. {REMEDY}");
-                Err(ApiError::new(ErrorCode::InvalidConfig, message))
+                return Err(ApiError::new(ErrorCode::InvalidConfig, message));
             }
-            None => Ok(()),
+            registry::check_validators(&self.overlay, name)?;
         }
+        Ok(())
     }
 
     /// # Errors

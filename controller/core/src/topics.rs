@@ -29,6 +29,7 @@ use crate::access::Access;
 use crate::configs::config_record;
 use crate::decider::{Context, Decider, Decision, Draft, RECORDS_PER_REQUEST_MAX};
 use crate::placement::{self, Candidate};
+use crate::registry::{self, CLEANUP_POLICY};
 use crate::topic_name;
 
 /// Kafka's `MAX_PARTITIONS_PER_BATCH`.
@@ -121,6 +122,7 @@ impl Decider {
         // Two new topics of one request may collide with each other, as in Kafka.
         topic_name::check_collision(&self.overlay, &topic.name)?;
         let configs = self.check_topic_configs(&draft.image, &topic.name, &topic.configs)?;
+        registry::check_cleanup_policy(&draft.image, &topic.name, configs.get(CLEANUP_POLICY).map(String::as_str))?;
         let assignments = if topic.assignments.is_empty() {
             self.place_topic(draft, context, topic)?
         } else {
@@ -278,17 +280,12 @@ pub(crate) fn place(
     if count > RECORDS_PER_REQUEST_MAX {
         return Err(too_large());
     }
-    // A broker in controlled shutdown gets no replicas. A stopped one does, as any fenced broker, because it is expected back.
-    let is_stopping = |broker: &odradek_metadata::BrokerRegistration| broker.in_controlled_shutdown && !broker.fenced;
     let image = &draft.image;
-    let facts = draft.plan_facts();
-    let usable =
-        image.brokers().map(|broker| &**broker).filter(|broker| !is_stopping(broker) && !broker.decommissioning);
-    let takers = facts.takers(image, usable.collect(), usize::try_from(replication_factor).unwrap_or(0));
+    let takers = draft.takers().for_replicas(usize::try_from(replication_factor).unwrap_or(0));
     let candidates =
         takers.iter().map(|broker| Candidate { id: broker.id, rack: broker.rack.as_deref(), fenced: broker.fenced });
     let placed = placement::place(candidates, count, replication_factor, context.rng).map_err(|error| {
-        if !image.brokers().any(|broker| facts.is_cordoned(image, broker.id)) {
+        if draft.takers().cordoned.is_empty() {
             return error;
         }
         let refusal = error.message.trim_end_matches('.');

@@ -43,7 +43,20 @@ fn crates_use_only_what_the_architecture_allows() {
         ("odradek-sasl", &["odradek-common"]),
         ("odradek-tls", &["odradek-common"]),
         ("odradek-filter", &[]),
-        ("odradek-schemas", &["odradek-common", "odradek-records", "odradek-wire", "odradek-node", "odradek-filter"]),
+        ("odradek-formats", &["odradek-records"]),
+        ("odradek-registry", &["odradek-common", "odradek-records", "odradek-formats"]),
+        (
+            "odradek-schemas",
+            &[
+                "odradek-common",
+                "odradek-records",
+                "odradek-wire",
+                "odradek-node",
+                "odradek-filter",
+                "odradek-client",
+                "odradek-formats",
+            ],
+        ),
         ("odradek-search", &["odradek-common", "odradek-records", "odradek-filter", "odradek-schemas"]),
         (
             "odradek-console",
@@ -135,6 +148,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-broker-storage",
                 "odradek-broker-replica",
                 "odradek-broker-services",
+                "odradek-registry",
                 "odradek-stores",
             ],
         ),
@@ -152,6 +166,7 @@ fn crates_use_only_what_the_architecture_allows() {
                 "odradek-broker-core",
                 "odradek-broker-storage",
                 "odradek-broker-replica",
+                "odradek-registry",
             ],
         ),
         (
@@ -266,7 +281,9 @@ fn outer_libraries_stay_in_their_rooms() {
     let runtimes: &[&str] = &["tokio", "tokio-stream", "tonic", "hyper-util", "tower", "futures", "axum", "mio"];
     let disks: &[&str] = &["sled", "openraft"];
     // (crate, what it must not use)
-    let rules: [(&str, Vec<&str>); 14] = [
+    let rules: [(&str, Vec<&str>); 16] = [
+        ("odradek-formats", [runtimes, disks, &["rand", "rustix", "libc"]].concat()),
+        ("odradek-registry", [runtimes, disks, &["rand", "rustix", "libc"]].concat()),
         ("odradek-common", [runtimes, disks, &["rand"]].concat()),
         ("odradek-records", [runtimes, disks, &["rand"]].concat()),
         ("odradek-wire", [runtimes, disks, &["rand"]].concat()),
@@ -451,10 +468,12 @@ fn cores_are_pure() {
     ];
     let mut problems = occurrences("controller/core/src", &banned, &[]);
     problems.extend(occurrences("broker/core/src", &banned, &[]));
+    problems.extend(occurrences("broker/registry/src", &banned, &[]));
+    problems.extend(occurrences("common/formats/src", &banned, &[]));
     problems.extend(occurrences("broker/storage/src", &["tokio::", "async fn", "std::net", "SystemTime::now"], &[]));
     problems.extend(occurrences("common/wire/src", &["tokio::", "std::fs", "std::net::Tcp", "Instant::now"], &[]));
     assert!(problems.is_empty(), "{}", problems.join("\n"));
-    for core in ["controller/core", "broker/core"] {
+    for core in ["controller/core", "broker/core", "broker/registry"] {
         let text = read(Path::new(&format!("{core}/clippy.toml")));
         for word in ["Instant::now", "SystemTime::now", "std::fs", "std::net", "HashMap"] {
             assert!(text.contains(word), "{core}/clippy.toml does not ban {word}");
@@ -478,6 +497,7 @@ const ARROWS: &[(&str, Arrows)] = &[
             ("life", &["metadata"]),
             ("coordinators", &["metadata"]),
             ("dead_letters", &["coordinators", "metadata"]),
+            ("registry", &["coordinators", "metadata"]),
             ("share", &["coordinators", "dead_letters", "metadata"]),
         ],
     ),

@@ -44,7 +44,9 @@ impl ReplicaManager {
         let mut guard = DeleteGuard::default();
         for (part, (id, offset)) in entries.into_iter().enumerate() {
             let waiter = DeleteWaiter { join: join.clone(), part };
+            let has_schemas = image.topic(id.topic_id).is_some_and(|topic| image.is_registry_topic(&topic.name));
             let deleted = match self.registry.required(id) {
+                Ok(_) if has_schemas => Err(ErrorCode::PolicyViolation.into()),
                 Ok(partition) => {
                     let commit_start =
                         |start| self.remote.iter().for_each(|remote| remote.delete_records(partition.clone(), start));

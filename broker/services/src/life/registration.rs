@@ -6,9 +6,10 @@ use odradek_common::config::BrokerConfig;
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, Uuid};
 use odradek_metadata::LogPosition;
 use odradek_metadata::broker_copy::FILE_NAME;
+use odradek_metadata::registry::{REGISTRY_FEATURE, REGISTRY_LISTENER_FEATURE};
 use odradek_node::World;
 use odradek_proto::broker::RegisterBrokerRequest;
-use odradek_proto::metadata::Endpoint;
+use odradek_proto::metadata::{Endpoint, FeatureRange};
 
 use super::supported_features;
 use crate::metadata::{ControllerClient, ControllerError, ELECTION_BACKOFF};
@@ -110,12 +111,14 @@ pub fn request(
     previous: LastStop,
 ) -> RegisterBrokerRequest {
     let epoch = previous.epoch.unwrap_or(BrokerEpoch::NONE);
+    let of_registry = [Some(REGISTRY_FEATURE), config.registry.as_ref().map(|_| REGISTRY_LISTENER_FEATURE)];
+    let range = |name: &str| FeatureRange { name: name.to_owned(), min_level: 0, max_level: 1 };
     RegisterBrokerRequest {
         cluster_id: cluster_id.to_owned(),
         broker_id: config.node_id.0,
         incarnation_id: incarnation.0.to_vec(),
         endpoints,
-        features: supported_features(),
+        features: supported_features().into_iter().chain(of_registry.into_iter().flatten().map(range)).collect(),
         rack: config.rack.clone(),
         has_remote_storage: config.remote_store().is_some(),
         log_dirs: log_dirs.iter().map(|id| id.0.to_vec()).collect(),

@@ -1,5 +1,5 @@
 //! Has the controller create topics: those whose metadata a client requests (`auto.create.topics.enable`), those of coordinators,
-//! the internal topics of streams groups, and dead-letter topics.
+//! the internal topics of streams groups, dead-letter topics, and that of the schema registry.
 //!
 //! As with Kafka, the first response to Metadata says that the topic is unknown, and the client finds it when it retries. Only under
 //! `odradek dev` does that response wait for the topic, because some clients retry a second later.
@@ -17,6 +17,7 @@ use odradek_broker_core::share_state::SHARE_STATE_TOPIC;
 use odradek_broker_core::transaction::TRANSACTIONS_TOPIC;
 use odradek_common::config::{BrokerConfig, OffsetsConfig, TransactionConfig};
 use odradek_common::{ApiError, ErrorCode};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
 use odradek_node::World;
 use odradek_proto::broker::{ForwardRequest, RequestContext as ForwardedContext};
 use odradek_wire::create_topics_request::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest};
@@ -70,8 +71,9 @@ impl TopicCreator {
     ) -> Vec<Result<(), ApiError>> {
         let timeout_ms = i32::try_from(TIMEOUT.as_millis()).unwrap_or(i32::MAX);
         let request = CreateTopicsRequest { topics, timeout_ms, ..CreateTopicsRequest::default() };
-        let response = match self.ask_controller(client.unwrap_or_else(|| self.own_context()), &request).await {
-            Ok(response) => response,
+        let response = match self.ask_controller(client.unwrap_or_else(|| self.own_context()), &request, TIMEOUT).await
+        {
+            Ok((response, _)) => response,
             Err(error) => return vec![Err(error); request.topics.len()],
         };
         let results: BTreeMap<_, _> = response.topics.iter().map(|result| (result.name.as_str(), result)).collect();
@@ -83,6 +85,16 @@ impl TopicCreator {
             }
         };
         request.topics.iter().map(result_of).collect()
+    }
+
+    /// Waits until this broker knows every topic and every leader that the active controller knows now.
+    pub async fn catch_up(&self, timeout: Duration) -> Result<(), ApiError> {
+        // Controllers of all releases answer a request without topics with their offset, and write nothing.
+        let (_, offset) = self.ask_controller(self.own_context(), &CreateTopicsRequest::default(), timeout).await?;
+        if self.cache.published_offset() < offset {
+            return Err(ApiError::new(ErrorCode::RequestTimedOut, "this broker's metadata lags"));
+        }
+        Ok(())
     }
 
     /// Creates a topic in the background, as this broker's configs describe it, unless its creation is in progress.
@@ -123,7 +135,9 @@ impl TopicCreator {
     /// Explains that a topic of coordinators needs more brokers than are registered, if it does.
     pub fn too_few_brokers(&self, topic: &str) -> Option<String> {
         let (config, factor) = match topic {
-            OFFSETS_TOPIC => ("offsets.topic.replication.factor", self.config.offsets.topic_replication_factor),
+            OFFSETS_TOPIC | SCHEMAS_TOPIC => {
+                ("offsets.topic.replication.factor", self.config.offsets.topic_replication_factor)
+            }
             TRANSACTIONS_TOPIC => {
                 ("transaction.state.log.replication.factor", self.config.transactions.topic_replication_factor)
             }
@@ -149,11 +163,13 @@ impl TopicCreator {
         }
     }
 
+    /// Also returns the offset of the metadata at which the response holds.
     async fn ask_controller(
         &self,
         sender: ForwardedContext,
         request: &CreateTopicsRequest,
-    ) -> Result<CreateTopicsResponse, ApiError> {
+        timeout: Duration,
+    ) -> Result<(CreateTopicsResponse, i64), ApiError> {
         let mut body = Encoder::new();
         request.encode(&mut body, VERSION).map_err(unexpected)?;
         let request = ForwardRequest {
@@ -164,9 +180,10 @@ impl TopicCreator {
             body: body.into_bytes().unwrap_or_default(),
             ..ForwardRequest::default()
         };
-        let response = self.controller.forward(request, &self.cache, TIMEOUT).await;
+        let response = self.controller.forward(request, &self.cache, timeout).await;
         let response = response.map_err(|error| ApiError::new(error.code(), error.to_string()))?;
-        CreateTopicsResponse::decode(&mut Decoder::new(response.body), VERSION).map_err(unexpected)
+        let decoded = CreateTopicsResponse::decode(&mut Decoder::new(response.body), VERSION).map_err(unexpected)?;
+        Ok((decoded, response.metadata_offset))
     }
 }
 

@@ -33,6 +33,15 @@ impl HttpUrl {
         &self.host
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// Whether the URL has `user:password@`.
+    pub fn has_login(&self) -> bool {
+        self.authorization.is_some()
+    }
+
     pub fn path(&self) -> &str {
         split_query(&self.target).0
     }

@@ -1,5 +1,5 @@
-//! The lasting conditions in this process that its node reports for `odradek status`: of security, disks, twins, the object store, queues
-//! and mirrors.
+//! The lasting conditions in this process that its node reports for `odradek status`: of security, disks, twins, the object store, queues,
+//! mirrors and the schema registry.
 //!
 //! Such a condition is an event at WARN or ERROR with `ongoing` or `recurring`, whose name begins with one of [`AREAS`]. It counts whatever the
 //! levels of the loggers are. Its `reason`, `cause` or `error` is shown to all who may describe the cluster.
@@ -26,6 +26,7 @@ const AREAS: &[&str] = &[
     "memory.full",
     "mirror.",
     "queue.",
+    "registry.",
     "remote.",
     "replica.offline",
     "sasl.",

@@ -1,13 +1,14 @@
 //! SASL over Kafka's protocol, for servers and clients. The mechanisms are in `odradek_sasl`, and GSSAPI in [`kerberos`].
 //!
 //! A listener has one [`SaslServer`], and each of its connections a [`SaslSession`]. [`PasswordChecker`] serves callers that
-//! send a password in an HTTP header. A [`Dialer`] opens connections to other nodes: TCP, then TLS, then the login.
-//! A [`SessionLease`] tells a connection when its credential is no longer valid.
+//! send a password in an HTTP header, and [`HttpLogins`] also those with a token. A [`Dialer`] opens connections to other nodes: TCP,
+//! then TLS, then the login. A [`SessionLease`] tells a connection when its credential is no longer valid.
 
 mod access_token;
 mod assertion;
 mod counters;
 mod dialer;
+mod http_logins;
 mod jwks;
 pub mod kerberos;
 mod leases;
@@ -27,6 +28,7 @@ use odradek_metadata::Image;
 
 pub use self::counters::{AuthenticationCounters, authentication_metrics};
 pub use self::dialer::{Dialed, Dialer, Dialers, ROUND_TRIP_MAX};
+pub use self::http_logins::{HttpLoginRefusal, HttpLogins};
 pub use self::leases::{Revocation, SessionLease};
 pub(crate) use self::passwords::decode_basic;
 pub use self::passwords::{PasswordChecker, PasswordLogin, PasswordRefusal};

@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 
 use super::{Backoff, ReadyJob};
-use crate::runtime::STACK_BYTES;
+
+/// The parsers of schemas recurse, and need this much. Only the pages that a job touches take memory.
+pub const DISK_STACK_BYTES: usize = 2 << 20;
 
 /// A thread without work ends after this time, and its stack and allocator's cache are freed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,5 +44,5 @@ fn spawn(runtime: &Handle, job: &Arc<Mutex<Option<ReadyJob>>>) -> io::Result<()>
             first.serve_lane(IDLE_TIMEOUT);
         }
     };
-    std::thread::Builder::new().name("disk".to_owned()).stack_size(STACK_BYTES).spawn(serve).map(drop)
+    std::thread::Builder::new().name("disk".to_owned()).stack_size(DISK_STACK_BYTES).spawn(serve).map(drop)
 }

@@ -30,6 +30,7 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use crate::security::sasl::{Dialer, Dialers};
 
 pub use backoff::Backoff;
+pub use lane_threads::DISK_STACK_BYTES;
 pub use lanes::{DiskJob, DiskThreads, DiskWork, Lane, Lanes, ReadyJob};
 pub(crate) use ports::stop_waiting_for_ports;
 pub use real::cores;

@@ -12,6 +12,7 @@ use odradek_metadata::proto::{self, record::Kind};
 
 use crate::access::Access;
 use crate::decider::{Context, Decider, Decision, Draft};
+use crate::registry;
 
 /// How a request names a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,6 +36,7 @@ impl Decider {
     /// # Errors
     /// By topic: TOPIC_AUTHORIZATION_FAILED, UNKNOWN_TOPIC_OR_PARTITION by name, UNKNOWN_TOPIC_ID by id,
     /// TOPIC_DELETION_DISABLED, THROTTLING_QUOTA_EXCEEDED, INVALID_REQUEST for a topic that is named twice, which has one outcome.
+    /// POLICY_VIOLATION for the topic of the schema registry.
     pub fn delete_topics(&mut self, context: &mut Context<'_>, topics: &[TopicRef]) -> Decision<Vec<DeletedTopic>> {
         self.delete_or_purge_topics(context, topics, &BTreeSet::new())
     }
@@ -132,7 +134,8 @@ impl Decider {
         let result = match found {
             _ if !self.settings.delete_topic_enable => Err(deletion_disabled()),
             None => Err(ApiError::new(unknown, message)),
-            Some(found) => self.mutations.charge(&self.overlay, context, found.partition_count() as usize),
+            Some(found) => registry::check_deletion(&self.overlay, found)
+                .and_then(|()| self.mutations.charge(&self.overlay, context, found.partition_count() as usize)),
         };
         let Some(found) = found else { return topic.outcome(result) };
         if result.is_ok() {
@@ -149,6 +152,7 @@ impl Decider {
                 Kind::RemoveTopic(proto::RemoveTopicRecord { topic_id })
             });
             draft.note_deletion_for_mirror(found);
+            draft.note_deletion_for_registry(found);
         }
         DeletedTopic { name: Some(found.name.to_string()), id: found.id, result }
     }

@@ -32,7 +32,8 @@ pub(super) fn level(answer: &mut DescribeConfigsResponse) {
             // See `level_min_insync_replicas`.
             result.configs.retain(|config| config.name != *"min.insync.replicas");
         }
-        // Apache Kafka has no delays, and no balancer.
+        // Apache Kafka has no delays and no balancer, and validates no schemas.
+        result.configs.retain(|config| !config.name.starts_with("confluent."));
         result.configs.retain(|config| !config.name.starts_with("odradek.share."));
         result.configs.retain(|config| config.name != *"odradek.balance.enable");
         result.configs.sort_by(|a, b| a.name.cmp(&b.name));

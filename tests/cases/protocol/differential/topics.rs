@@ -31,7 +31,8 @@ pub(super) fn level_created(answer: &mut CreateTopicsResponse) {
             *message = told.replace("[nonsense]", "nonsense").as_str().into();
         }
         if let Some(configs) = &mut topic.configs {
-            // Apache Kafka has no balancer.
+            // Apache Kafka has no balancer, and validates no schemas.
+            configs.retain(|config| !config.name.starts_with("confluent."));
             configs.retain(|config| config.name != *"odradek.balance.enable");
             configs.sort_by(|a, b| a.name.cmp(&b.name));
             level_min_insync_replicas(

@@ -56,6 +56,19 @@ impl AuditedChange {
         Some(change)
     }
 
+    /// A change of the schema registry. `None` without a trail.
+    pub fn of_registry(
+        caller: (&Identity, IpAddr),
+        user_agent: &str,
+        api: &'static str,
+        subjects: &[(&str, String)],
+    ) -> Option<Self> {
+        TRAIL.get()?;
+        let mut change = Self::begin(caller, user_agent, "http", api);
+        subjects.iter().for_each(|(name, value)| change.add_subject(name, value));
+        Some(change)
+    }
+
     /// An empty value is left out.
     pub(super) fn add_subject(&mut self, name: &str, value: &dyn Display) {
         if self.subjects.len() >= SUBJECTS_MAX {

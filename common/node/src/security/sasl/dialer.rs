@@ -124,6 +124,12 @@ impl Dialer {
         self.tls.as_ref()
     }
 
+    /// The login as the value of HTTP's header `Authorization`. `None` without a login that HTTP can carry.
+    pub async fn http_authorization(&self, world: &World) -> anyhow::Result<Option<Secret>> {
+        let Some(source) = self.login_source() else { return Ok(None) };
+        Box::pin(source.http_authorization(world)).await
+    }
+
     pub fn expiry(&self) -> Vec<StoreExpiry> {
         self.tls().map(TlsConnector::expiry).unwrap_or_default()
     }

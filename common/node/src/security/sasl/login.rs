@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use odradek_common::ErrorCode;
 use odradek_common::config::{SaslLogin, SaslMechanism};
@@ -56,6 +58,21 @@ enum Credentials {
 }
 
 impl LoginSource {
+    /// The same credentials as the value of HTTP's header `Authorization`. `None` for Kerberos.
+    pub async fn http_authorization(&self, world: &World) -> anyhow::Result<Option<Secret>> {
+        let login = match &self.credentials {
+            Credentials::Password(login) => login.clone(),
+            Credentials::Tokens(tokens) => tokens.login(world).await?,
+            Credentials::Kerberos(_) => return Ok(None),
+        };
+        let basic = |user: &str, password: &Secret| STANDARD.encode(format!("{user}:{}", password.expose()));
+        Ok(Some(Secret::new(match &login {
+            ClientLogin::Plain { user, password } => format!("Basic {}", basic(user, password)),
+            ClientLogin::Scram(login) => format!("Basic {}", basic(login.user(), login.password())),
+            ClientLogin::Bearer { token, .. } => format!("Bearer {}", token.expose()),
+        })))
+    }
+
     pub async fn open(world: &World, name: &str, settings: &SaslLogin) -> anyhow::Result<Arc<Self>> {
         let credentials = match settings {
             SaslLogin::OAuthBearer(login) => {

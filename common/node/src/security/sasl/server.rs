@@ -8,7 +8,7 @@ use std::time::Duration;
 use odradek_common::config::{SaslLogin, SaslMechanism, SaslServerSettings, SecurityConfig};
 use odradek_common::security::{ScramCredential, ScramMechanism, Secret};
 use odradek_metadata::Image;
-use odradek_sasl::{SaslError, token};
+use odradek_sasl::{SaslError, are_equal, token};
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
@@ -131,6 +131,12 @@ impl SaslServer {
 
     pub(super) fn image(&self) -> Arc<Image> {
         (self.images)()
+    }
+
+    /// `given` is in base64, as a client's password.
+    pub(super) fn is_hmac_of_token(&self, id: &str, given: &str) -> bool {
+        let expected = self.token_key.as_ref().map(|key| token::password(key, id));
+        expected.is_some_and(|expected| are_equal(expected.expose().as_bytes(), given.as_bytes()))
     }
 
     /// Returns the credential of a token that exists. Only its first login runs PBKDF2.

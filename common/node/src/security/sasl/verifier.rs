@@ -155,7 +155,7 @@ impl Caller {
         Self { identity: Identity::of_user(user), credential_expires_at, credential: ProvedCredential::External }
     }
 
-    fn of_token(server: &SaslServer, id: &str) -> Result<Self, SaslError> {
+    pub fn of_token(server: &SaslServer, id: &str) -> Result<Self, SaslError> {
         let image = server.image();
         let token = image.delegation_token(id).ok_or_else(|| SaslError::hidden("the delegation token is unknown"))?;
         if token.expires_at <= server.world.timestamp() {

@@ -1,0 +1,134 @@
+//! Turns a request into records and a response.
+
+use bytes::Bytes;
+use odradek_common::security::{Operation, Resource};
+use odradek_common::time::Timestamp;
+use odradek_formats::SchemaLanguage;
+use odradek_records::RecordBatchBuilder;
+use serde::Serialize;
+
+use crate::records::{CANONICAL, OWN_HEADER, RegistryRecord, to_json};
+use crate::request::Route;
+use crate::subject::topic_of;
+use crate::{Permission, Problem, RegistryError, RegistryRequest, RegistryState};
+
+/// More than the lengths, deltas and header of a record in a batch.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+
+/// What a decision knows beside the state.
+#[derive(Clone, Copy)]
+pub struct DecisionContext<'a> {
+    /// The caller's permissions.
+    pub allows: &'a dyn Fn(Operation, Resource<'_>) -> bool,
+    pub topic: TopicCondition,
+    /// The names of the events after which the topic may lack ids.
+    pub losses: &'a [String],
+    pub random: u64,
+}
+
+/// Whether `_schemas` takes records.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum TopicCondition {
+    #[default]
+    Writable,
+    Mirrored,
+    /// Retention would delete them.
+    NotCompacted,
+}
+
+/// The response holds once all records are committed.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Decision {
+    /// Invariant: the state after each prefix keeps the meanings of all ids.
+    pub(crate) records: Vec<RegistryRecord>,
+    pub response: String,
+    /// A version is deleted for good, so a broker that lags would serve what no longer exists.
+    pub is_removal: bool,
+    /// The new id, if it follows a loss.
+    pub skipped_to: Option<i32>,
+}
+
+impl DecisionContext<'_> {
+    pub(crate) fn may_read(&self, subject: &str) -> bool {
+        (self.allows)(Operation::Describe, Resource::Topic(topic_of(subject)))
+    }
+
+    pub(crate) fn require(&self, permission: Permission) -> Result<(), RegistryError> {
+        if (self.allows)(permission.operation, permission.resource()) {
+            return Ok(());
+        }
+        Err(RegistryError::denied(permission))
+    }
+}
+
+impl Decision {
+    pub(crate) fn answer(response: &impl Serialize) -> Self {
+        Self::write(Vec::new(), response)
+    }
+
+    pub(crate) fn write(records: Vec<RegistryRecord>, response: &impl Serialize) -> Self {
+        Self { records, response: to_json(response), ..Self::default() }
+    }
+
+    pub fn has_records(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    /// The batches to append in this order, each with its number of records. Only a large deletion has several.
+    pub fn batches(&self, now: Timestamp, bytes_max: usize) -> Result<Vec<(Bytes, i32)>, RegistryError> {
+        let too_large = || {
+            let message = format!("The schema is too large for _schemas, whose max.message.bytes is {bytes_max}.");
+            Problem::TooLarge.because(message)
+        };
+        let mut builders: Vec<RecordBatchBuilder> = Vec::new();
+        for record in &self.records {
+            let bytes = record.key.len() + record.value.as_ref().map_or(0, Vec::len) + RECORD_OVERHEAD_BYTES;
+            let builder = builders.pop_if(|last| last.size() + bytes <= bytes_max);
+            let mut builder = builder.unwrap_or_default();
+            let hint = if record.is_canonical { CANONICAL } else { &[] };
+            builder.append_with_headers(now, Some(&record.key), record.value.as_deref(), &[(OWN_HEADER, Some(hint))]);
+            if builder.size() > bytes_max {
+                return Err(too_large());
+            }
+            builders.push(builder);
+        }
+        let build = |builder: RecordBatchBuilder| {
+            let count = builder.count();
+            builder.build().map(|batch| (batch, count)).map_err(|_| too_large())
+        };
+        builders.into_iter().map(build).collect()
+    }
+}
+
+impl RegistryState {
+    /// Checks the caller's permissions, and decides. The records may be appended only at the state's next offset.
+    pub fn decide(&self, request: &RegistryRequest, context: DecisionContext<'_>) -> Result<Decision, RegistryError> {
+        request.permission().map_or(Ok(()), |permission| context.require(permission))?;
+        let query = &request.query;
+        let decision = match &request.route {
+            Route::Root => Decision::answer(&serde_json::Map::new()),
+            Route::Types => Decision::answer(&SchemaLanguage::ALL.map(SchemaLanguage::name)),
+            Route::Subjects => self.list_subjects(query, context),
+            Route::Schemas => self.list_schemas(query, context),
+            Route::Schema(choice, part) => self.read_schema(*choice, *part, query, context)?,
+            Route::Versions(subject) => self.list_versions(subject, query)?,
+            Route::Version(subject, choice, part) => self.read_version(subject, *choice, *part, query, context)?,
+            Route::Lookup(subject) => self.look_up(subject, request, context)?,
+            Route::Check(subject, choice) => self.check(subject, *choice, request, context)?,
+            Route::Register(subject) => self.register(subject, request, context)?,
+            Route::DeleteSubject(subject) => self.delete_subject(subject, query.permanent)?,
+            Route::DeleteVersion(subject, choice) => self.delete_version(subject, *choice, query.permanent)?,
+            Route::Setting(setting, method, subject) => self.setting(*setting, *method, subject, request, context)?,
+        };
+        match context.topic {
+            TopicCondition::Mirrored if decision.has_records() => Err(Problem::NotPermitted.because(
+                "The registry is in read-only mode, because _schemas is a mirror. Make the change at the mirror's source, \
+                 or promote the topic.",
+            )),
+            TopicCondition::NotCompacted if decision.has_records() => Err(Problem::StoreFailed.because(
+                "Retention would delete the schemas. Run `odradek config set topic/_schemas cleanup.policy=compact`.",
+            )),
+            _ => Ok(decision),
+        }
+    }
+}

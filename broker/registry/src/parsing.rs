@@ -1,0 +1,168 @@
+//! Parses stored schemas with their references, and finds the one that equals a given schema.
+//!
+//! A registration stores the canonical text, so an equal schema finds it by a hash. The texts of imports and of other registries are
+//! parsed once after the replay, in steps, and get the hash of their canonical form too.
+
+use std::collections::BTreeMap;
+
+use odradek_formats::{ParsedSchema, REFERENCES_MAX, SchemaLanguage, SchemaSource, TEXT_BYTES_MAX};
+use uuid::Uuid;
+
+use crate::records::{SchemaReference, guid_of};
+use crate::state::{StoredSchema, short_guid};
+use crate::subject::{self, SchemaKey};
+use crate::{Problem, RegistryError, RegistryState};
+
+/// The text that one decision may parse. It bounds the time of a transitive check.
+const PARSED_BYTES_MAX: usize = 64 * TEXT_BYTES_MAX;
+/// One step of the indexing takes some milliseconds.
+const INDEX_STEP_BYTES: usize = 128 << 10;
+
+/// Parses for one decision.
+pub(crate) struct SchemaParser<'a> {
+    state: &'a RegistryState,
+    parsed_bytes: usize,
+}
+
+/// A parsed schema of a request, in the forms by which equal ones are found.
+pub(crate) struct WantedSchema {
+    pub parsed: ParsedSchema,
+    pub references: Vec<SchemaReference>,
+    pub normalizes: bool,
+    /// The text to store.
+    pub canonical: String,
+    /// The other texts that a stored equal schema may have.
+    other_texts: Vec<String>,
+}
+
+impl<'a> SchemaParser<'a> {
+    pub fn new(state: &'a RegistryState) -> Self {
+        Self { state, parsed_bytes: 0 }
+    }
+
+    pub fn charge(&mut self, bytes: usize) {
+        self.parsed_bytes += bytes;
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.parsed_bytes > PARSED_BYTES_MAX
+    }
+
+    pub fn stored(&mut self, schema: &StoredSchema) -> Result<ParsedSchema, RegistryError> {
+        let subject = schema.uses.first().map_or("", |(subject, _)| subject);
+        self.parse(subject, schema.language, &schema.text, schema.references())
+    }
+
+    /// `subject` gives the references their context. They may be soft-deleted.
+    pub fn parse(
+        &mut self,
+        subject: &str,
+        language: SchemaLanguage,
+        text: &str,
+        references: &[SchemaReference],
+    ) -> Result<ParsedSchema, RegistryError> {
+        let too_large = |reason: String| Problem::TooLarge.because(format!("Invalid schema: {reason}"));
+        let mut texts = BTreeMap::<&str, &str>::new();
+        // By levels, so that of two references with one name the nearer one counts.
+        let mut level = Vec::from_iter(references.iter().map(|it| (subject::referenced(subject, &it.subject), it)));
+        while !level.is_empty() {
+            for (subject, reference) in std::mem::take(&mut level) {
+                if texts.contains_key(reference.name.as_str()) {
+                    continue;
+                }
+                if texts.len() >= REFERENCES_MAX {
+                    return Err(too_large(format!("it has more than {REFERENCES_MAX} references, with indirect ones")));
+                }
+                let version = self.state.version(&subject, reference.version);
+                let schema = self.state.schema_of(&subject, version.ok_or_else(|| missing_reference(reference))?);
+                texts.insert(&reference.name, &schema.text);
+                level.extend(schema.references().iter().map(|it| (subject::referenced(&subject, &it.subject), it)));
+            }
+        }
+        self.parsed_bytes += text.len() + texts.values().map(|text| text.len()).sum::<usize>();
+        if self.is_exhausted() {
+            let mebibytes = PARSED_BYTES_MAX >> 20;
+            return Err(too_large(format!(
+                "its check would parse more than {mebibytes} MiB; delete old versions, or use a level that is not transitive"
+            )));
+        }
+        let references = texts.into_iter().map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
+        Ok(ParsedSchema::parse(&SchemaSource { language, text: text.to_owned(), references })?)
+    }
+
+    /// A stored schema that cannot be parsed equals only its own text.
+    pub fn is_equal(&mut self, wanted: &WantedSchema, schema: &StoredSchema) -> bool {
+        if schema.language != wanted.parsed.language() || !has_same_references(&wanted.references, schema.references())
+        {
+            return false;
+        }
+        let key = |parsed: &ParsedSchema| parsed.equality_key(wanted.normalizes);
+        wanted.texts().any(|text| *text == *schema.text)
+            || self.stored(schema).is_ok_and(|parsed| key(&parsed) == key(&wanted.parsed))
+    }
+
+    /// The equal schemas that the index knows, the lowest id first.
+    pub fn find_indexed(&mut self, wanted: &WantedSchema) -> BTreeMap<i32, &'a StoredSchema> {
+        let state = self.state;
+        let guids = wanted.texts().map(|text| content_guid(text, &wanted.references));
+        let mut found = BTreeMap::from_iter(guids.flat_map(|guid| state.candidates(guid)));
+        found.retain(|_, schema| self.is_equal(wanted, schema));
+        found
+    }
+}
+
+impl WantedSchema {
+    pub fn new(parsed: ParsedSchema, text: &str, references: Vec<SchemaReference>, normalizes: bool) -> Self {
+        let canonical = parsed.stored_text(normalizes);
+        let others = parsed.other_stored_text(normalizes).into_iter().chain([text.to_owned()]);
+        let other_texts = others.filter(|other| *other != canonical).collect();
+        Self { parsed, references, normalizes, canonical, other_texts }
+    }
+
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        [&self.canonical].into_iter().chain(&self.other_texts).map(String::as_str)
+    }
+}
+
+impl RegistryState {
+    /// Until this is false, a registration may miss the equal schema of another subject.
+    pub fn has_unindexed(&self) -> bool {
+        !self.unindexed.is_empty()
+    }
+
+    /// Parses the next few schemas that are not indexed yet.
+    pub fn index_some(&mut self) {
+        let mut bytes = 0;
+        while bytes < INDEX_STEP_BYTES
+            && let Some(id) = self.unindexed.remove_min()
+            && let Some(schema) = self.schemas.get(&SchemaKey::new(id)).cloned()
+        {
+            let mut parser = SchemaParser::new(self);
+            let canonical = parser.stored(&schema).map(|parsed| parsed.stored_text(false));
+            bytes += parser.parsed_bytes.max(1);
+            let text = canonical.as_deref().unwrap_or(&schema.text);
+            self.by_guid.insert((short_guid(content_guid(text, schema.references())), id));
+        }
+    }
+}
+
+/// As the GUID, whatever the order of the references.
+pub(crate) fn content_guid(text: &str, references: &[SchemaReference]) -> Uuid {
+    guid_of(text, sorted(references))
+}
+
+pub(crate) fn has_same_references(one: &[SchemaReference], other: &[SchemaReference]) -> bool {
+    one == other || sorted(one) == sorted(other)
+}
+
+fn sorted(references: &[SchemaReference]) -> Vec<&SchemaReference> {
+    let mut sorted = Vec::from_iter(references);
+    sorted.sort_unstable();
+    sorted
+}
+
+pub(crate) fn missing_reference(SchemaReference { name, subject, version }: &SchemaReference) -> RegistryError {
+    RegistryError::invalid_schema(format_args!(
+        "its reference {name:.200} names version {version} of subject {subject:.200}, which does not exist; register that first"
+    ))
+}

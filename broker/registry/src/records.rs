@@ -1,0 +1,192 @@
+//! The records of `_schemas`. Keys and values are JSON, in the form that Confluent's registry and Karapace read and write.
+//!
+//! ```text
+//! {"keytype":"SCHEMA","subject":"s","version":1,"magic":1}   one version; a tombstone deletes it for good
+//! {"keytype":"DELETE_SUBJECT","subject":"s","magic":0}       soft-deletes the versions up to the value's
+//! {"keytype":"CLEAR_SUBJECT","subject":"s","magic":0}        drops the soft-deleted versions; only others write it
+//! {"keytype":"CONFIG","subject":null,"magic":0}              also MODE; null is the whole registry
+//! {"keytype":"NOOP","subject":"odradek:ids","magic":0}       an `IdMark`; other registries skip this kind
+//! {"keytype":"NOOP","subject":"odradek:id:7","magic":0}      the hash of a schema that was deleted for good
+//! ```
+//!
+//! Compaction compares the bytes of keys, and older writers order these fields differently.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use md5::{Digest, Md5};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+/// Marks the records of this registry. Its value is [`CANONICAL`] or empty.
+pub(crate) const OWN_HEADER: &[u8] = b"odradek.registry";
+/// The schema's text is in the canonical form, so that an equal schema finds it without parsing.
+pub(crate) const CANONICAL: &[u8] = b"canonical";
+
+const ID_MARK: &str = "odradek:ids";
+const RETIRED_ID: &str = "odradek:id:";
+
+/// What a record is about. The empty subject stands for the whole registry.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum RecordKey {
+    Schema(Arc<str>, i32),
+    Config(Arc<str>),
+    Mode(Arc<str>),
+    DeleteSubject(Arc<str>),
+    ClearSubject(Arc<str>),
+    IdMark,
+    RetiredId(i32),
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RecordError {
+    #[error("its key is not that of a registry: {0}")]
+    Key(serde_json::Error),
+    #[error("its key lacks the subject or the version")]
+    Incomplete,
+    #[error("its value cannot be read: {0}")]
+    Value(#[from] serde_json::Error),
+    #[error("it has the unknown {0} {1:.40}")]
+    Unknown(&'static str, String),
+    #[error("it gives the id {0} to a second schema")]
+    SecondMeaning(i32),
+}
+
+#[derive(Deserialize)]
+struct KeyFields<'a> {
+    #[serde(borrow)]
+    keytype: Cow<'a, str>,
+    subject: Option<String>,
+    version: Option<i32>,
+}
+
+impl RecordKey {
+    /// `None` for a kind that means nothing here.
+    pub fn parse(bytes: &[u8]) -> Result<Option<Self>, RecordError> {
+        let fields: KeyFields<'_> = serde_json::from_slice(bytes).map_err(RecordError::Key)?;
+        let subject = Arc::<str>::from(crate::subject::unqualified(fields.subject.as_deref().unwrap_or_default()));
+        Ok(match (&*fields.keytype, fields.version) {
+            ("SCHEMA", Some(version)) if !subject.is_empty() => Some(Self::Schema(subject, version)),
+            ("SCHEMA", _) => return Err(RecordError::Incomplete),
+            ("CONFIG", _) => Some(Self::Config(subject)),
+            ("MODE", _) => Some(Self::Mode(subject)),
+            ("DELETE_SUBJECT", _) => Some(Self::DeleteSubject(subject)),
+            ("CLEAR_SUBJECT", _) => Some(Self::ClearSubject(subject)),
+            ("NOOP", _) if &*subject == ID_MARK => Some(Self::IdMark),
+            ("NOOP", _) => subject.strip_prefix(RETIRED_ID).and_then(|id| id.parse().ok()).map(Self::RetiredId),
+            _ => None,
+        })
+    }
+
+    /// The spelling that this registry writes.
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let quoted = |subject: &str| if subject.is_empty() { Value::Null } else { subject.into() };
+        let plain =
+            |kind: &str, subject: &str| format!(r#"{{"keytype":"{kind}","subject":{},"magic":0}}"#, quoted(subject));
+        let text = match self {
+            Self::Schema(subject, version) => {
+                format!(r#"{{"keytype":"SCHEMA","subject":{},"version":{version},"magic":1}}"#, quoted(subject))
+            }
+            Self::Config(subject) => plain("CONFIG", subject),
+            Self::Mode(subject) => plain("MODE", subject),
+            Self::DeleteSubject(subject) => plain("DELETE_SUBJECT", subject),
+            Self::ClearSubject(subject) => plain("CLEAR_SUBJECT", subject),
+            Self::IdMark => plain("NOOP", ID_MARK),
+            Self::RetiredId(id) => plain("NOOP", &format!("{RETIRED_ID}{id}")),
+        };
+        text.into_bytes()
+    }
+
+    pub fn with(&self, value: &impl Serialize) -> RegistryRecord {
+        RegistryRecord { key: self.to_bytes(), value: Some(to_json(value).into_bytes()), is_canonical: false }
+    }
+}
+
+/// A record to append.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct RegistryRecord {
+    pub key: Vec<u8>,
+    pub value: Option<Vec<u8>>,
+    pub is_canonical: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub(crate) struct SchemaReference {
+    pub name: String,
+    pub subject: String,
+    pub version: i32,
+}
+
+/// The value of a version's record, and the body of most responses.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct SchemaValue<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub subject: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub version: Option<i32>,
+    pub id: i32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub guid: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_type: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub references: Option<Cow<'a, [SchemaReference]>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<Cow<'a, Value>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule_set: Option<Cow<'a, Value>>,
+    pub schema: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub deleted: Option<bool>,
+}
+
+/// What the next id must exceed, and the losses that have been skipped already.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct IdMark {
+    pub highest_id: i32,
+    pub losses: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RetiredValue {
+    pub guid: String,
+}
+
+#[derive(Deserialize)]
+pub(crate) struct DeleteSubjectValue {
+    pub version: i32,
+}
+
+pub(crate) fn delete_subject(subject: &Arc<str>, version: i32) -> RegistryRecord {
+    RecordKey::DeleteSubject(subject.clone()).with(&json!({ "subject": &**subject, "version": version }))
+}
+
+pub(crate) fn guid_of<'a>(text: &str, references: impl IntoIterator<Item = &'a SchemaReference>) -> Uuid {
+    let mut sum = Md5::new();
+    sum.update(text.as_bytes());
+    for reference in references {
+        sum.update(reference.name.as_bytes());
+        sum.update(reference.subject.as_bytes());
+        sum.update(reference.version.to_be_bytes());
+    }
+    Uuid::from_bytes(sum.finalize().into())
+}
+
+pub(crate) fn to_json(value: &impl Serialize) -> String {
+    // Only a map whose keys are no strings fails, and there is none.
+    serde_json::to_string(value).unwrap_or_default()
+}
+
+/// Whether a field says nothing. Clients send `null`, `{}` or `{"domainRules": []}` for that.
+pub(crate) fn is_blank(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::String(text) => text.is_empty(),
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.values().all(is_blank),
+        Value::Bool(_) | Value::Number(_) => false,
+    }
+}

@@ -1,0 +1,304 @@
+//! Builds the state from the committed batches of `_schemas`.
+//!
+//! Other registries may have written them. A record that cannot be read is noted and stops nothing, and no schema is parsed: one that
+//! is invalid today keeps its id.
+
+use std::sync::Arc;
+
+use odradek_common::{LeaderEpoch, Offset};
+use odradek_formats::{CompatibilityLevel, SchemaLanguage};
+use odradek_records::{BatchSlice, DECOMPRESSED_BYTES_MAX, payload, raw_records, slices};
+use serde_json::{Map, Value};
+use uuid::Uuid;
+
+use crate::parsing::{content_guid, has_same_references};
+use crate::records::{
+    CANONICAL, DeleteSubjectValue, IdMark, OWN_HEADER, RecordError, RecordKey, RetiredValue, SchemaValue, is_blank,
+};
+use crate::settings::{LEVEL, Mode};
+use crate::state::{SchemaExtras, StoredSchema, SubjectVersion, short_guid};
+use crate::subject::{self, SchemaKey};
+use crate::{RegistryState, UnreadableRecord};
+
+/// How far a state has replayed the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LogProgress {
+    pub next: Offset,
+    /// That of the record before `next`, if it is known.
+    pub last_epoch: LeaderEpoch,
+}
+
+impl Default for LogProgress {
+    fn default() -> Self {
+        Self { next: Offset::ZERO, last_epoch: LeaderEpoch::NONE }
+    }
+}
+
+/// What one replay has met.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct ReplayReport {
+    /// Compaction has removed records before they were read. A state that had earlier records may have missed a tombstone.
+    pub has_gap: bool,
+    /// The records that this registry has not written.
+    pub foreign_records: u64,
+}
+
+impl RegistryState {
+    /// Replays whole batches, which are all that the log has from the state's next offset up to `end`.
+    pub fn replay(&mut self, batches: &[u8], end: Offset) -> ReplayReport {
+        let mut report = ReplayReport::default();
+        let start = self.progress.next;
+        let mut present = 0_i64;
+        for batch in slices(batches) {
+            let Ok(batch) = batch else {
+                self.note_damage(self.progress.next);
+                break;
+            };
+            let header = batch.header;
+            if header.next_offset() <= self.progress.next {
+                continue;
+            }
+            present += i64::from(header.record_count.max(0));
+            if !header.attributes.is_control() && self.replay_batch(batch, &mut report).is_none() {
+                self.note_damage(header.base_offset);
+            }
+            self.progress = LogProgress { next: header.next_offset(), last_epoch: header.leader_epoch };
+        }
+        if end > self.progress.next {
+            self.progress = LogProgress { next: end, last_epoch: LeaderEpoch::NONE };
+        }
+        let removed = self.progress.next.0.saturating_sub(start.0).saturating_sub(present).max(0);
+        self.removed_offsets = self.removed_offsets.saturating_add(removed);
+        ReplayReport { has_gap: removed > 0, ..report }
+    }
+
+    /// `None`: the batch is damaged.
+    fn replay_batch(&mut self, batch: BatchSlice<'_>, report: &mut ReplayReport) -> Option<()> {
+        batch.header.check_crc(batch.bytes).ok()?;
+        let payload = payload(&batch.header, batch.bytes, DECOMPRESSED_BYTES_MAX).ok()?;
+        for record in raw_records(&batch.header, &payload) {
+            let record = record.ok()?;
+            let (value, mut headers) = record.value_and_headers();
+            let own = headers.find(|(name, _)| *name == OWN_HEADER);
+            report.foreign_records += u64::from(own.is_none());
+            let is_canonical = own.is_some_and(|(_, value)| value == Some(CANONICAL));
+            let key = record.key.unwrap_or_default();
+            // Karapace takes an empty value for a tombstone.
+            let value = value.filter(|value| !value.is_empty());
+            if !self.unreadable.is_empty() {
+                self.unreadable.remove(key);
+            }
+            if let (Err(error), Some(value)) = (self.replay_record(key, value, is_canonical), value) {
+                self.highest_id = self.highest_id.max(salvaged_id(value).unwrap_or(0));
+                let unreadable = UnreadableRecord { offset: record.offset, reason: error.to_string() };
+                self.unreadable.insert(key.into(), unreadable);
+            }
+        }
+        Some(())
+    }
+
+    fn note_damage(&mut self, offset: Offset) {
+        self.damaged_at = Some(offset);
+        let key = format!("batch at {offset}");
+        self.unreadable.insert(key.as_bytes().into(), UnreadableRecord { offset, reason: "it is damaged".to_owned() });
+    }
+
+    fn replay_record(&mut self, spelling: &[u8], value: Option<&[u8]>, is_canonical: bool) -> Result<(), RecordError> {
+        let Some(key) = RecordKey::parse(spelling)? else { return Ok(()) };
+        if key.to_bytes() != spelling {
+            self.note_spelling(&key, spelling, value.is_some());
+        }
+        match (key, value) {
+            (RecordKey::Schema(subject, version), Some(value)) => {
+                self.replay_version(subject, version, serde_json::from_slice(value)?, is_canonical)?;
+            }
+            (RecordKey::Schema(subject, version), None) => self.remove_version(&subject, version),
+            (RecordKey::Config(subject), Some(value)) => {
+                self.configs.insert(subject, Arc::new(read_config(value)?));
+            }
+            (RecordKey::Config(subject), None) => drop(self.configs.remove(&subject)),
+            (RecordKey::Mode(subject), Some(value)) => {
+                let value: Value = serde_json::from_slice(value)?;
+                let name = value.get("mode").and_then(Value::as_str).unwrap_or_default();
+                let mode = Mode::from_name(name).ok_or_else(|| RecordError::Unknown("mode", name.to_owned()))?;
+                self.modes.insert(subject, mode);
+            }
+            (RecordKey::Mode(subject), None) => _ = self.modes.remove(&subject),
+            (RecordKey::DeleteSubject(subject), Some(value)) => {
+                let DeleteSubjectValue { version: last } = serde_json::from_slice(value)?;
+                let versions = self.subjects.get_mut(&subject).map(Arc::make_mut).into_iter().flatten();
+                versions.filter(|version| version.version <= last).for_each(|version| version.is_deleted = true);
+            }
+            (RecordKey::ClearSubject(subject), Some(_)) => self.clear(&subject),
+            (RecordKey::IdMark, Some(value)) => {
+                let mark: IdMark = serde_json::from_slice(value)?;
+                self.highest_id = self.highest_id.max(mark.highest_id);
+                self.mark = Some(Arc::new(mark));
+            }
+            (RecordKey::RetiredId(id), Some(value)) => {
+                self.highest_id = self.highest_id.max(id);
+                let RetiredValue { guid } = serde_json::from_slice(value)?;
+                self.retired.insert(id, guid.parse().unwrap_or_default());
+            }
+            (_, None) => {}
+        }
+        Ok(())
+    }
+
+    fn note_spelling(&mut self, key: &RecordKey, spelling: &[u8], has_value: bool) {
+        let mut known = self.spellings.remove(key).unwrap_or_default();
+        known.retain(|other| **other != *spelling);
+        if has_value {
+            known.reserve_exact(1);
+            known.push(spelling.into());
+        }
+        if !known.is_empty() {
+            self.spellings.insert(key.clone(), known);
+        }
+    }
+
+    fn replay_version(
+        &mut self,
+        subject: Arc<str>,
+        number: i32,
+        value: SchemaValue<'_>,
+        is_canonical: bool,
+    ) -> Result<(), RecordError> {
+        let key = SchemaKey::in_context_of(&subject, value.id);
+        let version = SubjectVersion { version: number, id: value.id, is_deleted: value.deleted == Some(true) };
+        let schema = StoredSchema { is_canonical, ..read_schema(value)? };
+        if !key.has_context() {
+            self.highest_id = self.highest_id.max(key.id);
+        }
+        let held = self.schemas.get(&key);
+        let is_same = held.is_some_and(|held| looks_same(held, &schema));
+        // Compaction keeps only the later record of one version, so that one counts.
+        let is_own_use = |(name, version): &(Arc<str>, i32)| *name == subject && *version == number;
+        if !is_same && held.is_some_and(|held| !held.uses.iter().all(is_own_use)) {
+            return Err(RecordError::SecondMeaning(key.id));
+        }
+        let is_known = is_same && self.version(&subject, number).is_some_and(|former| former.id == key.id);
+        if !is_known {
+            self.remove_version(&subject, number);
+        }
+        // All versions share one copy of the name.
+        let subject = self.subjects.get_key_value(&subject).map(|(name, _)| name.clone()).unwrap_or(subject);
+        if !is_same {
+            self.insert_schema(&subject, key, schema);
+        }
+        if !is_known && let Some(held) = self.schemas.get_mut(&key) {
+            push_sparingly(&mut Arc::make_mut(held).uses, usize::MAX, (subject.clone(), number));
+        }
+        let versions = Arc::make_mut(self.subjects.entry(subject).or_default());
+        match versions.binary_search_by_key(&number, |version| version.version) {
+            Ok(place) => versions.get_mut(place).into_iter().for_each(|former| *former = version),
+            Err(place) => push_sparingly(versions, place, version),
+        }
+        Ok(())
+    }
+
+    fn insert_schema(&mut self, subject: &str, key: SchemaKey, schema: StoredSchema) {
+        for reference in schema.references() {
+            self.referrers.insert((subject::referenced(subject, &reference.subject).into(), reference.version, key));
+        }
+        if !key.has_context() {
+            self.by_guid.insert((short_guid(schema.guid), key.id));
+            if !schema.is_canonical {
+                self.unindexed.insert(key.id);
+            } else if !schema.references().is_sorted() {
+                self.by_guid.insert((short_guid(content_guid(&schema.text, schema.references())), key.id));
+            }
+        }
+        self.schemas.insert(key, Arc::new(schema));
+    }
+
+    fn remove_version(&mut self, subject: &Arc<str>, number: i32) {
+        let Some(version) = self.version(subject, number) else { return };
+        if self.versions(subject).len() == 1 {
+            self.subjects.remove(subject);
+        } else if let Some(versions) = self.subjects.get_mut(subject) {
+            Arc::make_mut(versions).retain(|version| version.version != number);
+        }
+        let key = SchemaKey::in_context_of(subject, version.id);
+        let Some(schema) = self.schemas.get_mut(&key).map(Arc::make_mut) else { return };
+        schema.uses.retain(|(name, version)| *version != number || name != subject);
+        if !schema.uses.is_empty() {
+            return;
+        }
+        let Some(schema) = self.schemas.remove(&key) else { return };
+        for reference in schema.references() {
+            let referenced = Arc::<str>::from(subject::referenced(subject, &reference.subject));
+            self.referrers.remove(&(referenced, reference.version, key));
+        }
+        if !key.has_context() {
+            self.by_guid.remove(&(short_guid(schema.guid), key.id));
+            self.unindexed.remove(&key.id);
+            self.retired.insert(key.id, content_guid(&schema.text, schema.references()));
+        }
+    }
+
+    fn clear(&mut self, scope: &str) {
+        let subjects = self.subjects.iter().filter(|(name, _)| scope.is_empty() || ***name == *scope);
+        let deleted = subjects.flat_map(|(name, versions)| {
+            versions.iter().filter(|version| version.is_deleted).map(move |version| (name.clone(), version.version))
+        });
+        for (subject, version) in Vec::from_iter(deleted) {
+            self.remove_version(&subject, version);
+        }
+    }
+}
+
+/// Inserts at `place` or at the end. Most of these lists keep one item, for which a vector would reserve four.
+fn push_sparingly<T>(list: &mut Vec<T>, place: usize, item: T) {
+    if list.len() < 4 {
+        list.reserve_exact(1);
+    }
+    list.insert(place.min(list.len()), item);
+}
+
+fn read_schema(value: SchemaValue<'_>) -> Result<StoredSchema, RecordError> {
+    let name = value.schema_type.as_deref().unwrap_or("AVRO");
+    let language = SchemaLanguage::from_name(name).ok_or_else(|| RecordError::Unknown("type", name.to_owned()))?;
+    let extras = SchemaExtras {
+        references: value.references.unwrap_or_default().into_owned(),
+        metadata: value.metadata.map(|it| it.into_owned()).filter(|it| !is_blank(it)),
+        rule_set: value.rule_set.map(|it| it.into_owned()).filter(|it| !is_blank(it)),
+    };
+    let guid = value.guid.and_then(|guid| guid.parse::<Uuid>().ok());
+    Ok(StoredSchema::new(language, &value.schema, extras, guid))
+}
+
+fn read_config(value: &[u8]) -> Result<Map<String, Value>, RecordError> {
+    let mut config: Map<String, Value> = serde_json::from_slice(value)?;
+    config.retain(|name, value| !value.is_null() && !["subject", "offset", "ts"].contains(&name.as_str()));
+    match config.get(LEVEL) {
+        Some(level) if level.as_str().and_then(CompatibilityLevel::from_name).is_none() => {
+            Err(RecordError::Unknown("level", level.to_string()))
+        }
+        _ => Ok(config),
+    }
+}
+
+/// Other registries store one id with texts that differ in their layout, or in the order of their parts.
+fn looks_same(one: &StoredSchema, other: &StoredSchema) -> bool {
+    let letters = |text: &str| {
+        let mut letters = Vec::from_iter(text.bytes().filter(|byte| !byte.is_ascii_whitespace()));
+        letters.sort_unstable();
+        letters
+    };
+    let json = |text: &str| serde_json::from_str::<Value>(text).ok();
+    one.language == other.language
+        && has_same_references(one.references(), other.references())
+        && (one.text == other.text
+            || match one.language {
+                SchemaLanguage::Protobuf => letters(&one.text) == letters(&other.text),
+                _ => json(&one.text).is_some_and(|value| Some(value) == json(&other.text)),
+            })
+}
+
+/// The id in a value that cannot be read as a whole. Records may name it.
+fn salvaged_id(value: &[u8]) -> Option<i32> {
+    let text = String::from_utf8_lossy(value);
+    let rest = text.split_once("\"id\"")?.1.trim_start_matches([':', ' ', '"']);
+    rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok()
+}

@@ -1,0 +1,322 @@
+//! The routes of the HTTP API, with the permission and the cost of each.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odradek_common::security::{Operation, Resource};
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use uuid::Uuid;
+
+use crate::subject::{self, topic_of};
+use crate::{Problem, RegistryError};
+
+/// The largest schema fits with every letter escaped.
+pub const BODY_BYTES_MAX: usize = 8 * odradek_formats::TEXT_BYTES_MAX;
+
+#[derive(Clone, Debug)]
+pub struct RegistryRequest {
+    pub(crate) route: Route,
+    pub(crate) query: Query,
+    pub body: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Route {
+    Root,
+    Types,
+    Subjects,
+    Schemas,
+    Schema(SchemaChoice, SchemaPart),
+    Versions(Arc<str>),
+    Version(Arc<str>, VersionChoice, VersionPart),
+    Lookup(Arc<str>),
+    Check(Arc<str>, Option<VersionChoice>),
+    Register(Arc<str>),
+    DeleteSubject(Arc<str>),
+    DeleteVersion(Arc<str>, VersionChoice),
+    /// The empty subject is the whole registry.
+    Setting(Setting, Method, Arc<str>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Method {
+    Get,
+    Post,
+    Put,
+    Delete,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Setting {
+    Config,
+    Mode,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SchemaChoice {
+    Id(i32),
+    Guid(Uuid),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SchemaPart {
+    Whole,
+    Text,
+    Subjects,
+    Versions,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VersionChoice {
+    Latest,
+    Number(i32),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VersionPart {
+    Whole,
+    Text,
+    Referrers,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Query {
+    pub deleted: bool,
+    pub deleted_only: bool,
+    pub permanent: bool,
+    pub normalize: bool,
+    pub verbose: bool,
+    pub default_to_global: bool,
+    pub force: bool,
+    pub latest_only: bool,
+    pub is_serialized: bool,
+    pub subject_prefix: String,
+    /// Names the context of an id.
+    pub subject: String,
+    pub offset: usize,
+    pub limit: Option<usize>,
+}
+
+/// An operation on a topic, or else on the cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Permission {
+    pub operation: Operation,
+    pub topic: Option<String>,
+}
+
+impl Permission {
+    pub(crate) fn on_subject(operation: Operation, subject: &str) -> Self {
+        Self { operation, topic: (!subject.is_empty()).then(|| topic_of(subject).to_owned()) }
+    }
+
+    pub fn resource(&self) -> Resource<'_> {
+        self.topic.as_deref().map_or(Resource::Cluster, Resource::Topic)
+    }
+}
+
+impl RegistryRequest {
+    /// `target` is the path with its query, as the request's first line has it.
+    pub fn parse(method: &str, target: &str, body: Bytes) -> Result<Self, RegistryError> {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let segments = Vec::from_iter(path.trim_matches('/').split('/'));
+        let known = match method {
+            "GET" | "HEAD" => Some(Method::Get),
+            "POST" => Some(Method::Post),
+            "PUT" => Some(Method::Put),
+            "DELETE" => Some(Method::Delete),
+            _ => None,
+        };
+        if let Some(route) = known.map(|method| route(method, &segments)).transpose()?.flatten() {
+            return Ok(Self { route, query: Query::parse(query)?, body });
+        }
+        let mut others = [Method::Get, Method::Post].into_iter().map(|method| route(method, &segments));
+        Err(if others.all(|route| route == Ok(None)) {
+            Problem::UnknownRoute.because(format!("HTTP 404 Not Found: this registry has no route {path:.200}"))
+        } else {
+            Problem::WrongMethod.because(format!("HTTP 405 Method Not Allowed: {method:.20} {path:.200}"))
+        })
+    }
+
+    /// `None`: every caller may ask. Lists, ids and references are checked against the subjects that they lead to.
+    pub fn permission(&self) -> Option<Permission> {
+        let (operation, subject) = match &self.route {
+            Route::Root | Route::Types | Route::Subjects | Route::Schemas | Route::Schema(..) => return None,
+            Route::Setting(_, Method::Get, subject) if subject.is_empty() => return None,
+            Route::Versions(subject)
+            | Route::Version(subject, ..)
+            | Route::Lookup(subject)
+            | Route::Check(subject, _)
+            | Route::Setting(_, Method::Get, subject) => (Operation::Describe, subject),
+            Route::Register(subject) => (Operation::Write, subject),
+            Route::DeleteSubject(subject) | Route::DeleteVersion(subject, _) => (Operation::Delete, subject),
+            Route::Setting(_, _, subject) => (Operation::AlterConfigs, subject),
+        };
+        Some(Permission::on_subject(operation, subject))
+    }
+
+    /// The name in the audit trail.
+    pub fn name(&self) -> &'static str {
+        match &self.route {
+            Route::Register(_) => "RegisterSchema",
+            Route::DeleteSubject(_) => "DeleteSubject",
+            Route::DeleteVersion(..) => "DeleteSchemaVersion",
+            Route::Setting(Setting::Config, Method::Put | Method::Delete, _) => "AlterSchemaConfig",
+            Route::Setting(Setting::Mode, Method::Put | Method::Delete, _) => "AlterSchemaMode",
+            _ => "ReadSchemas",
+        }
+    }
+
+    /// What a change concerns, for the audit trail. `None` for a read.
+    pub fn changed(&self) -> Option<Vec<(&'static str, String)>> {
+        let (subject, detail) = match &self.route {
+            Route::Register(subject) | Route::DeleteSubject(subject) | Route::Setting(_, Method::Delete, subject) => {
+                (subject, None)
+            }
+            Route::DeleteVersion(subject, VersionChoice::Latest) => (subject, Some(("version", "latest".to_owned()))),
+            Route::DeleteVersion(subject, VersionChoice::Number(it)) => (subject, Some(("version", it.to_string()))),
+            Route::Setting(_, Method::Put, subject) => {
+                let start = self.body.get(..200).unwrap_or(&self.body);
+                (subject, Some(("value", String::from_utf8_lossy(start).into_owned())))
+            }
+            _ => return None,
+        };
+        let permanent = self.query.permanent.then(|| ("permanent", "true".to_owned()));
+        Some([Some(("subject", subject.to_string())), detail, permanent].into_iter().flatten().collect())
+    }
+
+    /// Whether a success holds whatever the registry does later, except for a permanent deletion. Only such a response may come from
+    /// a state that lags.
+    pub fn is_timeless(&self) -> bool {
+        matches!(self.route, Route::Root | Route::Types | Route::Schema(_, SchemaPart::Whole | SchemaPart::Text))
+    }
+
+    /// Whether the decision may parse or walk through a long list, and so needs a thread that may block.
+    pub fn is_costly(&self) -> bool {
+        match self.route {
+            Route::Root | Route::Types | Route::Setting(_, Method::Get, _) => false,
+            Route::Schema(_, SchemaPart::Whole | SchemaPart::Text)
+            | Route::Version(_, _, VersionPart::Whole | VersionPart::Text) => self.query.is_serialized,
+            _ => true,
+        }
+    }
+
+    pub fn is_registration(&self) -> bool {
+        matches!(self.route, Route::Register(_))
+    }
+
+    /// Whether a second attempt has the effect and the response of the first.
+    pub fn is_repeatable(&self) -> bool {
+        matches!(self.route, Route::Register(_) | Route::Setting(_, Method::Put, _))
+    }
+
+    pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, RegistryError> {
+        let body = self.body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.body);
+        serde_json::from_slice(body).map_err(|error| {
+            let error = error.to_string();
+            Problem::BadRequest.because(format!("The body is not the JSON object that this route takes: {error:.300}"))
+        })
+    }
+}
+
+fn route(method: Method, segments: &[&str]) -> Result<Option<Route>, RegistryError> {
+    use Method::{Delete, Get, Post, Put};
+    let setting = |name: &str| if name == "mode" { Setting::Mode } else { Setting::Config };
+    let version =
+        |s: &str, v: &str, part| Ok::<_, RegistryError>(Route::Version(subject(s)?, version_choice(v)?, part));
+    Ok(Some(match (method, segments) {
+        (Get | Post, [""]) => Route::Root,
+        (Get, ["schemas"]) => Route::Schemas,
+        (Get, ["schemas", "types"]) => Route::Types,
+        (Get, ["schemas", kind @ ("ids" | "guids"), name, rest @ ..]) => {
+            let part = match rest {
+                [] => SchemaPart::Whole,
+                ["schema"] => SchemaPart::Text,
+                ["subjects"] => SchemaPart::Subjects,
+                ["versions"] => SchemaPart::Versions,
+                _ => return Ok(None),
+            };
+            Route::Schema(schema_choice(kind, name)?, part)
+        }
+        (Get, ["subjects"]) => Route::Subjects,
+        (Post, ["subjects", s]) => Route::Lookup(subject(s)?),
+        (Delete, ["subjects", s]) => Route::DeleteSubject(subject(s)?),
+        (Get, ["subjects", s, "versions"]) => Route::Versions(subject(s)?),
+        (Post, ["subjects", s, "versions"]) => Route::Register(subject(s)?),
+        (Get, ["subjects", s, "versions", v]) => version(s, v, VersionPart::Whole)?,
+        (Get, ["subjects", s, "versions", v, "schema"]) => version(s, v, VersionPart::Text)?,
+        (Get, ["subjects", s, "versions", v, "referencedby"]) => version(s, v, VersionPart::Referrers)?,
+        (Delete, ["subjects", s, "versions", v]) => Route::DeleteVersion(subject(s)?, version_choice(v)?),
+        (Post, ["compatibility", "subjects", s, "versions"]) => Route::Check(subject(s)?, None),
+        (Post, ["compatibility", "subjects", s, "versions", v]) => Route::Check(subject(s)?, Some(version_choice(v)?)),
+        (Get | Put | Delete, [name @ ("config" | "mode")]) => Route::Setting(setting(name), method, "".into()),
+        (Get | Put | Delete, [name @ ("config" | "mode"), s]) => {
+            Route::Setting(setting(name), method, subject_or_all(s)?)
+        }
+        _ => return Ok(None),
+    }))
+}
+
+fn subject_or_all(segment: &str) -> Result<Arc<str>, RegistryError> {
+    let name = percent_decode_str(segment).decode_utf8();
+    let name = name.map_err(|_| Problem::InvalidSubject.because("The subject is not valid UTF-8."))?;
+    Ok(subject::unqualified(&name).into())
+}
+
+fn subject(segment: &str) -> Result<Arc<str>, RegistryError> {
+    let name = subject_or_all(segment)?;
+    if name.is_empty() { Err(Problem::InvalidSubject.because("The subject is empty.")) } else { Ok(name) }
+}
+
+fn version_choice(segment: &str) -> Result<VersionChoice, RegistryError> {
+    match segment.parse() {
+        Ok(-1) => Ok(VersionChoice::Latest),
+        Ok(number @ 1..) => Ok(VersionChoice::Number(number)),
+        _ if segment.eq_ignore_ascii_case("latest") => Ok(VersionChoice::Latest),
+        _ => Err(Problem::InvalidVersion
+            .because(format!("The version '{segment:.40}' is not valid: write a number from 1 on, or latest."))),
+    }
+}
+
+fn schema_choice(kind: &str, name: &str) -> Result<SchemaChoice, RegistryError> {
+    let choice = match kind {
+        "ids" => name.parse().ok().map(SchemaChoice::Id),
+        _ => name.parse().ok().map(SchemaChoice::Guid),
+    };
+    choice.ok_or_else(|| Problem::NoSchema.because(format!("Schema {name:.40} not found")))
+}
+
+impl Query {
+    /// Ignores the parameters that it does not know, as newer clients send more.
+    fn parse(text: &str) -> Result<Self, RegistryError> {
+        let mut query = Self::default();
+        for (name, value) in form_urlencoded::parse(text.as_bytes()).filter(|(_, value)| !value.is_empty()) {
+            let wrong = |form: &str| Problem::BadRequest.because(format!("The parameter {name} takes {form}."));
+            let flag = || value.to_ascii_lowercase().parse::<bool>().map_err(|_| wrong("true or false"));
+            let number = || value.parse::<i64>().map(|it| usize::try_from(it).ok()).map_err(|_| wrong("a number"));
+            match &*name {
+                "deleted" => query.deleted |= flag()?,
+                "deletedOnly" => query.deleted_only = flag()?,
+                "permanent" => query.permanent = flag()?,
+                "normalize" => query.normalize = flag()?,
+                "verbose" => query.verbose = flag()?,
+                "defaultToGlobal" => query.default_to_global = flag()?,
+                "force" => query.force = flag()?,
+                "latestOnly" => query.latest_only = flag()?,
+                "format" => query.is_serialized = value.eq_ignore_ascii_case("serialized"),
+                // `:*:` selects all contexts, which every list has.
+                "subjectPrefix" => query.subject_prefix = subject::unqualified(value.trim_start_matches(":*:")).into(),
+                "subject" => query.subject = value.to_string(),
+                "offset" => query.offset = number()?.unwrap_or(0),
+                "limit" => query.limit = number()?,
+                _ => {}
+            }
+        }
+        query.deleted |= query.deleted_only;
+        Ok(query)
+    }
+
+    pub fn page<T>(&self, items: impl Iterator<Item = T>) -> Vec<T> {
+        items.skip(self.offset).take(self.limit.unwrap_or(usize::MAX)).collect()
+    }
+}

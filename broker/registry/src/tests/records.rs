@@ -1,0 +1,99 @@
+use serde_json::json;
+
+use super::{TestRegistry, order, order_text};
+
+fn key(subject: &str, version: i32) -> String {
+    format!(r#"{{"keytype":"SCHEMA","subject":"{subject}","version":{version},"magic":1}}"#)
+}
+
+fn value(id: i32, text: &str) -> String {
+    json!({ "id": id, "schema": text, "deleted": false }).to_string()
+}
+
+#[test]
+fn records_have_the_form_of_other_registries() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &json!({ "schema": "\"int\"" }));
+    it.call("PUT /config", &json!({ "compatibility": "FULL" }));
+    it.call("PUT /mode/b", &json!({ "mode": "IMPORT" }));
+    let text = |bytes: &Option<bytes::Bytes>| String::from_utf8_lossy(bytes.as_deref().expect("set")).into_owned();
+    let written = Vec::from_iter(it.log.iter().map(|record| format!("{} {}", text(&record.key), text(&record.value))));
+    let expected = [
+        r#"{"keytype":"NOOP","subject":"odradek:ids","magic":0} {"highestId":1,"losses":[]}"#,
+        r#"{"keytype":"SCHEMA","subject":"a","version":1,"magic":1} {"subject":"a","version":1,"id":1,"schema":"\"int\"","deleted":false}"#,
+        r#"{"keytype":"CONFIG","subject":null,"magic":0} {"compatibilityLevel":"FULL"}"#,
+        r#"{"keytype":"MODE","subject":"b","magic":0} {"mode":"IMPORT"}"#,
+    ];
+    assert_eq!(written, expected);
+}
+
+#[test]
+fn a_deletion_covers_every_spelling_of_a_key() {
+    let it = &mut TestRegistry::default();
+    it.write(r#"{"subject":"a","version":1,"magic":1,"keytype":"SCHEMA"}"#, Some(&value(1, "\"int\"")));
+    it.write(r#"{"subject": "a", "version": 1, "magic": 0, "keytype": "SCHEMA"}"#, Some(&value(1, "\"int\"")));
+    it.write(r#"{"subject":"a","magic":0,"keytype":"CONFIG"}"#, Some(r#"{"compatibilityLevel":"NONE"}"#));
+    assert_eq!(it.ask("GET /config/a"), json!({ "compatibilityLevel": "NONE" }));
+    it.ask("DELETE /subjects/a");
+    it.ask("DELETE /subjects/a?permanent=true");
+    it.compact();
+    it.reload();
+    assert_eq!([it.ask("GET /subjects?deleted=true"), it.ask("GET /config/a")], [json!([]), json!(40408)]);
+}
+
+#[test]
+fn the_texts_of_another_registry_are_kept_and_found() {
+    let it = &mut TestRegistry::default();
+    let spaced = order_text(&["x"]).replace(',', ", ");
+    let rules = json!({ "domainRules": [{ "name": "r" }] });
+    it.write(r#"{"keytype":"NOOP","magic":0}"#, None);
+    it.write(r#"{"keytype":"CONTEXT","tenant":"default","context":"c","magic":0}"#, Some("{}"));
+    it.write(&key("a", 1), Some(&value(7, &spaced)));
+    it.write(&key("invalid", 1), Some(&value(8, "{")));
+    it.write(&key("ruled", 1), Some(&json!({ "id": 9, "schema": "\"int\"", "ruleSet": rules }).to_string()));
+    it.write(&key(":.c:a", 1), Some(&value(7, "\"long\"")));
+    assert_eq!(it.call("POST /subjects/a", &order(&["x"]))["schema"], spaced);
+    assert_eq!(it.register("b", &order(&["x"])), 7);
+    assert_eq!(it.register("invalid", &json!({ "schema": "{" })), 8);
+    assert_eq!(it.register("invalid", &order(&["x"])), 409);
+    assert_eq!(it.register("ruled", &json!({ "schema": "\"int\"" })), 9);
+    assert_eq!(it.ask("GET /schemas/ids/9")["ruleSet"], rules);
+    assert_eq!(it.ask("GET /schemas/ids/7/schema?subject=:.c:"), "long");
+    assert_eq!(it.state.unreadable().len(), 0);
+}
+
+#[test]
+fn a_cleared_subject_loses_only_its_deleted_versions() {
+    let it = &mut TestRegistry::default();
+    it.write(&key("a", 1), Some(&value(1, "\"int\"")));
+    it.write(&key("a", 2), Some(&value(2, "\"long\"")));
+    it.write(r#"{"keytype":"DELETE_SUBJECT","subject":"a","magic":0}"#, Some(r#"{"subject":"a","version":1}"#));
+    it.write(r#"{"keytype":"CLEAR_SUBJECT","subject":"a","magic":0}"#, Some(r#"{"subject":"a"}"#));
+    assert_eq!(it.ask("GET /subjects/a/versions?deleted=true"), json!([2]));
+}
+
+#[test]
+fn an_unreadable_record_is_reported_until_it_is_replaced_and_keeps_its_id() {
+    let it = &mut TestRegistry::default();
+    it.write("garbage", Some("x"));
+    it.write(&key("a", 1), Some(&value(1, "\"int\"")));
+    it.write(&key("b", 1), Some(&value(1, "\"long\"")));
+    it.write(&key("c", 1), Some(r#"{"id": 20, "schema": "#));
+    let offsets = |it: &TestRegistry| Vec::from_iter(it.state.unreadable().map(|(_, record)| record.offset.0));
+    assert_eq!(offsets(it), [0, 2, 3]);
+    assert_eq!(it.ask("GET /schemas/ids/1/schema"), "int");
+    assert_eq!(it.register("d", &order(&["x"])), 21);
+    it.write("garbage", None);
+    assert_eq!(offsets(it), [2, 3]);
+}
+
+#[test]
+fn an_id_that_another_registry_has_deleted_is_not_used_again() {
+    let it = &mut TestRegistry::default();
+    it.write(&key("a", 1), Some(&value(1, "\"int\"")));
+    it.write(&key("b", 1), Some(&value(2, "\"long\"")));
+    it.write(&key("b", 1), None);
+    it.compact();
+    it.reload();
+    assert_eq!(it.register("c", &order(&["x"])), 4);
+}

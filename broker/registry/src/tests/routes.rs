@@ -1,0 +1,260 @@
+use serde_json::{Value, json};
+
+use super::{TestRegistry, order, order_text};
+use crate::TopicCondition;
+
+#[track_caller]
+fn check(registry: &mut TestRegistry, steps: &[(&str, Value)]) {
+    for (line, expected) in steps {
+        assert_eq!(registry.ask(line), *expected, "{line}");
+    }
+}
+
+fn imported(id: i32, version: i32, text: &str) -> Value {
+    json!({ "schema": text, "id": id, "version": version })
+}
+
+#[test]
+fn equal_schemas_share_one_id() {
+    let it = &mut TestRegistry::default();
+    assert_eq!(it.register("a", &json!({ "schema": r#"{"type": "string"}"#, "metadata": null, "ruleSet": null })), 1);
+    assert_eq!(it.register("a", &json!({ "schema": "\"string\"", "references": [], "id": -1 })), 1);
+    assert_eq!(it.register("b%2Fc", &json!({ "schema": " \"string\" ", "schemaType": "AVRO" })), 1);
+    assert_eq!(it.register("d", &order(&["x"])), 2);
+    assert_eq!(it.call("POST /subjects/a", &json!({ "schema": r#"{"type":"string"}"# }))["version"], 1);
+    assert_eq!(it.call("POST /subjects/a", &order(&["x"])), 40403);
+    assert_eq!(it.call("POST /subjects/z", &order(&["x"])), 40401);
+    // The MD5 of `"string"`.
+    assert_eq!(it.ask("GET /schemas/guids/095d71cf-1255-6b9d-5e33-0ad575b3df5d")["id"], 1);
+    check(
+        it,
+        &[
+            ("GET /subjects", json!(["a", "b/c", "d"])),
+            ("GET /subjects/?subjectPrefix=b", json!(["b/c"])),
+            ("GET /subjects?offset=1&limit=1", json!(["b/c"])),
+            ("GET /subjects/a/versions?limit=-1", json!([1])),
+            ("GET /subjects/a/versions/-1/schema", json!("string")),
+            ("GET /schemas/ids/1/subjects", json!(["a", "b/c"])),
+            ("GET /schemas/ids/2/versions", json!([{ "subject": "d", "version": 1 }])),
+        ],
+    );
+}
+
+#[test]
+fn wrong_requests_get_their_codes() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    check(
+        it,
+        &[
+            ("GET /associations/resources/x", json!(404)),
+            ("PATCH /subjects", json!(405)),
+            ("GET /subjects?deleted=perhaps", json!(400)),
+            ("GET /subjects/b/versions", json!(40401)),
+            ("GET /subjects/a/versions/2", json!(40402)),
+            ("GET /subjects/a/versions/0", json!(42202)),
+            ("GET /schemas/ids/2", json!(40403)),
+            ("GET /schemas/ids/x", json!(40403)),
+            ("GET /subjects/%ff/versions", json!(42208)),
+            ("POST /subjects/a/versions", json!(400)),
+            ("GET /config/a", json!(40408)),
+            ("GET /mode/a", json!(40409)),
+        ],
+    );
+    let rules = json!({ "domainRules": [{ "name": "r" }] });
+    for (subject, body, code) in [
+        ("b", json!({}), 42201),
+        ("b", json!({ "schema": "{" }), 42201),
+        ("b", json!({ "schema": "\"int\"", "schemaType": "XML" }), 42201),
+        ("b", json!({ "schema": "\"int\"", "ruleSet": rules }), 42201),
+        ("b", json!({ "schema": "\"int\"", "id": 7 }), 42205),
+        ("b", json!({ "schema": format!("\"int\"{}", " ".repeat(2 << 20)) }), 42209),
+        (":.other:b", json!({ "schema": "\"int\"" }), 42208),
+        ("b%0A", json!({ "schema": "\"int\"" }), 42208),
+    ] {
+        assert_eq!(it.register(subject, &body), code, "{subject} {:.80}", body.to_string());
+    }
+    assert_eq!(it.call("PUT /config", &json!({ "compatibility": "SIDEWAYS" })), 42203);
+    assert_eq!(it.call("PUT /config", &json!({ "compatibility": "NONE", "alias": "x" })), 42203);
+    assert_eq!(it.call("PUT /mode", &json!({ "mode": "WRITE" })), 42204);
+}
+
+#[test]
+fn the_level_chooses_the_versions_to_compare() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    let refusal = it.try_call("POST /subjects/a/versions", &order(&["x", "y"])).expect_err("no default").message;
+    assert!(refusal.starts_with("Schema being registered is incompatible with an earlier schema"), "{refusal}");
+    assert!(refusal.contains("Order.y"), "{refusal}");
+    assert_eq!(it.register("a", &order(&["x", "y?"])), 2);
+    let verdict = |it: &mut TestRegistry, path: &str| {
+        it.call(&format!("POST /compatibility/subjects/{path}"), &order(&["x", "y"]))["is_compatible"].clone()
+    };
+    assert_eq!([verdict(it, "a/versions"), verdict(it, "a/versions/1")], [true, false]);
+    assert_eq!(verdict(it, "new/versions/latest"), true);
+    let level = json!({ "compatibility": "BACKWARD_TRANSITIVE" });
+    assert_eq!(it.call("PUT /config/a", &level), level);
+    assert_eq!([verdict(it, "a/versions"), verdict(it, "a/versions/latest")], [false, true]);
+    assert_eq!(it.register("a", &order(&["x", "y"])), 409);
+    check(
+        it,
+        &[
+            ("DELETE /config/a", json!({ "compatibilityLevel": "BACKWARD_TRANSITIVE" })),
+            ("GET /config/a?defaultToGlobal=true", json!({ "compatibilityLevel": "BACKWARD" })),
+        ],
+    );
+    assert_eq!(it.register("a", &order(&["x", "y"])), 3);
+}
+
+#[test]
+fn deletion_is_soft_first() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    it.register("a", &order(&["x", "y?"]));
+    check(
+        it,
+        &[
+            ("DELETE /subjects/a/versions/2?permanent=true", json!(40407)),
+            ("DELETE /subjects/a/versions/latest", json!(2)),
+            ("DELETE /subjects/a/versions/2", json!(40406)),
+            ("GET /subjects/a/versions/2", json!(40402)),
+            ("GET /subjects/a/versions?deleted=true", json!([1, 2])),
+            ("DELETE /subjects/a?permanent=true", json!(40405)),
+            ("DELETE /subjects/a", json!([1])),
+            ("DELETE /subjects/a", json!(40404)),
+            ("GET /subjects", json!([])),
+            ("GET /subjects?deleted=true", json!(["a"])),
+        ],
+    );
+    assert_eq!(it.ask("GET /schemas/ids/2")["schema"], order_text(&["x", "y?"]));
+    assert_eq!(it.call("POST /subjects/a/versions", &order(&["x"]))["version"], 3);
+    check(
+        it,
+        &[
+            ("DELETE /subjects/a", json!([3])),
+            ("DELETE /subjects/a?permanent=true", json!([1, 2, 3])),
+            ("GET /schemas/ids/2", json!(40403)),
+        ],
+    );
+    it.compact();
+    it.reload();
+    assert_eq!(it.register("a", &order(&["z"])), 3);
+    assert_eq!(it.ask("GET /subjects/a/versions"), json!([1]));
+}
+
+#[test]
+fn a_referenced_version_stays() {
+    let it = &mut TestRegistry::default();
+    let text = r#"{"type":"record","name":"Cart","fields":[{"name":"order","type":"shop.Order"}]}"#;
+    let cart = json!({ "schema": text, "references": [{ "name": "shop.Order", "subject": "order", "version": -1 }] });
+    assert_eq!(it.register("cart", &cart), 42201);
+    it.register("order", &order(&["x"]));
+    assert_eq!(it.register("cart", &cart), 2);
+    assert_eq!(it.ask("GET /schemas/ids/2")["references"][0]["version"], 1);
+    check(
+        it,
+        &[
+            ("GET /subjects/order/versions/1/referencedby", json!([2])),
+            ("DELETE /subjects/order", json!(42206)),
+            ("DELETE /subjects/cart", json!([1])),
+            ("DELETE /subjects/order", json!([1])),
+            ("DELETE /subjects/order?permanent=true", json!(42206)),
+            ("DELETE /subjects/cart?permanent=true", json!([1])),
+            ("DELETE /subjects/order?permanent=true", json!([1])),
+        ],
+    );
+}
+
+#[test]
+fn protobuf_text_and_descriptor_find_each_other() {
+    let it = &mut TestRegistry::default();
+    let text = "syntax = \"proto3\"; message M { map<string, int32> m = 1; } // a comment";
+    assert_eq!(it.register("a", &json!({ "schemaType": "PROTOBUF", "schema": text })), 1);
+    let descriptor = it.ask("GET /schemas/ids/1?format=serialized")["schema"].clone();
+    assert!(!descriptor.as_str().expect("Base64").contains(' '), "{descriptor}");
+    let body = json!({ "schemaType": "PROTOBUF", "schema": descriptor });
+    assert_eq!(it.call("POST /subjects/a", &body)["id"], 1);
+    assert_eq!(it.register("b", &body), 1);
+}
+
+#[test]
+fn an_import_keeps_ids_and_texts_and_gives_none_a_second_meaning() {
+    let it = &mut TestRegistry::default();
+    let import = json!({ "mode": "IMPORT" });
+    it.register("old", &order(&["x"]));
+    assert_eq!(it.call("PUT /mode", &import), 42205);
+    assert_eq!(it.call("PUT /mode?force=true", &import), import);
+    let spaced = r#"{ "type": "long" }"#;
+    for (subject, body, expected) in [
+        ("a", imported(50, 3, spaced), 50),
+        ("a", imported(50, 3, spaced), 50),
+        ("a", imported(40, 1, "\"string\""), 40),
+        ("a", imported(51, 3, "\"int\""), 42205),
+        ("b", imported(50, 1, "\"int\""), 42205),
+        ("b", json!({ "schema": "\"int\"" }), 42205),
+    ] {
+        assert_eq!(it.register(subject, &body), expected, "{subject} {body}");
+    }
+    assert_eq!(it.ask("GET /subjects/a/versions/latest")["schema"], spaced);
+    it.ask("DELETE /subjects/a/versions/1");
+    it.ask("DELETE /subjects/a/versions/1?permanent=true");
+    it.compact();
+    it.reload();
+    assert_eq!(it.register("b", &imported(40, 1, "\"int\"")), 42205);
+    assert_eq!(it.register("b", &imported(40, 1, "\"string\"")), 40);
+    it.ask("DELETE /mode");
+    assert_eq!(it.register("c", &json!({ "schema": "\"long\"" })), 50);
+    assert_eq!(it.register("d", &json!({ "schema": "\"int\"" })), 51);
+}
+
+#[test]
+fn a_read_only_registry_still_finds_its_schemas() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    for (condition, code) in [(TopicCondition::Mirrored, 42205), (TopicCondition::NotCompacted, 50001)] {
+        it.topic = condition;
+        assert_eq!([it.register("a", &order(&["x"])), it.register("b", &order(&["x"]))], [1, code]);
+    }
+    it.topic = TopicCondition::Writable;
+    it.call("PUT /mode", &json!({ "mode": "READONLY" }));
+    assert_eq!([it.register("a", &order(&["x"])), it.register("b", &order(&["x"]))], [1, 42205]);
+    assert_eq!(it.ask("DELETE /subjects/a"), 42205);
+    it.call("PUT /mode/b", &json!({ "mode": "READWRITE" }));
+    assert_eq!(it.register("b", &order(&["x"])), 1);
+}
+
+#[test]
+fn a_caller_sees_only_the_subjects_of_its_topics() {
+    let it = &mut TestRegistry::default();
+    it.register("open-value", &order(&["x"]));
+    it.register("secret-key", &order(&["x"]));
+    it.register("secret-value", &order(&["y"]));
+    it.hidden = vec!["secret"];
+    check(
+        it,
+        &[
+            ("GET /subjects", json!(["open-value"])),
+            ("GET /schemas/ids/1/subjects", json!(["open-value"])),
+            ("GET /schemas/ids/2", json!(40301)),
+            ("GET /subjects/secret-value/versions", json!(40301)),
+            ("DELETE /subjects/secret-key", json!(40301)),
+        ],
+    );
+    assert_eq!(it.ask("GET /schemas").as_array().map(Vec::len), Some(1));
+    let references = json!([{ "name": "shop.Order", "subject": "secret-value", "version": 1 }]);
+    assert_eq!(it.register("open-key", &json!({ "schema": "\"shop.Order\"", "references": references })), 40301);
+}
+
+#[test]
+fn each_loss_makes_one_skip() {
+    let it = &mut TestRegistry::default();
+    it.register("a", &order(&["x"]));
+    it.losses = vec!["restore".to_owned()];
+    let mut twin = TestRegistry { random: 77_777, ..it.clone() };
+    let id = it.register("b", &order(&["y"]));
+    assert!(id > 1_000_000, "{id}");
+    assert_eq!(twin.register("b", &order(&["z"])), id + 77_777);
+    it.compact();
+    it.reload();
+    assert_eq!(it.register("c", &order(&["z"])), id + 1);
+}

@@ -1,0 +1,162 @@
+//! Checks that the records of a producer name schemas of their subjects. Their data is not read.
+//!
+//! A soft-deleted version passes: consumers can still read its id, and running producers have it in their caches.
+
+use std::sync::Arc;
+
+use odradek_common::config::{SubjectStrategy, TopicConfig};
+use odradek_formats::{RecordPart, SchemaFrame, SchemaId};
+use odradek_records::{BatchHeader, DECOMPRESSED_BYTES_MAX, RawRecord, payload, raw_records};
+
+use crate::RegistryState;
+use crate::parsing::SchemaParser;
+use crate::state::StoredSchema;
+use crate::subject::SchemaKey;
+
+/// A batch that unpacks to more is not checked on a serving thread.
+const QUICK_BYTES_MAX: usize = 2 << 20;
+/// A response names no more records of one batch.
+const FAULTS_MAX: usize = 100;
+
+/// What a topic asks of its records.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ValidationRule {
+    /// Invariant: not empty.
+    parts: Vec<PartRule>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct PartRule {
+    part: RecordPart,
+    strategy: SubjectStrategy,
+    /// The whole subject, or what precedes the name of the record's type.
+    subject: String,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RecordFault {
+    /// In the batch.
+    pub index: i32,
+    pub message: String,
+    /// No later state of the registry accepts the record.
+    pub is_final: bool,
+}
+
+/// What a key or a value says of its schema.
+enum NamedSchema {
+    Null,
+    None,
+    Id(SchemaId),
+}
+
+impl ValidationRule {
+    /// `None`: the topic accepts any record.
+    pub fn of(topic: &str, config: &TopicConfig) -> Option<Self> {
+        let key = config.key_schema_validation.then_some((RecordPart::Key, config.key_subject_strategy));
+        let value = config.value_schema_validation.then_some((RecordPart::Value, config.value_subject_strategy));
+        let parts = Vec::from_iter(key.into_iter().chain(value).map(|(part, strategy)| {
+            let subject = match strategy {
+                SubjectStrategy::Topic => format!("{topic}-{}", part.name()),
+                SubjectStrategy::Record => String::new(),
+                SubjectStrategy::TopicAndRecord => format!("{topic}-"),
+            };
+            PartRule { part, strategy, subject }
+        }));
+        (!parts.is_empty()).then_some(Self { parts })
+    }
+}
+
+impl PartRule {
+    #[inline]
+    fn named_by(&self, record: &RawRecord<'_>) -> NamedSchema {
+        let (value, headers) = record.value_and_headers();
+        let Some(raw) = (if self.part == RecordPart::Key { record.key } else { value }) else {
+            return NamedSchema::Null;
+        };
+        let frame = SchemaFrame::in_headers(self.part, raw, headers).or_else(|| SchemaFrame::in_prefix(raw));
+        frame.map_or(NamedSchema::None, |frame| NamedSchema::Id(frame.id))
+    }
+
+    fn subject_in_words(&self) -> String {
+        match self.strategy {
+            SubjectStrategy::Topic => self.subject.clone(),
+            _ => format!("{}NAME, where NAME is the full name of its record type", self.subject),
+        }
+    }
+}
+
+impl RegistryState {
+    /// The check on a serving thread. If it is false, [`Self::faults`] decides.
+    pub fn accepts_at_once(&self, rule: &ValidationRule, batch: &[u8]) -> bool {
+        let Ok(header) = BatchHeader::parse(batch) else { return false };
+        let Ok(payload) = payload(&header, batch, QUICK_BYTES_MAX) else { return false };
+        rule.parts.iter().all(|part| {
+            let mut accepted = None;
+            raw_records(&header, &payload).all(|record| match record.map(|record| part.named_by(&record)) {
+                Ok(NamedSchema::Null) => true,
+                Ok(NamedSchema::Id(id)) => accepted.replace(id) == Some(id) || self.belongs(part, id, false),
+                Ok(NamedSchema::None) | Err(_) => false,
+            })
+        })
+    }
+
+    /// The records that the rule refuses. This may parse schemas. A batch with a wrong header or checksum has none, because the
+    /// append refuses it with the error for that.
+    pub fn faults(&self, rule: &ValidationRule, batch: &[u8]) -> Vec<RecordFault> {
+        let header = BatchHeader::parse(batch).ok().filter(|header| header.check_crc(batch).is_ok());
+        let Some(header) = header else { return Vec::new() };
+        let unreadable = |index, error| RecordFault { index, message: format!("{error}"), is_final: true };
+        let payload = match payload(&header, batch, DECOMPRESSED_BYTES_MAX) {
+            Ok(payload) => payload,
+            Err(error) => return vec![unreadable(0, error)],
+        };
+        let faults = (0..).zip(raw_records(&header, &payload)).filter_map(|(index, record)| match record {
+            Ok(record) => rule.parts.iter().find_map(|part| self.fault(part, index, &record)),
+            Err(error) => Some(unreadable(index, error)),
+        });
+        faults.take(FAULTS_MAX).collect()
+    }
+
+    fn fault(&self, rule: &PartRule, index: i32, record: &RawRecord<'_>) -> Option<RecordFault> {
+        let part = rule.part.name();
+        let (message, is_final) = match rule.named_by(record) {
+            NamedSchema::Null => return None,
+            NamedSchema::Id(id) if self.belongs(rule, id, true) => return None,
+            NamedSchema::Id(id) => {
+                let subject = rule.subject_in_words();
+                (
+                    format!("the {part} names the schema {id}, which is not registered under the subject {subject}"),
+                    false,
+                )
+            }
+            NamedSchema::None => {
+                let remedy = "write it with a serializer that uses the schema registry";
+                (format!("the {part} names no schema, and confluent.{part}.schema.validation is on: {remedy}"), true)
+            }
+        };
+        Some(RecordFault { index, message, is_final })
+    }
+
+    fn belongs(&self, rule: &PartRule, id: SchemaId, may_parse: bool) -> bool {
+        let is_under = |subject: &str, id: i32| self.versions(subject).iter().rev().any(|version| version.id == id);
+        let fits = |id: i32| {
+            if rule.strategy == SubjectStrategy::Topic {
+                return is_under(&rule.subject, id);
+            }
+            let names = self.schemas.get(&SchemaKey::new(id)).and_then(|schema| self.record_names(schema, may_parse));
+            names.is_some_and(|names| names.iter().any(|name| is_under(&format!("{}{name}", rule.subject), id)))
+        };
+        match id {
+            SchemaId::Number(number) => i32::try_from(number).is_ok_and(fits),
+            SchemaId::Guid(guid) => self.candidates(guid).any(|(id, schema)| schema.guid == guid && fits(id)),
+        }
+    }
+
+    fn record_names<'a>(&self, schema: &'a StoredSchema, may_parse: bool) -> Option<&'a Arc<Vec<String>>> {
+        if may_parse && schema.record_names.get().is_none() {
+            let parsed = SchemaParser::new(self).stored(schema);
+            let _ = schema.record_names.set(Arc::new(parsed.map(|parsed| parsed.record_names()).unwrap_or_default()));
+        }
+        schema.record_names.get()
+    }
+}

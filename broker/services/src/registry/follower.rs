@@ -1,0 +1,299 @@
+//! Keeps this broker's state of the registry up with the committed records of `_schemas`.
+//!
+//! One task replays, in rounds. A request waits for a round that has begun after its own arrival, so all waiting requests share one
+//! call to the leader. A state that may not match the log is built anew beside the old one, which goes on serving its ids.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use odradek_common::security::{Operation, Resource};
+use odradek_common::time::Instant;
+use odradek_common::{LeaderEpoch, Offset, TopicId};
+use odradek_metadata::registry::{REGISTRY_LISTENER_FEATURE, SCHEMAS_TOPIC};
+use odradek_metadata::{Image, Topic};
+use odradek_node::Backoff;
+use odradek_node::log::{self, LogWatch};
+use odradek_node::thread_copies::ThreadCopies;
+use odradek_node::world::{DiskWork, TaskHandle};
+use odradek_registry::{
+    Decision, DecisionContext, LogProgress, RegistryError, RegistryRequest, RegistryState, TopicCondition,
+};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
+
+use super::calls::LogExtent;
+use super::{RegistryLeader, SchemaRegistry, unavailable};
+
+/// The longest time for which a missed announcement goes unnoticed.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(super) struct FollowerState {
+    current: ThreadCopies<FollowedState>,
+    task: Mutex<FollowerTask>,
+    /// The number of requests that have asked for a round.
+    asked: AtomicU64,
+    /// The number of those whose round is over. Each waiting request holds a receiver.
+    served: watch::Sender<u64>,
+    wakes: Notify,
+    /// The error of the last round, and since when the rounds fail.
+    failure: Mutex<Option<(RegistryError, Instant)>>,
+}
+
+#[derive(Default)]
+enum FollowerTask {
+    #[default]
+    Unneeded,
+    Running {
+        task: TaskHandle,
+        _alarms: LogWatch,
+    },
+    Stopped,
+}
+
+/// The registry's state, with the facts of the metadata that it was built under.
+#[derive(Clone, Default)]
+pub(super) struct FollowedState {
+    pub state: RegistryState,
+    pub topic: Option<TopicId>,
+    pub condition: TopicCondition,
+    losses: Arc<[String]>,
+}
+
+impl FollowedState {
+    pub fn decide(
+        &self,
+        request: &RegistryRequest,
+        allows: &dyn Fn(Operation, Resource<'_>) -> bool,
+        random: u64,
+    ) -> Result<Decision, RegistryError> {
+        self.state.decide(request, DecisionContext { allows, topic: self.condition, losses: &self.losses, random })
+    }
+}
+
+impl FollowerState {
+    pub fn current(&self) -> Arc<FollowedState> {
+        self.current.get()
+    }
+
+    pub fn wake(&self) {
+        self.wakes.notify_one();
+    }
+
+    pub fn is_running(&self) -> bool {
+        matches!(*self.task.lock(), FollowerTask::Running { .. })
+    }
+
+    pub fn failure(&self) -> Option<(RegistryError, Instant)> {
+        self.failure.lock().clone()
+    }
+}
+
+impl SchemaRegistry {
+    pub(super) fn start_following(self: &Arc<Self>) {
+        let mut task = self.follower.task.lock();
+        if matches!(*task, FollowerTask::Unneeded) {
+            let own = Arc::downgrade(self);
+            let _alarms = log::watch(move || own.upgrade().iter().for_each(|own| own.report_conditions()));
+            *task = FollowerTask::Running {
+                task: self.parts.world.spawn("schema registry", self.clone().follow()),
+                _alarms,
+            };
+        }
+    }
+
+    pub fn stop(&self) {
+        let former = std::mem::replace(&mut *self.follower.task.lock(), FollowerTask::Stopped);
+        if let FollowerTask::Running { task, .. } = former {
+            task.abort();
+        }
+    }
+
+    /// Waits until the state has every change that any broker had answered when this was called.
+    pub(super) async fn catch_up(self: &Arc<Self>, deadline: Instant) -> Result<(), RegistryError> {
+        self.start_following();
+        let mut served = self.follower.served.subscribe();
+        let ticket = self.follower.asked.fetch_add(1, Ordering::AcqRel) + 1;
+        self.follower.wake();
+        let is_served = async { served.wait_for(|served| *served >= ticket).await.is_ok() };
+        if self.until(deadline, is_served).await == Some(true) {
+            return Ok(());
+        }
+        let slow = || unavailable(format_args!("this broker has not caught up with {SCHEMAS_TOPIC}"));
+        Err(self.follower.failure().map_or_else(slow, |(error, _)| error))
+    }
+
+    pub(super) async fn on_announcement(self: &Arc<Self>, is_awaited: bool) -> Result<(), RegistryError> {
+        if is_awaited && self.follower.is_running() {
+            return self.catch_up(self.deadline()).await;
+        }
+        self.follower.wake();
+        Ok(())
+    }
+
+    /// Waits until this broker has the metadata that the active controller has now.
+    pub(super) async fn learn_metadata(&self) -> Result<(), RegistryError> {
+        let learned = self.parts.topics.catch_up(CONTROLLER_TIMEOUT).await;
+        learned
+            .map_err(|error| unavailable(format_args!("the controllers cannot confirm its state: {}", error.message)))
+    }
+
+    async fn follow(self: Arc<Self>) {
+        let world = &self.parts.world;
+        let follower = &self.follower;
+        let mut backoff = Backoff::REQUEST;
+        loop {
+            let leader = RegistryLeader::of(&self.parts.cache.image()).filter(|leader| leader.broker == self.local);
+            let mut commits = leader.and_then(|it| self.parts.replicas.watch_commits(it.partition, it.epoch).ok());
+            let asked = follower.asked.load(Ordering::Acquire);
+            let confirms = asked > *follower.served.borrow() && follower.served.receiver_count() > 0;
+            let before = follower.current().state.progress;
+            let mut pause = POLL_INTERVAL;
+            match self.round(confirms).await {
+                Ok(()) => {
+                    *follower.failure.lock() = None;
+                    backoff.reset();
+                    self.index_some().await;
+                    if confirms {
+                        follower.served.send_replace(asked);
+                    }
+                    if follower.current().state.has_unindexed() {
+                        pause = Duration::ZERO;
+                    }
+                }
+                Err(error) => {
+                    let now = world.instant();
+                    let since = follower.failure().map_or(now, |(_, since)| since);
+                    *follower.failure.lock() = Some((error, since));
+                    if confirms || now.saturating_since(since) < POLL_INTERVAL {
+                        pause = backoff.next_pause();
+                    }
+                }
+            }
+            if commits.is_some() && follower.current().state.progress != before {
+                let own = self.clone();
+                world.spawn(
+                    "registry announcement",
+                    async move { own.announce(REGISTRY_LISTENER_FEATURE, false).await },
+                );
+            }
+            tokio::select! {
+                biased;
+                () = follower.wakes.notified() => {}
+                () = next_commit(&mut commits) => {}
+                () = world.sleep(pause) => {}
+            }
+        }
+    }
+
+    async fn round(&self, confirms: bool) -> Result<(), RegistryError> {
+        // Another broker may have created the topic a moment ago.
+        if confirms && RegistryLeader::of(&self.parts.cache.image()).is_none() {
+            self.learn_metadata().await?;
+        }
+        let image = self.parts.cache.image();
+        let current = self.follower.current();
+        let (Some(leader), Some(topic)) = (RegistryLeader::of(&image), image.topic_by_name(SCHEMAS_TOPIC)) else {
+            if current.topic.is_some() {
+                self.follower.current.replace(FollowedState::default());
+            }
+            return Ok(());
+        };
+        let losses = Arc::<[String]>::from(image.registry_losses(topic));
+        let is_same_log = current.topic == Some(topic.id) && current.losses == losses;
+        let continued =
+            if is_same_log { self.continue_state(leader, topic, &current.state, confirms).await? } else { None };
+        let condition = self.condition(&image, topic);
+        let state = match continued {
+            Some(state) if state.progress == current.state.progress && condition == current.condition => return Ok(()),
+            Some(state) => state,
+            None => self.load(leader, confirms).await?,
+        };
+        self.follower.current.replace(FollowedState { state, topic: Some(topic.id), condition, losses });
+        Ok(())
+    }
+
+    /// `None`: the log has lost records of this state, or compaction has removed some that it lacks.
+    async fn continue_state(
+        &self,
+        leader: RegistryLeader,
+        topic: &Topic,
+        state: &RegistryState,
+        mut confirms: bool,
+    ) -> Result<Option<RegistryState>, RegistryError> {
+        let mut state = state.clone();
+        loop {
+            let (extent, batches) = self.read(leader, state.progress, std::mem::take(&mut confirms)).await?;
+            let LogExtent::Records { next, committed } = extent else { return Ok(None) };
+            if next > state.progress.next {
+                let replay = move || (state.replay(&batches, next), state);
+                let (report, replayed) = self.parts.world.on_lane(DiskWork::Open, replay).await;
+                state = replayed;
+                let is_copied = topic.mirrored().is_some()
+                    || topic.promotion().is_some_and(|promotion| state.progress.last_epoch < promotion.leader_epoch);
+                if !is_copied {
+                    self.note_foreign_records(report.foreign_records);
+                }
+                if report.has_gap {
+                    return Ok(None);
+                }
+            }
+            if next >= committed {
+                return Ok(Some(state));
+            }
+        }
+    }
+
+    async fn load(&self, leader: RegistryLeader, mut confirms: bool) -> Result<RegistryState, RegistryError> {
+        let world = &self.parts.world;
+        let began = world.instant();
+        let mut state = RegistryState::default();
+        loop {
+            // The log cannot diverge within one leadership.
+            let progress = LogProgress { last_epoch: LeaderEpoch::NONE, ..state.progress };
+            let (extent, batches) = self.read(leader, progress, std::mem::take(&mut confirms)).await?;
+            let LogExtent::Records { next, committed } = extent else {
+                return Err(unavailable(format_args!("{SCHEMAS_TOPIC} was cut while it was read")));
+            };
+            state = world.on_lane(DiskWork::Open, move || (state.replay(&batches, next), state).1).await;
+            if next >= committed {
+                break;
+            }
+        }
+        tracing::info!(
+            event = "registry.loaded", subjects = state.subject_count(), schemas = state.schema_count(),
+            log_end = %state.progress.next, took_ms = world.instant().saturating_since(began).as_millis(),
+            "the schema registry is loaded"
+        );
+        Ok(state)
+    }
+
+    async fn index_some(&self) {
+        let current = self.follower.current();
+        if current.state.has_unindexed() {
+            let mut next = FollowedState::clone(&current);
+            let indexed = self.parts.world.on_lane(DiskWork::Upkeep, move || (next.state.index_some(), next).1).await;
+            self.follower.current.replace(indexed);
+        }
+    }
+
+    fn condition(&self, image: &Image, topic: &Topic) -> TopicCondition {
+        if topic.mirrored().is_some() {
+            TopicCondition::Mirrored
+        } else if self.topic_config(image, &topic.name).cleanup_policy.delete {
+            TopicCondition::NotCompacted
+        } else {
+            TopicCondition::Writable
+        }
+    }
+}
+
+async fn next_commit(commits: &mut Option<watch::Receiver<Offset>>) {
+    match commits {
+        // An error is the end of the leadership, which needs a round too.
+        Some(commits) => _ = commits.changed().await,
+        None => std::future::pending().await,
+    }
+}

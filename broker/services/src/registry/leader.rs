@@ -1,0 +1,191 @@
+//! The leader of `_schemas`: it decides changes, and hands committed records to the brokers that follow.
+//!
+//! A change is decided on a state that has the whole log, and is appended in the same leader epoch. So a record whose commit has timed
+//! out counts for the next decision, and a deposed leader commits nothing.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use odradek_broker_core::coordinator::AppendKind;
+use odradek_broker_replica::{Isolation, PartitionError, Reader, timestamp};
+use odradek_common::time::Instant;
+use odradek_common::{ErrorCode, LeaderEpoch, Offset};
+use odradek_metadata::registry::{REGISTRY_FEATURE, SCHEMAS_TOPIC};
+use odradek_records::{BatchError, slices};
+use odradek_registry::{Decision, LogProgress, Problem, RegistryError, RegistryRequest};
+
+use super::calls::{CallError, LogExtent};
+use super::follower::FollowedState;
+use super::{RegistryLeader, SchemaRegistry, outcome_unknown, unavailable};
+
+const READ_BYTES_MAX: usize = 1 << 20;
+
+impl SchemaRegistry {
+    /// The broker that received the request has checked the caller's permissions.
+    pub(super) async fn lead_change(
+        self: &Arc<Self>,
+        leader: RegistryLeader,
+        request: RegistryRequest,
+        deadline: Instant,
+    ) -> Result<String, RegistryError> {
+        let turn = self.until(deadline, self.turn.clone().lock_owned()).await;
+        let turn = turn.ok_or_else(|| unavailable("earlier changes are not committed yet"))?;
+        if !self.is_committed(leader, self.log_end(leader)?, deadline).await {
+            return Err(unavailable(format_args!(
+                "the replicas of {SCHEMAS_TOPIC} have not confirmed its last records"
+            )));
+        }
+        self.catch_up(deadline).await?;
+        let followed = self.follower.current();
+        if request.is_registration() && followed.state.has_unindexed() {
+            return Err(unavailable("it still reads the schemas that another registry has written"));
+        }
+        // The job holds the turn, because it continues if the caller leaves.
+        let own = self.clone();
+        let job = move || (own.decide_and_append(leader, &followed, &request), turn);
+        let (appended, turn) = self.parts.world.on_disk(job).await;
+        let (decision, end) = appended?;
+        if !self.is_committed(leader, end, self.deadline()).await {
+            return Err(outcome_unknown(format_args!("the replicas of {SCHEMAS_TOPIC} have not confirmed it")));
+        }
+        drop(turn);
+        if let Some(id) = decision.skipped_to {
+            tracing::info!(
+                event = "registry.ids_skipped",
+                id,
+                "{SCHEMAS_TOPIC} may have lost records, so the registry has skipped the ids that they may have had"
+            );
+        }
+        if decision.is_removal {
+            // Brokers answer for the ids that they have without asking.
+            let _ = futures::join!(self.catch_up(self.deadline()), self.announce(REGISTRY_FEATURE, true));
+        }
+        Ok(decision.response)
+    }
+
+    /// Also returns the offset that the high watermark has to reach.
+    fn decide_and_append(
+        &self,
+        leader: RegistryLeader,
+        followed: &FollowedState,
+        request: &RegistryRequest,
+    ) -> Result<(Decision, Offset), RegistryError> {
+        let world = &self.parts.world;
+        let replicas = &self.parts.replicas;
+        let decision = followed.decide(request, &|_, _| true, world.entropy.next_u64())?;
+        let start = followed.state.progress.next;
+        let batches =
+            decision.batches(world.timestamp(), replicas.batch_bytes_max(leader.partition).unwrap_or(usize::MAX))?;
+        if followed.topic != Some(leader.partition.topic_id) || self.log_end(leader)? != start {
+            return Err(unavailable(format_args!("something else writes to {SCHEMAS_TOPIC}")));
+        }
+        let mut end = start;
+        for (batch, count) in batches {
+            end = match replicas.append_as_coordinator(leader.partition, leader.epoch, &batch, AppendKind::Records) {
+                Ok(first) => first.plus(count.into()),
+                Err(error) if end > start => {
+                    return Err(outcome_unknown(format_args!("only a part is written: {error}")));
+                }
+                Err(error) if error.code.is_retriable() => return Err(refused(error)),
+                Err(error) => return Err(Problem::StoreFailed.because(format!("{SCHEMAS_TOPIC} refuses: {error}"))),
+            };
+        }
+        Ok((decision, end))
+    }
+
+    fn log_end(&self, leader: RegistryLeader) -> Result<Offset, RegistryError> {
+        let replica = self.parts.replicas.describe_partition(leader.partition);
+        replica.map(|replica| replica.log_end).ok_or_else(|| refused(ErrorCode::NotLeaderOrFollower.into()))
+    }
+
+    async fn is_committed(&self, leader: RegistryLeader, end: Offset, deadline: Instant) -> bool {
+        let Ok(mut commits) = self.parts.replicas.watch_commits(leader.partition, leader.epoch) else { return false };
+        let reached = async { commits.wait_for(|committed| *committed >= end).await.is_ok() };
+        self.until(deadline, reached).await == Some(true)
+    }
+
+    pub(super) async fn read_as_leader(
+        &self,
+        leader: RegistryLeader,
+        progress: LogProgress,
+        confirms: bool,
+    ) -> Result<(LogExtent, Bytes), RegistryError> {
+        let RegistryLeader { partition, epoch, .. } = leader;
+        let replicas = self.parts.replicas.clone();
+        if confirms {
+            self.confirm(leader).await?;
+        }
+        // This fails until the high watermark covers all that former leaders have committed (KIP-207).
+        let latest =
+            replicas.list_offset(partition, Reader::Client(Isolation::ReadUncommitted), epoch, timestamp::LATEST);
+        let committed = latest.map_err(refused)?.offset;
+        let replica = replicas.describe_partition(partition).ok_or(CallError::LeaderChanged)?;
+        let epoch_end = match progress.last_epoch {
+            LeaderEpoch::NONE => Offset::NONE,
+            last_epoch => replicas.epoch_end_offset(partition, epoch, last_epoch).map_err(refused)?.end,
+        };
+        if progress.next > replica.log_end || (Offset::ZERO..progress.next).contains(&epoch_end) {
+            return Ok((LogExtent::Diverged, Bytes::new()));
+        }
+        let from = progress.next.max(replica.log_start);
+        if from >= committed {
+            return Ok((LogExtent::Records { next: from, committed }, Bytes::new()));
+        }
+        let read = move || {
+            let found = replicas.read_as_coordinator(partition, epoch, from, READ_BYTES_MAX);
+            let mut bytes = Vec::new();
+            if let Some(range) = found.map_err(|code| refused(code.into()))?.records {
+                bytes.resize(range.len, 0);
+                range.file.read_exact_at(&mut bytes, range.position).map_err(unreadable)?;
+            }
+            let (length, next) = committed_part(&bytes, committed).map_err(unreadable)?;
+            bytes.truncate(length);
+            Ok::<_, RegistryError>((LogExtent::Records { next, committed }, bytes.into()))
+        };
+        self.parts.world.on_disk(read).await
+    }
+
+    /// Proves that no later leader existed when this was called. This broker may have been paused or cut off, and replaced meanwhile.
+    ///
+    /// A successor is one of the replicas, and has its leadership in its metadata before it answers. If one of them is silent, the
+    /// active controller tells. Unlike a blank record, neither writes to the log, and both work for a mirrored topic.
+    async fn confirm(&self, leader: RegistryLeader) -> Result<(), RegistryError> {
+        let image = self.parts.cache.image();
+        let registration = image.partition(leader.partition.topic_id, leader.partition.partition);
+        let replicas = registration.iter().flat_map(|registration| registration.replicas.iter().copied());
+        let others = Vec::from_iter(replicas.filter(|replica| *replica != self.local));
+        let witnesses = Vec::from_iter(others.iter().map(|replica| self.is_witness(*replica, leader)));
+        let are_alive = others.iter().all(|replica| image.is_alive(*replica));
+        if !are_alive || futures::future::join_all(witnesses).await.contains(&false) {
+            self.learn_metadata().await?;
+        }
+        let is_current = RegistryLeader::of(&self.parts.cache.image()) == Some(leader);
+        if is_current { Ok(()) } else { Err(CallError::LeaderChanged.into()) }
+    }
+}
+
+/// The length of the whole batches below `committed`, and the offset after them.
+fn committed_part(bytes: &[u8], committed: Offset) -> Result<(usize, Offset), BatchError> {
+    let mut length = 0;
+    // Without a batch, compaction has removed the rest.
+    let mut next = committed;
+    for batch in slices(bytes) {
+        match batch {
+            Ok(batch) if batch.header.next_offset() <= committed => {
+                length += batch.bytes.len();
+                next = batch.header.next_offset();
+            }
+            Err(error) if length == 0 => return Err(error),
+            _ => break,
+        }
+    }
+    Ok((length, next))
+}
+
+fn refused(error: PartitionError) -> RegistryError {
+    unavailable(format_args!("the leader of {SCHEMAS_TOPIC} is not ready: {error}"))
+}
+
+fn unreadable(error: impl std::fmt::Display) -> RegistryError {
+    unavailable(format_args!("the log of {SCHEMAS_TOPIC} cannot be read: {error}"))
+}

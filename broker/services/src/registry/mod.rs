@@ -1,0 +1,290 @@
+//! The schema registry of this broker: the shell around `odradek-registry`.
+//!
+//! The leader of `_schemas` decides every change, and answers after its commit (`leader`). Each broker replays the committed records
+//! (`follower`), and catches up with a confirmed leader before it answers. Only an id that it has already is answered at once. `calls`
+//! has the requests between brokers, `validation` the check of produced records, and `health` the metrics and alarms.
+//!
+//! A broker without the listener does nothing here, until it has to validate records or to lead.
+
+mod calls;
+mod follower;
+mod health;
+mod leader;
+mod validation;
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use odradek_broker_replica::ReplicaManager;
+use odradek_common::security::{Identity, Operation, Resource};
+use odradek_common::seeded_bugs::{Bug, active};
+use odradek_common::time::Instant;
+use odradek_common::{BrokerId, LeaderEpoch, PartitionIndex, TopicIdPartition};
+use odradek_metadata::registry::SCHEMAS_TOPIC;
+use odradek_metadata::{ConfigResource, Delta, Image};
+use odradek_node::log::audit::AuditedChange;
+use odradek_node::security::authorizer::{Authorizer, Caller};
+use odradek_node::{Backoff, World};
+use odradek_registry::{Decision, Problem, RegistryError, RegistryRequest};
+use odradek_wire::create_topics_request::CreatableTopic;
+use tokio::sync::Semaphore;
+
+use self::calls::RegistryPeers;
+use self::follower::FollowerState;
+use self::health::RegistryHealth;
+pub use self::validation::DoubtfulBatch;
+use self::validation::ValidatedTopics;
+use crate::metadata::{LiveConfig, MetadataCache, TopicCreator, topic_config};
+
+/// How long a request waits for a leader, for the log, and for the commit of its change.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The threads that parse or list at one time. The others of their lane stay free for cold reads.
+const COSTLY_JOBS_MAX: usize = 2;
+
+const _: () = assert!(odradek_registry::STACK_BYTES <= odradek_node::world::DISK_STACK_BYTES);
+
+pub struct RegistryParts {
+    pub world: World,
+    pub live: LiveConfig,
+    pub cache: MetadataCache,
+    pub replicas: Arc<ReplicaManager>,
+    pub topics: Arc<TopicCreator>,
+}
+
+pub struct SchemaRegistry {
+    parts: RegistryParts,
+    local: BrokerId,
+    peers: RegistryPeers,
+    follower: FollowerState,
+    /// Held from a change's look at the log until its append.
+    turn: Arc<tokio::sync::Mutex<()>>,
+    costly_jobs: Arc<Semaphore>,
+    validated: ValidatedTopics,
+    health: RegistryHealth,
+}
+
+/// A request of the HTTP API.
+pub struct RegistryCall<'a> {
+    pub method: &'a str,
+    /// The path with its query.
+    pub target: &'a str,
+    pub user_agent: &'a str,
+    pub body: Bytes,
+}
+
+#[derive(Clone)]
+pub struct RegistryCaller {
+    pub identity: Identity,
+    pub address: IpAddr,
+    pub authorizer: Authorizer,
+}
+
+/// One leadership of the registry's partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct RegistryLeader {
+    partition: TopicIdPartition,
+    /// [`BrokerId::NONE`] between two leaders.
+    broker: BrokerId,
+    epoch: LeaderEpoch,
+}
+
+impl RegistryLeader {
+    /// `None` without the topic.
+    fn of(image: &Image) -> Option<Self> {
+        let topic = image.topic_by_name(SCHEMAS_TOPIC)?;
+        let partition = TopicIdPartition { topic_id: topic.id, partition: PartitionIndex(0) };
+        let registration = topic.partition(partition.partition)?;
+        Some(Self { partition, broker: registration.leader, epoch: registration.leader_epoch })
+    }
+}
+
+impl RegistryCaller {
+    fn as_caller(&self) -> Caller<'_> {
+        Caller { identity: &self.identity, address: self.address }
+    }
+
+    fn allows(&self, image: &Image, operation: Operation, resource: Resource<'_>) -> bool {
+        self.authorizer.allows(image, self.as_caller(), operation, resource)
+    }
+}
+
+impl SchemaRegistry {
+    pub fn new(parts: RegistryParts) -> Arc<Self> {
+        Arc::new(Self {
+            local: parts.live.file().node_id,
+            peers: RegistryPeers::new(&parts),
+            parts,
+            follower: FollowerState::default(),
+            turn: Arc::default(),
+            costly_jobs: Arc::new(Semaphore::new(COSTLY_JOBS_MAX)),
+            validated: ValidatedTopics::default(),
+            health: RegistryHealth::default(),
+        })
+    }
+
+    /// Call it when the replicas have the change.
+    pub fn publish(self: &Arc<Self>, delta: &Delta) {
+        if self.validated.has_any() || self.parts.live.file().registry.is_some() {
+            self.start_following();
+        }
+        let is_moved = RegistryLeader::of(&delta.before) != RegistryLeader::of(&delta.after);
+        if is_moved || delta.losses || delta.configs.contains(&ConfigResource::topic(SCHEMAS_TOPIC)) {
+            self.follower.wake();
+        }
+    }
+
+    /// Returns the body of the response. Denials and changes go to the audit trail.
+    pub async fn serve(
+        self: &Arc<Self>,
+        call: RegistryCall<'_>,
+        caller: &RegistryCaller,
+    ) -> Result<String, RegistryError> {
+        let request = RegistryRequest::parse(call.method, call.target, call.body.clone())?;
+        let author = (&caller.identity, caller.address);
+        let changed = request.changed();
+        let audited = changed.and_then(|it| AuditedChange::of_registry(author, call.user_agent, request.name(), &it));
+        let result = self.answer(&call, &request, caller).await;
+        let error = result.as_ref().err();
+        if let Some(lacks) = error.and_then(|error| error.lacks.as_ref()) {
+            let image = self.parts.cache.image();
+            caller.authorizer.authorize(&image, caller.as_caller(), request.name(), lacks.operation, lacks.resource());
+        }
+        let code = error.map(|error| error.problem.code().to_string());
+        match audited {
+            Some(audited) if error.is_some_and(|it| it.problem == Problem::OutcomeUnknown) => audited.leave_open(code),
+            Some(audited) => audited.finish(code),
+            None => {}
+        }
+        result
+    }
+
+    /// Each broker decides first, with the caller's permissions. Most registrations repeat a schema, and end here.
+    async fn answer(
+        self: &Arc<Self>,
+        call: &RegistryCall<'_>,
+        request: &RegistryRequest,
+        caller: &RegistryCaller,
+    ) -> Result<String, RegistryError> {
+        if let Some(needed) = request.permission()
+            && !caller.allows(&self.parts.cache.image(), needed.operation, needed.resource())
+        {
+            return Err(RegistryError::denied(needed));
+        }
+        if request.is_timeless()
+            && let Ok(decision) = self.decide(request, caller).await
+        {
+            return Ok(decision.response);
+        }
+        // Boxed, so that the future of a look-up by id stays small.
+        Box::pin(async {
+            if !active(Bug::StaleRegistryAnswers) {
+                self.catch_up(self.deadline()).await?;
+            }
+            let decision = self.decide(request, caller).await?;
+            if decision.has_records() { self.change(call, request).await } else { Ok(decision.response) }
+        })
+        .await
+    }
+
+    async fn decide(&self, request: &RegistryRequest, caller: &RegistryCaller) -> Result<Decision, RegistryError> {
+        let followed = self.follower.current();
+        let image = self.parts.cache.image();
+        if !request.is_costly() {
+            return followed.decide(request, &|operation, resource| caller.allows(&image, operation, resource), 0);
+        }
+        let request = request.clone();
+        let caller = caller.clone();
+        self.on_costly_thread(move || {
+            followed.decide(&request, &|operation, resource| caller.allows(&image, operation, resource), 0)
+        })
+        .await
+    }
+
+    async fn on_costly_thread<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
+        // The job holds the permit, because it continues if the caller leaves.
+        let permit = self.costly_jobs.clone().acquire_owned().await;
+        self.parts.world.on_disk(move || (work(), drop(permit)).0).await
+    }
+
+    /// Has the leader decide and commit a change. It follows the leadership until the deadline.
+    async fn change(
+        self: &Arc<Self>,
+        call: &RegistryCall<'_>,
+        request: &RegistryRequest,
+    ) -> Result<String, RegistryError> {
+        let world = &self.parts.world;
+        let deadline = self.deadline();
+        let mut backoff = Backoff::REQUEST;
+        let mut open_attempt = None;
+        loop {
+            let attempt = match RegistryLeader::of(&self.parts.cache.image()) {
+                None => match self.create_topic().await {
+                    Ok(()) => Err(unavailable("its topic is being created")),
+                    Err(error) => Err(error),
+                },
+                Some(leader) if leader.broker == self.local => {
+                    self.lead_change(leader, request.clone(), deadline).await
+                }
+                Some(leader) => self.forward(leader, call, request.is_repeatable()).await,
+            };
+            let error = match attempt {
+                Err(error) if error.problem == Problem::OutcomeUnknown && request.is_repeatable() => {
+                    open_attempt.insert(error).clone()
+                }
+                Err(error) if error.problem == Problem::Unavailable => error,
+                other => return other,
+            };
+            if world.instant() >= deadline {
+                return Err(open_attempt.unwrap_or(error));
+            }
+            world.back_off(&mut backoff).await;
+        }
+    }
+
+    /// Only the first change creates the topic, so that a mirror, an adoption or a restore can bring it until then. It has as many
+    /// replicas as the offsets of groups, however few brokers have started yet.
+    async fn create_topic(&self) -> Result<(), RegistryError> {
+        if let Some(broker) = self.parts.cache.image().broker_before_registry() {
+            return Err(unavailable(format_args!("broker {broker} is too old to lead {SCHEMAS_TOPIC}; upgrade it")));
+        }
+        let replication_factor = self.parts.live.file().offsets.topic_replication_factor;
+        let configs = [
+            ("cleanup.policy", "compact".to_owned()),
+            ("max.message.bytes", odradek_registry::BODY_BYTES_MAX.to_string()),
+            ("min.insync.replicas", (replication_factor - 1).clamp(1, 2).to_string()),
+            ("unclean.leader.election.enable", "false".to_owned()),
+        ];
+        let topic = CreatableTopic {
+            name: SCHEMAS_TOPIC.into(),
+            num_partitions: 1,
+            replication_factor,
+            configs: configs.map(|(name, value)| topic_config(name, value)).into(),
+            ..CreatableTopic::default()
+        };
+        if let Some(reason) = self.parts.topics.too_few_brokers(SCHEMAS_TOPIC) {
+            return Err(unavailable(reason));
+        }
+        let created = self.parts.topics.create(None, vec![topic]).await.into_iter().try_for_each(|result| result);
+        created.map_err(|error| unavailable(format_args!("{SCHEMAS_TOPIC} cannot be created: {}", error.message)))
+    }
+
+    fn deadline(&self) -> Instant {
+        self.parts.world.instant() + REQUEST_TIMEOUT
+    }
+
+    /// `None`: the deadline came first.
+    async fn until<T>(&self, deadline: Instant, future: impl Future<Output = T>) -> Option<T> {
+        let world = &self.parts.world;
+        world.timeout(deadline.saturating_since(world.instant()), future).await.ok()
+    }
+}
+
+fn unavailable(reason: impl std::fmt::Display) -> RegistryError {
+    Problem::Unavailable.because(format!("The schema registry is not available: {reason}"))
+}
+
+fn outcome_unknown(reason: impl std::fmt::Display) -> RegistryError {
+    Problem::OutcomeUnknown.because(format!("The change may or may not take effect: {reason}"))
+}

@@ -1,0 +1,323 @@
+//! The HTTP server of the schema registry. It has the TLS and the logins of one of the broker's listeners.
+//!
+//! A client may be as slow as it likes while it makes progress. The number of connections and the memory of large bodies are bounded:
+//! a new connection displaces the one that has been silent for longest, and a body without room gets a response that clients retry.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body, Incoming};
+use hyper::header::{
+    AUTHORIZATION, CONTENT_TYPE, EXPECT, HeaderValue, RETRY_AFTER, USER_AGENT, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS,
+};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{HeaderMap, Request, Response, StatusCode};
+use hyper_util::rt::TokioIo;
+use odradek_broker_services::registry::{RegistryCall, RegistryCaller};
+use odradek_common::security::Identity;
+use odradek_common::time::Instant;
+use odradek_node::log::audit::AuditedLogin;
+use odradek_node::security::sasl::HttpLogins;
+use odradek_node::world::{Socket, TaskHandle};
+use odradek_registry::{BODY_BYTES_MAX, Problem, RegistryError};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::{BoundListener, ListenerGate};
+use crate::api::Api;
+
+const CONNECTIONS_MAX: usize = 4_096;
+/// The line and the headers of a request, with a large token.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+/// A connection on which nothing happens for this long is closed. The time is the default of `connections.max.idle.ms`.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The longest pause within a body, which holds memory meanwhile.
+const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The memory of all large requests and responses together.
+const LARGE_BODIES_BYTES_MAX: usize = 128 << 20;
+/// A body up to this size is not counted, so that large ones do not starve look-ups.
+const SMALL_BODY_BYTES_MAX: usize = 32 << 10;
+/// So much of a refused body is read, because many clients see no response before they have sent it all.
+const DISCARDED_BYTES_MAX: usize = 64 << 20;
+/// A connection that repeats its credentials is checked again after this time.
+const LOGIN_LASTS: Duration = Duration::from_secs(1);
+
+const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+
+struct RegistryServer {
+    api: Arc<Api>,
+    gate: Option<Arc<ListenerGate>>,
+    logins: Option<HttpLogins>,
+    memory: Arc<Semaphore>,
+}
+
+/// Ends its connections when it is dropped.
+#[derive(Default)]
+struct OpenConnections(Vec<(Weak<LastActivity>, TaskHandle)>);
+
+/// An [`Instant`].
+struct LastActivity(AtomicU64);
+
+struct RegistryConnection {
+    peer: SocketAddr,
+    /// By its certificate, or anonymous.
+    certified: Identity,
+    activity: Arc<LastActivity>,
+    login: Mutex<Option<CheckedLogin>>,
+}
+
+struct CheckedLogin {
+    header: HeaderValue,
+    identity: Identity,
+    at: Instant,
+}
+
+/// Counts among the large bodies until it is dropped.
+#[derive(Default)]
+struct CountedBody {
+    bytes: Vec<u8>,
+    permit: Option<OwnedSemaphorePermit>,
+}
+
+/// Serves until the task is ended.
+pub(super) async fn serve(api: Arc<Api>, bound: BoundListener) {
+    let world = api.world.clone();
+    let logins = bound.gate.as_ref().and_then(|gate| gate.sasl.clone()).map(HttpLogins::new);
+    let memory = Arc::new(Semaphore::new(LARGE_BODIES_BYTES_MAX));
+    let server = Arc::new(RegistryServer { api, gate: bound.gate, logins, memory });
+    let mut open = OpenConnections::default();
+    loop {
+        let socket = world.accept(&*bound.listener, "schema registry").await;
+        open.make_room();
+        let activity = Arc::new(LastActivity(AtomicU64::new(world.instant().0)));
+        let watched = Arc::downgrade(&activity);
+        open.0.push((watched, world.spawn("registry connection", server.clone().converse(socket, activity))));
+    }
+}
+
+impl OpenConnections {
+    fn make_room(&mut self) {
+        self.0.retain(|(activity, _)| activity.strong_count() > 0);
+        let places = self.0.iter().enumerate();
+        if self.0.len() >= CONNECTIONS_MAX
+            && let Some((place, _)) = places.min_by_key(|(_, (activity, _))| activity.upgrade().map(|it| it.get()))
+        {
+            self.0.swap_remove(place).1.abort();
+        }
+    }
+}
+
+impl Drop for OpenConnections {
+    fn drop(&mut self) {
+        self.0.iter().for_each(|(_, task)| task.abort());
+    }
+}
+
+impl LastActivity {
+    fn get(&self) -> Instant {
+        Instant(self.0.load(Ordering::Relaxed))
+    }
+
+    fn note(&self, now: Instant) {
+        self.0.store(now.0, Ordering::Relaxed);
+    }
+}
+
+impl AsRef<[u8]> for CountedBody {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl CountedBody {
+    /// Counts the bytes that it has by now. The largest response may take all of the memory.
+    fn count_in(&mut self, memory: &Arc<Semaphore>) -> Result<(), RegistryError> {
+        if self.bytes.len() <= SMALL_BODY_BYTES_MAX {
+            return Ok(());
+        }
+        let counted = self.permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        let more = self.bytes.len().min(LARGE_BODIES_BYTES_MAX) - counted;
+        let busy = |_| Problem::Unavailable.because("The schema registry has too many large requests; try again.");
+        let permit = memory.clone().try_acquire_many_owned(more as u32).map_err(busy)?;
+        match &mut self.permit {
+            Some(held) => held.merge(permit),
+            None => self.permit = Some(permit),
+        }
+        Ok(())
+    }
+
+    fn into_bytes(self) -> Bytes {
+        if self.permit.is_some() { Bytes::from_owner(self) } else { self.bytes.into() }
+    }
+}
+
+impl RegistryServer {
+    async fn converse(self: Arc<Self>, socket: Socket, activity: Arc<LastActivity>) {
+        let world = &self.api.world;
+        let Some((socket, certified)) = Box::pin(self.greet(socket)).await else { return };
+        let connection = RegistryConnection { peer: socket.peer, certified, activity, login: Mutex::default() };
+        let service = service_fn(|request| self.respond(&connection, request));
+        let mut builder = http1::Builder::new();
+        // The header `Date` would come from a clock other than the world's.
+        builder.max_buf_size(HEAD_BYTES_MAX).half_close(true).auto_date_header(false);
+        let silence = async {
+            while let end = connection.activity.get() + SILENCE_TIMEOUT
+                && end > world.instant()
+            {
+                world.clock.sleep_until(end).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = builder.serve_connection(TokioIo::new(socket), service) => {
+                ended.unwrap_or_else(|error| tracing::debug!(%error, "a connection to the schema registry ended"));
+            }
+            () = silence => {}
+        }
+    }
+
+    /// `None`: the client is refused or gone, and the reason is logged.
+    async fn greet(&self, socket: Socket) -> Option<(Socket, Identity)> {
+        let Some(gate) = &self.gate else { return Some((socket, Identity::anonymous())) };
+        if gate.is_closed() {
+            return None;
+        }
+        let Some(tls) = &gate.tls else { return Some((socket, Identity::anonymous())) };
+        let (socket, certified) = gate.shake_hands(&self.api.world, tls, socket).await?;
+        if self.logins.is_none() && !certified.is_anonymous() {
+            let mechanism = AuditedLogin::CERTIFICATE;
+            AuditedLogin { listener: &gate.name, peer: socket.peer, mechanism }.accepted(&certified);
+        }
+        Some((socket, certified))
+    }
+
+    async fn respond(
+        &self,
+        connection: &RegistryConnection,
+        request: Request<Incoming>,
+    ) -> Result<Response<Full<Bytes>>, Infallible> {
+        connection.activity.note(self.api.world.instant());
+        let (status, body) = match self.answer(connection, request).await {
+            Ok(body) => (StatusCode::OK, body),
+            Err(error) => (StatusCode::from_u16(error.problem.status()).unwrap_or_default(), error.to_json().into()),
+        };
+        self.api.registry.count_response(status.as_u16());
+        let mut response = Response::new(Full::new(body));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
+        headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+        if status == StatusCode::UNAUTHORIZED {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"schema registry\""));
+        } else if status == StatusCode::SERVICE_UNAVAILABLE {
+            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        Ok(response)
+    }
+
+    async fn answer(
+        &self,
+        connection: &RegistryConnection,
+        request: Request<Incoming>,
+    ) -> Result<Bytes, RegistryError> {
+        let (head, mut body) = request.into_parts();
+        let admitted = match self.identify(connection, &head.headers).await {
+            Ok(identity) => self.receive(connection, &mut body).await.map(|received| (identity, received)),
+            Err(error) => Err(error),
+        };
+        let (identity, body) = match admitted {
+            Ok(admitted) => admitted,
+            // Such a client waits for a response before it sends its body.
+            Err(error) if head.headers.contains_key(EXPECT) => return Err(error),
+            Err(error) => {
+                self.discard(connection, &mut body).await;
+                return Err(error);
+            }
+        };
+        let call = RegistryCall {
+            method: head.method.as_str(),
+            target: head.uri.path_and_query().map_or("/", |target| target.as_str()),
+            user_agent: head.headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default(),
+            body,
+        };
+        let authorizer = self.api.authorizer.of_node().clone();
+        let caller = RegistryCaller { identity, address: connection.peer.ip(), authorizer };
+        let response = self.api.registry.serve(call, &caller).await?;
+        let mut response = CountedBody { bytes: response.into_bytes(), permit: None };
+        // The response to a change is not withheld, as the change has been made.
+        if head.method == hyper::Method::GET {
+            response.count_in(&self.memory)?;
+        }
+        Ok(response.into_bytes())
+    }
+
+    async fn identify(&self, connection: &RegistryConnection, headers: &HeaderMap) -> Result<Identity, RegistryError> {
+        let (Some(logins), Some(gate)) = (&self.logins, &self.gate) else { return Ok(connection.certified.clone()) };
+        let missing = "This registry needs a login: send a user and a password (Basic), or a token (Bearer).";
+        let header = headers.get(AUTHORIZATION).ok_or_else(|| Problem::NotLoggedIn.because(missing))?;
+        let now = self.api.world.instant();
+        let former =
+            connection.login.lock().as_ref().filter(|it| it.header == *header).map(|it| (it.identity.clone(), it.at));
+        if let Some((identity, at)) = &former
+            && now.saturating_since(*at) < LOGIN_LASTS
+        {
+            return Ok(identity.clone());
+        }
+        let peer = connection.peer;
+        let (identity, mechanism) = Box::pin(logins.check(header.as_bytes(), peer)).await.map_err(|refusal| {
+            let problem = if refusal.is_transient() { Problem::Unavailable } else { Problem::NotLoggedIn };
+            problem.because(format!("The login is refused: {refusal}."))
+        })?;
+        if former.is_none() {
+            AuditedLogin { listener: &gate.name, peer, mechanism }.accepted(&identity);
+        }
+        *connection.login.lock() = Some(CheckedLogin { header: header.clone(), identity: identity.clone(), at: now });
+        Ok(identity)
+    }
+
+    async fn receive(&self, connection: &RegistryConnection, body: &mut Incoming) -> Result<Bytes, RegistryError> {
+        let mut received = CountedBody::default();
+        loop {
+            if body.size_hint().lower().saturating_add(received.bytes.len() as u64) > BODY_BYTES_MAX as u64 {
+                let message = format!("Invalid schema: the request is larger than {BODY_BYTES_MAX} bytes");
+                return Err(Problem::TooLarge.because(message));
+            }
+            let Some(data) = self.next_data(connection, body).await? else { return Ok(received.into_bytes()) };
+            received.bytes.extend_from_slice(&data);
+            received.count_in(&self.memory)?;
+        }
+    }
+
+    async fn discard(&self, connection: &RegistryConnection, body: &mut Incoming) {
+        let mut left = DISCARDED_BYTES_MAX as u64;
+        while body.size_hint().lower() < left
+            && let Ok(Some(data)) = self.next_data(connection, body).await
+        {
+            left = left.saturating_sub(data.len().max(1) as u64);
+        }
+    }
+
+    /// `None` at the end of the body.
+    async fn next_data(
+        &self,
+        connection: &RegistryConnection,
+        body: &mut Incoming,
+    ) -> Result<Option<Bytes>, RegistryError> {
+        if body.is_end_stream() {
+            return Ok(None);
+        }
+        let world = &self.api.world;
+        let incomplete =
+            |cause: &dyn std::fmt::Display| Problem::BadRequest.because(format!("The body is incomplete: {cause}"));
+        let frame = world.timeout(BODY_PAUSE_TIMEOUT, body.frame()).await.map_err(|elapsed| incomplete(&elapsed))?;
+        connection.activity.note(world.instant());
+        let frame = frame.transpose().map_err(|error| incomplete(&error))?;
+        Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
+    }
+}

@@ -1,0 +1,63 @@
+//! The guards of the schema registry's topic, and of the configs that validate records.
+//!
+//! Records of all topics name schemas by their ids, so nothing may remove records of `_schemas` while a broker serves the registry.
+
+use odradek_common::ErrorCode;
+use odradek_common::api_error::ApiError;
+use odradek_metadata::registry::{REGISTRY_GENERATION, SCHEMAS_TOPIC};
+use odradek_metadata::{ConfigResource, Image, Topic};
+
+use crate::configs::config_record;
+use crate::decider::Draft;
+
+pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
+
+/// # Errors
+/// POLICY_VIOLATION for the topic of a registry that is on.
+pub(crate) fn check_deletion(image: &Image, topic: &Topic) -> Result<(), ApiError> {
+    if !image.is_registry_topic(&topic.name) {
+        return Ok(());
+    }
+    let message = format!(
+        "{SCHEMAS_TOPIC} holds the schemas of the registry, and records that name them could no longer be read. To delete it \
+         all the same, first restart all brokers without odradek.registry.listener."
+    );
+    Err(ApiError::new(ErrorCode::PolicyViolation, message))
+}
+
+/// Checks the `cleanup.policy` that a topic is to have.
+///
+/// # Errors
+/// POLICY_VIOLATION if the topic of a registry that is on would not be compacted alone.
+pub(crate) fn check_cleanup_policy(image: &Image, topic: &str, policy: Option<&str>) -> Result<(), ApiError> {
+    if !image.is_registry_topic(topic) || policy.is_some_and(|policy| policy.trim() == "compact") {
+        return Ok(());
+    }
+    let message = format!("{SCHEMAS_TOPIC} holds the schemas of the registry, and needs {CLEANUP_POLICY}=compact.");
+    Err(ApiError::new(ErrorCode::PolicyViolation, message))
+}
+
+/// # Errors
+/// INVALID_CONFIG for a config of validation, while a registered broker would ignore it.
+pub(crate) fn check_validators(image: &Image, name: &str) -> Result<(), ApiError> {
+    if name.starts_with("confluent.")
+        && let Some(broker) = image.broker_before_registry()
+    {
+        let message = format!("Broker {broker} is too old for {name}. Upgrade it, or unregister it if it is gone.");
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
+    }
+    Ok(())
+}
+
+impl Draft {
+    /// A later topic of this name must not hand out the ids of the deleted one.
+    pub(crate) fn note_deletion_for_registry(&mut self, topic: &Topic) {
+        if *topic.name != *SCHEMAS_TOPIC {
+            return;
+        }
+        let cluster = ConfigResource::cluster();
+        let former = self.image.config(&cluster, REGISTRY_GENERATION).and_then(|text| text.trim().parse().ok());
+        let next = former.unwrap_or(0_i64).saturating_add(1);
+        self.push(config_record(&cluster, REGISTRY_GENERATION, Some(&next.to_string())));
+    }
+}
