@@ -14,6 +14,7 @@
 //!   mistakes with all controllers. `report` is the result of a run.
 //! - `erring` is the run with an operator who draws mistakes from the seed.
 //! - `mirroring` is the run with two clusters, and `cluster/sites` keeps them apart.
+//! - `registry` has the runs with a schema registry.
 //! - `scripts` are runs that play one story each: a known data loss of another system, or a case that a seeded bug
 //!   breaks.
 //! - `workload` contains the clients, one module per workload. `oracle` checks the rules that hold in every run.
@@ -52,6 +53,7 @@ mod mirroring;
 pub mod mixes;
 pub mod oracle;
 mod quorum_changes;
+mod registry;
 pub mod report;
 pub mod scenario;
 pub mod scripts;

@@ -180,14 +180,14 @@ pub fn perform<T: 'static, F: Future<Output = T> + 'static>(
 }
 
 /// Workloads that start and stop together.
-struct SiteClients {
+pub(crate) struct SiteClients {
     parts: Vec<Rc<dyn Workload>>,
     history: Arc<History>,
     has_ended: Arc<AtomicBool>,
 }
 
 impl SiteClients {
-    fn start(cluster: &mut Cluster<'_>, site: Site, parts: Vec<Rc<dyn Workload>>) -> Self {
+    pub(crate) fn start(cluster: &mut Cluster<'_>, site: Site, parts: Vec<Rc<dyn Workload>>) -> Self {
         let history = cluster.branch_history();
         let branch = history.clone();
         let working = parts.clone();
@@ -198,7 +198,7 @@ impl SiteClients {
         Self { parts, history, has_ended: cluster.at(site, |cluster| ask(cluster, jobs)) }
     }
 
-    fn stop(&self, cluster: &mut Cluster<'_>) {
+    pub(crate) fn stop(&self, cluster: &mut Cluster<'_>) {
         self.history.stop.store(true, Ordering::Relaxed);
         cluster.run_until("the clients end", HEALING_MAX, |_| self.has_ended.load(Ordering::Relaxed));
     }

@@ -203,6 +203,14 @@ pub fn tiered(cluster: &mut Cluster<'_>) {
     store::until_tidy(cluster);
 }
 
+/// Plays one workload beside a slow producer.
+pub(crate) fn beside_producer(cluster: &mut Cluster<'_>, part: Rc<dyn Workload>) {
+    play(cluster, |mix| {
+        mix.produce(1, 100);
+        mix.with(&[], part);
+    });
+}
+
 pub fn all(cluster: &mut Cluster<'_>) {
     play(cluster, mix_all);
 }
@@ -460,7 +468,7 @@ impl Mix<'_, '_> {
 }
 
 /// Runs the workloads under faults, stops them, lets the cluster heal, and collects the verdicts.
-fn play(cluster: &mut Cluster<'_>, draw: fn(&mut Mix<'_, '_>)) {
+fn play(cluster: &mut Cluster<'_>, draw: impl FnOnce(&mut Mix<'_, '_>)) {
     let metadata = Metadata::new();
     let mut mix = Mix {
         cluster,

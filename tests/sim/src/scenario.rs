@@ -176,6 +176,20 @@ pub const SCENARIOS: &[Scenario] = &[
         start: Cluster::of_shape,
         run: crate::mirroring::run,
     },
+    Scenario {
+        name: "registry",
+        about: "schemas are registered and deleted at all brokers, compacted, and restored from the store",
+        brokers: 3,
+        start: crate::registry::tiered_cluster,
+        run: crate::registry::run,
+    },
+    Scenario {
+        name: "registry-mirror",
+        about: "the schema registry moves to a standby and back, by promotion or failover",
+        brokers: 3,
+        start: crate::registry::cluster,
+        run: crate::registry::run_with_mirror,
+    },
 ];
 
 impl Scenario {

@@ -241,7 +241,7 @@ impl Probes {
 type PartitionReports = (String, Vec<Option<String>>);
 
 fn is_internal(topic: &str) -> bool {
-    topic.starts_with("__")
+    topic.starts_with("__") || topic == crate::registry::SCHEMAS.name
 }
 
 /// Name, id and index of a partition.

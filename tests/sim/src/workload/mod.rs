@@ -16,6 +16,7 @@
 //!   directories.
 //! - `store_faults`: makes the object store fail in one way after the other.
 //! - `restores`: restores a backup, and takes new ones.
+//! - `schemas`: clients of the schema registry.
 //! - `access`: an allowed user, a denied one, and one with a quota.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,6 +51,7 @@ pub mod queues;
 pub mod recreated;
 pub mod relocations;
 pub mod restores;
+pub mod schemas;
 pub mod settings;
 pub mod steady;
 pub mod store_faults;
