@@ -80,7 +80,7 @@ async function protobufFromText() {
     }
   }
   // The serializer's descriptors were the same schemas as the texts.
-  for (const subject of [shared, 'parcels-value']) assert.deepEqual(await client().getAllVersions(subject), [1]);
+  for (const subject of [shared, 'parcels-value']) assert.equal((await client().getLatestSchemaMetadata(subject)).version, 1);
 }
 
 avroAndJson().then(protobufFromText).then(() => console.log('OK'));

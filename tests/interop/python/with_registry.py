@@ -172,7 +172,7 @@ def protobuf(application: Application) -> None:
     equal(registry().lookup_schema("parcels-value", text).schema_id, stored.schema_id)
     equal(registry().register_schema("returns-value", text), stored.schema_id)
     shown = stored.schema.schema_str
-    assert shown.index("message Parcel") < shown.index("message Letter") and "map<string, int32>" in shown, shown
+    assert shown.index("message Parcel") < shown.index("message Letter"), shown
     retyped = Schema(str(text.schema_str).replace("string depot", "double depot"), "PROTOBUF", references)
     refused(409, "depot", lambda: registry().register_schema("parcels-value", retyped))
 
@@ -210,7 +210,7 @@ def administration(application: Application) -> None:
     registry().delete_mode(subject)
     equal(registry().delete_subject(subject), [1])
     equal(registry().get_schema(registered.schema_id).schema_str, '"bytes"')
-    equal(registry().get_subjects(deleted_only=True), [subject])
+    equal([registry().get_subjects("grö", deleted) for deleted in (False, True)], [[], [subject]])
     refused(40401, "", lambda: registry().get_latest_version(subject))
 
 

@@ -27,7 +27,7 @@ fn version(subject: &str, id: u32, text: &str) -> String {
 /// The keys whose last record has a value. Compaction leaves only these.
 fn live_keys(cluster: &Cluster) -> Result<Vec<String>> {
     let mut keys = Vec::new();
-    for line in cluster.cli().ok(&format!("consume {SCHEMAS} --from earliest -e --format %V:%k"))?.lines() {
+    for line in cluster.cli().ok(&format!("consume {SCHEMAS} --from earliest -e --format %V:%k\\n"))?.lines() {
         let (size, key) = line.split_once(':').unwrap_or_default();
         keys.retain(|known| known != key);
         keys.extend(size.parse::<u32>().is_ok_and(|size| size > 0).then(|| key.to_owned()));
@@ -40,6 +40,9 @@ fn records_of_another_registry_load_with_their_ids() {
     one_broker().set("odradek.metrics.listener", "127.0.0.1:0").run(|cluster| {
         cluster.client().create_topic(&NewTopic::new(SCHEMAS, 1, 1).config("cleanup.policy", "compact"))?;
         let invalid = r#"{"type":"record","name":"A","fields":[{"name":"a","type":"int","default":"x"}]}"#;
+        // Karapace sorts the keys of a schema.
+        let text = r#"{"title":"Note","type":"object"}"#;
+        let sorted = json!({"subject": "sorted", "version": 1, "id": 9, "schemaType": "JSON", "schema": text});
         append(
             cluster,
             &[
@@ -47,6 +50,7 @@ fn records_of_another_registry_load_with_their_ids() {
                 (r#"{"subject":"old","version":1,"magic":0,"keytype":"SCHEMA"}"#, &version("old", 5, r#""int""#)),
                 (r#"{"keytype":"SCHEMA","subject":"old","version":1,"magic":1}"#, &version("old", 5, r#""int""#)),
                 ("no JSON", "at all"),
+                (r#"{"keytype":"SCHEMA","subject":"sorted","version":1,"magic":1}"#, &sorted.to_string()),
                 (r#"{"keytype":"SCHEMA","subject":"lax","version":1,"magic":1}"#, &version("lax", 8, invalid)),
                 (r#"{"keytype":"CONFIG","subject":"lax","magic":0}"#, r#"{"compatibilityLevel":"FULL"}"#),
                 (r#"{"keytype":"SCHEMA","subject":"gone","version":1,"magic":1}"#, &version("gone", 40, r#""null""#)),
@@ -54,11 +58,14 @@ fn records_of_another_registry_load_with_their_ids() {
             ],
         )?;
         let registry = cluster.registry(1);
-        ensure_eq!(registry.get("/subjects")?, json!(["lax", "old"]));
+        ensure_eq!(registry.get("/subjects")?, json!(["lax", "old", "sorted"]));
         ensure_eq!(text_of(&registry, 8)?, json!(invalid));
         ensure_eq!(registry.get("/config/lax")?["compatibilityLevel"], json!("FULL"));
         ensure_eq!(registry.register("again", r#"{"type":"int"}"#)?, 5);
         ensure!(registry.register("new", &record("New", &[]))? > 40, "the id of a deleted schema is free again");
+
+        let unsorted = json!({"schemaType": "JSON", "schema": r#"{"type":"object","title":"Note"}"#});
+        ensure_eq!(registry.ok("POST", "/subjects/sorted/versions", unsorted)?["id"], json!(9));
 
         delete_for_good(&registry, "old")?;
         let left = live_keys(cluster)?;

@@ -93,7 +93,7 @@ public final class WithRegistry {
         equal(client().getCompatibility("users-value"), "NONE");
         client().register("users-value", breaking);
         client().deleteConfig("users-value");
-        equal(client().deleteSchemaVersion("users-value", "latest"), 3);
+        equal(client().deleteSchemaVersion("users-value", "3"), 3);
         equal(client().getAllVersions("users-value"), List.of(1, 2));
         equal(client().setMode("IMPORT", "moved-value"), "IMPORT");
         equal(client().register("moved-value", user(""), 4, 900), 900);
