@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use odradek_client::relay::Relay;
 use odradek_client::relay::records::OffsetQuery;
 use odradek_common::{ApiError, TopicPartition};
 use odradek_controller_core::mirrors::readiness::{
     GroupFacts, KeptOffset, LeaderFacts, PartitionFacts, SharedHistory, SourceFacts, TopicFacts,
 };
-use odradek_metadata::Topic;
 use odradek_metadata::mirrors::{Mirror, NamePatterns};
 use odradek_proto::admin::MirrorRemark;
 use odradek_proto::broker::{MirrorPartitionReport, MirrorTroubleKind};
@@ -21,9 +21,11 @@ use crate::mirrors::starts::expired_starts;
 
 /// A producer counts as a writer if its last batch is at most this much older than the partition's last one.
 const WRITER_AGE_MS_MAX: i64 = 5_000;
+/// A leader that changes while the brokers are asked has no report, so they are asked again.
+const REPORT_ROUNDS_MAX: usize = 3;
 
 pub(super) async fn gather(
-    sides: &MirrorSides,
+    sides: &mut MirrorSides,
     mirror: &Mirror,
     first: &SourceObservation,
     last: &SourceObservation,
@@ -40,31 +42,37 @@ pub(super) async fn gather(
     }
 }
 
-/// The source's ends are read last.
+/// The source's ends are read last. Each step has its own time for retries, because far nodes use it up.
 async fn topics(
-    sides: &MirrorSides,
+    sides: &mut MirrorSides,
     mirror: &Mirror,
     first: &SourceObservation,
     last: &SourceObservation,
 ) -> BTreeMap<String, Result<TopicFacts, String>> {
     let topics = &last.topics;
     // In this order, a start that the copy has followed never seems to be its own.
+    sides.renew();
     let starts = list_offsets(&sides.local, topics, OffsetQuery::EARLIEST).await;
-    let (source_starts, stable, compaction, reports) = futures::join!(
+    sides.renew();
+    let (source_starts, stable, compaction, leaders) = futures::join!(
         list_offsets(&sides.source, topics, OffsetQuery::EARLIEST),
         list_offsets(&sides.source, topics, LAST_STABLE),
         sides.compaction(topics),
-        PartitionReports::read(&sides.local, mirror.id)
+        leaders(&sides.local, mirror, last)
     );
+    sides.renew();
     let expired = expired_starts(sides, &starts, &source_starts).await;
     let offset = |ends: &LogEnds, at: &TopicPartition| ends.of(at).map(|end| end.offset);
     let complete = topics.iter().flat_map(partitions_of).filter(|at| {
         let end = offset(&last.local_ends, at).ok();
         end == last.source_end(at) && offset(&starts, at).ok() < end
     });
-    let prefixes = common_prefixes(sides, Vec::from_iter(complete)).await;
+    let complete = Vec::from_iter(complete);
+    sides.renew();
+    let prefixes = common_prefixes(sides, complete).await;
+    sides.renew();
     let last_ends = list_offsets(&sides.source, topics, OffsetQuery::LATEST).await;
-    let partition = |topic: &Topic, at: TopicPartition| {
+    let partition = |at: TopicPartition| {
         Ok::<_, ApiError>(PartitionFacts {
             first_source_end: first.source_end(&at),
             source_end: offset(&last.source_ends, &at).map_err(at_source)?,
@@ -74,7 +82,7 @@ async fn topics(
             local: offset(&starts, &at)?..offset(&last.local_ends, &at)?,
             is_missing_expired: expired.contains(&at),
             history: history(&at, prefixes.get(&at)),
-            leader: reports.of(topic, at.partition).map(leader),
+            leader: leaders.get(&at).map(leader),
         })
     };
     let source = sides.source.image();
@@ -84,12 +92,41 @@ async fn topics(
             (None, Ok(compaction)) => Ok(TopicFacts {
                 compaction: compaction.get(&*topic.name).copied().unwrap_or_default(),
                 source_partition_count: source.topic_by_name(&topic.name).map_or(0, |it| it.partition_count()),
-                partitions: partitions_of(topic).map(|at| partition(topic, at).map_err(|it| it.message)).collect(),
+                partitions: partitions_of(topic).map(|at| partition(at).map_err(|it| it.message)).collect(),
             }),
         };
         (topic.name.to_string(), facts)
     });
     facts.collect()
+}
+
+/// The reports of the present leaders. Leaderships may have moved since the observation, which takes seconds between far nodes. A
+/// report counts only if its log reaches the end that was observed.
+async fn leaders(
+    local: &Relay,
+    mirror: &Mirror,
+    last: &SourceObservation,
+) -> BTreeMap<TopicPartition, MirrorPartitionReport> {
+    let partition_count = last.topics.iter().flat_map(partitions_of).count();
+    let mut found = BTreeMap::new();
+    for _ in 0..REPORT_ROUNDS_MAX {
+        let reports = PartitionReports::read(local, mirror.id).await;
+        let image = local.image();
+        for topic in last.topics.iter().filter_map(|topic| image.topic(topic.id)) {
+            for at in partitions_of(topic) {
+                if let Some(report) = reports.of(topic, at.partition)
+                    && last.local_ends.of(&at).is_ok_and(|end| report.log_end >= end.offset)
+                {
+                    found.insert(at, report.clone());
+                }
+            }
+        }
+        // A silent broker would cost its timeout again.
+        if found.len() == partition_count || !reports.failures.is_empty() {
+            break;
+        }
+    }
+    found
 }
 
 fn history(at: &TopicPartition, prefix: Option<&Result<Option<CommonPrefix>, ApiError>>) -> SharedHistory {

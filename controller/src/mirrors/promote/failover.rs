@@ -34,9 +34,11 @@ impl MirrorPromoter {
                 "the source still answers: stop its producers, or both clusters get records that the other one lacks";
             warnings.add("source_alive", message.to_owned());
         }
+        // Leaders may have changed during the wait for the source.
+        let image = self.steward.image();
         let mut contact_ages_ms = Vec::new();
         for (topic, at) in topics.iter().flat_map(|topic| partitions_of(topic).map(move |at| (topic, at))) {
-            let Some(report) = reports.of(topic, at.partition) else {
+            let Some(report) = image.topic(topic.id).and_then(|topic| reports.of(topic, at.partition)) else {
                 warnings.add_at("unknown", &at, format!("the leader of {at} has not reported, so its loss is unknown"));
                 continue;
             };
