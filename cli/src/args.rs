@@ -20,6 +20,7 @@ pub mod quorum;
 mod quota;
 pub mod records;
 pub mod remote;
+pub mod schema;
 mod token;
 mod user;
 
@@ -92,7 +93,7 @@ A secured cluster needs a client.properties: from --command-config or ODRADEK_CO
 .odradek/env names. Its bootstrap.servers names the cluster unless flags do.
 
 Exit codes: 0 success; 1 failed, refused or unhealthy; 2 wrong usage; 3 no broker or controller responds; 4 the topic, partition, group,
-broker, user, token or mirror does not exist; 5 the topic, user, mirror or certificate exists already.
+broker, user, token, mirror or subject does not exist; 5 the topic, user, mirror or certificate exists already.
 
 Examples:
   odradek -b kafka1:9092 status
@@ -145,6 +146,9 @@ pub enum Command {
     /// Show consumer groups with their lag and members, reset their offsets, and delete them.
     #[command(subcommand, aliases = ["groups", "consumer-group", "consumer-groups"])]
     Group(GroupCommand),
+    /// Register, check, compare and import schemas, in the cluster's registry or another one.
+    #[command(aliases = ["schemas", "registry", "subject", "subjects"])]
+    Schema(schema::SchemaCommandArgs),
     /// List, show and replay the dead letters of share groups.
     #[command(subcommand, aliases = ["dead-letters"])]
     Dlq(records::DlqCommand),
@@ -449,6 +453,12 @@ mod tests {
             "odradek undo --execute",
             "odradek undo orders",
             "odradek undo 5 --execute --dry-run",
+            "odradek schema show",
+            "odradek schema show s --id 1",
+            "odradek schema show s --version 0",
+            "odradek schema diff s 1 2 3",
+            "odradek schema config s --level strict",
+            "odradek schema register s f --reference a",
             "odradek log dump",
             "odradek log verify",
             "odradek log dump f --offsets-decoder --transaction-log-decoder",

@@ -8,4 +8,5 @@ mod log_files;
 mod queues;
 pub mod records;
 mod report;
+mod schemas;
 pub mod undo;

@@ -4,7 +4,7 @@ mod alarms;
 mod browser;
 mod cluster;
 mod groups;
-mod messages;
+pub mod messages;
 pub mod outages;
 pub mod overview;
 mod safety;

@@ -122,6 +122,14 @@ pub fn record(topic: &str, partition: i32, offset: i64) -> Url {
     Url::new("/messages/record").with("topic", topic).with("partition", partition).with("offset", offset)
 }
 
+pub fn schemas() -> Url {
+    Url::new("/schemas")
+}
+
+pub fn subject(name: &str) -> Url {
+    schemas().with("subject", name)
+}
+
 pub fn groups() -> Url {
     Url::new("/groups")
 }

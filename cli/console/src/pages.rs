@@ -10,6 +10,7 @@ pub mod messages;
 mod metrics;
 mod mirrors;
 pub mod overview;
+mod schemas;
 pub mod timeline;
 pub mod topics;
 pub mod transactions;
@@ -26,10 +27,11 @@ pub struct NavigationEntry {
     pub count: Option<EntryCounter>,
 }
 
-pub const NAVIGATION: [NavigationEntry; 10] = [
+pub const NAVIGATION: [NavigationEntry; 11] = [
     NavigationEntry { path: "/", english: "Overview", chinese: "概览", count: None },
     NavigationEntry { path: "/topics", english: "Topics", chinese: "主题", count: Some(topics::count) },
     NavigationEntry { path: "/messages", english: "Messages", chinese: "消息", count: None },
+    NavigationEntry { path: "/schemas", english: "Schemas", chinese: "Schema", count: None },
     NavigationEntry { path: "/groups", english: "Groups", chinese: "消费组", count: Some(groups::count) },
     NavigationEntry {
         path: "/transactions",
@@ -50,6 +52,7 @@ pub fn routes() -> Routes {
     overview::routes(&mut routes);
     topics::routes(&mut routes);
     messages::routes(&mut routes);
+    schemas::routes(&mut routes);
     groups::routes(&mut routes);
     transactions::routes(&mut routes);
     cluster::routes(&mut routes);

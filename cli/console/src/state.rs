@@ -31,6 +31,8 @@ pub struct Console {
     pub alarms: crate::alarms::Alarms,
     pub incidents: crate::incidents::IncidentLog,
     pub messages: Arc<crate::pages::messages::MessagesState>,
+    /// Asks the registry as this console's user.
+    pub schemas: odradek_schemas::SchemaStore,
     pub changes: crate::pages::timeline::ChangeFeed,
     pub paces: crate::pages::cluster::MovePaces,
     pub tickets: Arc<crate::action::TicketStore>,
@@ -58,6 +60,7 @@ impl Console {
         Ok(Arc::new(Self {
             site,
             watcher: self.watcher.start_another(client, rights.may_describe)?,
+            schemas: self.schemas.for_client(client),
             changes: Default::default(),
             paces: Default::default(),
             history: self.history.clone(),

@@ -12,6 +12,9 @@ use odradek_node::{Shutdown, World, diagnostics, log};
 
 /// Only brokers read this config.
 pub const STORE_URL: &str = "odradek.remote.url";
+pub const REGISTRY_LISTENER: &str = "odradek.registry.listener";
+/// The port of Confluent's registry.
+pub const REGISTRY_PORT: u16 = 8081;
 
 /// Runs a controller and a broker until SIGTERM or SIGINT, or until one of them fails. Their directories must be formatted.
 ///

@@ -42,6 +42,7 @@ pub use self::args::ContainerArgs;
 use self::args::{ContainerCommand, SECRETS_DIR};
 use self::roles::ContainerNode;
 use self::settings::{ContainerSettings, SettingOrigin};
+use crate::combined::{REGISTRY_LISTENER, REGISTRY_PORT};
 use crate::{CommandFuture, combined, failed};
 
 /// The sources of a node's configs. Each overrides the one before: defaults, the file, the variables, `overrides`.
@@ -74,7 +75,11 @@ impl ContainerSources {
 }
 
 pub fn execute(context: &Context, args: ContainerArgs) -> CommandFuture<'_> {
-    let sources = ContainerSources { config: args.config, secrets: args.secrets, ..ContainerSources::of_process() };
+    let mut sources = ContainerSources { config: args.config, secrets: args.secrets, ..ContainerSources::of_process() };
+    let variable = variables::variable_name(REGISTRY_LISTENER);
+    if args.registry && sources.variable(&variable).is_none() {
+        sources.variables.insert(variable, format!(":{REGISTRY_PORT}"));
+    }
     Box::pin(async move {
         match args.command {
             None => {

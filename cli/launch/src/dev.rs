@@ -43,6 +43,9 @@ const FULL_STORAGE: &str = "odradek_broker::replica::upkeep::disks=warn";
 struct ReadyReport {
     bootstrap: String,
     admin: String,
+    /// URLs with commas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    schema_registry: Option<String>,
     cluster_id: String,
     brokers: usize,
     /// `None`: in memory.
@@ -77,7 +80,7 @@ async fn run(context: &Context, args: DevArgs) -> Result<(), ClientError> {
         (Ok(Some(signal)), false) => Ok(child::status_of_signal(signal)),
         (Ok(None), true) => serve(context, &args, &mut cluster, &mut signals, (addresses, report)).await.map(|()| 0),
         (Ok(None), false) => {
-            ChildCommand::new(&args.command, &addresses, inherited)
+            ChildCommand::new(&args.command, &addresses, report.schema_registry.as_deref(), inherited)
                 .run(&context.world, &mut cluster, &mut signals)
                 .await
         }
@@ -107,6 +110,7 @@ async fn start(args: &DevArgs) -> Result<(DevCluster, ClusterAddresses, ReadyRep
     let report = ReadyReport {
         bootstrap: joined(&plan.bootstrap),
         admin: plan.admin.to_string(),
+        schema_registry: plan.registry.clone(),
         cluster_id,
         brokers: plan.bootstrap.len(),
         directory: plan.dir.clone(),
@@ -162,7 +166,7 @@ async fn serve(
 }
 
 fn greeting(context: &Context, addresses: &ClusterAddresses, report: &ReadyReport) -> String {
-    let ReadyReport { bootstrap, brokers, directory, .. } = report;
+    let ReadyReport { bootstrap, schema_registry, brokers, directory, .. } = report;
     let place = directory.as_ref().map_or_else(|| "memory".to_owned(), |dir| dir.display().to_string());
     let brokers = if *brokers == 1 { "1 broker".to_owned() } else { format!("{brokers} brokers") };
     let next = match context.target() {
@@ -179,7 +183,8 @@ fn greeting(context: &Context, addresses: &ClusterAddresses, report: &ReadyRepor
             format!("Try it in another terminal: odradek -b {} status", output::quote(&joined(&addresses.brokers[..1])))
         }
     };
-    format!("Ready at {bootstrap}: {brokers}, data in {place}. Ctrl-C stops the cluster.\n{next}\n")
+    let registry = schema_registry.as_ref().map(|urls| format!("Schema registry at {urls}\n")).unwrap_or_default();
+    format!("Ready at {bootstrap}: {brokers}, data in {place}. Ctrl-C stops the cluster.\n{registry}{next}\n")
 }
 
 async fn end_of_input() -> io::Result<()> {

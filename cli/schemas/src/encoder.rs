@@ -1,16 +1,19 @@
 //! Chooses how new keys and values of a topic are encoded, so that its consumers can read them.
 //!
 //! The topic's recent records are the evidence. If they name a schema, a record without an id would stop the consumers, so a
-//! schema file alone does not suffice. They also show the Protobuf message, and the schema of a topic without a subject.
+//! schema file alone does not suffice. They also show the Protobuf message, and the schema of a topic without a subject. An id would
+//! stop the consumers of plain Avro in turn, so the mere presence of a registry adds none.
 
 use std::sync::Arc;
 
+use odradek_client::error::ClientError;
 use odradek_records::Record;
 
-use crate::framing::SchemaFrame;
-use crate::store::headers_of;
+use crate::draft::{RegisteredVersion, SchemaDraft};
+use crate::registry::{RegistryFailure, RegistryOrigin, if_present};
+use crate::store::compiled;
 use crate::{
-    ContentDecoder, ContentFormat, EncodeError, RecordPart, RegistryFailure, Schema, SchemaError, SchemaId, SchemaStore,
+    ContentDecoder, ContentFormat, EncodeError, RecordPart, Schema, SchemaError, SchemaId, SchemaStore, named_schema,
 };
 
 #[derive(Clone)]
@@ -64,6 +67,8 @@ pub struct EncoderChoice<'a> {
     /// The default is `TOPIC-key` or `TOPIC-value`.
     pub subject: Option<&'a str>,
     pub message: Option<&'a str>,
+    /// The id that [`SchemaStore::register_file`] has returned for the schema file.
+    pub id_of_file: Option<u32>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -72,10 +77,14 @@ pub enum EncoderError {
     NoRegistry(SchemaId),
     #[error("the subject {0} needs a --schema-registry")]
     SubjectWithoutRegistry(String),
+    #[error("the registry has no subject {0}; `odradek schema list` shows all")]
+    NoSubject(String),
     #[error("{subject}: {failure}")]
     Subject { subject: String, failure: RegistryFailure },
     #[error("the topic's records name schema {id}: {failure}")]
     OfRecords { id: SchemaId, failure: RegistryFailure },
+    #[error("the cluster's registry cannot be found: {0}")]
+    Search(#[from] ClientError),
     #[error("the registry's response lacks the schema's id")]
     NoNumber,
     #[error(transparent)]
@@ -94,6 +103,38 @@ enum TopicHabit {
 }
 
 impl SchemaStore {
+    /// Looks the schema file up in the topic's subject, or registers it, as Kafka's tools do. The last result is that of the file.
+    ///
+    /// Empty if the records are to name no schema: neither the user, nor the `recent` records, nor a subject call for the registry.
+    pub async fn register_file(
+        &self,
+        topic: &str,
+        part: RecordPart,
+        recent: &[Record],
+    ) -> Result<Vec<RegisteredVersion>, EncoderError> {
+        let Some((_, source)) = self.files.get(&(topic.to_owned(), part)) else { return Ok(Vec::new()) };
+        let subject = default_subject(topic, part);
+        let is_chosen = match self.registry.origin {
+            RegistryOrigin::Flag => true,
+            RegistryOrigin::Variable => recent.iter().all(|record| part.of(record).is_none()),
+            RegistryOrigin::Surroundings => false,
+        };
+        let decoder = self.decoder(topic, part, ContentFormat::Automatic);
+        let is_meant = is_chosen
+            || matches!(self.habit(&decoder, recent).await, TopicHabit::Registry { .. })
+            || self.has_subject(&subject).await;
+        let registry = if is_meant { self.registry.find().await? } else { None };
+        let Some(registry) = registry else { return Ok(Vec::new()) };
+        let registered = SchemaDraft::from(source.as_ref().clone()).register(&registry, &subject).await;
+        registered.map_err(|failure| EncoderError::Subject { subject, failure })
+    }
+
+    /// False also if the registry fails: a writer of plain records does not depend on it.
+    async fn has_subject(&self, subject: &str) -> bool {
+        let Ok(Some(registry)) = self.registry.find().await else { return false };
+        compiled(&registry, registry.version(subject, None)).await.is_ok()
+    }
+
     /// `recent` has records of the topic, the newest first. `None` if nothing shows that the part is encoded.
     pub async fn encoder(
         &self,
@@ -108,9 +149,11 @@ impl SchemaStore {
             TopicHabit::Registry { id, message } => (Some(*id), message.as_deref()),
             _ => (None, None),
         };
-        let found = match decoder.schema.filter(|_| used_id.is_none() && choice.subject.is_none()) {
-            Some(file) => Some((file, None)),
-            None => self.registered(topic, part, choice, used_id).await?.map(|(schema, id)| (schema, Some(id))),
+        let is_plain = used_id.is_none() && choice.subject.is_none();
+        let found = match decoder.schema {
+            Some(file) if choice.id_of_file.is_some() => Some((file, choice.id_of_file)),
+            Some(file) if is_plain && !self.has_subject(&default_subject(topic, part)).await => Some((file, None)),
+            _ => self.registered(topic, part, choice, used_id).await?.map(|(schema, id)| (schema, Some(id))),
         };
         let Some((schema, id)) = found else {
             return Ok(if let TopicHabit::Integer(encoder) = habit { Some(encoder) } else { None });
@@ -130,24 +173,25 @@ impl SchemaStore {
         choice: EncoderChoice<'_>,
         used_id: Option<SchemaId>,
     ) -> Result<Option<(Arc<Schema>, u32)>, EncoderError> {
-        let subject = choice.subject.map_or_else(|| format!("{topic}-{}", part.name()), str::to_owned);
-        let Some(registry) = &self.registry else {
+        let subject = choice.subject.map_or_else(|| default_subject(topic, part), str::to_owned);
+        let Some(registry) = self.registry.find().await? else {
             return match used_id {
                 Some(id) => Err(EncoderError::NoRegistry(id)),
                 None if choice.subject.is_some() => Err(EncoderError::SubjectWithoutRegistry(subject)),
                 None => Ok(None),
             };
         };
-        let (schema, number) = match registry.latest(&subject).await {
-            Ok(latest) => (latest.schema, latest.number),
-            Err(RegistryFailure::Absent { .. }) if choice.subject.is_none() => {
-                let Some(id) = used_id else { return Ok(None) };
-                let used = registry.by_id(id).await.map_err(|failure| EncoderError::OfRecords { id, failure })?;
-                (used.schema, if let SchemaId::Number(number) = id { Some(number) } else { used.number })
+        let (schema, id) = match (if_present(compiled(&registry, registry.version(&subject, None)).await), used_id) {
+            (Ok(Some(latest)), _) => latest,
+            (Ok(None), _) if choice.subject.is_some() => return Err(EncoderError::NoSubject(subject)),
+            (Ok(None), None) => return Ok(None),
+            (Ok(None), Some(id)) => {
+                let used = compiled(&registry, registry.by_id(id)).await;
+                used.map_err(|failure| EncoderError::OfRecords { id, failure })?
             }
-            Err(failure) => return Err(EncoderError::Subject { subject, failure }),
+            (Err(failure), _) => return Err(EncoderError::Subject { subject, failure }),
         };
-        Ok(Some((schema, number.ok_or(EncoderError::NoNumber)?)))
+        if id == 0 { Err(EncoderError::NoNumber) } else { Ok(Some((schema, id))) }
     }
 
     /// One record that was written wrongly does not hide the schema of the others.
@@ -160,8 +204,7 @@ impl SchemaStore {
                 formats.push(content.display().0);
                 continue;
             };
-            let frame = SchemaFrame::in_headers(decoder.part, content.raw, headers_of(record));
-            let frame = frame.or_else(|| SchemaFrame::in_prefix(content.raw));
+            let frame = named_schema(decoder.part, record);
             let schema = schemas.by_id.get(&id).and_then(|schema| schema.as_ref().ok());
             return TopicHabit::Registry {
                 id,
@@ -176,4 +219,8 @@ impl SchemaStore {
             .find(is_usual)
             .map_or(TopicHabit::Other, TopicHabit::Integer)
     }
+}
+
+fn default_subject(topic: &str, part: RecordPart) -> String {
+    format!("{topic}-{}", part.name())
 }

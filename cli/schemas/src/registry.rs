@@ -1,129 +1,287 @@
-//! Requests schemas from a registry with Confluent's API.
+//! The one client of schema registries with Confluent's API, for the commands and the console.
 //!
-//! Only the operator names the registry. A record supplies an id, and the registry supplies subjects, which are escaped.
+//! `finder` chooses the registry, `calls` has its routes, and this file sends a request to the first of its URLs that responds.
+//! Only the operator or the cluster names a URL. The cluster's login and certificate go to the cluster's own registry, and to no other.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+mod calls;
+mod finder;
+
+use std::fmt;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use odradek_client::Client;
+use odradek_client::error::{ClientError, Denial, ErrorKind};
+use odradek_client::retries::Retries;
 use odradek_node::World;
-use odradek_node::http::{HttpClient, HttpRequest, HttpUrl};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use odradek_node::http::{HttpClient, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpUrl};
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use crate::schema::{REFERENCES_MAX, TEXT_BYTES_MAX};
-use crate::{Schema, SchemaError, SchemaId, SchemaLanguage, SchemaSource};
+pub use self::calls::{
+    CONCURRENCY, RegistrySetting, SchemaReference, SchemaText, SchemaVersion, SettingValue, SubjectVersion, topic_of,
+};
+pub use self::finder::{RegistryFinder, RegistryOrigin};
+use crate::SchemaError;
 
-/// The time for a schema with all its references.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
+/// The wait for one of several URLs. It doubles with each round, so that a slow registry gets its time.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough for a page of the largest schemas.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+const MESSAGE_CHARS_MAX: usize = 4000;
 
 pub struct RegistryClient {
-    pub world: World,
-    pub url: HttpUrl,
-}
-
-pub struct RegisteredSchema {
-    pub schema: Arc<Schema>,
-    /// The response for an id may lack it.
-    pub number: Option<u32>,
+    pub(crate) world: World,
+    http: HttpClient,
+    /// Invariant: not empty.
+    urls: Vec<HttpUrl>,
+    /// The position of the URL that has responded last.
+    preferred: AtomicUsize,
+    timeout: Duration,
+    is_own: bool,
 }
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryFailure {
-    /// Other schemas would fail, too.
+    /// No URL responds in time.
+    #[error("{0}")]
+    Unreachable(String),
+    /// Other requests would fail, too.
     #[error("{0}")]
     Unusable(String),
-    #[error("the registry has no {path}")]
-    Absent { path: String },
+    /// The user lacks a permission of the cluster.
+    #[error("{0}")]
+    Denied(String),
+    /// `code` is Confluent's `error_code`, or else the status.
+    #[error("{message}")]
+    Refused { status: u16, code: u32, message: String },
     #[error("{0}")]
     OfSchema(String),
     #[error(transparent)]
     Invalid(#[from] SchemaError),
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct SchemaResponse {
-    id: Option<u32>,
-    schema: String,
-    schema_type: Option<String>,
-    references: Option<Vec<SchemaReference>>,
+impl RegistryFailure {
+    pub fn is_absent(&self) -> bool {
+        matches!(self, Self::Refused { status: 404, .. })
+    }
+
+    pub fn is_incompatible(&self) -> bool {
+        matches!(self, Self::Refused { status: 409, .. })
+    }
+
+    /// Whether the failure concerns the registry, and not one schema.
+    pub fn is_general(&self) -> bool {
+        matches!(self, Self::Unreachable(_) | Self::Unusable(_))
+    }
 }
 
-#[derive(Deserialize)]
-struct SchemaReference {
-    name: String,
-    subject: String,
-    version: i32,
+impl From<RegistryFailure> for ClientError {
+    fn from(failure: RegistryFailure) -> Self {
+        let kind = match &failure {
+            RegistryFailure::Unreachable(_) => ErrorKind::Unreachable,
+            RegistryFailure::Denied(_) => ErrorKind::Denied(Denial::Permission),
+            failure if failure.is_absent() => ErrorKind::NotFound,
+            _ => ErrorKind::Failed,
+        };
+        Self::new(kind, failure.to_string())
+    }
+}
+
+/// `None` for what the registry does not have.
+pub fn if_present<T>(result: Result<T, RegistryFailure>) -> Result<Option<T>, RegistryFailure> {
+    match result {
+        Err(failure) if failure.is_absent() => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+/// Reads URLs with commas. An error does not repeat them, as they may contain a password.
+pub fn parse_urls(text: &str) -> Result<Vec<HttpUrl>, HttpError> {
+    // A password may contain a comma, so only a scheme begins the next URL.
+    let mut urls: Vec<String> = Vec::new();
+    for part in text.trim().trim_end_matches(',').split(',') {
+        match urls.last_mut() {
+            Some(last) if !part.contains("://") && text.contains('@') && !last.contains('@') => {
+                last.extend([",", part])
+            }
+            _ => urls.push(part.to_owned()),
+        }
+    }
+    urls.iter().map(|url| url.parse()).collect()
+}
+
+enum RegistryRequest {
+    Get,
+    Post(String),
+    Put(String),
+    Delete,
+}
+
+#[derive(Default, Deserialize)]
+struct ErrorResponse {
+    error_code: Option<u32>,
+    message: Option<String>,
 }
 
 impl RegistryClient {
-    pub async fn by_id(&self, id: SchemaId) -> Result<RegisteredSchema, RegistryFailure> {
-        match id {
-            SchemaId::Number(number) => self.request(&format!("/schemas/ids/{number}")).await,
-            SchemaId::Guid(guid) => self.request(&format!("/schemas/guids/{guid}")).await,
+    /// A registry that gets only the login of its URL. `urls` is not empty.
+    pub fn foreign(client: &Client, urls: Vec<HttpUrl>) -> Self {
+        Self {
+            world: client.world.clone(),
+            http: HttpClient::new(&client.world),
+            urls,
+            preferred: AtomicUsize::new(0),
+            timeout: client.options.timeout,
+            is_own: false,
         }
     }
 
-    pub async fn latest(&self, subject: &str) -> Result<RegisteredSchema, RegistryFailure> {
-        self.request(&version_path(subject, "latest")).await
+    /// The registry of the client's cluster.
+    fn own(client: &Client, urls: Vec<HttpUrl>) -> Self {
+        let mut registry = Self { is_own: true, ..Self::foreign(client, urls) };
+        if let Some(tls) = client.world.dialers.brokers.tls() {
+            registry.http = registry.http.connecting_by(tls.clone());
+        }
+        registry
     }
 
-    async fn request(&self, path: &str) -> Result<RegisteredSchema, RegistryFailure> {
-        let late = |_| RegistryFailure::Unusable(format!("the registry did not respond within {REQUEST_TIMEOUT:?}"));
-        let (source, number) = self.world.timeout(REQUEST_TIMEOUT, self.source(path)).await.map_err(late)??;
-        Ok(RegisteredSchema { schema: Arc::new(Schema::compile(&source, None)?), number })
+    /// Whether the registry applies the cluster's ACLs to this client's user.
+    pub fn acts_as_user(&self) -> bool {
+        self.is_own && !self.urls.iter().any(HttpUrl::has_login)
     }
 
-    async fn source(&self, path: &str) -> Result<(SchemaSource, Option<u32>), RegistryFailure> {
-        let root = self.get(path).await?;
-        let language = match root.schema_type.as_deref() {
-            None | Some("AVRO") => SchemaLanguage::Avro,
-            Some("PROTOBUF") => SchemaLanguage::Protobuf,
-            Some("JSON") => SchemaLanguage::Json,
-            Some(other) => return Err(RegistryFailure::OfSchema(format!("its type {other} is not supported"))),
+    /// Tries the URLs in turn. Repeats the round while one of them is busy or silent, so every request must be safe to repeat.
+    async fn call<T: DeserializeOwned>(&self, request: RegistryRequest, path: &str) -> Result<T, RegistryFailure> {
+        let retries = Retries::new(&self.world, self.timeout);
+        let mut limit = if self.urls.len() > 1 { FIRST_ATTEMPT_TIMEOUT } else { self.timeout };
+        let mut reason = String::new();
+        loop {
+            let first = self.preferred.load(Ordering::Relaxed);
+            let mut may_recover = false;
+            for position in (first..self.urls.len()).chain(0..first).take_while(|_| !retries.is_over()) {
+                let url = &self.urls[position];
+                let message = self.message(url, &request, path).await?;
+                match self.http.send(message.time_limit(limit.min(retries.left()))).await {
+                    Ok(response) if response.status == 429 || response.status >= 500 => {
+                        let refusal = self.refusal(url, path, &response);
+                        // Only a store that has failed, or a timeout, passes by itself.
+                        if matches!(refusal, RegistryFailure::Refused { code: 500 | 501, .. }) {
+                            return Err(refusal);
+                        }
+                        may_recover = true;
+                        reason = format!("{url} cannot answer now: {refusal}");
+                    }
+                    Ok(response) => {
+                        self.preferred.store(position, Ordering::Relaxed);
+                        return self.read(url, path, &response);
+                    }
+                    Err(error) if error.kind == HttpErrorKind::Timeout && retries.is_over() && !reason.is_empty() => {}
+                    Err(error) => {
+                        may_recover |= error.kind == HttpErrorKind::Timeout;
+                        reason = error.to_string();
+                    }
+                }
+            }
+            if !may_recover || retries.is_over() {
+                return Err(RegistryFailure::Unreachable(format!("no schema registry responds: {reason}")));
+            }
+            retries.pause().await;
+            limit = limit.saturating_mul(2);
+        }
+    }
+
+    async fn message(
+        &self,
+        url: &HttpUrl,
+        request: &RegistryRequest,
+        path: &str,
+    ) -> Result<HttpRequest, RegistryFailure> {
+        let target = url.join(path).map_err(|_| RegistryFailure::OfSchema("the subject is too long".to_owned()))?;
+        let message = match request {
+            RegistryRequest::Get => HttpRequest::get(&target),
+            RegistryRequest::Post(body) => HttpRequest::post(&target, MEDIA_TYPE, body.clone()),
+            RegistryRequest::Put(body) => HttpRequest::put(&target, MEDIA_TYPE, body.clone()),
+            RegistryRequest::Delete => HttpRequest::delete(&target, MEDIA_TYPE, ""),
         };
-        let mut open = root.references.filter(|_| language != SchemaLanguage::Json).unwrap_or_default();
-        let mut seen = BTreeSet::new();
-        let mut references = Vec::new();
-        while let Some(reference) = open.pop() {
-            if !seen.insert(reference.name.clone()) {
-                continue;
-            }
-            if seen.len() > REFERENCES_MAX {
-                return Err(RegistryFailure::OfSchema(format!("it has more than {REFERENCES_MAX} references")));
-            }
-            let version = if reference.version < 0 { "latest".to_owned() } else { reference.version.to_string() };
-            let referenced = match self.get(&version_path(&reference.subject, &version)).await {
-                // The schema itself exists, so it is not absent.
-                Err(absent @ RegistryFailure::Absent { .. }) => Err(RegistryFailure::OfSchema(absent.to_string())),
-                other => other,
-            }?;
-            open.extend(referenced.references.unwrap_or_default());
-            references.push((reference.name, referenced.schema));
+        let message =
+            message.header("accept", format!("{MEDIA_TYPE}, application/json")).body_limit(RESPONSE_BYTES_MAX);
+        if !self.is_own {
+            return Ok(message);
         }
-        Ok((SchemaSource { language, text: root.schema, references }, root.id))
+        // Like the brokers, their registry is reached without a proxy. A login that TLS protects there is not sent without it.
+        let dialer = &self.world.dialers.brokers;
+        if url.has_login() || dialer.has_tls() && !url.is_https() {
+            return Ok(message.direct());
+        }
+        match dialer.http_authorization(&self.world).await {
+            Ok(Some(login)) => Ok(message.direct().header("authorization", login.expose())),
+            Ok(None) => Ok(message.direct()),
+            Err(error) => Err(RegistryFailure::Unusable(format!("cannot obtain a token for {url}: {error:#}"))),
+        }
     }
 
-    async fn get(&self, path: &str) -> Result<SchemaResponse, RegistryFailure> {
-        use RegistryFailure::{Absent, OfSchema, Unusable};
-        let registry = &self.url;
-        let request = HttpRequest::get(&registry.join(path).map_err(|error| OfSchema(error.to_string()))?)
-            .header("accept", "application/vnd.schemaregistry.v1+json, application/json")
-            .body_limit(2 * TEXT_BYTES_MAX);
-        let response = HttpClient::new(&self.world).send(request).await.map_err(|error| Unusable(error.to_string()))?;
-        match response.status {
-            200 => serde_json::from_slice(&response.body)
-                .map_err(|_| Unusable(format!("{registry} does not respond like a schema registry"))),
-            404 => Err(Absent { path: path.to_owned() }),
-            401 => Err(Unusable(format!("{registry} refuses the login; put USER:PASSWORD@ into its URL"))),
-            status @ 403 => Err(OfSchema(format!("{registry} forbids {path} (status {status})"))),
-            status => Err(Unusable(format!("{registry} responds with the status {status}"))),
+    fn read<T: DeserializeOwned>(
+        &self,
+        url: &HttpUrl,
+        path: &str,
+        response: &HttpResponse,
+    ) -> Result<T, RegistryFailure> {
+        let body: &[u8] = match response.status {
+            204 => b"null",
+            200..=299 => &response.body,
+            _ => return Err(self.refusal(url, path, response)),
+        };
+        serde_json::from_slice(body)
+            .map_err(|_| RegistryFailure::Unusable(format!("{url} does not respond like a schema registry")))
+    }
+
+    fn refusal(&self, url: &HttpUrl, path: &str, response: &HttpResponse) -> RegistryFailure {
+        let status = response.status;
+        let ErrorResponse { error_code, message } = serde_json::from_slice(&response.body).unwrap_or_default();
+        let path = path.split('?').next().unwrap_or_default();
+        let message = match message {
+            Some(message) => format!("{:.MESSAGE_CHARS_MAX$}", message.trim_end_matches('.')),
+            None if status == 404 => format!("{url} has no {path}"),
+            None => format!("{url} responds to {path} with the status {status}"),
+        };
+        match status {
+            300..=399 => RegistryFailure::Unusable(format!("{message}; give the URL to which it redirects")),
+            401 => RegistryFailure::Unusable(format!("{url} refuses the login; {}", self.remedy_of_login(url))),
+            403 if self.acts_as_user() => RegistryFailure::Denied(message),
+            _ => RegistryFailure::Refused { status, code: error_code.unwrap_or(status.into()), message },
+        }
+    }
+
+    fn remedy_of_login(&self, url: &HttpUrl) -> &'static str {
+        if url.has_login() {
+            "check USER:PASSWORD@ in its URL, where signs such as @ and / need percent-encoding"
+        } else if self.is_own {
+            "it takes a user's password, a token or a certificate from --command-config, or USER:PASSWORD@ in its URL"
+        } else {
+            "put USER:PASSWORD@ into its URL"
         }
     }
 }
 
-fn version_path(subject: &str, version: &str) -> String {
-    const ESCAPED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
-    format!("/subjects/{}/versions/{version}", utf8_percent_encode(subject, ESCAPED))
+/// The URL that has responded last, without its login and path.
+impl fmt::Display for RegistryClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(&self.urls[self.preferred.load(Ordering::Relaxed)], f)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commas_separate_urls_but_not_passwords() {
+        let read = |text| parse_urls(text).map(|urls| Vec::from_iter(urls.iter().map(ToString::to_string))).ok();
+        for text in ["http://a:1,https://b", " http://a:1/ , https://b,", "http://u:x,y@a:1,https://u:x,y@b"] {
+            assert_eq!(read(text), Some(vec!["http://a:1".to_owned(), "https://b".to_owned()]), "{text}");
+        }
+        assert_eq!(["a:1", "http://a:1,b:1", "http://u:p@a,b:1", ","].map(read), [None, None, None, None]);
+    }
 }

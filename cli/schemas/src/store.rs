@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use odradek_node::World;
-use odradek_node::http::HttpError;
+use odradek_client::Client;
 use odradek_records::Record;
 use parking_lot::Mutex;
 
 use crate::internal::InternalTopic;
-use crate::registry::RegistryClient;
+use crate::registry::{RegistryClient, RegistryFailure, RegistryFinder, SchemaVersion};
 use crate::{
-    Content, ContentDecoder, ContentFormat, MissingSchema, OtherSchemas, RecordPart, RegistryFailure, RegistrySchemas,
-    Schema, SchemaFile, SchemaFileError, SchemaId,
+    Content, ContentDecoder, ContentFormat, MissingSchema, OtherSchemas, RecordPart, RegistrySchemas, Schema,
+    SchemaFile, SchemaFileError, SchemaFrame, SchemaId, SchemaLanguage, SchemaSource,
 };
 
 /// Binary data can look like any number of ids. A reader stops asking after this many that failed, or this many in all.
@@ -21,71 +20,82 @@ const FAILURES_MAX: usize = 32;
 const SCHEMAS_MAX: usize = 256;
 /// A registry that is set up anew gives its ids to other schemas.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(300);
+/// The time for a schema with all its references.
+const SCHEMA_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub struct SchemaStore {
-    pub(crate) registry: Option<RegistryClient>,
-    files: BTreeMap<(String, RecordPart), Arc<Schema>>,
+    pub registry: RegistryFinder,
+    pub(crate) files: BTreeMap<(String, RecordPart), (Arc<Schema>, Arc<SchemaSource>)>,
     cache: Mutex<BTreeMap<SchemaId, (Instant, Arc<Schema>)>>,
 }
 
 impl SchemaStore {
-    /// `url` defaults to ODRADEK_SCHEMA_REGISTRY. An error does not repeat it, as it may contain a password.
-    pub fn new(world: &World, url: Option<String>) -> Result<Self, HttpError> {
-        let url = url.or_else(|| std::env::var("ODRADEK_SCHEMA_REGISTRY").ok()).filter(|url| !url.is_empty());
-        let registry = url.map(|url| url.parse()).transpose()?.map(|url| RegistryClient { world: world.clone(), url });
-        Ok(Self { registry, files: BTreeMap::new(), cache: Mutex::default() })
+    pub fn new(registry: RegistryFinder) -> Self {
+        Self { registry, files: BTreeMap::new(), cache: Mutex::default() }
+    }
+
+    /// The same files and registry for another user, who may not see the cached schemas.
+    pub fn for_client(&self, client: &Client) -> Self {
+        Self { files: self.files.clone(), ..Self::new(self.registry.for_client(client)) }
     }
 
     pub fn add_file(&mut self, topic: &str, part: RecordPart, file: &SchemaFile) -> Result<(), SchemaFileError> {
-        match self.files.insert((topic.to_owned(), part), Arc::new(file.compile()?)) {
+        let source = file.source(None)?;
+        let schema = Schema::compile(&source, file.message.as_deref())?;
+        match self.files.insert((topic.to_owned(), part), (Arc::new(schema), Arc::new(source))) {
             Some(_) => Err(SchemaFileError::Repeated { topic: topic.to_owned() }),
             None => Ok(()),
         }
     }
 
     pub fn decoder(&self, topic: &str, part: RecordPart, format: ContentFormat) -> ContentDecoder {
-        let schema = self.files.get(&(topic.to_owned(), part)).cloned();
+        let schema = self.files.get(&(topic.to_owned(), part)).map(|(schema, _)| schema.clone());
         ContentDecoder { part, format, schema, internal: InternalTopic::named(topic) }
     }
 
     /// Whether JSON might be encoded for this topic.
-    pub fn can_encode(&self, topic: &str, part: RecordPart) -> bool {
-        self.registry.is_some() || self.files.contains_key(&(topic.to_owned(), part))
+    pub async fn can_encode(&self, topic: &str, part: RecordPart) -> bool {
+        self.files.contains_key(&(topic.to_owned(), part)) || !matches!(self.registry.find().await, Ok(None))
     }
 
-    /// The schemas of a reader that begins.
+    /// The schemas of a reader that begins. The registry is searched only when a record names a schema.
     pub fn none_yet(&self) -> RegistrySchemas {
-        let others = if self.registry.is_some() { OtherSchemas::Request } else { OtherSchemas::NoRegistry };
-        RegistrySchemas { others, ..Default::default() }
+        RegistrySchemas { others: OtherSchemas::Request, ..Default::default() }
     }
 
     /// Adds a schema to those of a reader, or the reason for its absence. The next reader asks for an absent one again.
     pub async fn add(&self, id: SchemaId, schemas: &mut RegistrySchemas) {
-        let Some(registry) = &self.registry else {
-            schemas.others = OtherSchemas::NoRegistry;
-            return;
-        };
         let cached =
             self.cache.lock().get(&id).filter(|(at, _)| at.elapsed() < CACHE_AGE_MAX).map(|(_, schema)| schema.clone());
         let found = match cached {
             Some(schema) => Ok(schema),
-            None => registry.by_id(id).await.map(|found| {
-                let mut cache = self.cache.lock();
-                if cache.len() == SCHEMAS_MAX {
-                    cache.clear();
+            None => match self.registry.find().await {
+                Ok(Some(registry)) => self.request(&registry, id).await,
+                Ok(None) => {
+                    schemas.others = OtherSchemas::NoRegistry;
+                    return;
                 }
-                cache.insert(id, (Instant::now(), found.schema.clone()));
-                found.schema
-            }),
+                Err(error) => Err(RegistryFailure::Unreachable(error.message)),
+            },
         };
-        if let Err(RegistryFailure::Unusable(reason)) = &found {
-            schemas.others = OtherSchemas::Unusable(reason.as_str().into());
+        if let Some(failure) = found.as_ref().err().filter(|failure| failure.is_general()) {
+            schemas.others = OtherSchemas::Unusable(failure.to_string().into());
         }
         schemas.failures += usize::from(found.is_err());
         schemas.by_id.insert(id, found.map_err(|failure| failure.to_string().into()));
         if schemas.failures >= FAILURES_MAX || schemas.by_id.len() >= SCHEMAS_MAX {
             schemas.others = OtherSchemas::TooMany;
         }
+    }
+
+    async fn request(&self, registry: &RegistryClient, id: SchemaId) -> Result<Arc<Schema>, RegistryFailure> {
+        let (schema, _) = compiled(registry, registry.by_id(id)).await?;
+        let mut cache = self.cache.lock();
+        if cache.len() == SCHEMAS_MAX {
+            cache.clear();
+        }
+        cache.insert(id, (Instant::now(), schema.clone()));
+        Ok(schema)
     }
 
     /// Decodes the key or the value of a record, and requests its schema if `schemas` lacks it. `None` for null.
@@ -105,6 +115,31 @@ impl SchemaStore {
     }
 }
 
-pub(crate) fn headers_of(record: &Record) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+/// The schema that `request` returns, with its id. That is 0 if the response for a GUID lacks it.
+pub(crate) async fn compiled(
+    registry: &RegistryClient,
+    request: impl Future<Output = Result<SchemaVersion, RegistryFailure>>,
+) -> Result<(Arc<Schema>, u32), RegistryFailure> {
+    let with_references = async {
+        let mut found = request.await?;
+        if found.text.language() == Some(SchemaLanguage::Json) {
+            // Its data is JSON already.
+            found.text.references.clear();
+        }
+        Ok::<_, RegistryFailure>((registry.source(&found.text).await?, found.id))
+    };
+    let late =
+        |_| RegistryFailure::Unreachable(format!("{registry} did not return a schema within {SCHEMA_TIMEOUT:?}"));
+    let (source, id) = registry.world.timeout(SCHEMA_TIMEOUT, Box::pin(with_references)).await.map_err(late)??;
+    Ok((Arc::new(Schema::compile(&source, None)?), id))
+}
+
+/// The frame of a key or value that seems to name a schema, by a header or by its first bytes.
+pub fn named_schema(part: RecordPart, record: &Record) -> Option<SchemaFrame<'_>> {
+    let raw = part.of(record)?;
+    SchemaFrame::in_headers(part, raw, headers_of(record)).or_else(|| SchemaFrame::in_prefix(raw))
+}
+
+fn headers_of(record: &Record) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
     record.headers.iter().map(|header| (header.key.as_ref(), header.value.as_deref()))
 }

@@ -14,6 +14,7 @@ Every day:
   consume   print and search records      config    show and set configs
   top       live rates                    console   the web console
   dev       a cluster in one process      profile   switch between clusters
+  schema    register, check, import
 Find and mend:
   doctor    check a machine or client     changes   who changed what
   loss      records that were lost        undo      take a change back

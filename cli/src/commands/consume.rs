@@ -89,7 +89,7 @@ async fn open_readers(
     let window = window(command);
     let mut readers = Vec::new();
     for topic in topics {
-        let decoder = RecordDecoder::new(&context.world, topic, command)?;
+        let decoder = RecordDecoder::new(context, topic, command)?;
         let mut reader = TopicReader::open(context, topic, &selection, window).await?;
         reader.decoder = decoder;
         if topics.len() > 1 {

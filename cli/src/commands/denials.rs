@@ -80,6 +80,7 @@ pub fn needed_grant(command: &Command) -> String {
             | DlqCommand::List { group: Some(group), .. },
         ) => format!("--operation describe-configs,read {} --topic DLQ_TOPIC --topic TOPIC", named("group", [group])),
         Command::Records(RecordsCommand::Delete(delete)) => format!("--operation delete {}", topics([&delete.topic])),
+        Command::Schema(schema) => super::schema::needed_grant(&schema.command),
         Command::Topic(command) => of_topic(command),
         Command::Group(command) => of_group(command),
         Command::Config(ConfigCommand::Get { of, .. }) => format!("--observer {}", owner(of)),
@@ -235,7 +236,8 @@ mod tests {
             group delete-offsets g --topic t|config get topic/t|config get brokers|config unset group/g a|txn list|\
             txn describe x|txn fence x|txn find-hanging|broker fence 1|quorum status|elect preferred --all|log-level|\
             user delete a|acl list|quota remove --user a|token create --owner a|cluster backup f|cluster restore f|\
-            cluster diff f --without secrets|cluster roll --dry-run";
+            cluster diff f --without secrets|cluster roll --dry-run|schema list|schema register t-value f|\
+            schema delete s|schema config|schema config s --level full|schema import u";
         for line in lines.split('|') {
             let grant = format!("odradek acl grant alice {}", grant_for(line).replace('\'', ""));
             let Command::Acl(AclCommand::Grant(grant)) = Args::parse_from(grant.split(' ')).command else {

@@ -36,6 +36,7 @@ mod reassign;
 mod records;
 mod remote;
 pub mod report;
+mod schema;
 mod status;
 mod storage;
 mod strays;
@@ -59,6 +60,7 @@ pub async fn execute(Args { global, command }: Args) -> Result<(), ClientError> 
     let context = match (&access, &command) {
         (None, Command::Report(command)) => report::context(global, command).await?,
         (None, Command::Quorum(QuorumCommand::Recover(command))) => quorum::recover::context(global, command).await?,
+        (None, Command::Schema(_)) => schema::context(global).await?,
         (None, _) => return Box::pin(dispatch(&Context::new(global), command)).await,
         (Some(_), _) => Context::new(global).with_credentials().await?,
     };
@@ -80,6 +82,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), ClientError
         Command::Config(command) => config::execute(context, command).await,
         Command::Broker(command) => broker::execute(context, command).await,
         Command::Group(command) => group::execute(context, command).await,
+        Command::Schema(command) => Box::pin(schema::execute(context, command)).await,
         Command::Dlq(command) => dlq::execute(context, command).await,
         Command::Txn(command) => txn::execute(context, command).await,
         Command::Elect(command) => elect::execute(context, command).await,

@@ -57,7 +57,7 @@ pub async fn execute(context: &Context, command: ProduceArgs) -> Result<(), Clie
     }
     let input = InputParser::new(&command)?;
     // A mistyped schema file must not create the topic.
-    let store = encoding::open_store(&context.world, &command)?;
+    let store = encoding::open_store(context, &command)?;
     let timeout = context.options.timeout;
     let topic = command.topic().to_owned();
     let mut cluster = unasked::topic_to_write(context, &topic).await?;

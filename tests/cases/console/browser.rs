@@ -39,6 +39,7 @@ fn every_page_works_in_a_browser() {
     let spec = Spec::new(1, 1)
         .secured(Security::beside_plaintext())
         .small_internal_topics()
+        .with_registry()
         .set("group.initial.rebalance.delay.ms", 0);
     LASTING.into_iter().fold(spec, |spec, (name, value)| spec.set(name, value)).run(|cluster| {
         let long_name = "long.".repeat(49);
@@ -47,6 +48,7 @@ fn every_page_works_in_a_browser() {
         fill_access(cluster, topics * 10)?;
         let _clients = (open_transaction(cluster)?, join_group(cluster)?);
         join_newer_groups(cluster)?;
+        register_schemas(cluster, &long_name)?;
 
         let console = Console::start(cluster, &["--name", "shop-eu", "--interval", "20s", "--timeout", "90s"])?;
         console.run(&format!("odradek -b {} config set topic/orders retention.ms=14d", cluster.bootstrap()))?;
@@ -86,6 +88,8 @@ fn plan(console: &Console, chromium: &str, long_name: &str) -> serde_json::Value
             "messages-choice": "/messages",
             "messages-large": "/messages/record?topic=orders&partition=0&offset=2002",
             "missing": url("/topics/topic", &[("name", "order")]),
+            "schema": "/schemas?subject=orders-value",
+            "schema-long": url("/schemas", &[("subject", long_name)]),
             "topic": "/topics/topic?name=orders",
             "topic-long": url("/topics/topic", &[("name", long_name)]),
         },
@@ -106,7 +110,7 @@ fn plan(console: &Console, chromium: &str, long_name: &str) -> serde_json::Value
             "/messages/again", "/groups/reset", "/transactions/transaction", "/access", "/access/users", "/access/quotas",
             "/access/check", "/access/grant", "/access/revoke", "/access/create-user", "/access/password",
             "/access/delete-user", "/access/set-quota", "/access/remove-quota", "/topics/deleted", "/topics/restore",
-            "/mirrors",
+            "/mirrors", "/schemas",
         ],
     })
 }
@@ -121,6 +125,21 @@ fn join_newer_groups(cluster: &Cluster) -> Result<()> {
     join_share(broker, "packers", "packer-2", "orders")?;
     join_streams(broker, "order-count", "order-count-StreamThread-1-consumer", "orders")?;
     describe_nodes(broker, "order-count", "order-count-StreamThread-1-consumer", "orders")
+}
+
+/// The last version of `orders-value` has a hostile text, and cannot read the data of the others.
+fn register_schemas(cluster: &Cluster, long_name: &str) -> Result<()> {
+    let registry = cluster.registry(1);
+    let order = |total: &str, doc: &str| {
+        let fields = json!([{"name": "id", "type": "string"}, {"name": "total", "type": total, "doc": doc}]);
+        json!({"type": "record", "name": "Order", "fields": fields}).to_string()
+    };
+    registry.register(long_name, &order("int", long_name))?;
+    registry.ok("PUT", "/config/orders-value", json!({"compatibility": "NONE"}))?;
+    for (total, doc) in [("int", "cents"), ("long", "cents"), ("string", HOSTILE)] {
+        registry.register("orders-value", &order(total, doc))?;
+    }
+    Ok(())
 }
 
 fn topic(number: usize) -> String {

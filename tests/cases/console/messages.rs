@@ -1,6 +1,6 @@
 //! The console's messages pages. librdkafka writes the records that the pages read, and reads those that they write.
 
-mod registry;
+pub mod registry;
 mod schemas;
 mod searching;
 mod serializers;

@@ -37,6 +37,9 @@ const SHOWN_PORT: u16 = 9092;
 const SHOWN_DIR: &str = "/home/you/odradek";
 /// A page that names this address gets a node of Apache Kafka there.
 const SHOWN_KAFKA: &str = "old-kafka:9092";
+/// A page with this command gets a development cluster on the test's ports, which ends with the page's shell.
+const SHOWN_DEV: &str = "odradek dev --registry --topic";
+const SHOWN_REGISTRY: &str = "127.0.0.1:8081";
 /// More brokers than any page has.
 const NODES_MAX: u16 = 9;
 /// The ports of brokers, the console, controllers and secured listeners lie within this distance from the first.
@@ -63,6 +66,7 @@ pages! {
     consuming: "consuming.md",
     racks: "racks.md",
     schemas: "schemas.md",
+    registry: "registry.md",
     groups: "groups.md",
     queues: "queues.md",
     streams: "streams.md",
@@ -201,6 +205,13 @@ pub fn follow_with(
     let mut reader = place.reader()?;
     if let Some(kafka) = &kafka {
         reader.replace(SHOWN_KAFKA, &kafka.bootstrap);
+    }
+    if page.commands().any(|command| command.starts_with(SHOWN_DEV)) {
+        let registry_port = place.port + NODES_MAX - 1;
+        let flags = format!("--port {} --registry-port {registry_port} --stop-on-eof", place.port);
+        reader.replace(SHOWN_DEV, format!("odradek dev {flags} < <(tail --pid=$$ -f /dev/null) --topic"));
+        reader.in_commands.push((SHOWN_REGISTRY.to_owned(), format!("127.0.0.1:{registry_port}")));
+        reader.in_output.insert(0, (format!("127.0.0.1:{registry_port}"), SHOWN_REGISTRY.to_owned()));
     }
     if let Some(kcat) = kcat {
         reader.run(&format!("kcat() {{ '{}' \"$@\"; }}", kcat.display()))?;

@@ -38,9 +38,9 @@ const STYLE_PATH: &str = "/assets/messages.css";
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Messages")]
 pub struct MessagesArgs {
-    /// Decode records with the schemas of this registry. USER:PASSWORD@ in the URL logs in; ODRADEK_SCHEMA_REGISTRY keeps that out
-    /// of the list of processes.
-    #[arg(long, value_name = "URL")]
+    /// A schema registry other than the cluster's own; several URLs with commas. USER:PASSWORD@ in a URL logs in;
+    /// ODRADEK_SCHEMA_REGISTRY or SCHEMA_REGISTRY keeps that out of the list of processes.
+    #[arg(long, value_name = "URL,...")]
     schema_registry: Option<String>,
     /// Decode a topic's values with an .avsc or .proto file; FILE#NAME names the Protobuf message. Can be repeated.
     #[arg(long, value_name = "TOPIC=FILE")]
@@ -77,19 +77,19 @@ pub struct MessagesState {
     budget: SearchBudget,
     searches: Arc<Semaphore>,
     tails: Arc<Semaphore>,
-    schemas: SchemaStore,
 }
 
 impl MessagesState {
-    /// Reads the schema files. Does not call the registry.
-    pub fn new(args: MessagesArgs, site: &Site) -> Result<Self, ClientError> {
+    pub fn new(args: &MessagesArgs) -> Self {
         let slots = || Arc::new(Semaphore::new(args.budget.searches.into()));
-        Ok(Self {
-            budget: args.budget,
-            searches: slots(),
-            tails: slots(),
-            schemas: schemas::open_store(&site.world, args.schema_registry, &args.schema, &args.key_schema)?,
-        })
+        Self { budget: args.budget, searches: slots(), tails: slots() }
+    }
+}
+
+impl MessagesArgs {
+    /// Reads the schema files. Does not call the registry.
+    pub fn open_schemas(&self, client: &Client) -> Result<SchemaStore, ClientError> {
+        schemas::open_store(client, self.schema_registry.as_deref(), &self.schema, &self.key_schema)
     }
 }
 

@@ -4,6 +4,7 @@ use std::fmt;
 
 use odradek_client::error::{Denial, ErrorKind};
 use odradek_client::text::some_of;
+use odradek_schemas::registry::RegistryFailure;
 
 use crate::prelude::*;
 
@@ -105,6 +106,12 @@ impl From<ClientError> for PageError {
         let missing = Some(some_of(missing)).filter(|_| !error.missing_rights.is_empty());
         let remedy = missing.map(|rights| format!("; the user lacks {rights}")).unwrap_or_default();
         Self::new(status, error.message + &remedy)
+    }
+}
+
+impl From<RegistryFailure> for PageError {
+    fn from(failure: RegistryFailure) -> Self {
+        ClientError::from(failure).into()
     }
 }
 

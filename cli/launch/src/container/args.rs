@@ -25,6 +25,9 @@ pub struct ContainerArgs {
     /// The directory of the files that KAFKA_SSL_*_FILENAME and KAFKA_SSL_*_CREDENTIALS name.
     #[arg(long, global = true, value_name = "DIR", default_value = SECRETS_DIR)]
     pub secrets: PathBuf,
+    /// Serve the schema registry on port 8081, unless ODRADEK_REGISTRY_LISTENER names another address.
+    #[arg(long, global = true)]
+    pub registry: bool,
     #[command(subcommand)]
     pub command: Option<ContainerCommand>,
 }

@@ -16,6 +16,7 @@ use super::settings::{
 };
 use super::variables::variable_name;
 use super::{ContainerSources, zookeeper};
+use crate::combined::REGISTRY_LISTENER;
 
 const METADATA_DIR: &str = "metadata.log.dir";
 
@@ -143,6 +144,7 @@ fn controller_part(settings: &ContainerSettings, log_dirs: &[PathBuf]) -> Contai
     controller.set(ROLES, "controller");
     // One port serves the metrics of a process.
     controller.remove(METRICS_LISTENER);
+    controller.remove(REGISTRY_LISTENER);
     let dir = settings.get(METADATA_DIR).map(PathBuf::from).or_else(|| log_dirs.first().cloned());
     if let Some(shared) = dir.filter(|dir| log_dirs.contains(dir)) {
         controller.set(METADATA_DIR, &shared.join(CONTROLLER_SUBDIR).display().to_string());

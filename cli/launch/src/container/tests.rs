@@ -44,6 +44,14 @@ fn check(variables: &[(&str, &str)], controller: &[&str], broker: &[&str]) {
 }
 
 #[test]
+fn only_the_broker_of_a_combined_node_serves_the_registry() {
+    let node = node(&sources(&[("ODRADEK_REGISTRY_LISTENER", ":8081")])).expect("valid");
+    let serves =
+        [node.controller, node.broker].map(|part| part.expect("both").text.contains("registry.listener=:8081"));
+    assert_eq!(serves, [false, true]);
+}
+
+#[test]
 fn without_variables_one_node_has_both_roles() {
     let controller = [
         "listeners=CONTROLLER://:9093",

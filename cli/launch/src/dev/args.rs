@@ -13,6 +13,7 @@ pub const BROKERS_MAX: u16 = 32;
 Examples:
   odradek dev                                   until Ctrl-C; `odradek` in another terminal finds it
   odradek dev --dir data --topic orders:6       keeps the records for the next start
+  odradek dev --registry                        with a schema registry
   odradek dev --brokers 3 -- mvn test           for one command, which reads the variable BOOTSTRAP
 
 COMMAND receives the signals that this process receives. Its exit status becomes that of `odradek dev`: 128 + N after signal N,
@@ -27,6 +28,12 @@ pub struct DevArgs {
     /// The number of brokers. Default: 1, or as many as --dir has.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(BROKERS_MAX)))]
     pub brokers: Option<u16>,
+    /// Serve the schema registry too: on port 8081, or on a free one if that is taken, with --port 0 or with COMMAND.
+    #[arg(long, alias = "schema-registry")]
+    pub registry: bool,
+    /// The port of the first broker's registry; 0 for a free one. Implies --registry.
+    #[arg(long, value_name = "PORT")]
+    pub registry_port: Option<u16>,
     /// Keep the data in this directory instead of in memory. It must be new, empty, or of an earlier `odradek dev`.
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
@@ -42,7 +49,7 @@ pub struct DevArgs {
     /// Stop when standard input ends. With a pipe from the parent process, the cluster ends when the parent does.
     #[arg(long, conflicts_with = "command")]
     pub stop_on_eof: bool,
-    /// Run this command with BOOTSTRAP and ADMIN set, and stop when it ends.
+    /// Run this command with BOOTSTRAP and ADMIN set, and SCHEMA_REGISTRY with --registry, and stop when it ends.
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
 }

@@ -70,11 +70,19 @@ pub struct ChildCommand {
 
 impl ChildCommand {
     /// `words` is not empty.
-    pub fn new(words: &[OsString], addresses: &ClusterAddresses, inherited: InheritedSettings) -> Self {
+    pub fn new(
+        words: &[OsString],
+        addresses: &ClusterAddresses,
+        registry: Option<&str>,
+        inherited: InheritedSettings,
+    ) -> Self {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]);
         for (name, list) in [("BOOTSTRAP", &addresses.brokers), ("ADMIN", &addresses.controllers)] {
             command.env(name, joined(list)).env(format!("ODRADEK_{name}"), joined(list));
+        }
+        if let Some(urls) = registry {
+            command.env("SCHEMA_REGISTRY", urls).env("ODRADEK_SCHEMA_REGISTRY", urls);
         }
         for name in OTHER_CLUSTER {
             command.env_remove(name);

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::bail;
 use odradek_common::config::{HostPort, Properties, property_line};
 
-use crate::combined::STORE_URL;
+use crate::combined::{REGISTRY_LISTENER, STORE_URL};
 
 /// Above the ids of all brokers.
 const CONTROLLER_ID: i32 = 101;
@@ -14,8 +14,9 @@ const CONTROLLER_ID: i32 = 101;
 const SOURCE: &str = "odradek dev";
 
 /// Configs that `--set` cannot change, each with the alternative.
-const FIXED: [(&[&str], &str); 6] = [
+const FIXED: [(&[&str], &str); 7] = [
     (&["listeners"], "use --host and --port"),
+    (&[REGISTRY_LISTENER], "use --registry or --registry-port"),
     (&["log.dir", "log.dirs", "metadata.log.dir"], "use --dir"),
     (&["node.id", "broker.id", "process.roles"], "use --brokers"),
     (&["odradek.logging.file"], "redirect the standard error of --verbose"),
@@ -53,6 +54,8 @@ pub struct ClusterLayout {
     pub controller: HostPort,
     /// The listeners of brokers 1, 2, and so on.
     pub brokers: Vec<HostPort>,
+    /// The addresses of their registries. Empty without any.
+    pub registries: Vec<HostPort>,
     /// Empty: the name of this machine.
     pub advertised_host: String,
 }
@@ -65,13 +68,14 @@ impl ClusterLayout {
     /// Returns the properties of the controller, and those of the brokers. `sets` are the `NAME=VALUE`s of the command line.
     pub fn properties(&self, sets: &[String]) -> anyhow::Result<(Properties, Vec<Properties>)> {
         self.check(&Properties::load("", SOURCE, sets)?)?;
-        let of_brokers = (1..).zip(&self.brokers).map(|(id, address)| {
+        let of_brokers = (1_u16..).zip(&self.brokers).map(|(id, address)| {
             let advertised = HostPort { host: self.advertised_host.clone(), port: address.port };
             let own = format!(
                 "process.roles=broker\nnode.id={id}\nlisteners=PLAINTEXT://{address}\nadvertised.listeners=PLAINTEXT://{advertised}\n{}",
                 property_line("log.dirs", &broker_dir(&self.root, id).to_string_lossy())
             );
-            Properties::load(&(own + &self.of_all_nodes()), SOURCE, sets)
+            let registry = self.registries.get(usize::from(id) - 1).map(|address| property_line(REGISTRY_LISTENER, &address.to_string()));
+            Properties::load(&(own + &registry.unwrap_or_default() + &self.of_all_nodes()), SOURCE, sets)
         });
         let own = format!(
             "process.roles=controller\nnode.id={CONTROLLER_ID}\n{}",
@@ -138,6 +142,7 @@ mod tests {
             is_in_memory: true,
             controller: address(99),
             brokers,
+            registries: Vec::new(),
             advertised_host: "h".to_owned(),
         }
     }

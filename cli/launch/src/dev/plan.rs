@@ -22,7 +22,7 @@ use super::cluster::DevCluster;
 use super::config::{ClusterLayout, with_own_store};
 use super::directory::DevDirectory;
 use super::memory_fs::MemoryFs;
-use super::ports::ReservingNet;
+use super::ports::{BrokerPort, ReservingNet};
 use crate::combined::joint_warnings;
 
 /// The path under which tools and logs show the files in memory.
@@ -36,6 +36,8 @@ pub struct DevPlan {
     /// The brokers' addresses for clients on this machine.
     pub bootstrap: Vec<HostPort>,
     pub admin: HostPort,
+    /// The URLs of the registry, with commas.
+    pub registry: Option<String>,
     /// Whether other machines can reach the brokers.
     pub is_exposed: bool,
     /// Absolute. `None`: in memory.
@@ -80,10 +82,14 @@ impl DevPlan {
         let dir = directory.as_ref().map(|directory| directory.path.clone());
         // Several test suites may run at the same time, and none must be taken for the developer's cluster.
         let port = args.port.or((!args.command.is_empty()).then_some(0));
+        let listeners = net.reserve_for_brokers(BrokerPort::KAFKA, ip, port, count).await?;
+        let registry_port = args.registry_port.or((port == Some(0) || !args.command.is_empty()).then_some(0));
+        let registry_count = if args.registry || args.registry_port.is_some() { count } else { 0 };
         let layout = ClusterLayout {
             root: dir.clone().unwrap_or_else(|| MEMORY_ROOT.into()),
             is_in_memory: dir.is_none(),
-            brokers: net.reserve_for_brokers(ip, port, count).await?,
+            brokers: listeners,
+            registries: net.reserve_for_brokers(BrokerPort::REGISTRY, ip, registry_port, registry_count).await?,
             controller: net.reserve_for_controller().await?,
             advertised_host: if ip.is_unspecified() { String::new() } else { args.host.clone() },
         };
@@ -116,6 +122,8 @@ impl DevPlan {
             _ => args.host,
         };
         let bootstrap = layout.brokers.iter().map(|bound| HostPort { host: host.clone(), port: bound.port }).collect();
+        let registries = brokers.iter().filter_map(|broker| broker.registry.as_ref());
+        let registry = registries.map(|it| it.url(&host, it.address.port)).reduce(|all, next| format!("{all},{next}"));
         let admin = layout.controller;
         let is_exposed = !ip.is_loopback();
         Ok(Self {
@@ -123,6 +131,7 @@ impl DevPlan {
             warnings,
             bootstrap,
             admin,
+            registry,
             is_exposed,
             dir,
             new_cluster_id,

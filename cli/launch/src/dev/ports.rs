@@ -13,8 +13,19 @@ use odradek_common::config::HostPort;
 use odradek_node::world::{BoxFuture, Listener, Net, Socket};
 use parking_lot::Mutex;
 
-/// Kafka's port.
-const PORT_DEFAULT: u16 = 9092;
+use crate::combined::REGISTRY_PORT;
+
+/// A port that each broker has.
+#[derive(Clone, Copy)]
+pub struct BrokerPort {
+    flag: &'static str,
+    default: u16,
+}
+
+impl BrokerPort {
+    pub const KAFKA: Self = Self { flag: "--port", default: 9092 };
+    pub const REGISTRY: Self = Self { flag: "--registry-port", default: REGISTRY_PORT };
+}
 
 /// A network whose `bind` first hands out the listeners that it has reserved.
 pub struct ReservingNet {
@@ -36,17 +47,18 @@ impl ReservingNet {
     /// ports that is taken.
     pub async fn reserve_for_brokers(
         &self,
+        BrokerPort { flag, default }: BrokerPort,
         ip: IpAddr,
         first: Option<u16>,
         count: u16,
     ) -> anyhow::Result<Vec<HostPort>> {
         let mut addresses = Vec::new();
         for index in 0..count {
-            let port = match first.unwrap_or(PORT_DEFAULT) {
+            let port = match first.unwrap_or(default) {
                 0 => 0,
                 first => first
                     .checked_add(index)
-                    .with_context(|| format!("--port {first} leaves no ports for {count} brokers"))?,
+                    .with_context(|| format!("{flag} {first} leaves no ports for {count} brokers"))?,
             };
             let reserved = match self.reserve(ip, port).await {
                 Err(error) if error.kind() == ErrorKind::AddrInUse && first.is_none() => self.reserve(ip, 0).await,
@@ -55,7 +67,7 @@ impl ReservingNet {
             addresses.push(match reserved {
                 Ok(address) => address,
                 Err(error) if error.kind() == ErrorKind::AddrInUse => {
-                    bail!("port {port} of {ip} is in use; choose another --port, or --port 0 for a free one")
+                    bail!("port {port} of {ip} is in use; choose another {flag}, or {flag} 0 for a free one")
                 }
                 Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
                     bail!("--host: {ip} is no address of this machine; give one of its addresses, or 0.0.0.0 for all")

@@ -1,16 +1,18 @@
 //! The flags with which `odradek consume` decodes, and `odradek produce` encodes.
 
 use clap::{Args as ClapArgs, ValueEnum};
+use odradek_client::Client;
 use odradek_client::error::ClientError;
-use odradek_node::World;
+use odradek_schemas::registry::RegistryFinder;
 use odradek_schemas::{ContentFormat, RecordPart, SchemaFile, SchemaStore};
 
 #[derive(Debug, ClapArgs)]
 pub struct SchemaArgs {
-    /// A schema registry with Confluent's API. USER:PASSWORD@ in the URL logs in. Default: ODRADEK_SCHEMA_REGISTRY.
-    #[arg(long, value_name = "URL")]
+    /// A schema registry with Confluent's API; several URLs with commas, or '' for none. USER:PASSWORD@ in a URL logs in. Default:
+    /// ODRADEK_SCHEMA_REGISTRY, SCHEMA_REGISTRY, or the cluster's own.
+    #[arg(long, value_name = "URL,...")]
     schema_registry: Option<String>,
-    /// An .avsc or .proto file for the values; FILE#NAME names the Protobuf message.
+    /// An .avsc, .proto or .json file for the values; FILE#NAME names the Protobuf message.
     #[arg(long, alias = "value-schema", value_name = "FILE")]
     pub schema: Option<SchemaFile>,
     /// Like --schema, for the keys.
@@ -24,9 +26,8 @@ impl SchemaArgs {
     }
 
     /// Reads the files. Does not call the registry.
-    pub fn store(&self, world: &World, topic: &str) -> Result<SchemaStore, ClientError> {
-        let mut store = SchemaStore::new(world, self.schema_registry.clone())
-            .map_err(|error| ClientError::usage(format!("--schema-registry: {error}")))?;
+    pub fn store(&self, client: &Client, topic: &str) -> Result<SchemaStore, ClientError> {
+        let mut store = SchemaStore::new(RegistryFinder::new(client, self.schema_registry.as_deref())?);
         let files =
             [("--schema", RecordPart::Value, &self.schema), ("--key-schema", RecordPart::Key, &self.key_schema)];
         for (flag, part, file) in files {

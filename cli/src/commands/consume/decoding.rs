@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::consumer::FetchedRecords;
-use odradek_node::World;
 use odradek_records::Record;
 use odradek_schemas::{
     ContentDecoder, ContentFormat, DecodeProblem, OtherSchemas, RecordPart, RegistrySchemas, SchemaStore,
@@ -40,7 +40,7 @@ pub struct RecordDecoder {
 
 impl RecordDecoder {
     /// `None` without a flag for decoding.
-    pub fn new(world: &World, topic: &str, command: &ConsumeArgs) -> Result<Option<Self>, ClientError> {
+    pub fn new(client: &Client, topic: &str, command: &ConsumeArgs) -> Result<Option<Self>, ClientError> {
         let args = &command.decoding;
         if !args.is_on() {
             return Ok(None);
@@ -49,7 +49,7 @@ impl RecordDecoder {
         if filter.has_hex_key() && (args.key_as.is_some() || args.schemas.key_schema.is_some()) {
             return Err(ClientError::usage("--key-hex compares stored bytes; use --key for a key that is decoded"));
         }
-        let store = args.schemas.store(world, topic)?;
+        let store = args.schemas.store(client, topic)?;
         let key_as = if filter.has_hex_key() { Some(DecodedFormat::Text) } else { args.key_as };
         let decoder = |part, format: Option<DecodedFormat>| {
             store.decoder(topic, part, format.map_or(ContentFormat::Automatic, ContentFormat::from))

@@ -1,16 +1,18 @@
 //! `produce --encode`: turns the text of keys and values into the bytes that the topic's consumers expect.
 
 use bytes::Bytes;
+use odradek_client::Client;
 use odradek_client::error::ClientError;
 use odradek_client::kafka::TopicClient;
 use odradek_client::kafka::producer::ProducerRecord;
 use odradek_client::text::json;
-use odradek_node::World;
 use odradek_records::Record;
-use odradek_schemas::{ContentEncoder, EncoderChoice, RecordPart, SchemaStore};
+use odradek_schemas::{ContentEncoder, EncoderChoice, EncoderError, RecordPart, SchemaStore};
+use odradek_terminal::output::{self, quote};
 
 use crate::args::ProduceArgs;
 use crate::args::records::{EncodedFormat, EncodingArgs};
+use crate::commands::schema::registration_line;
 
 /// The default keeps all bytes.
 #[derive(Default)]
@@ -28,10 +30,10 @@ enum PartEncoder {
 }
 
 /// Reads the schema files. `None` without a flag for encoding.
-pub fn open_store(world: &World, command: &ProduceArgs) -> Result<Option<SchemaStore>, ClientError> {
+pub fn open_store(client: &Client, command: &ProduceArgs) -> Result<Option<SchemaStore>, ClientError> {
     let args = &command.encoding;
     let is_on = args.follows_topic() || args.key_as.is_some() || args.value_as.is_some();
-    is_on.then(|| args.schemas.store(world, command.topic())).transpose()
+    is_on.then(|| args.schemas.store(client, command.topic())).transpose()
 }
 
 impl RecordEncoder {
@@ -50,7 +52,7 @@ impl RecordEncoder {
         let has_key_encoder = matches!(key, PartEncoder::Content(_)) && args.key_as.is_none();
         let expects_schema = args.message.is_some() || args.follows_topic() && !has_key_encoder;
         if expects_schema && args.value_as.is_none() && matches!(value, PartEncoder::Text) {
-            return Err(no_schema(&store, topic, RecordPart::Value));
+            return Err(no_schema(&store, topic, RecordPart::Value).await);
         }
         Ok(Self { key, value })
     }
@@ -92,14 +94,15 @@ impl PartEncoder {
         part: RecordPart,
         recent: &[Record],
     ) -> Result<Self, ClientError> {
-        let of_values = EncoderChoice { subject: args.subject.as_deref(), message: args.message.as_deref() };
+        let of_values =
+            EncoderChoice { subject: args.subject.as_deref(), message: args.message.as_deref(), id_of_file: None };
         let (format, file, choice) = match part {
             RecordPart::Key => (args.key_as, &args.schemas.key_schema, EncoderChoice::default()),
             RecordPart::Value => (args.value_as, &args.schemas.schema, of_values),
         };
         let name = part.name();
         let names_schema = file.is_some() || choice.subject.is_some() || choice.message.is_some();
-        let recent = match format {
+        let evidence = match format {
             None if !args.follows_topic() => return Ok(Self::Text),
             // The user insists on the file, although the records may name a registry's schema.
             Some(EncodedFormat::Schema) if file.is_some() => &[],
@@ -113,19 +116,34 @@ impl PartEncoder {
             Some(EncodedFormat::Hex) => return Ok(Self::Hexadecimal),
         };
         let message = choice.message.or(file.as_ref().and_then(|file| file.message.as_deref()));
-        let encoder = store.encoder(topic, part, EncoderChoice { message, ..choice }, recent).await;
-        match encoder.map_err(|error| ClientError::failed(format!("the {name}s cannot be encoded: {error}")))? {
+        let failed = |error: EncoderError| ClientError::failed(format!("the {name}s cannot be encoded: {error}"));
+        let registered = store.register_file(topic, part, recent).await.map_err(failed)?;
+        registered.iter().filter(|one| one.created).for_each(|one| output::note(&registration_line(one)));
+        let choice = EncoderChoice { message, id_of_file: registered.last().map(|one| one.id), ..choice };
+        let encoder = store.encoder(topic, part, choice, evidence).await.map_err(failed)?;
+        if let (Some(file), Some(ContentEncoder::Schema { id: None, .. })) = (file, &encoder)
+            && let Ok(Some(_)) = store.registry.find().await
+        {
+            output::note(&format!(
+                "warning: the {name}s get no schema id, which a registry's consumers need; `odradek schema register {topic}-{name} \
+                 {}` changes that, and --schema-registry '' ends this warning",
+                quote(&file.path.to_string_lossy())
+            ));
+        }
+        match encoder {
             Some(encoder @ ContentEncoder::Schema { .. }) => Ok(Self::Content(encoder)),
-            _ if format.is_some() => Err(no_schema(store, topic, part)),
+            _ if format.is_some() => Err(no_schema(store, topic, part).await),
             encoder => Ok(encoder.map_or(Self::Text, Self::Content)),
         }
     }
 }
 
-fn no_schema(store: &SchemaStore, topic: &str, part: RecordPart) -> ClientError {
+async fn no_schema(store: &SchemaStore, topic: &str, part: RecordPart) -> ClientError {
     let name = part.name();
-    let remedy = match (part, store.can_encode(topic, part)) {
-        (RecordPart::Value, true) => "give --subject or --schema FILE, or --value-as text",
+    let remedy = match (part, store.can_encode(topic, part).await) {
+        (RecordPart::Value, true) => {
+            "register one with `odradek schema register`, or give --subject, --schema FILE or --value-as text"
+        }
         (RecordPart::Value, false) => "give --schema-registry URL or --schema FILE, or --value-as text",
         (RecordPart::Key, true) => "give --key-schema FILE",
         (RecordPart::Key, false) => "give --schema-registry URL or --key-schema FILE",

@@ -24,6 +24,7 @@ pub mod quorum;
 pub mod quotas;
 pub mod readiness;
 pub mod record_loss;
+pub mod registry;
 pub mod sample;
 pub mod selection;
 pub mod separate;

@@ -48,6 +48,10 @@ impl ScramLogin {
         &self.user
     }
 
+    pub fn password(&self) -> &Secret {
+        &self.password
+    }
+
     fn cached(&self, salting: &Salting) -> Option<Vec<u8>> {
         self.salted.lock().iter().find(|(known, _)| known == salting).map(|(_, salted)| salted.clone())
     }

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
 use anyhow::Result;
@@ -17,6 +17,7 @@ const AUTHORIZATION: &str = "authorization: Basic cmVhZGVyOnNlY3JldA==";
 pub struct MockRegistry {
     address: SocketAddr,
     requests: Arc<Mutex<Vec<String>>>,
+    logins: Arc<AtomicUsize>,
     is_stopped: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -29,10 +30,12 @@ impl MockRegistry {
         let mut registry = Self {
             address: listener.local_addr()?,
             requests: Arc::default(),
+            logins: Arc::default(),
             is_stopped: Arc::default(),
             thread: None,
         };
         let requests = registry.requests.clone();
+        let logins = registry.logins.clone();
         let is_stopped = registry.is_stopped.clone();
         registry.thread = Some(std::thread::spawn(move || {
             for mut socket in listener.incoming().flatten().take_while(|_| !is_stopped.load(Ordering::SeqCst)) {
@@ -40,6 +43,8 @@ impl MockRegistry {
                 let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
                 let path = head.first().and_then(|line| line.split([' ', '?']).nth(1)).unwrap_or_default();
                 requests.lock().push(path.to_owned());
+                logins
+                    .fetch_add(head.iter().filter(|line| line.starts_with("authorization")).count(), Ordering::SeqCst);
                 let (status, body) = match responses.iter().find(|(known, _)| *known == path) {
                     _ if !head.iter().any(|line| line.eq_ignore_ascii_case(AUTHORIZATION)) => (401, String::new()),
                     Some((_, json)) => (200, json.to_string()),
@@ -57,6 +62,11 @@ impl MockRegistry {
 
     pub fn url(&self) -> String {
         format!("http://reader:secret@{}/registry", self.address)
+    }
+
+    /// The requests that had any login.
+    pub fn logins(&self) -> usize {
+        self.logins.load(Ordering::SeqCst)
     }
 
     pub fn requests_of(&self, path: &str) -> usize {

@@ -1,16 +1,14 @@
 //! Confluent's Python serializers write the records that the command line and the console decode, and read those that they encode.
 
-use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use odradek_tests::cluster::{free_port, repository};
+use odradek_tests::apicurio::ApicurioServer;
+use odradek_tests::cluster::repository;
 use odradek_tests::console::{Console, url};
-use odradek_tests::install::install;
-use odradek_tests::process::{Process, run_ok};
+use odradek_tests::process::run_ok;
 use odradek_tests::scripts::python;
-use odradek_tests::{Cluster, Spec, ensure_eq, http, wait_for};
+use odradek_tests::{Cluster, Spec, ensure_eq};
 use serde_json::{Map, Value};
 
 use super::registry::MockRegistry;
@@ -56,37 +54,16 @@ fn apicurio_serves_the_schemas() -> Result<()> {
     if python("with_schemas.py", &[]).is_none() {
         return Ok(());
     }
-    let Some(project) = install("apicurio") else { return Ok(()) };
-    let dir = tempfile::tempdir()?;
-    let (_server, registry) = start_apicurio(&project, dir.path())?;
+    let Some(server) = ApicurioServer::start()? else { return Ok(()) };
+    let registry = &server.url;
     Spec::new(1, 1).run(|cluster| {
-        fill(cluster, &registry)?;
+        fill(cluster, registry)?;
         let operator = Operator::new(cluster.bootstrap())?;
-        let console = Console::start(cluster, &["--schema-registry", &registry])?;
-        decode(&operator, &console, &registry)?;
-        encode(cluster, &operator, &console, &registry)
+        let console = Console::start(cluster, &["--schema-registry", registry])?;
+        decode(&operator, &console, registry)?;
+        encode(cluster, &operator, &console, registry)
     });
     Ok(())
-}
-
-/// Returns the URL of its API for Confluent's clients.
-fn start_apicurio(project: &Path, dir: &Path) -> Result<(Process, String)> {
-    let files = std::fs::read_dir(project.join("target/server"))?.flatten().map(|entry| entry.path());
-    let jar = files.into_iter().find(|path| path.to_string_lossy().ends_with("-runner.jar")).context("no server")?;
-    let port = free_port();
-    let mut java = Command::new("java");
-    java.arg(odradek_tests::java::temporary_dir_option());
-    java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Dquarkus.http.host=127.0.0.1"]);
-    java.arg(format!("-Dquarkus.http.port={port}")).arg("-jar").arg(jar).current_dir(dir);
-    let server = Process::start(java, &dir.join("log"))?;
-    let address = format!("127.0.0.1:{port}");
-    wait_for("Apicurio", TIMEOUT, || {
-        Ok(http::get(&address, "/apis/ccompat/v6/subjects", &[])
-            .is_ok_and(|response| response.status == 200)
-            .then_some(()))
-    })
-    .with_context(|| std::fs::read_to_string(server.log()).unwrap_or_default())?;
-    Ok((server, format!("http://{address}/apis/ccompat/v6")))
 }
 
 fn script(arguments: &[&str]) -> Result<String> {

@@ -89,6 +89,7 @@ fn line(v: &Reader, finding: &BalanceFinding, next: Markup) -> Markup {
         "held" | "placed" | "reassigning" | "few_replicas" => v.t("Partitions are left alone", "部分分区暂不迁移"),
         "decommission" => v.t("A decommission goes first", "等待 Broker 下线完成"),
         "settling" => v.t("The brokers have changed lately", "Broker 近期有变动"),
+        "relieved" => v.t("A broker has lately been too full", "Broker 近期曾过满"),
         "unmeasured" => v.t("Sizes are not known", "数据大小未知"),
         "advice" => v.t("A repair is advised", "建议修复"),
         "little_room" | "freeing" => v.t("A broker has little room", "Broker 剩余空间不足"),

@@ -117,6 +117,9 @@ pub fn state(v: &Reader, broker: &BrokerDescription, nodes: &NodeStates) -> (Ton
         (false, false) if nodes.doubt.is_some() => {
             (Tone::Warn, v.t("running, but unconfirmed", "仍在运行，但未经确认"))
         }
+        (false, false) if broker.maintenance_until_timestamp_ms.is_some() => {
+            (Tone::Warn, v.t("in maintenance", "正在维护"))
+        }
         (false, false) => (Tone::Plain, v.t("serving", "在线")),
     }
 }

@@ -52,8 +52,8 @@ impl ConsumeCommand {
         html! {
             (ui::same(v, &v.console.command_on(&["consume"], &[&self.topic], &flags)))
             @if has_decoded {
-                @let english = "For schemas, add `--schema-registry URL` or `--schema FILE`, as the console has them.";
-                @let chinese = "如需 Schema，请按控制台的设置加上 `--schema-registry URL` 或 `--schema FILE`。";
+                @let english = "For schemas from elsewhere, add `--schema-registry URL` or `--schema FILE`, as the console has them.";
+                @let chinese = "如需其他来源的 Schema，请按控制台的设置加上 `--schema-registry URL` 或 `--schema FILE`。";
                 p.soft { (ui::message(v.t(english, chinese))) }
             }
             @if !self.is_exact {

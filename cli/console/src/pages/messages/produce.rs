@@ -53,8 +53,10 @@ impl Action for ProduceRecord {
     async fn form(v: &Visit) -> PageResult<Option<Page>> {
         let topic = v.required("topic")?;
         let encodings = TopicEncodings::read(v, topic, None).await?;
+        let has_key_schema = v.console.schemas.can_encode(topic, RecordPart::Key).await;
+        let has_value_schema = v.console.schemas.can_encode(topic, RecordPart::Value).await;
         let forms = |part: RecordPart| {
-            let can_encode = v.console.messages.schemas.can_encode(topic, part);
+            let can_encode = if part == RecordPart::Key { has_key_schema } else { has_value_schema };
             let schema = can_encode
                 .then(|| ("schema", v.t("JSON, encoded with the topic's schema", "JSON，按主题的 Schema 编码")));
             let null = (part == RecordPart::Value).then(|| ("null", v.t("tombstone (null)", "墓碑（null）")));

@@ -1,6 +1,6 @@
 //! Shows records as rows of a table, and keys and values in their readable form. A row's size does not depend on its record's.
 
-use odradek_schemas::{Content, ContentFormat, DecodeProblem, indented};
+use odradek_schemas::{Content, ContentFormat, DecodeProblem, SchemaId, indented};
 use odradek_search::export::hex;
 use odradek_search::sql::SqlValue;
 use odradek_search::{DecodedRecord, RowWriter};
@@ -164,7 +164,10 @@ pub fn block(v: &Reader, content: &Content<'_>, bytes_max: usize) -> Markup {
         (ui::block(if is_whole { shown } else { shown + "…" }, usize::MAX))
         p.soft {
             (format_name(v, format)) " · " (v.bytes(content.raw.len()))
-            @if let Some(id) = content.schema_id { " · " (tr!(v, "schema {id}", "Schema {id}")) }
+            @if let Some(id) = content.schema_id {
+                @let name = tr!(v, "schema {id}", "Schema {id}");
+                " · " @if let SchemaId::Number(id) = id { a href=(links::schemas().with("id", id)) { (name) } } @else { (name) }
+            }
             @if !is_whole { " · " (v.t("only the start is shown", "仅显示开头部分")) }
         }
         @if let Some(problem) = &content.problem { p.soft { (ui::message(explain(v, problem))) } }

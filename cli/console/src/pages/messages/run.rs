@@ -87,15 +87,15 @@ impl SearchRun {
         rows_max: usize,
         writer: impl FnOnce(String) -> RowWriter,
     ) -> PageResult<Self> {
-        let state = &v.console.messages;
+        let schemas = &v.console.schemas;
         let follows = request.follows();
         let slot = take_slot(v, follows).await?;
         let mut cluster = super::open_topic(v, &request.topic).await?;
         let range = SearchRange::resolve(v, request, &mut cluster).await?;
         let mut matcher = RecordMatcher::new(request.filter.clone(), request.query.clone());
-        matcher.key_decoder = state.schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format);
-        matcher.value_decoder = state.schemas.decoder(&request.topic, RecordPart::Value, request.reading.value_format);
-        matcher.schemas = state.schemas.none_yet();
+        matcher.key_decoder = schemas.decoder(&request.topic, RecordPart::Key, request.reading.key_format);
+        matcher.value_decoder = schemas.decoder(&request.topic, RecordPart::Value, request.reading.value_format);
+        matcher.schemas = schemas.none_yet();
         let query_rows = request.limit().map_or(u64::MAX, |limit| limit.saturating_sub(range.cursor.found));
         let limit = match (request.counts(), follows) {
             (true, _) => usize::MAX,
@@ -224,7 +224,7 @@ impl SearchRun {
         let partitions: Vec<i32> = fetched.iter().map(|part| part.partition).collect();
         let must_stop = self.stop_condition();
         let search = self.search.take().expect("one scan runs at a time");
-        let scanning = scan(search, fetched, must_stop, &self.console.messages.schemas);
+        let scanning = scan(search, fetched, must_stop, &self.console.schemas);
         // A live tail's next fetch may wait for new records, and would delay the rows of this one.
         let consumer = &mut self.consumer;
         let fetches_ahead = self.watcher.is_none();

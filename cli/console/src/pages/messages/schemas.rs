@@ -2,8 +2,8 @@
 
 use std::str::FromStr;
 
-use odradek_node::World;
 use odradek_records::Record;
+use odradek_schemas::registry::RegistryFinder;
 use odradek_schemas::{Content, ContentFormat, RecordPart, SchemaFile, SchemaStore};
 
 use crate::prelude::*;
@@ -28,13 +28,12 @@ impl FromStr for SchemaFileArg {
 
 /// Reads the files. Does not call the registry.
 pub fn open_store(
-    world: &World,
-    registry: Option<String>,
+    client: &Client,
+    registry: Option<&str>,
     values: &[SchemaFileArg],
     keys: &[SchemaFileArg],
 ) -> Result<SchemaStore, ClientError> {
-    let mut store =
-        SchemaStore::new(world, registry).map_err(|error| ClientError::usage(format!("--schema-registry: {error}")))?;
+    let mut store = SchemaStore::new(RegistryFinder::new(client, registry)?);
     for (flag, part, args) in [("--schema", RecordPart::Value, values), ("--key-schema", RecordPart::Key, keys)] {
         for SchemaFileArg { topic, file } in args {
             let added = store.add_file(topic, part, file);
@@ -52,6 +51,6 @@ pub async fn decode<'a>(
     part: RecordPart,
     format: ContentFormat,
 ) -> Option<Content<'a>> {
-    let store = &v.console.messages.schemas;
+    let store = &v.console.schemas;
     store.decode(&store.decoder(topic, part, format), record, &mut store.none_yet()).await
 }

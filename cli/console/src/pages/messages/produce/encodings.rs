@@ -19,11 +19,11 @@ impl TopicEncodings {
     /// `message` names the Protobuf message of the value.
     pub async fn read(v: &Visit, topic: &str, message: Option<&str>) -> PageResult<Self> {
         let recent = open_topic(v, topic).await?.recent_records().await;
-        let store = &v.console.messages.schemas;
+        let store = &v.console.schemas;
         let (key, value) = tokio::join!(
             biased;
             store.encoder(topic, RecordPart::Key, EncoderChoice::default(), &recent),
-            store.encoder(topic, RecordPart::Value, EncoderChoice { subject: None, message }, &recent),
+            store.encoder(topic, RecordPart::Value, EncoderChoice { message, ..Default::default() }, &recent),
         );
         Ok(Self { topic: topic.to_owned(), key, value })
     }

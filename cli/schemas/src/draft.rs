@@ -1,0 +1,279 @@
+//! A schema of local files on its way into a registry: its check, and its registration.
+//!
+//! Each imported Protobuf file becomes a subject with the import's path as its name, as with Confluent's serializers. It is
+//! registered before the files that import it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use odradek_client::error::ClientError;
+use odradek_client::text::input::read_text;
+use odradek_common::fs::RealFs;
+use odradek_formats::{CompatibilityLevel, ParsedSchema, REFERENCES_MAX, TEXT_BYTES_MAX, protobuf_imports};
+use serde::Serialize;
+
+use crate::registry::{
+    RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SchemaText, SchemaVersion, if_present,
+};
+use crate::{SchemaLanguage, SchemaSource};
+
+pub struct SchemaDraft {
+    /// Its references are the imported files.
+    files: SchemaSource,
+    /// What the registry has already.
+    references: Vec<SchemaReference>,
+}
+
+/// The result of a registration, for one subject.
+#[derive(Serialize)]
+pub struct RegisteredVersion {
+    pub subject: String,
+    pub version: i32,
+    pub id: u32,
+    /// The subject did not have the schema before.
+    pub created: bool,
+}
+
+/// The result of a check, for one subject.
+#[derive(Default, Serialize)]
+pub struct SubjectVerdict {
+    pub subject: String,
+    pub level: String,
+    pub compatible: bool,
+    /// The version that equals the schema.
+    pub registered_as: Option<i32>,
+    /// `None` for a new subject.
+    pub latest_version: Option<i32>,
+    pub findings: Vec<VersionFinding>,
+}
+
+/// Only `problem` is set if the finding is that of another project's registry.
+#[derive(Default, Serialize)]
+pub struct VersionFinding {
+    pub version: Option<i32>,
+    pub direction: Option<&'static str>,
+    pub field: Option<String>,
+    pub problem: String,
+    pub remedy: Option<String>,
+}
+
+impl VersionFinding {
+    pub fn new(version: Option<i32>, found: odradek_formats::Incompatibility) -> Self {
+        let direction = Some(found.direction.name());
+        Self { version, direction, field: Some(found.path), problem: found.problem, remedy: Some(found.remedy) }
+    }
+}
+
+/// One file of a draft.
+struct DraftPart<'a> {
+    /// `None` for the file that imports the others.
+    import: Option<&'a str>,
+    text: &'a str,
+}
+
+impl From<SchemaSource> for SchemaDraft {
+    fn from(files: SchemaSource) -> Self {
+        Self { files, references: Vec::new() }
+    }
+}
+
+impl SchemaDraft {
+    /// Reads a file, and its imports other than `references`. They are searched in `import_dirs`, and then beside the file.
+    pub fn read(
+        path: &Path,
+        language: Option<SchemaLanguage>,
+        references: Vec<SchemaReference>,
+        import_dirs: &[PathBuf],
+    ) -> Result<Self, ClientError> {
+        let read = |path: &Path| {
+            read_text(&RealFs, path, TEXT_BYTES_MAX as u64).map_err(|error| ClientError::usage(error.message))
+        };
+        let invalid = |problem: String| ClientError::usage(format!("{}: {problem}", path.display()));
+        let text = read(path)?;
+        let extension = path.extension().map(|extension| extension.to_string_lossy().to_ascii_lowercase());
+        let language = match (language, extension.as_deref()) {
+            (Some(language), _) => language,
+            (None, Some("avsc")) => SchemaLanguage::Avro,
+            (None, Some("proto")) => SchemaLanguage::Protobuf,
+            (None, Some("json")) => SchemaLanguage::of_json(&text),
+            _ => return Err(invalid("the name ends in none of .avsc, .proto and .json; give its --type".to_owned())),
+        };
+        let mut open = imports(language, &text);
+        let mut files = BTreeMap::new();
+        while let Some(import) = open.pop() {
+            if files.contains_key(&import) || references.iter().any(|given| given.name == import) {
+                continue;
+            }
+            if files.len() == REFERENCES_MAX {
+                return Err(invalid(format!("it imports more than {REFERENCES_MAX} files")));
+            }
+            let mut places = import_dirs.iter().map(|dir| dir.join(&import)).chain([path.with_file_name(&import)]);
+            let Some(place) = places.find(|place| place.is_file()) else {
+                return Err(invalid(format!(
+                    "its import {import} is not beside it; give --proto-path DIR, or --reference {import}=SUBJECT"
+                )));
+            };
+            let text = read(&place)?;
+            open.extend(imports(language, &text));
+            files.insert(import, text);
+        }
+        Ok(Self { files: SchemaSource { language, text, references: files.into_iter().collect() }, references })
+    }
+
+    pub fn has_imports(&self) -> bool {
+        !self.files.references.is_empty()
+    }
+
+    /// The schema with the texts of all that it refers to.
+    pub async fn source(&self, registry: &RegistryClient) -> Result<SchemaSource, RegistryFailure> {
+        let given = SchemaText::new(self.files.language, self.files.text.clone(), self.references.clone());
+        let mut source = registry.source(&given).await?;
+        source.references.retain(|(name, _)| self.files.references.iter().all(|(file, _)| file != name));
+        source.references.extend(self.files.references.iter().cloned());
+        Ok(source)
+    }
+
+    /// Looks each file up, and registers it if its subject lacks it. The last result is that of `subject`.
+    pub async fn register(
+        &self,
+        registry: &RegistryClient,
+        subject: &str,
+    ) -> Result<Vec<RegisteredVersion>, RegistryFailure> {
+        let mut known = self.references.clone();
+        let mut results = Vec::new();
+        for part in self.parts() {
+            let subject = part.import.unwrap_or(subject);
+            let circle = || RegistryFailure::OfSchema(format!("the imports of {subject} form a circle"));
+            let text = self.text_of(&part, &known).ok_or_else(circle)?;
+            let before = registry.look_up(subject, &text).await?;
+            let created = before.is_none();
+            let SchemaVersion { version, id, .. } = match before {
+                Some(found) => found,
+                None => register(registry, subject, &text).await?,
+            };
+            known.push(SchemaReference { name: subject.to_owned(), subject: subject.to_owned(), version });
+            results.push(RegisteredVersion { subject: subject.to_owned(), version, id, created });
+        }
+        Ok(results)
+    }
+
+    /// Judges each file as [`Self::register`] would, and changes nothing. The last verdict is that of `subject`.
+    ///
+    /// The registry decides, unless it lacks an import of the file. The findings come from the same parsers as in a broker.
+    pub async fn check(
+        &self,
+        registry: &RegistryClient,
+        subject: &str,
+    ) -> Result<Vec<SubjectVerdict>, RegistryFailure> {
+        let source = self.source(registry).await?;
+        let mut known = self.references.clone();
+        let mut verdicts = Vec::new();
+        for part in self.parts() {
+            let subject = part.import.unwrap_or(subject);
+            let text = self.text_of(&part, &known);
+            let versions = registry.versions(subject, false).await?;
+            let mut verdict = SubjectVerdict {
+                subject: subject.to_owned(),
+                level: registry.setting(RegistrySetting::Level, Some(subject)).await?.value,
+                latest_version: versions.last().copied(),
+                ..Default::default()
+            };
+            if let Some(text) = &text
+                && let Some(SchemaVersion { version, .. }) = registry.look_up(subject, text).await?
+            {
+                known.push(SchemaReference { name: subject.to_owned(), subject: subject.to_owned(), version });
+                verdicts.push(SubjectVerdict { compatible: true, registered_as: Some(version), ..verdict });
+                continue;
+            }
+            let references = source.references.iter().filter(|(name, _)| Some(name.as_str()) != part.import);
+            let own = SchemaSource {
+                language: source.language,
+                text: part.text.to_owned(),
+                references: references.cloned().collect(),
+            };
+            let new = ParsedSchema::parse(&own)?;
+            new.validate()?;
+            let objections = match &text {
+                Some(text) => registry.objections(subject, text).await?,
+                None => Some(Vec::new()),
+            };
+            if let Some(messages) = &objections {
+                verdict.findings = findings(registry, &verdict, &new, versions).await?;
+                if verdict.findings.is_empty() {
+                    let of_registry =
+                        |problem: &String| VersionFinding { problem: problem.clone(), ..Default::default() };
+                    verdict.findings.extend(messages.iter().map(of_registry));
+                }
+            }
+            verdict.compatible = if text.is_some() { objections.is_none() } else { verdict.findings.is_empty() };
+            verdicts.push(verdict);
+        }
+        Ok(verdicts)
+    }
+
+    /// Each file after those that it imports.
+    fn parts(&self) -> Vec<DraftPart<'_>> {
+        let mut parts = Vec::new();
+        self.add_part(DraftPart { import: None, text: &self.files.text }, &mut BTreeSet::new(), &mut parts);
+        parts
+    }
+
+    fn add_part<'a>(&'a self, part: DraftPart<'a>, seen: &mut BTreeSet<&'a str>, parts: &mut Vec<DraftPart<'a>>) {
+        for import in imports(self.files.language, part.text) {
+            if let Some((name, text)) = self.files.references.iter().find(|(name, _)| *name == import)
+                && seen.insert(name)
+            {
+                self.add_part(DraftPart { import: Some(name), text }, seen, parts);
+            }
+        }
+        parts.push(part);
+    }
+
+    /// `None` while an import is not among the `known` versions.
+    fn text_of(&self, part: &DraftPart<'_>, known: &[SchemaReference]) -> Option<SchemaText> {
+        let language = self.files.language;
+        let references = if language == SchemaLanguage::Protobuf {
+            let of_import = |import: &String| known.iter().find(|one| one.name == *import).cloned();
+            imports(language, part.text).iter().map(of_import).collect::<Option<_>>()?
+        } else {
+            self.references.clone()
+        };
+        Some(SchemaText::new(language, part.text.to_owned(), references))
+    }
+}
+
+fn imports(language: SchemaLanguage, text: &str) -> Vec<String> {
+    if language == SchemaLanguage::Protobuf { protobuf_imports(text) } else { Vec::new() }
+}
+
+/// The response to a registration need not have the version.
+async fn register(
+    registry: &RegistryClient,
+    subject: &str,
+    text: &SchemaText,
+) -> Result<SchemaVersion, RegistryFailure> {
+    let id = registry.register(subject, text).await?;
+    match registry.look_up(subject, text).await? {
+        Some(found) => Ok(found),
+        None => Ok(SchemaVersion { id, ..registry.version(subject, None).await? }),
+    }
+}
+
+/// The findings against the newest version that has some.
+async fn findings(
+    registry: &RegistryClient,
+    verdict: &SubjectVerdict,
+    new: &ParsedSchema,
+    versions: BTreeSet<i32>,
+) -> Result<Vec<VersionFinding>, RegistryFailure> {
+    let level = CompatibilityLevel::from_name(&verdict.level).unwrap_or_default();
+    for version in versions.into_iter().rev().take(if level.is_transitive() { usize::MAX } else { 1 }) {
+        let Some(earlier) = if_present(registry.version(&verdict.subject, Some(version)).await)? else { continue };
+        let Ok(earlier) = ParsedSchema::parse(&registry.source(&earlier.text).await?) else { continue };
+        let found = level.check(new, &earlier);
+        if !found.is_empty() {
+            return Ok(found.into_iter().map(|one| VersionFinding::new(Some(version), one)).collect());
+        }
+    }
+    Ok(Vec::new())
+}

@@ -1,0 +1,356 @@
+//! Copies a registry into another one through their APIs, with the same ids and versions.
+//!
+//! An [`ImportPlan`] is the difference between two readings. So an import can be repeated, also after an interruption, and a plan
+//! that is empty afterwards verifies it. Only the subjects that receive versions are in the mode IMPORT. They end with the source's
+//! mode, so nothing has to be remembered. The mode of the whole target never changes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use odradek_client::text::some_of;
+use serde_json::Value;
+
+use crate::SchemaLanguage;
+use crate::registry::RegistrySetting::{Level, Mode};
+use crate::registry::{
+    CONCURRENCY, RegistryClient, RegistryFailure, SchemaText, SchemaVersion, SubjectVersion, if_present,
+};
+
+/// The target leaves at least this many ids above the source's highest one. The source may have deleted higher ids that records
+/// still name, and it goes on counting until its last client has moved.
+const ID_GAP: u32 = 100_000;
+/// Holds the end of that gap for a moment.
+const GAP_SUBJECT: &str = "odradek-import";
+const IMPORT: &str = "IMPORT";
+
+type Outcome<T> = Result<T, RegistryFailure>;
+
+#[derive(Default)]
+pub struct RegistryContents {
+    pub subjects: BTreeMap<String, SubjectContents>,
+    pub level: Option<String>,
+    pub mode: Option<String>,
+    /// What an import leaves out.
+    pub omissions: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct SubjectContents {
+    pub versions: BTreeMap<i32, SchemaVersion>,
+    /// The soft-deleted ones among them.
+    pub deleted: BTreeSet<i32>,
+    level: Option<String>,
+    mode: Option<String>,
+    /// The configs beside the level, such as `normalize`.
+    other_configs: Vec<String>,
+}
+
+impl RegistryContents {
+    /// Also reads the subjects `further`, which may have a level or a mode without any version.
+    pub async fn read<'a>(registry: &RegistryClient, further: impl Iterator<Item = &'a String>) -> Outcome<Self> {
+        let mut names = registry.subjects(true).await?;
+        names.extend(further.cloned());
+        let each = stream::iter(names).map(|name| async move {
+            let contents = SubjectContents::read(registry, &name).await?;
+            Ok::<_, RegistryFailure>((name, contents))
+        });
+        let subjects: BTreeMap<String, SubjectContents> = each.buffered(CONCURRENCY).try_collect().await?;
+        let (level, global_configs) = read_config(registry, None).await?;
+        let of_subjects = subjects
+            .iter()
+            .flat_map(|(name, one)| one.other_configs.iter().map(move |config| format!("{config} of {name}")));
+        let configs = Vec::from_iter(global_configs.into_iter().chain(of_subjects));
+        let omissions = [("contexts", registry.contexts().await), ("configs", configs)].into_iter();
+        let omissions = omissions
+            .filter(|(_, names)| !names.is_empty())
+            .map(|(kind, names)| format!("the {kind} {}", some_of(names)));
+        Ok(Self { level, mode: registry.own_setting(Mode, None).await?, omissions: omissions.collect(), subjects })
+    }
+
+    pub fn versions(&self) -> impl Iterator<Item = &SchemaVersion> {
+        self.subjects.values().flat_map(|subject| subject.versions.values())
+    }
+}
+
+impl SubjectContents {
+    async fn read(registry: &RegistryClient, name: &str) -> Outcome<Self> {
+        // In this order, a version that is registered meanwhile does not look deleted.
+        let all = registry.versions(name, true).await?;
+        let live = registry.versions(name, false).await?;
+        let mut versions = BTreeMap::new();
+        for number in &all | &live {
+            let Some(found) = if_present(registry.version(name, Some(number)).await)?.filter(|found| found.id > 0)
+            else {
+                let problem = format!("{registry} lists version {number} of {name}, and does not return it");
+                return Err(RegistryFailure::OfSchema(problem));
+            };
+            versions.insert(number, SchemaVersion { version: number, ..found });
+        }
+        let (level, other_configs) = read_config(registry, Some(name)).await?;
+        Ok(Self {
+            versions,
+            deleted: &all - &live,
+            level,
+            mode: registry.own_setting(Mode, Some(name)).await?,
+            other_configs,
+        })
+    }
+}
+
+/// The level, and the names of the other configs that are set.
+async fn read_config(registry: &RegistryClient, subject: Option<&str>) -> Outcome<(Option<String>, Vec<String>)> {
+    let mut fields = registry.setting_fields(Level, subject).await?.unwrap_or_default();
+    let level = Level.value_in(&fields);
+    fields.retain(|name, value| name != "compatibilityLevel" && !matches!(value, Value::Null | Value::Bool(false)));
+    Ok((level, fields.into_iter().map(|(name, _)| name).collect()))
+}
+
+/// What the target lacks of the source.
+pub struct ImportPlan<'a> {
+    source: &'a RegistryContents,
+    pub additions: Vec<&'a SchemaVersion>,
+    /// The versions to delete softly, after the additions.
+    pub deletions: Vec<&'a SchemaVersion>,
+    /// The subjects whose level or mode differs.
+    pub settings: BTreeSet<&'a str>,
+    /// The source's level of all subjects, if the target has another one.
+    pub level: Option<&'a str>,
+    /// The ids and versions that mean something else in the target. With any of them, the plan must not be carried out.
+    pub conflicts: Vec<String>,
+}
+
+impl<'a> ImportPlan<'a> {
+    pub fn between(source: &'a RegistryContents, target: &RegistryContents) -> Self {
+        let level = source.level.as_deref().filter(|level| target.level.as_deref() != Some(*level));
+        let mut plan = Self {
+            source,
+            additions: Vec::new(),
+            deletions: Vec::new(),
+            settings: BTreeSet::new(),
+            level,
+            conflicts: Vec::new(),
+        };
+        let by_id = BTreeMap::from_iter(target.versions().map(|one| (one.id, one)));
+        let absent = SubjectContents::default();
+        for (name, wanted) in &source.subjects {
+            let present = target.subjects.get(name).unwrap_or(&absent);
+            if (&wanted.level, &wanted.mode) != (&present.level, &present.mode) {
+                plan.settings.insert(name);
+            }
+            for (number, one) in &wanted.versions {
+                let id = one.id;
+                let copy = present.versions.get(number);
+                if let Some(other) = by_id.get(&id).filter(|other| !is_same_schema(&other.text, &one.text)) {
+                    plan.conflicts.push(format!(
+                        "id {id} is version {number} of {name} there, and another schema here: version {} of {}",
+                        other.version, other.subject
+                    ));
+                } else if let Some(copy) = copy.filter(|copy| copy.id != id) {
+                    plan.conflicts
+                        .push(format!("version {number} of {name} has id {id} there, and id {} here", copy.id));
+                }
+                let is_deleted = wanted.deleted.contains(number);
+                let was_deleted = present.deleted.contains(number);
+                if copy.is_none() || was_deleted && !is_deleted {
+                    plan.additions.push(one);
+                }
+                if is_deleted && !was_deleted {
+                    plan.deletions.push(one);
+                }
+            }
+        }
+        plan
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.additions.is_empty() && self.deletions.is_empty() && self.settings.is_empty() && self.level.is_none()
+    }
+
+    /// Adds and deletes the versions. Returns the refusals of single ones. [`Self::settle`] must follow, whatever the result is.
+    pub async fn copy_versions(&self, target: &RegistryClient) -> Outcome<Vec<String>> {
+        if !self.additions.is_empty() {
+            self.leave_gap(target).await?;
+        }
+        let opening =
+            stream::iter(self.written_subjects()).map(|name| target.set(Mode, Some(name), Some(IMPORT), true));
+        opening.buffered(CONCURRENCY).try_collect::<()>().await?;
+        let mut refusals = Vec::new();
+        let additions = in_order_of_references(&self.additions).into_iter().map(|round| (round, true));
+        let deletions = in_order_of_references(&self.deletions).into_iter().rev().map(|round| (round, false));
+        for (round, is_addition) in additions.chain(deletions) {
+            let subjects = round.chunk_by(|one, next| one.subject == next.subject);
+            let each = stream::iter(subjects).map(|versions| write_each(target, versions, is_addition));
+            refusals.extend(each.buffered(CONCURRENCY).try_concat().await?);
+        }
+        Ok(refusals)
+    }
+
+    /// Gives the subjects the levels and the modes of the source. The mode is last, because READONLY would refuse the level.
+    pub async fn settle(&self, target: &RegistryClient) -> Outcome<()> {
+        let each = stream::iter(&self.written_subjects() | &self.settings).map(|name| async move {
+            let wanted = &self.source.subjects[name];
+            if target.own_setting(Level, Some(name)).await? != wanted.level {
+                target.set(Mode, Some(name), Some(IMPORT), true).await?;
+                target.set(Level, Some(name), wanted.level.as_deref(), false).await?;
+            }
+            target.set(Mode, Some(name), wanted.mode.as_deref(), true).await
+        });
+        // One refusal must not leave the other subjects in the mode IMPORT.
+        let mut results = each.buffered(CONCURRENCY);
+        let mut outcome = Ok(());
+        while let Some(result) = results.next().await {
+            if result.as_ref().is_err_and(RegistryFailure::is_general) {
+                return result;
+            }
+            outcome = outcome.and(result);
+        }
+        if self.level.is_some() {
+            target.set(Level, None, self.level, false).await?;
+        }
+        outcome
+    }
+
+    fn written_subjects(&self) -> BTreeSet<&'a str> {
+        self.additions.iter().chain(&self.deletions).map(|one| one.subject.as_str()).collect()
+    }
+
+    /// Imports a schema at the end of the gap, and deletes it. This comes first, so that no client takes an id of the source meanwhile.
+    async fn leave_gap(&self, target: &RegistryClient) -> Outcome<()> {
+        let highest = self.source.versions().map(|one| one.id).max().unwrap_or_default();
+        // Rounded, so that a repeated import reserves the same id.
+        let id = (highest.div_ceil(ID_GAP) + 1).saturating_mul(ID_GAP);
+        if id > i32::MAX as u32 - ID_GAP {
+            return Ok(());
+        }
+        let text = SchemaText::new(
+            SchemaLanguage::Avro,
+            format!(r#"{{"type":"fixed","name":"Gap{id}","size":1}}"#),
+            Vec::new(),
+        );
+        let marker = SchemaVersion { id, version: (id / ID_GAP) as i32, text, ..Default::default() };
+        target.set(Mode, Some(GAP_SUBJECT), Some(IMPORT), true).await?;
+        let reserved = match target.register(GAP_SUBJECT, &marker).await {
+            // The id is taken, so the target counts above it already.
+            Err(RegistryFailure::Refused { code: 42205, .. }) | Ok(_) => Ok(()),
+            Err(failure) => Err(failure),
+        };
+        for is_permanent in [false, true] {
+            // A deletion removes the subject's mode, and the whole registry may be READONLY.
+            target.set(Mode, Some(GAP_SUBJECT), Some(IMPORT), true).await?;
+            target.delete(GAP_SUBJECT, None, is_permanent).await?;
+        }
+        target.set(Mode, Some(GAP_SUBJECT), None, false).await.and(reserved)
+    }
+}
+
+fn is_same_schema(one: &SchemaText, other: &SchemaText) -> bool {
+    one.schema == other.schema && one.type_name() == other.type_name() && one.references == other.references
+}
+
+/// Rounds of versions that refer only to those of earlier rounds. Each keeps the given order.
+fn in_order_of_references<'a>(versions: &[&'a SchemaVersion]) -> Vec<Vec<&'a SchemaVersion>> {
+    let place = |subject: &str, version| SubjectVersion { subject: subject.to_owned(), version };
+    let mut rounds = Vec::new();
+    let mut left = versions.to_vec();
+    while !left.is_empty() {
+        let open = BTreeSet::from_iter(left.iter().map(|one| place(&one.subject, one.version)));
+        let is_ready =
+            |one: &&SchemaVersion| one.text.references.iter().all(|to| !open.contains(&place(&to.subject, to.version)));
+        let (ready, waiting): (Vec<_>, Vec<_>) = left.into_iter().partition(is_ready);
+        if ready.is_empty() {
+            // The target refuses a circle, and says so.
+            rounds.push(waiting);
+            break;
+        }
+        rounds.push(ready);
+        left = waiting;
+    }
+    rounds
+}
+
+/// Returns the refusals.
+async fn write_each(target: &RegistryClient, versions: &[&SchemaVersion], is_addition: bool) -> Outcome<Vec<String>> {
+    let mut refusals = Vec::new();
+    for one in versions {
+        let result = if is_addition {
+            target.register(&one.subject, one).await.map(drop)
+        } else {
+            target.delete(&one.subject, Some(one.version), false).await
+        };
+        match result {
+            Err(failure @ RegistryFailure::Refused { .. }) => {
+                refusals.push(format!("version {} of {} with id {}: {failure}", one.version, one.subject, one.id));
+            }
+            result => result?,
+        }
+    }
+    Ok(refusals)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::SchemaReference;
+
+    /// Each version as its subject, its number, its id, its text and whether it is deleted.
+    fn contents(versions: &[(&str, i32, u32, &str, bool)]) -> RegistryContents {
+        let mut all = RegistryContents::default();
+        for &(subject, version, id, text, is_deleted) in versions {
+            let text = SchemaText::new(SchemaLanguage::Avro, text.to_owned(), Vec::new());
+            let contents = all.subjects.entry(subject.to_owned()).or_default();
+            contents
+                .versions
+                .insert(version, SchemaVersion { subject: subject.to_owned(), version, id, guid: None, text });
+            contents.deleted.extend(is_deleted.then_some(version));
+        }
+        all
+    }
+
+    fn ids(versions: &[&SchemaVersion]) -> Vec<u32> {
+        versions.iter().map(|one| one.id).collect()
+    }
+
+    #[test]
+    fn a_plan_has_only_what_the_target_lacks() {
+        let source = contents(&[
+            ("a", 1, 1, "x", true),
+            ("a", 2, 2, "y", false),
+            ("b", 1, 3, "z", true),
+            ("c", 4, 4, "w", false),
+        ]);
+        let mut target = contents(&[
+            ("a", 1, 1, "x", false),
+            ("a", 2, 2, "y", true),
+            ("c", 4, 4, "w", false),
+            ("d", 1, 9, "v", false),
+        ]);
+        target.subjects.get_mut("c").expect("c").mode = Some(IMPORT.to_owned());
+        let plan = ImportPlan::between(&source, &target);
+        assert_eq!([ids(&plan.additions), ids(&plan.deletions)], [[2, 3], [1, 3]]);
+        assert_eq!((Vec::from_iter(plan.settings), plan.conflicts), (vec!["c"], Vec::new()));
+        assert!(ImportPlan::between(&source, &source).is_empty());
+    }
+
+    #[test]
+    fn an_id_or_a_version_with_another_meaning_is_a_conflict() {
+        let source = contents(&[("a", 1, 1, "x", false), ("b", 1, 2, "y", false)]);
+        let target = contents(&[("other", 3, 1, "z", true), ("b", 1, 7, "y", false)]);
+        let expected = [
+            "id 1 is version 1 of a there, and another schema here: version 3 of other",
+            "version 1 of b has id 2 there, and id 7 here",
+        ];
+        assert_eq!(ImportPlan::between(&source, &target).conflicts, expected);
+    }
+
+    #[test]
+    fn a_version_follows_those_that_it_refers_to() {
+        let version = |id: u32, to: u32| {
+            let reference = SchemaReference { name: String::new(), subject: to.to_string(), version: 1 };
+            let text = SchemaText::new(SchemaLanguage::Avro, String::new(), vec![reference]);
+            SchemaVersion { subject: id.to_string(), version: 1, id, guid: None, text }
+        };
+        let all = [version(1, 2), version(2, 3), version(3, 9), version(4, 5), version(5, 4)];
+        let rounds = in_order_of_references(&Vec::from_iter(&all));
+        assert_eq!(Vec::from_iter(rounds.iter().map(|round| ids(round))), [vec![3], vec![2], vec![1], vec![4, 5]]);
+    }
+}

@@ -1,0 +1,322 @@
+//! The routes of Confluent's API, and their bodies. A version of `None` is the latest one.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use odradek_formats::REFERENCES_MAX;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value, json};
+
+use super::RegistryRequest::{Delete, Get, Post, Put};
+use super::{RegistryClient, RegistryFailure, if_present};
+use crate::{SchemaId, SchemaLanguage, SchemaSource};
+
+/// The requests that a caller with many of them sends at a time.
+pub const CONCURRENCY: usize = 8;
+const PAGE_SIZE: usize = 200;
+/// The subject, or the version, is soft-deleted already.
+const DELETED_ALREADY: [u32; 2] = [40404, 40406];
+
+type Outcome<T> = Result<T, RegistryFailure>;
+
+/// A schema as the API carries it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SchemaText {
+    pub schema: String,
+    /// `None`: Avro.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub schema_type: Option<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    pub references: Vec<SchemaReference>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub metadata: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule_set: Option<Value>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemaReference {
+    /// An import's path, a type's full name, or the URL of a `$ref`.
+    pub name: String,
+    pub subject: String,
+    pub version: i32,
+}
+
+/// The response for an id has only the text, and may have the id.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct SchemaVersion {
+    #[serde(default, deserialize_with = "or_default", skip_serializing)]
+    pub subject: String,
+    #[serde(default, deserialize_with = "or_default")]
+    pub version: i32,
+    /// Registries count their ids from 1.
+    #[serde(default, deserialize_with = "or_default")]
+    pub id: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub guid: Option<String>,
+    #[serde(flatten)]
+    pub text: SchemaText,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct SubjectVersion {
+    pub subject: String,
+    pub version: i32,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RegistrySetting {
+    Level,
+    Mode,
+}
+
+/// A level or a mode that is in force.
+#[derive(Clone, Debug, Serialize)]
+pub struct SettingValue {
+    pub value: String,
+    /// The subject has none of its own.
+    pub inherited: bool,
+}
+
+#[derive(Deserialize)]
+struct IdResponse {
+    id: u32,
+}
+
+#[derive(Deserialize)]
+struct VerdictResponse {
+    is_compatible: bool,
+    #[serde(default, deserialize_with = "or_default")]
+    messages: Vec<String>,
+}
+
+fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(input: D) -> Result<T, D::Error> {
+    Option::deserialize(input).map(Option::unwrap_or_default)
+}
+
+impl SchemaText {
+    pub fn new(language: SchemaLanguage, schema: String, references: Vec<SchemaReference>) -> Self {
+        Self { schema, schema_type: Some(language.name().to_owned()), references, ..Self::default() }
+    }
+
+    pub fn type_name(&self) -> &str {
+        self.schema_type.as_deref().unwrap_or(SchemaLanguage::Avro.name())
+    }
+
+    pub fn language(&self) -> Option<SchemaLanguage> {
+        SchemaLanguage::from_name(self.type_name())
+    }
+
+    /// `Avro`, `Protobuf` or `JSON Schema`.
+    pub fn format_name(&self) -> String {
+        self.language().map_or_else(|| self.type_name().to_owned(), |language| language.to_string())
+    }
+}
+
+/// The topic whose ACLs a subject follows.
+pub fn topic_of(subject: &str) -> &str {
+    subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key")).unwrap_or(subject)
+}
+
+impl RegistryClient {
+    pub async fn subjects(&self, with_deleted: bool) -> Outcome<BTreeSet<String>> {
+        self.call(Get, &format!("/subjects?deleted={with_deleted}")).await
+    }
+
+    /// Empty for an unknown subject.
+    pub async fn versions(&self, subject: &str, with_deleted: bool) -> Outcome<BTreeSet<i32>> {
+        let path = format!("/subjects/{}/versions?deleted={with_deleted}", escaped(subject));
+        Ok(if_present(self.call(Get, &path).await)?.unwrap_or_default())
+    }
+
+    /// A version with a number is found also after its soft deletion.
+    pub async fn version(&self, subject: &str, version: Option<i32>) -> Outcome<SchemaVersion> {
+        let version_path = version.map_or_else(|| "latest".to_owned(), |number| format!("{number}?deleted=true"));
+        let found: SchemaVersion =
+            self.call(Get, &format!("/subjects/{}/versions/{version_path}", escaped(subject))).await?;
+        Ok(SchemaVersion { subject: subject.to_owned(), ..found })
+    }
+
+    /// These versions of a subject, in their order.
+    pub async fn each_version(
+        &self,
+        subject: &str,
+        numbers: impl IntoIterator<Item = i32>,
+    ) -> Outcome<Vec<SchemaVersion>> {
+        stream::iter(numbers)
+            .map(|number| self.version(subject, Some(number)))
+            .buffered(CONCURRENCY)
+            .try_collect()
+            .await
+    }
+
+    /// The latest version of each subject with a prefix.
+    pub async fn latest_versions(&self, prefix: &str) -> Outcome<Vec<SchemaVersion>> {
+        let mut subjects = self.subjects(false).await?;
+        subjects.retain(|subject| subject.starts_with(prefix));
+        let mut found = BTreeMap::new();
+        let query = format!("subjectPrefix={}&latestOnly=true&limit={PAGE_SIZE}", escaped(prefix));
+        for offset in (0..subjects.len()).step_by(PAGE_SIZE) {
+            match self.call::<Vec<SchemaVersion>>(Get, &format!("/schemas?{query}&offset={offset}")).await {
+                Ok(page) => found.extend(page.into_iter().map(|one| (one.subject.clone(), one))),
+                // Some registries lack this route.
+                Err(RegistryFailure::Refused { .. }) => break,
+                Err(failure) => return Err(failure),
+            }
+        }
+        let each = stream::iter(&subjects).map(|subject| {
+            let known = found.remove(subject);
+            async move { if known.is_some() { Ok(known) } else { if_present(self.version(subject, None).await) } }
+        });
+        let each: Vec<Option<SchemaVersion>> = each.buffered(CONCURRENCY).try_collect().await?;
+        Ok(each.into_iter().flatten().collect())
+    }
+
+    pub async fn by_id(&self, id: SchemaId) -> Outcome<SchemaVersion> {
+        match id {
+            SchemaId::Number(id) => Ok(SchemaVersion { id, ..self.call(Get, &format!("/schemas/ids/{id}")).await? }),
+            SchemaId::Guid(guid) => self.call(Get, &format!("/schemas/guids/{guid}")).await,
+        }
+    }
+
+    /// The versions that have an id, with the soft-deleted ones.
+    pub async fn versions_of_id(&self, id: u32) -> Outcome<Vec<SubjectVersion>> {
+        let versions = self.call(Get, &format!("/schemas/ids/{id}/versions?deleted=true")).await;
+        Ok(if_present(versions)?.unwrap_or_default())
+    }
+
+    /// The versions that refer to this one.
+    pub async fn referrers(&self, subject: &str, version: i32) -> Outcome<BTreeSet<SubjectVersion>> {
+        let path = format!("/subjects/{}/versions/{version}/referencedby", escaped(subject));
+        let ids: Vec<u32> = if_present(self.call(Get, &path).await)?.unwrap_or_default();
+        stream::iter(ids)
+            .map(|id| self.versions_of_id(id))
+            .buffered(CONCURRENCY)
+            .try_concat()
+            .await
+            .map(BTreeSet::from_iter)
+    }
+
+    /// A schema with the texts of all that it refers to.
+    pub async fn source(&self, text: &SchemaText) -> Outcome<SchemaSource> {
+        let unknown = || RegistryFailure::OfSchema(format!("its type {} is not supported", text.type_name()));
+        let language = text.language().ok_or_else(unknown)?;
+        let mut open = text.references.clone();
+        let mut references = BTreeMap::new();
+        while let Some(SchemaReference { name, subject, version }) = open.pop() {
+            if references.contains_key(&name) {
+                continue;
+            }
+            if references.len() == REFERENCES_MAX {
+                return Err(RegistryFailure::OfSchema(format!("it has more than {REFERENCES_MAX} references")));
+            }
+            // The schema itself exists, so it is not absent.
+            let Some(found) = if_present(self.version(&subject, (version > 0).then_some(version)).await)? else {
+                return Err(RegistryFailure::OfSchema(format!(
+                    "it refers to version {version} of {subject}, which is missing"
+                )));
+            };
+            open.extend(found.text.references);
+            references.insert(name, found.text.schema);
+        }
+        Ok(SchemaSource { language, text: text.schema.clone(), references: references.into_iter().collect() })
+    }
+
+    /// The version of a subject that equals a schema.
+    pub async fn look_up(&self, subject: &str, text: &SchemaText) -> Outcome<Option<SchemaVersion>> {
+        if_present(self.call(Post(json!(text).to_string()), &format!("/subjects/{}", escaped(subject))).await)
+    }
+
+    /// Returns the id. A [`SchemaVersion`] as the body imports its id and its version.
+    pub async fn register(&self, subject: &str, body: &impl Serialize) -> Outcome<u32> {
+        let path = format!("/subjects/{}/versions", escaped(subject));
+        Ok(self.call::<IdResponse>(Post(json!(body).to_string()), &path).await?.id)
+    }
+
+    /// The reasons why a registration would be incompatible. `None` if it would not.
+    pub async fn objections(&self, subject: &str, text: &SchemaText) -> Outcome<Option<Vec<String>>> {
+        let path = format!("/compatibility/subjects/{}/versions?verbose=true", escaped(subject));
+        let verdict: Option<VerdictResponse> = if_present(self.call(Post(json!(text).to_string()), &path).await)?;
+        Ok(verdict.filter(|verdict| !verdict.is_compatible).map(|verdict| verdict.messages))
+    }
+
+    /// Deletes a version, or all without one. Succeeds if it is deleted already, as after a response that was lost.
+    pub async fn delete(&self, subject: &str, version: Option<i32>, is_permanent: bool) -> Outcome<()> {
+        let version_path = version.map(|number| format!("/versions/{number}")).unwrap_or_default();
+        let path = format!("/subjects/{}{version_path}?permanent={is_permanent}", escaped(subject));
+        match self.call::<IgnoredAny>(Delete, &path).await {
+            Err(RegistryFailure::Refused { code, .. }) if DELETED_ALREADY.contains(&code) => Ok(()),
+            Err(RegistryFailure::Refused { code: 40401 | 40402, .. }) | Ok(_) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// The fields of the level or the mode of a subject, or of the whole registry. `None` if it has none of its own.
+    pub async fn setting_fields(
+        &self,
+        setting: RegistrySetting,
+        subject: Option<&str>,
+    ) -> Outcome<Option<Map<String, Value>>> {
+        match self.call(Get, &setting.path(subject)).await {
+            // Some registries have no modes.
+            Err(RegistryFailure::Refused { status: 404 | 405 | 501, .. }) => Ok(None),
+            fields => fields.map(Some),
+        }
+    }
+
+    pub async fn own_setting(&self, setting: RegistrySetting, subject: Option<&str>) -> Outcome<Option<String>> {
+        Ok(self.setting_fields(setting, subject).await?.and_then(|fields| setting.value_in(&fields)))
+    }
+
+    pub async fn setting(&self, setting: RegistrySetting, subject: Option<&str>) -> Outcome<SettingValue> {
+        if let Some(value) = self.own_setting(setting, subject).await? {
+            return Ok(SettingValue { value, inherited: false });
+        }
+        let global = if subject.is_some() { self.own_setting(setting, None).await? } else { None };
+        let default = if setting == RegistrySetting::Level { "BACKWARD" } else { "READWRITE" };
+        Ok(SettingValue { value: global.unwrap_or_else(|| default.to_owned()), inherited: subject.is_some() })
+    }
+
+    /// `None` removes the setting. `force` allows the mode IMPORT where schemas exist.
+    pub async fn set(
+        &self,
+        setting: RegistrySetting,
+        subject: Option<&str>,
+        value: Option<&str>,
+        force: bool,
+    ) -> Outcome<()> {
+        let path = setting.path(subject);
+        let Some(value) = value else { return if_present(self.call::<IgnoredAny>(Delete, &path).await).map(drop) };
+        let body =
+            if setting == RegistrySetting::Level { json!({"compatibility": value}) } else { json!({"mode": value}) };
+        let query = if force { "?force=true" } else { "" };
+        self.call::<IgnoredAny>(Put(body.to_string()), &format!("{path}{query}")).await.map(drop)
+    }
+
+    /// The names of Confluent's contexts, without the default one.
+    pub async fn contexts(&self) -> Vec<String> {
+        let all: Vec<String> = self.call(Get, "/contexts").await.unwrap_or_default();
+        all.into_iter().filter(|name| !matches!(name.as_str(), "." | ":.:")).collect()
+    }
+}
+
+impl RegistrySetting {
+    pub fn value_in(self, fields: &Map<String, Value>) -> Option<String> {
+        let name = if self == Self::Level { "compatibilityLevel" } else { "mode" };
+        fields.get(name)?.as_str().map(str::to_owned)
+    }
+
+    fn path(self, subject: Option<&str>) -> String {
+        let route = if self == Self::Level { "/config" } else { "/mode" };
+        subject.map_or_else(|| route.to_owned(), |subject| format!("{route}/{}", escaped(subject)))
+    }
+}
+
+/// A dot is escaped too, so that no subject becomes `..`.
+fn escaped(subject: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+    utf8_percent_encode(subject, ESCAPED).to_string()
+}

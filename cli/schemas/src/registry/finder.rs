@@ -1,0 +1,110 @@
+//! Chooses the registry of a command or a console: by the flag, by a variable, or else the one that the cluster's brokers serve.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use odradek_client::Client;
+use odradek_client::cluster::registry;
+use odradek_client::error::ClientError;
+use odradek_node::http::HttpUrl;
+use parking_lot::Mutex;
+
+use super::{RegistryClient, parse_urls};
+
+/// Brokers come and go while a console or a consumer runs.
+const FINDING_AGE_MAX: Duration = Duration::from_secs(10);
+/// The longest wait for the brokers, if they are asked only whether given URLs are theirs.
+const OWNERSHIP_TIMEOUT: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RegistryOrigin {
+    Flag,
+    /// `ODRADEK_SCHEMA_REGISTRY`.
+    Variable,
+    /// The brokers, or `SCHEMA_REGISTRY`, which may be set for other programs.
+    Surroundings,
+}
+
+pub struct RegistryFinder {
+    client: Client,
+    pub origin: RegistryOrigin,
+    /// `None`: those of the brokers. Empty: the user wants no registry.
+    urls: Option<Vec<HttpUrl>>,
+    found: Mutex<Option<(Instant, Option<Arc<RegistryClient>>)>>,
+}
+
+impl RegistryFinder {
+    /// Contacts nobody. `flag` is the value of `--schema-registry`.
+    pub fn new(client: &Client, flag: Option<&str>) -> Result<Self, ClientError> {
+        let parse = |source: &str, text: &str| match text.trim() {
+            "" => Ok(Vec::new()),
+            text => parse_urls(text).map_err(|error| ClientError::usage(format!("{source}: {error}"))),
+        };
+        let (origin, urls) = match (flag, variable("ODRADEK_SCHEMA_REGISTRY")) {
+            (Some(text), _) => (RegistryOrigin::Flag, Some(parse("--schema-registry", text)?)),
+            (None, Some(text)) => (RegistryOrigin::Variable, Some(parse("ODRADEK_SCHEMA_REGISTRY", &text)?)),
+            (None, None) => (RegistryOrigin::Surroundings, of_short_variable(client)),
+        };
+        Ok(Self { client: client.clone(), origin, urls, found: Mutex::default() })
+    }
+
+    /// The same choice with the credentials of another client.
+    pub fn for_client(&self, client: &Client) -> Self {
+        Self { client: client.clone(), origin: self.origin, urls: self.urls.clone(), found: Mutex::default() }
+    }
+
+    /// Whether the user has given URLs.
+    pub fn has_urls(&self) -> bool {
+        self.urls.as_ref().is_some_and(|urls| !urls.is_empty())
+    }
+
+    /// `None` if there is no registry.
+    pub async fn find(&self) -> Result<Option<Arc<RegistryClient>>, ClientError> {
+        let known = self.found.lock().clone();
+        let client = self.client.clone();
+        let is_plaintext = client.world.dialers.brokers.is_plaintext();
+        let found = match (&self.urls, known) {
+            (_, Some((at, known))) if at.elapsed() < FINDING_AGE_MAX => return Ok(known),
+            (Some(urls), _) if urls.is_empty() => None,
+            (Some(_), Some((_, Some(known)))) if is_plaintext || known.is_own => return Ok(Some(known)),
+            (Some(urls), _) if is_plaintext => Some(RegistryClient::foreign(&client, urls.clone())),
+            (Some(urls), _) => {
+                let own = registry::urls(&client.within(OWNERSHIP_TIMEOUT)).await.unwrap_or_default();
+                // The URL of a broker that is down is not confirmed, and must not get the login.
+                let is_own = |url: &&HttpUrl| own.iter().any(|other| is_same_server(url, other));
+                let confirmed = Vec::from_iter(urls.iter().filter(is_own).cloned());
+                Some(if confirmed.is_empty() {
+                    RegistryClient::foreign(&client, urls.clone())
+                } else {
+                    RegistryClient::own(&client, confirmed)
+                })
+            }
+            (None, _) => {
+                let urls = registry::urls(&client).await?;
+                (!urls.is_empty()).then(|| RegistryClient::own(&client, urls))
+            }
+        };
+        let found = found.map(Arc::new);
+        *self.found.lock() = Some((Instant::now(), found.clone()));
+        Ok(found)
+    }
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.trim().is_empty())
+}
+
+/// `SCHEMA_REGISTRY` belongs to the cluster of `BOOTSTRAP`. Its ids mean other schemas in another cluster.
+fn of_short_variable(client: &Client) -> Option<Vec<HttpUrl>> {
+    let urls = parse_urls(&variable("SCHEMA_REGISTRY")?).ok()?;
+    let (Some(bootstrap), Ok(target)) = (variable("BOOTSTRAP"), client.target()) else { return Some(urls) };
+    let is_chosen = |text: &str| target.addresses.brokers.iter().any(|address| address.to_string() == text.trim());
+    bootstrap.split(',').any(is_chosen).then_some(urls)
+}
+
+fn is_same_server(one: &HttpUrl, other: &HttpUrl) -> bool {
+    let is_local = |url: &HttpUrl| url.host() == "localhost" || url.host().parse() == Ok(IpAddr::from([127, 0, 0, 1]));
+    let is_same_host = one.host().eq_ignore_ascii_case(other.host()) || is_local(one) && is_local(other);
+    is_same_host && one.port() == other.port() && one.is_https() == other.is_https()
+}

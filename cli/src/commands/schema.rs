@@ -1,0 +1,118 @@
+//! `odradek schema`: works on the cluster's registry, or on any other with Confluent's API. With URLs it needs no cluster.
+//!
+//! `reading` lists, shows and compares, `writing` registers and checks files and sets levels and modes, `delete` previews its loss,
+//! and `import` copies a registry.
+
+mod delete;
+mod import;
+mod reading;
+mod writing;
+
+use odradek_client::error::{ClientError, ErrorKind};
+use odradek_client::text::names::suggestion;
+use odradek_schemas::registry::{RegistryClient, RegistryFinder, RegistryOrigin, SchemaVersion, if_present, topic_of};
+use odradek_terminal::output::{counted, quote};
+
+pub use self::writing::registration_line;
+use super::{Context, denials};
+use crate::args::GlobalArgs;
+use crate::args::schema::{SchemaCommand, SchemaCommandArgs};
+
+/// A list of versions shows this many of the newest.
+const VERSIONS_SHOWN_MAX: usize = 10;
+
+/// Has the cluster's credentials, if there is a cluster.
+pub async fn context(global: GlobalArgs) -> Result<Context, ClientError> {
+    let context = Context::new(global);
+    let names_cluster = context.options.names_cluster() || context.options.command_config.is_some();
+    if !names_cluster && context.target().is_err() { Ok(context) } else { context.with_credentials().await }
+}
+
+pub async fn execute(context: &Context, args: SchemaCommandArgs) -> Result<(), ClientError> {
+    let finder = RegistryFinder::new(context, args.schema_registry.as_deref())?;
+    if !finder.has_urls() {
+        if finder.origin == RegistryOrigin::Flag {
+            return Err(ClientError::usage("--schema-registry is empty; give a URL, or leave the flag out"));
+        }
+        context.target().map_err(|error| error.with_remedy("or name a registry with --schema-registry URL"))?;
+    }
+    let Some(registry) = finder.find().await? else {
+        return Err(ClientError::failed(format!(
+            "cluster {} serves no schema registry; start it with `odradek dev --registry` or with odradek.registry.listener in \
+             the brokers' configs, or name another one with --schema-registry URL",
+            context.target()?.label()
+        )));
+    };
+    match args.command {
+        SchemaCommand::List { prefix, deleted } => {
+            reading::list(context, &registry, &prefix.unwrap_or_default(), deleted).await
+        }
+        SchemaCommand::Show(command) => reading::show(context, &registry, command).await,
+        SchemaCommand::Diff(command) => reading::diff(context, &registry, command).await,
+        SchemaCommand::Register(command) => writing::register(context, &registry, command).await,
+        SchemaCommand::Check(command) => writing::check(context, &registry, command).await,
+        SchemaCommand::Config(command) => writing::config(context, &registry, command).await,
+        SchemaCommand::Delete(command) => delete::execute(context, &registry, command).await,
+        SchemaCommand::Import { url, dry_run } => import::execute(context, &registry, url.expose(), dry_run).await,
+    }
+}
+
+/// The flags of `odradek acl grant` that allow a command.
+pub fn needed_grant(command: &SchemaCommand) -> String {
+    let (operation, subject) = match command {
+        SchemaCommand::List { .. } => ("describe", None),
+        SchemaCommand::Show(show) => ("describe", show.subject.as_ref()),
+        SchemaCommand::Diff(diff) => ("describe", Some(&diff.subject)),
+        SchemaCommand::Check(check) => ("describe", Some(&check.subject)),
+        SchemaCommand::Register(register) => ("write", Some(&register.subject)),
+        SchemaCommand::Delete(delete) => ("delete", Some(&delete.subject)),
+        SchemaCommand::Config(config) if config.subject.is_none() => {
+            return "--operation alter-configs --cluster".to_owned();
+        }
+        SchemaCommand::Config(config) if config.level.is_none() && config.mode.is_none() => {
+            ("describe", config.subject.as_ref())
+        }
+        SchemaCommand::Config(config) => ("describe,alter-configs", config.subject.as_ref()),
+        SchemaCommand::Import { .. } => {
+            return "--operation write,delete,alter-configs --cluster --topic '*'".to_owned();
+        }
+    };
+    format!("--operation {operation} {}", denials::topics(subject.map(|subject| topic_of(subject))))
+}
+
+/// A version of a subject. The error of an absent one names what the registry has instead.
+async fn version_of(
+    registry: &RegistryClient,
+    subject: &str,
+    version: Option<i32>,
+) -> Result<SchemaVersion, ClientError> {
+    match if_present(registry.version(subject, version).await)? {
+        Some(found) => Ok(found),
+        None => Err(absence(registry, subject, version).await?),
+    }
+}
+
+async fn absence(registry: &RegistryClient, subject: &str, version: Option<i32>) -> Result<ClientError, ClientError> {
+    let all = registry.versions(subject, true).await?;
+    let message = match (all.last(), version) {
+        (Some(_), Some(number)) => {
+            format!("{subject} has no version {number}; it has {}", version_list(all.iter().copied()))
+        }
+        (Some(last), None) => format!(
+            "subject {subject} is soft-deleted; `odradek schema show {} --version {last}` shows its last version",
+            quote(subject)
+        ),
+        (None, _) => {
+            let near = suggestion(subject, registry.subjects(false).await?);
+            format!("there is no subject {subject}; {}", near.as_deref().unwrap_or("`odradek schema list` shows all"))
+        }
+    };
+    Ok(ClientError::new(ErrorKind::NotFound, message))
+}
+
+/// `1, 2, 4`, or the newest ones after the number of the others.
+fn version_list(versions: impl ExactSizeIterator<Item = i32>) -> String {
+    let hidden = versions.len().saturating_sub(VERSIONS_SHOWN_MAX);
+    let earlier = (hidden > 0).then(|| counted(hidden, "earlier version"));
+    Vec::from_iter(earlier.into_iter().chain(versions.skip(hidden).map(|number| number.to_string()))).join(", ")
+}

@@ -1,0 +1,225 @@
+//! `odradek schema register`, `check` and `config`.
+
+use std::path::Path;
+
+use odradek_client::error::ClientError;
+use odradek_client::text::names::suggestion;
+use odradek_schemas::draft::{RegisteredVersion, SchemaDraft, SubjectVerdict, VersionFinding};
+use odradek_schemas::registry::{RegistryClient, RegistryFailure, RegistrySetting, SchemaReference, SettingValue};
+use odradek_terminal::output::{self, OutputFormat, Page, Table, dash};
+use serde::Serialize;
+
+use super::version_of;
+use crate::args::schema::{SchemaConfigArgs, SchemaFileArgs, SchemaFileFlags};
+use crate::commands::Context;
+
+/// The registry's code for a schema that cannot be parsed.
+const INVALID_SCHEMA: u32 = 42201;
+
+/// The result for the file's subject, and those for its imports.
+#[derive(Serialize)]
+struct FileReport<T> {
+    #[serde(flatten)]
+    file: Option<T>,
+    imports: Vec<T>,
+}
+
+impl<T> FileReport<T> {
+    fn new(mut all: Vec<T>) -> Self {
+        Self { file: all.pop(), imports: all }
+    }
+
+    fn all(&self) -> impl Iterator<Item = &T> {
+        self.imports.iter().chain(&self.file)
+    }
+}
+
+pub async fn read_draft(
+    registry: &RegistryClient,
+    path: &Path,
+    flags: &SchemaFileFlags,
+) -> Result<SchemaDraft, ClientError> {
+    let mut references = Vec::new();
+    for choice in &flags.reference {
+        let found = version_of(registry, &choice.subject, choice.version.0).await;
+        let found =
+            found.map_err(|error| error.reworded(|message| format!("--reference {}: {message}", choice.name)))?;
+        references.push(SchemaReference { name: choice.name.clone(), subject: found.subject, version: found.version });
+    }
+    SchemaDraft::read(path, flags.language, references, &flags.proto_path)
+}
+
+pub async fn register(
+    context: &Context,
+    registry: &RegistryClient,
+    command: SchemaFileArgs,
+) -> Result<(), ClientError> {
+    let draft = read_draft(registry, &command.file, &command.flags).await?;
+    if draft.has_imports() {
+        // The imports are registered first, and would stay after a refusal of the file.
+        refuse_if_incompatible(context, registry, &draft, &command).await?;
+    }
+    let report = match draft.register(registry, &command.subject).await {
+        Ok(registered) => FileReport::new(registered),
+        Err(failure) => {
+            if failure.is_incompatible() {
+                refuse_if_incompatible(context, registry, &draft, &command).await?;
+            }
+            return Err(of_file(&command.file, failure));
+        }
+    };
+    output::print(context.output, &report, |report| {
+        if context.output != OutputFormat::Tsv {
+            return Page::default().lines(report.all().map(registration_line));
+        }
+        let row = |one: &RegisteredVersion| [one.subject.clone(), one.version.to_string(), one.id.to_string()];
+        Table::new(&["SUBJECT", "VERSION", "ID"], report.all().map(row)).into()
+    })
+}
+
+pub fn registration_line(RegisteredVersion { subject, version, id, created }: &RegisteredVersion) -> String {
+    if *created {
+        format!("version {version} of {subject} is registered, with id {id}")
+    } else {
+        format!("{subject} has this schema already, as version {version} with id {id}")
+    }
+}
+
+async fn refuse_if_incompatible(
+    context: &Context,
+    registry: &RegistryClient,
+    draft: &SchemaDraft,
+    command: &SchemaFileArgs,
+) -> Result<(), ClientError> {
+    let report = judge(registry, draft, command).await?;
+    if report.all().all(|verdict| verdict.compatible) {
+        return Ok(());
+    }
+    print_verdicts(context, &command.file, &report)?;
+    Err(ClientError::failed("nothing is registered"))
+}
+
+pub async fn check(context: &Context, registry: &RegistryClient, command: SchemaFileArgs) -> Result<(), ClientError> {
+    let draft = read_draft(registry, &command.file, &command.flags).await?;
+    let report = judge(registry, &draft, &command).await?;
+    print_verdicts(context, &command.file, &report)?;
+    if report.file.as_ref().is_some_and(|verdict| verdict.latest_version.is_none())
+        && let Some(near) = suggestion(&command.subject, registry.subjects(false).await?)
+    {
+        output::note(&format!("there is no subject {}; {near}", command.subject));
+    }
+    if report.all().all(|verdict| verdict.compatible) { Ok(()) } else { Err(output::reported()) }
+}
+
+async fn judge(
+    registry: &RegistryClient,
+    draft: &SchemaDraft,
+    command: &SchemaFileArgs,
+) -> Result<FileReport<SubjectVerdict>, ClientError> {
+    let mut report = FileReport::new(
+        draft.check(registry, &command.subject).await.map_err(|failure| of_file(&command.file, failure))?,
+    );
+    if let Some(file) = &mut report.file {
+        // Programs read one field.
+        file.compatible &= report.imports.iter().all(|import| import.compatible);
+    }
+    Ok(report)
+}
+
+fn of_file(path: &Path, failure: RegistryFailure) -> ClientError {
+    match failure {
+        RegistryFailure::Invalid(error) => ClientError::of_path(path, format_args!("Invalid schema: {error}")),
+        RegistryFailure::Refused { code: INVALID_SCHEMA, message, .. } => ClientError::of_path(path, message),
+        failure => failure.into(),
+    }
+}
+
+fn print_verdicts(context: &Context, file: &Path, report: &FileReport<SubjectVerdict>) -> Result<(), ClientError> {
+    output::print_verdict(context.output, report, |report| {
+        if context.output == OutputFormat::Tsv {
+            let rows =
+                report.all().flat_map(|verdict| verdict.findings.iter().map(|one| finding_row(&verdict.subject, one)));
+            return Table::new(&["SUBJECT", "VERSION", "FIELD", "PROBLEM", "REMEDY"], rows).into();
+        }
+        let changed = report.imports.iter().filter(|verdict| verdict.registered_as.is_none());
+        let of_imports = changed.flat_map(|verdict| verdict_lines(&format!("the import {}", verdict.subject), verdict));
+        let of_file = report.file.iter().flat_map(|verdict| verdict_lines(&file.display().to_string(), verdict));
+        Page::default().lines(of_imports.chain(of_file))
+    })
+}
+
+fn verdict_lines(file: &str, verdict: &SubjectVerdict) -> Vec<String> {
+    let SubjectVerdict { subject, level, findings, .. } = verdict;
+    let headline =
+        match (verdict.registered_as, findings.first().and_then(|one| one.version).or(verdict.latest_version)) {
+            (Some(version), _) => format!("{file} is version {version} of {subject} already"),
+            _ if !verdict.compatible && findings.is_empty() => format!("{file} cannot be registered in {subject}"),
+            (None, None) => format!("{file} is valid, and would be the first version of {subject}"),
+            (None, Some(version)) if verdict.compatible => {
+                format!("{file} can follow version {version} of {subject}, whose level is {level}")
+            }
+            (None, Some(version)) => {
+                format!("{file} is incompatible with version {version} of {subject}, whose level is {level}")
+            }
+        };
+    [headline].into_iter().chain(findings.iter().flat_map(finding_lines)).collect()
+}
+
+pub fn finding_lines(finding: &VersionFinding) -> impl Iterator<Item = String> + use<> {
+    let field = finding.field.as_ref().map(|field| format!("{field}: ")).unwrap_or_default();
+    let remedy = finding.remedy.as_ref().map(|remedy| format!("    remedy: {remedy}"));
+    [format!("  {field}{}", finding.problem)].into_iter().chain(remedy)
+}
+
+fn finding_row(subject: &str, finding: &VersionFinding) -> [String; 5] {
+    let text = |text: &Option<String>| dash(text.as_deref().unwrap_or_default());
+    [
+        subject.to_owned(),
+        output::number(finding.version),
+        text(&finding.field),
+        finding.problem.clone(),
+        text(&finding.remedy),
+    ]
+}
+
+#[derive(Serialize)]
+struct SettingsReport<'a> {
+    /// `None`: the whole registry.
+    subject: Option<&'a str>,
+    level: SettingValue,
+    mode: SettingValue,
+}
+
+pub async fn config(
+    context: &Context,
+    registry: &RegistryClient,
+    command: SchemaConfigArgs,
+) -> Result<(), ClientError> {
+    let subject = command.subject.as_deref();
+    let level = command.level.map(|level| (RegistrySetting::Level, level.0.map(|level| level.name())));
+    let mode = command.mode.map(|mode| (RegistrySetting::Mode, mode.name()));
+    // READONLY refuses a change of the level.
+    let changes = if mode.is_some_and(|(_, mode)| mode == Some("READONLY")) { [level, mode] } else { [mode, level] };
+    for (setting, value) in changes.into_iter().flatten() {
+        registry.set(setting, subject, value, command.force).await?;
+    }
+    let (level, mode) = tokio::try_join!(
+        registry.setting(RegistrySetting::Level, subject),
+        registry.setting(RegistrySetting::Mode, subject)
+    )?;
+    output::print(context.output, &SettingsReport { subject, level, mode }, |report| {
+        let scope = subject.map_or(("registry", registry.to_string()), |subject| ("subject", subject.to_owned()));
+        Page::default().fields([scope, ("level", setting_text(&report.level)), ("mode", setting_text(&report.mode))])
+    })?;
+    if let Some(subject) = subject
+        && registry.versions(subject, true).await?.is_empty()
+    {
+        let near = suggestion(subject, registry.subjects(false).await?).map(|near| format!("; {near}"));
+        output::note(&format!("subject {subject} has no version yet{}", near.unwrap_or_default()));
+    }
+    Ok(())
+}
+
+pub fn setting_text(setting: &SettingValue) -> String {
+    format!("{}{}", setting.value, if setting.inherited { " (that of the registry)" } else { "" })
+}
