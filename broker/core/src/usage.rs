@@ -14,8 +14,8 @@ use odradek_metadata::plan::{DiskUsage, ReplicaUsage};
 pub const REPLICAS_PER_REPORT_MAX: usize = 10_000;
 /// A replica in sync is reported again when its size has changed by this part.
 const CHANGE_PER_SIZE: u64 = 64;
-/// The time over which growth is averaged.
-const GROWTH_WINDOW: Duration = Duration::from_secs(60);
+/// The times over which growth is averaged. The fastest pace counts, as in the forecast of `odradek status`.
+const GROWTH_WINDOWS: [Duration; 3] = [Duration::from_secs(2), Duration::from_secs(60), Duration::from_secs(3_600)];
 /// The removal of files may take this much longer than `file.delete.delay.ms`.
 const REMOVAL_MARGIN: Duration = Duration::from_secs(5);
 
@@ -54,8 +54,8 @@ pub struct UsageTracker {
     /// The last sample, with the device of each log.
     logs: BTreeMap<TopicIdPartition, (u64, LogSample)>,
     sampled_at: Option<Instant>,
-    /// Bytes a second, by device.
-    growth: BTreeMap<u64, f64>,
+    /// Bytes a second, by device and window.
+    growth: BTreeMap<u64, [f64; GROWTH_WINDOWS.len()]>,
     /// The logs that have left: their device, their size, and the time by which their files are gone.
     leaving: Vec<(u64, u64, Instant)>,
 }
@@ -98,21 +98,36 @@ impl UsageTracker {
     }
 
     fn note_logs(&mut self, logs: BTreeMap<TopicIdPartition, (u64, LogSample)>, now: Instant) {
-        let mut grown = BTreeMap::<u64, f64>::new();
+        let elapsed = self.sampled_at.replace(now).map_or(Duration::ZERO, |before| now.saturating_since(before));
+        let windows = GROWTH_WINDOWS.map(|window| window.max(elapsed).as_secs_f64());
+        for (rate, window) in self.growth.values_mut().flat_map(|rates| rates.iter_mut().zip(windows)) {
+            *rate *= 1.0 - elapsed.as_secs_f64() / window;
+        }
         self.leaving.retain(|(_, _, until)| *until > now);
         for (at, (device, old)) in std::mem::replace(&mut self.logs, logs) {
             match self.logs.get(&at) {
                 None => self.leaving.push((device, old.bytes, now + old.delete_delay + REMOVAL_MARGIN)),
                 Some((device, new)) if old.is_in_sync && new.is_in_sync => {
-                    *grown.entry(*device).or_default() += new.bytes as f64 - old.bytes as f64;
+                    let grown = new.bytes as f64 - old.bytes as f64;
+                    // One deleted segment must not hide the present pace of the other logs.
+                    let changes = [grown.max(0.0), grown, grown];
+                    for ((rate, bytes), window) in
+                        self.growth.entry(*device).or_default().iter_mut().zip(changes).zip(windows)
+                    {
+                        *rate += bytes / window;
+                    }
                 }
                 Some(_) => {}
             }
         }
-        let elapsed = self.sampled_at.replace(now).map_or(Duration::ZERO, |before| now.saturating_since(before));
-        let window = GROWTH_WINDOW.max(elapsed).as_secs_f64();
-        self.growth.values_mut().for_each(|rate| *rate *= 1.0 - elapsed.as_secs_f64() / window);
-        grown.into_iter().for_each(|(device, bytes)| *self.growth.entry(device).or_default() += bytes / window);
+    }
+
+    /// The directories whose file systems are above `percent`, or will be full soon.
+    pub fn filling(&self, directories: &[DirectorySample], percent: u64) -> Vec<Uuid> {
+        let is_filling = |one: &&DirectorySample| {
+            self.disk(one.space.device, directories).is_some_and(|disk| disk.is_filling(percent))
+        };
+        directories.iter().filter(is_filling).map(|directory| directory.id).collect()
     }
 
     fn disk(&self, device: u64, directories: &[DirectorySample]) -> Option<DiskUsage> {
@@ -123,7 +138,14 @@ impl UsageTracker {
             free_bytes: space.available,
             leaving_bytes: self.leaving.iter().filter(|(on, ..)| *on == device).map(|(_, bytes, _)| bytes).sum(),
             // A negative rate becomes 0.
-            growth_bytes_per_second: self.growth.get(&device).map_or(0, |rate| *rate as u64),
+            growth_bytes_per_second: self
+                .growth
+                .get(&device)
+                .into_iter()
+                .flatten()
+                .map(|rate| *rate as u64)
+                .max()
+                .unwrap_or(0),
             is_cordoned: own.all(|directory| directory.is_cordoned),
         })
     }
@@ -179,6 +201,23 @@ mod tests {
         let disks = UsageTracker::default().report(&directories, &[], Instant(0)).disks;
         let disks = Vec::from_iter(disks.iter().map(|disk| (disk.total_bytes, disk.free_bytes, disk.is_cordoned)));
         assert_eq!(disks, [(1_000, 600, false), (1_000, 600, true)]);
+    }
+
+    #[test]
+    fn growth_counts_at_once_and_is_remembered_for_an_hour() {
+        let tracker = &mut UsageTracker::default();
+        let directories = [directory(1, 7, false), directory(2, 8, false)];
+        let mut growth = |bytes: [u64; 2], seconds| {
+            let now = Instant(0) + Duration::from_secs(seconds);
+            let disks = tracker.report(&directories, &[log(0, bytes[0]), log(1, bytes[1])], now).disks;
+            (disks[0].growth_bytes_per_second, tracker.filling(&directories, 80))
+        };
+        assert_eq!(growth([0, 5_000], 0), (0, vec![]));
+        assert_eq!(growth([2_000, 0], 2), (1_000, vec![Uuid([1; 16])]), "retention of another log hides nothing");
+        growth([3_603_000, 0], 4);
+        let later = (3..=300).map(|step| growth([3_603_000, 0], 2 * step).0).min();
+        assert_eq!(later, Some(847), "ten minutes after 3.6 MB");
+        assert_eq!(UsageTracker::default().filling(&directories, 39).len(), 2, "they are 40 % full");
     }
 
     #[test]

@@ -27,6 +27,7 @@ impl RunningBroker {
                 self.replicas.sample_directories(std::mem::replace(&mut last_bytes, bytes) != bytes).await;
             let changes = tracker.report(&directories, &logs, self.world.instant());
             drop(logs);
+            self.replicas.note_filling(&tracker, &directories);
             let is_continued = changes.sequence > 0;
             let mut interval = REPORT_INTERVAL;
             match self.controller.report_usage(self.request(changes, is_opening), TIMEOUT).await {

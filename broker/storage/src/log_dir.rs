@@ -67,6 +67,7 @@ pub struct LogDir {
     /// Operations on the directory hang at the moment.
     is_still: AtomicBool,
     is_cordoned: AtomicBool,
+    is_filling: AtomicBool,
     /// The open files of all logs, shared by all directories.
     pub(crate) files: Arc<OpenFiles>,
     /// `None`: cannot be synced as a whole.
@@ -119,6 +120,7 @@ impl LogDir {
             on_failure: OnceLock::new(),
             is_still: AtomicBool::new(false),
             is_cordoned: AtomicBool::new(false),
+            is_filling: AtomicBool::new(false),
             files,
             whole,
             scanned: AtomicU64::new(0),
@@ -214,6 +216,15 @@ impl LogDir {
 
     pub fn set_cordoned(&self, is_cordoned: bool) {
         self.is_cordoned.store(is_cordoned, Ordering::Relaxed);
+    }
+
+    /// Whether its file system is above `odradek.balance.disk.percent`, or will be full soon. Others then get new logs first.
+    pub fn is_filling(&self) -> bool {
+        self.is_filling.load(Ordering::Relaxed)
+    }
+
+    pub fn set_filling(&self, is_filling: bool) {
+        self.is_filling.store(is_filling, Ordering::Relaxed);
     }
 
     pub fn is_still(&self) -> bool {

@@ -329,15 +329,15 @@ impl LogDirs {
         self.opened.iter().any(|entry| entry.is_new)
     }
 
-    /// Chooses the directory for a new log: the one with this id, otherwise the usable one with the fewest logs. Full and
+    /// Chooses the directory for a new log: the one with this id, otherwise the usable one with the fewest logs. Filling, full and
     /// hanging ones are last. Returns `None` if no directory is usable. The log is counted from now on, until
     /// [`LogDirs::on_deleted`].
     pub fn place(&self, wanted: Option<Uuid>) -> Option<Arc<LogDir>> {
         let _one_at_a_time = self.placing.lock();
         let usable = || self.opened.iter().filter(|entry| entry.dir.failure().is_none());
         let named = wanted.and_then(|id| usable().find(|entry| entry.dir.id == id));
-        let order = |entry: &&OpenedDir| {
-            (entry.dir.is_cordoned(), entry.dir.is_still(), entry.dir.room(), entry.logs.load(Ordering::Relaxed))
+        let order = |OpenedDir { dir, logs, .. }: &&OpenedDir| {
+            (dir.is_cordoned(), dir.is_still(), dir.room(), dir.is_filling(), logs.load(Ordering::Relaxed))
         };
         let entry = named.or_else(|| usable().min_by_key(order))?;
         entry.logs.fetch_add(1, Ordering::Relaxed);

@@ -100,7 +100,7 @@ pub async fn maintenance(context: &Context, args: MaintenanceArgs) -> Result<(),
     )
 }
 
-fn time(context: &Context, at_ms: i64) -> String {
+pub(super) fn time(context: &Context, at_ms: i64) -> String {
     let clock = context.clock();
     (clock.format)(at_ms, clock.now_ms)
 }

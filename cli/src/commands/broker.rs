@@ -37,7 +37,7 @@ pub async fn execute(context: &Context, command: BrokerCommand) -> Result<(), Cl
         BrokerCommand::Describe { id } => {
             let mut broker = BrokerEntry::from(find(&mut admin()?, id).await?);
             mark_silent(context, std::slice::from_mut(&mut broker)).await;
-            output::print(context.output, &broker, description)
+            output::print(context.output, &broker, |broker| description(context, broker))
         }
         BrokerCommand::Unregister { id, force, flags } => unregister(context, &mut admin()?, id, force, flags).await,
         BrokerCommand::Fence { id, force } => fence(context, id, force).await,
@@ -140,10 +140,11 @@ async fn unfence(context: &Context, id: i32) -> Result<(), ClientError> {
     })
 }
 
-fn description(broker: &BrokerEntry) -> Page {
+fn description(context: &Context, broker: &BrokerEntry) -> Page {
+    let until = |at_ms| format!(" until {}", super::balance::time(context, at_ms));
     let rows = [
         ("broker", broker.broker_id.to_string()),
-        ("state", broker.state.to_owned()),
+        ("state", broker.state_text() + &broker.maintenance_until_timestamp_ms.map(until).unwrap_or_default()),
         ("endpoints", broker.endpoints.join(" ")),
         ("rack", broker.rack.clone().unwrap_or_else(|| "-".to_owned())),
         ("leaders", broker.leaders.to_string()),
@@ -197,6 +198,14 @@ struct BrokerEntry {
     in_controlled_shutdown: bool,
     decommissioning: bool,
     fenced_by_operator: bool,
+    maintenance_until_timestamp_ms: Option<i64>,
+}
+
+impl BrokerEntry {
+    fn state_text(&self) -> String {
+        let maintenance = if self.maintenance_until_timestamp_ms.is_some() { ", in maintenance" } else { "" };
+        format!("{}{maintenance}", self.state)
+    }
 }
 
 impl From<BrokerDescription> for BrokerEntry {
@@ -221,6 +230,7 @@ impl From<BrokerDescription> for BrokerEntry {
             in_controlled_shutdown: broker.in_controlled_shutdown,
             decommissioning: broker.decommissioning,
             fenced_by_operator: broker.fenced_by_operator,
+            maintenance_until_timestamp_ms: broker.maintenance_until_timestamp_ms,
         }
     }
 }
@@ -229,7 +239,7 @@ fn text(listing: &BrokersReport) -> Table {
     let row = |broker: &BrokerEntry| {
         vec![
             broker.broker_id.to_string(),
-            broker.state.to_owned(),
+            broker.state_text(),
             broker.endpoints.join(" "),
             broker.rack.clone().unwrap_or_else(|| "-".to_owned()),
             broker.leaders.to_string(),

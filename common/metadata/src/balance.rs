@@ -1,4 +1,4 @@
-//! What the metadata stores of the balancer: the goal of each of its moves, and the holds that operators have put on it.
+//! What the metadata stores of the balancer: the goal of each of its moves, and its holds.
 //!
 //! No plan is stored. Each round of the balancer decides from the present state.
 
@@ -65,6 +65,8 @@ pub enum HoldSubject {
     Cluster,
     /// A broker in maintenance.
     Broker(BrokerId),
+    /// A broker that has been too full, and how often: at least once. It gets no replicas for evenness.
+    Relieved(BrokerId, u32),
     /// A partition whose move was cancelled.
     Partition(TopicIdPartition),
 }
@@ -80,6 +82,10 @@ impl HoldSubject {
         match self {
             Self::Cluster => {}
             Self::Broker(id) => record.broker_id = Some(id.0),
+            Self::Relieved(id, times) => {
+                record.broker_id = Some(id.0);
+                record.reliefs = times;
+            }
             Self::Partition(at) => {
                 record.topic_id = at.topic_id.0.to_vec();
                 record.partition = at.partition.0;
@@ -92,14 +98,47 @@ impl HoldSubject {
     /// A malformed topic id.
     pub fn of(record: &BalanceHoldRecord) -> Result<Self, ReplayError> {
         if record.topic_id.is_empty() {
-            return Ok(record.broker_id.map_or(Self::Cluster, |id| Self::Broker(BrokerId(id))));
+            return Ok(match (record.broker_id, record.reliefs) {
+                (None, _) => Self::Cluster,
+                (Some(id), 0) => Self::Broker(BrokerId(id)),
+                (Some(id), times) => Self::Relieved(BrokerId(id), times),
+            });
         }
         let topic_id = uuid("topic_id", &record.topic_id)?;
         Ok(Self::Partition(TopicIdPartition { topic_id, partition: PartitionIndex(record.partition) }))
     }
 }
 
+/// The wait of a broker that has been too full.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Relief {
+    pub times: u32,
+    pub until: Timestamp,
+}
+
+impl Relief {
+    /// The highest goal for which the broker gets no replicas. A full disk elsewhere is worth one more try.
+    pub fn barred_from(self) -> Goal {
+        if self.times > 1 { Goal::Racks } else { Goal::Bytes }
+    }
+}
+
 impl Image {
+    /// `None` unless the broker is in maintenance.
+    pub fn maintenance_end(&self, id: BrokerId, now: Timestamp) -> Option<Timestamp> {
+        self.balance_holds.get(&HoldSubject::Broker(id)).copied().filter(|until| *until > now)
+    }
+
+    /// The broker's last wait, which may have ended.
+    pub fn relief(&self, id: BrokerId) -> Option<Relief> {
+        match self.balance_holds.get_next(&HoldSubject::Relieved(id, 0))? {
+            (HoldSubject::Relieved(other, times), until) if *other == id => {
+                Some(Relief { times: *times, until: *until })
+            }
+            _ => None,
+        }
+    }
+
     /// The holds with their ends, which may have passed.
     pub fn balance_holds(&self) -> impl Iterator<Item = (HoldSubject, Timestamp)> + Send {
         self.balance_holds.iter().map(|(subject, until)| (*subject, *until))

@@ -8,11 +8,13 @@
 //! - `layout`: the cluster as it will be after the moves under way, and one step in it
 //! - `repair`: the steps for replicas, racks and room; `evenness`: those for bytes and spread
 //! - `findings`: what a plan leaves out or cannot reach
+//! - `takers`: the brokers for new partitions
 
 mod evenness;
 mod findings;
 mod layout;
 mod repair;
+mod takers;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,6 +24,7 @@ use odradek_common::{ApiError, BrokerId, ErrorCode, TopicIdPartition, TopicParti
 pub use self::findings::{Finding, FindingKind, exposed_to_one_rack};
 pub use self::layout::Layout;
 use self::layout::{FirstMoves, SlotState};
+pub use self::takers::Takers;
 pub use self::usage::{BrokerUsage, DiskUsage, PlanFacts, ReplicaUsage, Usage};
 use crate::balance::Goal;
 use crate::{Image, Topic};
@@ -97,6 +100,16 @@ pub struct Plan {
     pub findings: Vec<Finding>,
 }
 
+impl Plan {
+    /// Adds the finding of the moves that stop producers. `min_in_sync` returns a topic's `min.insync.replicas`.
+    pub fn note_stopped_writes(&mut self, min_in_sync: impl Fn(&str) -> usize) {
+        let copies = self.moves.iter().filter(|one| one.adding().next().is_some());
+        let stopping = copies.filter(|one| one.current.len() < min_in_sync(&one.partition.topic));
+        let finding = Finding::of_partitions(FindingKind::StopsWrites, stopping.map(|one| one.partition.clone()));
+        self.findings.extend(finding);
+    }
+}
+
 /// The plan for an operator. A broker that is down keeps its replicas, unless it is lost or the request leaves it out.
 ///
 /// # Errors
@@ -137,9 +150,8 @@ pub fn plan(image: &Image, facts: &PlanFacts, request: &PlanRequest) -> Result<P
         let is_whole = part.slots.iter().all(|slot| slot.state != SlotState::Lost);
         check_factor(&layout, index, part.slots.len(), is_whole || !is_demand)?;
     }
-    let mut findings = layout.findings();
-    findings.extend(layout.absent_brokers());
-    Ok(Plan { moves: layout.moves(), first: Vec::new(), findings })
+    let warnings = layout.warnings();
+    Ok(layout.into_plan(warnings))
 }
 
 /// The plan of one round of the balancer.
@@ -159,9 +171,7 @@ pub fn plan_round(image: &Image, facts: &PlanFacts, request: &RoundRequest<'_>) 
     }
     layout.first = FirstMoves::up_to(request.repairs_max, request.copies_max, request.reorders_max);
     layout.run(request.goals);
-    let mut findings = layout.findings();
-    findings.extend(Finding::of_partitions(FindingKind::FewReplicas, few));
-    Plan { moves: layout.moves(), findings, first: layout.first.moves }
+    layout.into_plan(Finding::of_partitions(FindingKind::FewReplicas, few))
 }
 
 fn freedom_of(topic: &Topic, image: &Image) -> Freedom {
@@ -183,12 +193,39 @@ impl Layout<'_> {
     /// Takes the steps for `goals` that leave the moves under way alone, and then all others.
     fn run(&mut self, goals: &[Goal]) {
         self.weigh();
+        self.order_by_weight();
         self.improve(goals);
         self.first.close();
         if goals.len() < Goal::ALL.len() || self.parts.iter().any(|part| part.is_busy) {
             self.parts.iter_mut().for_each(|part| part.is_busy = false);
             self.improve(&Goal::ALL);
         }
+    }
+
+    fn into_plan(mut self, more: impl IntoIterator<Item = Finding>) -> Plan {
+        let moves = self.moves();
+        let mut findings = self.findings();
+        if let Some(relieved) = self.withheld() {
+            findings.retain(|finding| finding.kind != FindingKind::Uneven);
+            findings.push(relieved);
+        }
+        findings.extend(more);
+        Plan { moves, findings, first: self.first.moves }
+    }
+
+    /// The relieved brokers that would get replicas without their waits. It takes those steps, so it comes last.
+    fn withheld(&mut self) -> Option<Finding> {
+        let barred = Vec::from_iter((0..self.nodes.len()).filter(|node| self.nodes[*node].barred_from.is_some()));
+        for node in &mut self.nodes {
+            node.barred_from = None;
+            node.has_gained = false;
+        }
+        if !barred.is_empty() {
+            self.improve(&Goal::ALL);
+        }
+        let waiting = barred.iter().map(|node| &self.nodes[*node]).filter(|node| node.has_gained).map(|node| node.id);
+        let until = waiting.clone().filter_map(|id| Some(self.facts.relieved.get(&id)?.until)).min();
+        Some(Finding { until, ..Finding::of_brokers(FindingKind::Relieved, waiting)? })
     }
 
     /// A step for a lower goal may free the room that a higher one has waited for, so all are tried again after it.

@@ -4,19 +4,19 @@
 //! 2. [`Balancer::round`] plans on that copy. It may take a second, so the shell runs it on another thread.
 //! 3. [`Decider::carry_out`] begins the round's moves, unless the [`Situation`] or their partitions have changed meanwhile.
 //!
-//! Each move is an ordinary reassignment that carries its goal. Beside that only the holds of operators are stored. A new active
+//! Each move is an ordinary reassignment that carries its goal. Beside that only the holds are stored. A new active
 //! controller has heard nobody, so all absences begin anew, and otherwise it simply continues.
 
 mod holds;
+mod reliefs;
 mod reports;
 mod round;
-mod swings;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 use odradek_common::api_error::ApiError;
 use odradek_common::config::BalanceConfig;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -24,7 +24,7 @@ use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ErrorCode, PartitionEpoch, TopicIdPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::features::BALANCE_RECORD_LEVEL;
-use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove};
+use odradek_metadata::plan::{Finding, FindingKind, PlanFacts, PlannedMove, Takers};
 use odradek_metadata::{BrokerRegistration, ConfigResource, Image, Replicas};
 
 pub use self::holds::HOLD_AFTER_OPERATOR;
@@ -52,6 +52,8 @@ pub(crate) struct BalanceState {
     placed_by_hand: OrdMap<TopicIdPartition, Instant>,
     /// Not after the oldest of these times.
     first_placed: Option<Instant>,
+    /// The replicas that have left for room or evenness, since the last wait of a broker began.
+    departures: OrdSet<(BrokerId, TopicIdPartition)>,
 }
 
 impl BalanceState {
@@ -65,6 +67,7 @@ impl BalanceState {
             outage_at: None,
             placed_by_hand: OrdMap::new(),
             first_placed: None,
+            departures: OrdSet::new(),
         }
     }
 
@@ -129,11 +132,13 @@ pub struct BalanceOrders {
     starts: Vec<(PlannedMove, PartitionEpoch)>,
     /// The new replicas to take back.
     withdrawals: Vec<(TopicIdPartition, PartitionEpoch, BrokerId)>,
+    /// The brokers whose waits begin or are renewed, each with the number of its wait.
+    peaks: Vec<(BrokerId, u32)>,
 }
 
 impl BalanceOrders {
     pub fn is_empty(&self) -> bool {
-        self.starts.is_empty() && self.withdrawals.is_empty()
+        self.starts.is_empty() && self.withdrawals.is_empty() && self.peaks.is_empty()
     }
 }
 
@@ -162,7 +167,7 @@ impl Decider {
             outage,
             image: self.overlay.clone(),
             usage_version: self.balancer.reports.version,
-            facts: self.facts_of(&situation),
+            facts: self.facts_of(&situation, now),
             settings: self.settings.clone(),
             placed_by_hand: self.balancer.placed_by_hand.clone(),
             now,
@@ -175,16 +180,14 @@ impl Decider {
 
     /// The facts for an operator's plan, which replaces brokers without a registration at once.
     pub fn plan_facts(&self, now: Now) -> PlanFacts {
-        PlanFacts { awaits_unregistered: false, ..self.facts_of(&self.situation(now)) }
+        PlanFacts { awaits_unregistered: false, ..self.facts_of(&self.situation(now), now) }
     }
 
-    fn facts_of(&self, situation: &Situation) -> PlanFacts {
+    fn facts_of(&self, situation: &Situation, now: Now) -> PlanFacts {
         PlanFacts {
-            usage: self.balancer.reports.usage.clone(),
-            config: situation.config.clone(),
             lost: situation.brokers_in(Standing::Lost).collect(),
-            resting: situation.brokers_in(Standing::Resting).collect(),
             awaits_unregistered: situation.awaits_unregistered,
+            ..PlanFacts::new(&self.overlay, self.balancer.reports.usage.clone(), situation.config.clone(), now.wall)
         }
     }
 
@@ -221,7 +224,7 @@ impl Decider {
         };
         let brokers: Vec<_> = image.brokers().map(|broker| (broker.clone(), standing(broker))).collect();
         let is_gone = |(broker, standing): &&(Arc<BrokerRegistration>, Standing)| {
-            *standing == Standing::Lost || self.is_gone(image, broker.id, now.instant)
+            matches!(standing, Standing::Lost | Standing::Resting) || self.is_gone(image, broker.id, now.instant)
         };
         Situation {
             gone: brokers.iter().filter(is_gone).map(|(broker, _)| broker.id).collect(),
@@ -245,9 +248,17 @@ impl Decider {
             self.overlay.partition(at.topic_id, at.partition).is_some_and(|found| found.partition_epoch == epoch)
         };
         let mut withdrawn = 0;
+        let mut departures = Vec::new();
         for (at, _, target) in orders.withdrawals.iter().filter(|(at, epoch, _)| is_as_seen(*at, *epoch)) {
-            draft.withdraw(*at, *target, &self.settings);
-            withdrawn += 1;
+            let partition = self.overlay.partition(at.topic_id, at.partition);
+            let is_repair = partition.is_some_and(|partition| partition.balance_goal == Some(Goal::Replicas));
+            if !is_repair && !orders.situation.gone.contains(target) {
+                departures.push((*target, *at));
+            }
+            if let Some(kept) = draft.withdraw(*at, *target, &self.settings) {
+                self.balancer.departures.remove(&(kept, *at));
+                withdrawn += 1;
+            }
         }
         if withdrawn > 0 {
             draft.event(Event::MovesWithdrawn { partitions: withdrawn });
@@ -263,17 +274,27 @@ impl Decider {
             planned.adding().for_each(|id| self.balancer.reports.forget(id, planned.at));
             draft.reassign(&planned.partition, &planned.target, Some(planned.goal), &self.settings);
             *begun.entry(planned.goal).or_default() += 1;
+            if planned.goal >= Goal::Room {
+                let leaving = planned.current.iter().filter(|id| !planned.target.contains(id));
+                departures.extend(leaving.map(|id| (*id, planned.at)));
+            }
             if planned.adding().next().is_none() {
                 // The new preferred leader is elected with the next tick, if `auto.leader.rebalance.enable` allows it.
                 self.balance_due = self.balance_due.min(context.now.instant);
             }
         }
         begun.into_iter().for_each(|(goal, partitions)| draft.event(Event::MovesBegun { goal, partitions }));
+        self.balancer.note_reliefs(&mut draft, &orders.peaks, &departures);
         self.decide(draft, ())
     }
 }
 
 impl Situation {
+    /// A broker that this controller has not heard may be one of many that have died.
+    fn is_unsure(&self) -> bool {
+        self.brokers_in(Standing::Unheard).next().is_some()
+    }
+
     fn brokers_in(&self, wanted: Standing) -> impl Iterator<Item = BrokerId> {
         self.brokers.iter().filter(move |(_, standing)| *standing == wanted).map(|(broker, _)| broker.id)
     }
@@ -304,35 +325,28 @@ impl Situation {
 impl Draft {
     /// The facts for placements and decommissions, which do not depend on absences.
     pub(crate) fn plan_facts(&self) -> PlanFacts {
-        let in_maintenance = |(subject, until): (HoldSubject, Timestamp)| match subject {
-            HoldSubject::Broker(id) if until > self.time => Some(id),
-            _ => None,
-        };
-        PlanFacts {
-            usage: self.usage.clone(),
-            config: balance_config(&self.balance, &self.image),
-            lost: BTreeSet::new(),
-            resting: self.image.balance_holds().filter_map(in_maintenance).collect(),
-            awaits_unregistered: true,
-        }
+        PlanFacts::new(&self.image, self.usage.clone(), balance_config(&self.balance, &self.image), self.time)
+    }
+
+    pub(crate) fn takers(&self) -> &Takers {
+        self.takers.get_or_init(|| Takers::of(&self.image, &self.plan_facts()))
     }
 
     /// # Errors
     /// INVALID_REPLICA_ASSIGNMENT if one of these brokers takes no new replica.
     pub(crate) fn check_cordons<'a>(&self, mut brokers: impl Iterator<Item = &'a BrokerId>) -> Result<(), ApiError> {
-        let facts = self.plan_facts();
-        let Some(id) = brokers.find(|id| facts.is_cordoned(&self.image, **id)) else { return Ok(()) };
+        let Some(id) = brokers.find(|id| self.takers().cordoned.contains(id)) else { return Ok(()) };
         let message =
             format!("The manual partition assignment includes broker {id}, but all its log directories are cordoned.");
         Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, message))
     }
 
-    /// Takes one new replica back that is not in sync, and keeps the best of the leaving ones in its place. The ISR stays.
-    fn withdraw(&mut self, at: TopicIdPartition, target: BrokerId, settings: &Settings) {
-        let Some(topic) = self.image.topic(at.topic_id) else { return };
-        let Some(partition) = topic.partition(at.partition) else { return };
+    /// Takes one new replica back that is not in sync, and returns the best of the leaving ones, which stays in its place. The ISR stays.
+    fn withdraw(&mut self, at: TopicIdPartition, target: BrokerId, settings: &Settings) -> Option<BrokerId> {
+        let topic = self.image.topic(at.topic_id)?;
+        let partition = topic.partition(at.partition)?;
         let worth = |id: &&BrokerId| (partition.isr.contains(id), partition.elr.contains(id));
-        let Some(kept) = partition.removing.iter().max_by_key(worth).copied() else { return };
+        let kept = *partition.removing.iter().max_by_key(worth)?;
         let without = |ids: &Replicas, id: BrokerId| Replicas::from_iter(ids.iter().copied().filter(|one| *one != id));
         let in_place = |id: BrokerId| if id == target { kept } else { id };
         let replicas = without(&partition.replicas, kept).into_iter().map(in_place).collect();
@@ -340,5 +354,6 @@ impl Draft {
         let adding = without(&partition.adding, target);
         let topic_settings = TopicSettings::of(topic, &self.image, settings);
         self.change_partition(at, topic_settings, |change| change.reassign(replicas, removing, adding));
+        Some(kept)
     }
 }

@@ -8,6 +8,7 @@
 //! Only the controller's decider task calls this. The operations are in the modules named after them, as further `impl Decider`
 //! blocks.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -16,10 +17,10 @@ use odradek_common::config::BalanceConfig;
 use odradek_common::rng::Rng;
 use odradek_common::time::{Instant, Now, Timestamp};
 use odradek_common::{BrokerEpoch, BrokerId, ControllerId, ErrorCode, PartitionIndex, TopicIdPartition};
-use odradek_metadata::Image;
 use odradek_metadata::balance::Goal;
-use odradek_metadata::plan::Usage;
+use odradek_metadata::plan::{Takers, Usage};
 use odradek_metadata::proto::{ForwardedOutcome, Record, record::Kind};
+use odradek_metadata::{Image, ResourceType};
 
 use crate::access::Access;
 use crate::balance::BalanceState;
@@ -144,7 +145,7 @@ pub enum Event {
         goal: Goal,
         partitions: usize,
     },
-    /// The balancer has taken new replicas back: their brokers are gone or full, or the lost replicas have returned.
+    /// The balancer has taken new replicas back: their brokers are gone, in maintenance or full, or the lost replicas have returned.
     MovesWithdrawn {
         partitions: usize,
     },
@@ -200,7 +201,8 @@ impl fmt::Display for Event {
             }
             Self::MovesWithdrawn { partitions } => write!(
                 f,
-                "the balancer takes {partitions} move(s) back: their targets are gone or full, or the lost replicas have returned"
+                "the balancer takes {partitions} move(s) back: their targets are gone, in maintenance or full, or the lost \
+                 replicas have returned"
             ),
             Self::ControllerStalled { millis } => {
                 write!(f, "this controller did not run for {millis} ms; no broker is fenced for that time")
@@ -324,6 +326,7 @@ impl Decider {
             full: self.full.clone(),
             usage: self.balancer.reports.usage.clone(),
             balance: self.settings.balance.clone(),
+            takers: OnceCell::new(),
         }
     }
 
@@ -378,6 +381,8 @@ pub(crate) struct Draft {
     pub(crate) usage: Usage,
     /// Without the dynamic configs.
     pub(crate) balance: BalanceConfig,
+    /// Kept for all topics of a request, until a record changes the brokers.
+    pub(crate) takers: OnceCell<Takers>,
 }
 
 impl Draft {
@@ -385,6 +390,17 @@ impl Draft {
     /// If the record does not fit the image. Such a decision must never reach the log, because it would stop every controller.
     pub(crate) fn push(&mut self, kind: Kind) {
         self.replicas.note(&kind, &self.image);
+        let changes_brokers = match &kind {
+            Kind::Config(record) => ResourceType::from_code(record.resource_type) == Some(ResourceType::Broker),
+            Kind::RegisterBroker(_)
+            | Kind::UnregisterBroker(_)
+            | Kind::BrokerRegistrationChange(_)
+            | Kind::BalanceHold(_) => true,
+            _ => false,
+        };
+        if changes_brokers {
+            self.takers.take();
+        }
         let record = Record { kind: Some(kind) };
         if let Err(error) = self.image.replay(&record, self.offset) {
             panic!("a decision wrote a record that does not fit the metadata: {error}: {record:?}");

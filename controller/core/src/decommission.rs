@@ -2,7 +2,7 @@
 //!
 //! The broker's registration has a flag for it, which survives restarts of the broker and changes of the active controller. Each move
 //! is an ordinary reassignment: visible, throttled, and undone by a recommission. The decision that completes a move starts the next
-//! one. A move whose target broker is gone is planned again.
+//! one. A move whose target broker is gone or in maintenance is planned again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -131,7 +131,9 @@ impl Decider {
         for broker in leaving {
             let gone: Vec<BrokerId> = awaited_targets(draft, broker.id)
                 .into_iter()
-                .filter(|id| self.is_gone(&draft.image, *id, now))
+                .filter(|id| {
+                    self.is_gone(&draft.image, *id, now) || draft.image.maintenance_end(*id, draft.time).is_some()
+                })
                 .collect();
             draft.replace_targets(broker.id, &gone, &self.settings);
             if draft.move_away(broker.id, &self.settings) > 0 {
@@ -174,9 +176,13 @@ fn check_room(draft: &Draft, id: BrokerId) -> Result<(), ApiError> {
         let target = partition.target_replicas();
         let at = TopicIdPartition { topic_id: topic.id, partition: index };
         if target.contains(&id) && layout.replace(at, id).is_none() {
+            let remedy = match facts.resting.iter().find(|other| **other != id && !target.contains(other)) {
+                Some(other) => format!("End the maintenance of broker {other}, add"),
+                None => "Add".to_owned(),
+            };
             let message = format!(
                 "Broker {id} cannot be decommissioned: {}-{index} has {} replicas, and no further broker could take one. \
-                 Add a broker, or lower the replication factor.",
+                 {remedy} a broker, or lower the replication factor.",
                 topic.name,
                 target.len()
             );

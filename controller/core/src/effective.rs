@@ -39,7 +39,7 @@ impl TopicSettings {
 }
 
 /// A topic's `min.insync.replicas`, also if it has fewer replicas.
-pub(crate) fn configured_min_insync(topic: &Topic, image: &Image, settings: &Settings) -> usize {
+pub fn configured_min_insync(topic: &Topic, image: &Image, settings: &Settings) -> usize {
     lookup(topic, MIN_INSYNC_REPLICAS, image, settings).and_then(|value| value.trim().parse().ok()).unwrap_or(1)
 }
 

@@ -46,7 +46,17 @@ pub fn changes(batch: &Batch, before: &Image, after: &Image) -> Vec<Change> {
     let (begun, changed): (Vec<&PartitionChangeRecord>, Vec<_>) = (records())
         .filter_map(|record| if let Kind::PartitionChange(record) = record { Some(record) } else { None })
         .partition(|record| record.balance_goal() > 0);
-    changes.extend(Goal::ALL.into_iter().filter_map(|goal| of_balancer(goal, &begun, after)));
+    for goal in Goal::ALL {
+        let own =
+            Vec::from_iter(begun.iter().copied().filter(|record| record.balance_goal() == Goal::number(Some(goal))));
+        changes.extend(of_balancer(&own, after, |partitions| format!("moves {partitions} {}", goal.purpose())));
+    }
+    // An operator's cancellation has an author.
+    let (withdrawn, changed): (Vec<_>, Vec<_>) =
+        changed.into_iter().partition(|record| batch.author.is_none() && is_withdrawal(record, before));
+    changes.extend(of_balancer(&withdrawn, after, |partitions| {
+        format!("takes back new replicas of {partitions}: their brokers are gone, in maintenance or full, or the lost replicas have returned")
+    }));
     changes.extend(records().filter_map(|record| match record {
         Kind::BalanceHold(record) => of_hold(record, batch.timestamp_ms, before),
         _ => None,
@@ -158,14 +168,24 @@ fn of_record(record: &Kind, before: &Image, after: &Image) -> Option<Change> {
     })
 }
 
-fn of_balancer(goal: Goal, begun: &[&PartitionChangeRecord], after: &Image) -> Option<Change> {
-    let own = Vec::from_iter(begun.iter().filter(|record| Goal::of_number(record.balance_goal()) == Some(goal)));
+/// Whether the change drops a new replica of the balancer's, and adds no other.
+fn is_withdrawal(record: &PartitionChangeRecord, before: &Image) -> bool {
+    let Some(replicas) = &record.replicas else { return false };
+    let old = topic(before, &record.topic_id).and_then(|topic| topic.partition(PartitionIndex(record.partition)));
+    old.is_some_and(|old| {
+        let drops = old.adding.iter().any(|id| !replicas.ids.contains(&id.0));
+        old.balance_goal.is_some() && drops && replicas.ids.iter().all(|id| old.replicas.contains(&BrokerId(*id)))
+    })
+}
+
+/// `deed` says what the balancer does with the partitions.
+fn of_balancer(own: &[&PartitionChangeRecord], after: &Image, deed: impl Fn(&str) -> String) -> Option<Change> {
     let names: BTreeSet<&str> = own.iter().filter_map(|record| Some(&*topic(after, &record.topic_id)?.name)).collect();
     let owner = match names.len() {
         1 => format!("topic {}", names.first()?),
         count => counted(count, "topic"),
     };
-    let summary = format!("the balancer moves {} of {owner} {}", counted(own.len(), "partition"), goal.purpose());
+    let summary = format!("the balancer {}", deed(&format!("{} of {owner}", counted(own.len(), "partition"))));
     (!own.is_empty()).then(|| Change {
         topics: names.into_iter().take(TOPICS_PER_CHANGE).map(str::to_owned).collect(),
         partitions: own.len() as i32,
@@ -173,7 +193,8 @@ fn of_balancer(goal: Goal, begun: &[&PartitionChangeRecord], after: &Image) -> O
     })
 }
 
-/// `None` for a cancelled move, which is a change of its partition, and for a hold that had run out.
+/// `None` for a cancelled move, which is a change of its partition, for the end of a relieved broker's wait, and for a
+/// hold that had run out.
 fn of_hold(record: &BalanceHoldRecord, now_ms: i64, before: &Image) -> Option<Change> {
     let subject = HoldSubject::of(record).ok()?;
     let is_end = record.until_timestamp_ms == HoldSubject::ENDED.0;
@@ -191,7 +212,10 @@ fn of_hold(record: &BalanceHoldRecord, now_ms: i64, before: &Image) -> Option<Ch
         HoldSubject::Cluster => ("brokers".to_owned(), format!("paused the balancer for {length}")),
         HoldSubject::Broker(id) if is_end => (format!("broker/{id}"), format!("broker {id} ended its maintenance")),
         HoldSubject::Broker(id) => (format!("broker/{id}"), format!("broker {id} is in maintenance for {length}")),
-        HoldSubject::Partition(_) => return None,
+        HoldSubject::Relieved(id, _) if !is_end => {
+            ("balancer".to_owned(), format!("broker {id} has been too full, so the balancer spares it for {length}"))
+        }
+        HoldSubject::Relieved(..) | HoldSubject::Partition(_) => return None,
     };
     Some(change(ChangeKind::BrokerChanged, resource, summary))
 }

@@ -3,8 +3,10 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use odradek_tests::client::NewTopic;
+use odradek_tests::console::{Console, url};
+use odradek_tests::disk::SmallDisk;
 use odradek_tests::{Cluster, Spec, ensure_eq, wait_for};
 use serde_json::{Value, json};
 
@@ -41,6 +43,8 @@ fn a_lost_replica_is_replaced_after_maintenance_and_pause_and_under_a_throttle()
         }
         cli.says("broker maintenance 9 --for 1h", 4, "9")?;
         cli.says("broker maintenance 2 --for 1h", 0, "is in maintenance until")?;
+        cli.says("broker list", 0, "serving, in maintenance")?;
+        cli.says("broker describe 2", 0, "serving, in maintenance until")?;
         cli.says("balance pause", 0, "until `odradek balance resume`")?;
         cluster.broker(2).kill()?;
         client.wait_isr("kept", 0, &[1])?;
@@ -60,6 +64,13 @@ fn a_lost_replica_is_replaced_after_maintenance_and_pause_and_under_a_throttle()
         ensure_eq!(until(cluster, "moving", None)?["moves"][0]["target"], json!([1, 3]));
         ensure_eq!(ok(cluster, "reassign list")?["reassignments"][0]["adding"], json!([3]));
         cli.says("topic describe kept", 0, "configs: none set")?;
+        cli.ok("broker maintenance 3 --for 1h")?;
+        until(cluster, "stuck", Some("no_broker"))?;
+        wait_for("the history has the withdrawal", LIMIT, || {
+            cli.says("changes balancer", 0, "the balancer takes back new replicas of 1 partition of topic kept")
+                .map(Some)
+        })?;
+        cli.ok("broker maintenance 3 --end")?;
         cli.ok("config set brokers odradek.balance.bytes.per.second=100MiB/s")?;
         ensure_eq!(client.wait_isr("kept", 0, &[1, 3])?.replicas, [1, 3]);
         until(cluster, "balanced", None)?;
@@ -69,7 +80,51 @@ fn a_lost_replica_is_replaced_after_maintenance_and_pause_and_under_a_throttle()
         client.wait_isr("kept", 0, &[3])?;
         ensure_eq!(client.read_all("kept", 0, 0)?.len(), 500);
         until(cluster, "stuck", Some("no_broker"))?;
-        cli.says("status", 1, "add a broker").map(drop)
+        cli.says("status", 1, "add a broker")?;
+        the_alarm_fires_until_a_broker_returns(cluster)
+    });
+}
+
+fn the_alarm_fires_until_a_broker_returns(cluster: &Cluster) -> Result<()> {
+    const FIRING: &str = "has a balancer that needs a person";
+    let console = Console::start(cluster, &["--interval", "200ms"])?;
+    let form = console.get(&url("/alarms/save-rule", &[("rule", "balance")]))?;
+    console.confirm(&console.submit(&form, "Preview", &[("for", "0s")])?, "")?;
+    console.wait_for("/alarms", FIRING)?;
+    cluster.broker(1).start()?;
+    wait_for("the alarm resolves", LIMIT, || Ok((!console.get("/alarms")?.body.contains(FIRING)).then_some(())))
+}
+
+#[test]
+fn a_relieved_broker_gets_nothing_back_until_the_operator_says_so() {
+    if !SmallDisk::is_available() {
+        return;
+    }
+    let spec = balancing(2, "full").set("log.segment.delete.delay.ms", 0).set("min.insync.replicas", 1);
+    let disk = std::cell::Cell::new(None);
+    let prepare = |cluster: &Cluster| {
+        std::fs::create_dir_all(cluster.broker(2).data())?;
+        disk.set(Some(SmallDisk::mount(cluster.broker(2).data(), 16)?));
+        cluster.format()
+    };
+    spec.set("odradek.balance.disk.percent", 99).run_prepared(prepare, |cluster| {
+        let disk = disk.take().context("it is mounted")?;
+        let cli = cluster.cli();
+        let mut client = cluster.client();
+        client.create_topic(&NewTopic::assigned("swing", &[&[1], &[2]]))?;
+        client.produce("swing", 1, &values("swing", 10, 2_000))?;
+        until(cluster, "balanced", None)?;
+        disk.fill()?;
+        client.wait_isr("swing", 1, &[1])?;
+        disk.clear()?;
+        until(cluster, "waiting", Some("relieved"))?;
+        cli.says("status", 0, "broker 2 has lately been too full")?;
+        cli.says("changes balancer", 0, "broker 2 has been too full")?;
+        cli.says("reassign plan", 0, "broker 2 has lately been too full")?;
+        cli.ok("balance resume")?;
+        wait_for("broker 2 has a replica again", LIMIT, || {
+            Ok((ok(cluster, "broker describe 2")?["replicas"] == 1).then_some(()))
+        })
     });
 }
 
@@ -111,6 +166,9 @@ fn brokers_are_evened_out_by_their_reported_sizes_and_a_cordoned_one_gets_nothin
             Ok(plan.lines().any(|line| line.ends_with("bytes") && line.contains(" 2 ")).then_some(()))
         })?;
         ensure_eq!(until(cluster, "advising", None)?["moves"], json!([]));
+        cli.ok("config set topic/big min.insync.replicas=2")?;
+        cli.says("reassign plan --topic big --replication-factor 2", 0, "acks=all are refused by big:0")?;
+        cli.ok("config set topic/big min.insync.replicas=1")?;
         cli.says("reassign run big:0=3", 1, "cordoned")?;
         cli.ok("config set brokers odradek.balance.mode=full")?;
         until(cluster, "balanced", None)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use odradek_broker_core::usage::{DirectorySample, LogSample};
+use odradek_broker_core::usage::{DirectorySample, LogSample, UsageTracker};
 use odradek_node::world::DiskWork;
 
 use crate::ReplicaManager;
@@ -14,6 +14,12 @@ impl ReplicaManager {
     pub fn sample_logs(&self) -> Vec<LogSample> {
         let local = self.registry.local();
         self.registry.all().iter().filter_map(|partition| partition.sample_log(local)).collect()
+    }
+
+    /// Marks the directories that get new logs last.
+    pub fn note_filling(&self, tracker: &UsageTracker, samples: &[DirectorySample]) {
+        let filling = tracker.filling(samples, self.configs.live().balance.disk_percent);
+        self.dirs.online().for_each(|dir| dir.set_filling(filling.contains(&dir.id)));
     }
 
     /// The online directories. With `looks` it asks their disks, so that the free space includes the logs as they were sampled.

@@ -169,6 +169,17 @@ fn a_stalled_directory_gets_no_new_log_unless_it_is_requested() {
 }
 
 #[test]
+fn a_filling_directory_gets_new_logs_last() {
+    let fs = formatted(&["/a", "/b"]);
+    let dirs = open(&fs, &config(&["/a", "/b"])).expect("opened");
+    let place = || dirs.place(None).expect("usable").path.clone();
+    dirs.dirs().next().expect("two").set_filling(true);
+    (0..4).for_each(|_| assert_eq!(place(), PathBuf::from("/b")));
+    dirs.dirs().for_each(|dir| dir.set_filling(true));
+    assert_eq!(place(), PathBuf::from("/a"), "it has fewer");
+}
+
+#[test]
 fn a_failing_disk_takes_only_its_partitions_offline() {
     let fs = formatted(&["/a", "/b"]);
     let dirs = open(&fs, &config(&["/a", "/b"])).expect("opened");

@@ -165,7 +165,7 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
         ),
         FindingKind::Maintenance => (
             "maintenance",
-            format!("{brokers} {is} in maintenance, so the balancer moves no replica from or to there"),
+            format!("{brokers} {is} in maintenance, so no replica moves from or to there"),
             odradek(&format!("broker maintenance {broker} --end")),
         ),
         FindingKind::Held => (
@@ -207,6 +207,19 @@ fn words(finding: &Finding) -> (&'static str, String, String) {
                  to min.insync.replicas"
             ),
             describe,
+        ),
+        FindingKind::StopsWrites => (
+            "stops_writes",
+            format!(
+                "producers with acks=all are refused by {partitions} until the new replicas are in sync: there are fewer replicas \
+                 than min.insync.replicas; lower it for the time of the move"
+            ),
+            describe,
+        ),
+        FindingKind::Relieved => (
+            "relieved",
+            format!("{brokers} {has} lately been too full and may be so again, so moves to there wait"),
+            odradek("balance resume"),
         ),
         FindingKind::Settling => (
             "settling",

@@ -23,6 +23,8 @@ use super::{BrokerClient, ClusterCall};
 use crate::error::ClientError;
 use crate::kafka::log_dirs::ReplicaSizes;
 
+const MIN_IN_SYNC: &str = "min.insync.replicas";
+
 impl ClusterCall for proto::ElectLeadersRequest {
     async fn through_brokers(self, brokers: &mut BrokerClient) -> Result<Self::Response, ClientError> {
         assert!(!self.validate_only, "Kafka's ElectLeaders has no dry run");
@@ -100,7 +102,13 @@ impl ClusterCall for proto::PlanReassignmentRequest {
             replication_factor: usize::try_from(self.replication_factor).ok().filter(|factor| *factor > 0),
         };
         let facts = PlanFacts { usage: usage_of(&image, &ReplicaSizes::fetch(brokers).await), ..PlanFacts::default() };
-        let plan = plan(&image, &facts, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
+        let mut plan = plan(&image, &facts, &request).map_err(|error| refusal(&request.topics.join(","), &error))?;
+        let topics = BTreeSet::from_iter(plan.moves.iter().map(|one| &one.partition.topic));
+        let resources = topics.into_iter().map(|topic| (proto::ConfigResourceType::Topic, topic.clone())).collect();
+        let configs = super::configs::effective(brokers, resources, &[MIN_IN_SYNC]).await?;
+        plan.note_stopped_writes(|topic| {
+            configs.get(topic).and_then(|all| all.get(MIN_IN_SYNC)?.parse().ok()).unwrap_or(1)
+        });
         Ok(super::balance::plan_response(&plan))
     }
 }

@@ -10,7 +10,10 @@
 //!
 //! Sizes drift. A step for the spread therefore stays well within the tolerance, and one for bytes must close much of its gap.
 
-use super::layout::{Layout, Node};
+use std::cmp::Reverse;
+
+use super::layout::{Layout, Node, TopicSpan};
+use super::usage::FILLING_SECONDS;
 use crate::balance::Goal;
 
 /// A partition below this part of the floor has no weight, so that small topics are spread whatever the bytes are.
@@ -33,14 +36,42 @@ enum StepRule {
     Count,
 }
 
-/// The least values among the hosts with room. A replica whose host is close to them cannot move.
-#[derive(Clone, Copy)]
-struct LeastLoad {
-    excess: i64,
-    replicas: i64,
-    topic_replicas: i64,
-    /// Hosts whose numbers of replicas differ by no more are even.
-    count_tolerance: i64,
+impl StepRule {
+    /// What a step of this kind levels.
+    fn load(self, node: &Node) -> i64 {
+        match self {
+            Self::Topic => node.topic_replicas,
+            Self::BytesAndTopic | Self::Bytes | Self::CoarseBytes => node.excess(),
+            Self::Count => node.replicas,
+        }
+    }
+}
+
+/// The hosts that may get replicas in a sweep. Only the least loaded ones are looked at, and in an even cluster none.
+struct SweepTargets {
+    rule: StepRule,
+    /// The loads of a step's two hosts differ by more.
+    margin: i64,
+    /// Loads and nodes, ascending.
+    ranked: Vec<(i64, usize)>,
+}
+
+impl SweepTargets {
+    fn rank(&mut self, nodes: &[Node]) {
+        self.ranked.iter_mut().for_each(|(load, node)| *load = self.rule.load(&nodes[*node]));
+        self.ranked.sort_by_key(|(load, _)| *load);
+    }
+
+    /// The nodes whose loads are far enough below that of `from`.
+    fn below(&self, from: &Node) -> &[(i64, usize)] {
+        let limit = self.rule.load(from).saturating_sub(self.margin);
+        match self.ranked.first() {
+            Some((least, _)) if from.is_host && *least < limit => {
+                &self.ranked[..self.ranked.partition_point(|(load, _)| *load < limit)]
+            }
+            _ => &[],
+        }
+    }
 }
 
 impl Layout<'_> {
@@ -69,13 +100,31 @@ impl Layout<'_> {
         self.share_out(self.nodes.iter().map(|node| node.weight).sum());
     }
 
+    pub(super) fn order_by_weight(&mut self) {
+        let weight_of = |part: &usize| self.parts[*part].weight;
+        let mut spans: Vec<&TopicSpan<'_>> = self.topics.iter().collect();
+        spans.sort_by_cached_key(|span| {
+            (Reverse(span.parts.clone().map(|part| weight_of(&part)).sum::<i64>()), span.topic.name.clone())
+        });
+        let ordered = |sign: i64| {
+            let mut order = Vec::with_capacity(self.parts.len());
+            for span in &spans {
+                let start = order.len();
+                order.extend(span.parts.clone());
+                order[start..].sort_by_cached_key(|part| sign * weight_of(part));
+            }
+            order.into()
+        };
+        (self.heaviest_first, self.lightest_first) = (ordered(-1), ordered(1));
+    }
+
     /// By node. Hosts are alike unless all have reported their disks.
     fn capacities(&self) -> Vec<i128> {
         let is_known = self.nodes.iter().all(|node| !node.is_host || !node.disks.is_empty());
-        let open = |node: &Node<'_>| -> i128 {
+        let open = |node: &Node| -> i128 {
             node.disks.iter().filter(|disk| !disk.is_cordoned).map(|disk| i128::from(disk.total)).sum()
         };
-        let capacity = |node: &Node<'_>| if is_known { open(node).max(1) } else { 1 };
+        let capacity = |node: &Node| if is_known { open(node).max(1) } else { 1 };
         self.nodes.iter().map(|node| if node.is_host { capacity(node) } else { 0 }).collect()
     }
 
@@ -86,12 +135,12 @@ impl Layout<'_> {
             node.share = (i128::from(total) * capacity / all) as i64;
         }
         let floor = i64::try_from(self.facts.config.floor_bytes).unwrap_or(i64::MAX);
-        self.tolerance = (self.mean_weight() / 10).max(floor);
+        self.tolerance = (self.mean_of_hosts(|node| node.weight) / 10).max(floor);
     }
 
-    pub(super) fn mean_weight(&self) -> i64 {
+    pub(super) fn mean_of_hosts(&self, measure: fn(&Node) -> i64) -> i64 {
         let hosts = self.nodes.iter().filter(|node| node.is_host);
-        hosts.clone().map(|node| node.weight).sum::<i64>() / hosts.count().max(1) as i64
+        hosts.clone().map(measure).sum::<i64>() / hosts.count().max(1) as i64
     }
 
     /// The difference between the fullest host and the emptiest.
@@ -103,17 +152,14 @@ impl Layout<'_> {
     /// [`Goal::Bytes`], and the replicas of [`Goal::Spread`].
     pub(super) fn even_out(&mut self) {
         self.share_out(self.nodes.iter().filter(|node| node.is_host).map(|node| node.weight).sum());
-        let heaviest_first = self.by_weight();
-        let mut lightest_first = heaviest_first.clone();
-        for of_topic in lightest_first.chunk_by_mut(|a, b| self.parts[*a].span == self.parts[*b].span) {
-            of_topic.sort_by_key(|part| self.parts[*part].weight);
-        }
         use StepRule::*;
         for rule in [Topic, BytesAndTopic, Bytes, CoarseBytes, Count] {
             loop {
                 // Large copies are worth their bytes only while these are needed elsewhere.
-                let needs_bytes = !matches!(rule, CoarseBytes | Count) && self.gap() > self.mean_weight() / 10;
-                if !self.sweep(rule, if needs_bytes { &heaviest_first } else { &lightest_first }) {
+                let needs_bytes =
+                    !matches!(rule, CoarseBytes | Count) && self.gap() > self.mean_of_hosts(|node| node.weight) / 10;
+                let order = if needs_bytes { self.heaviest_first.clone() } else { self.lightest_first.clone() };
+                if !self.sweep(rule, &order) {
                     break;
                 }
             }
@@ -123,69 +169,64 @@ impl Layout<'_> {
     /// Takes at most one step for each partition. Returns whether it has taken any.
     fn sweep(&mut self, rule: StepRule, order: &[usize]) -> bool {
         let before = self.steps;
-        let mut least = self.least_load();
-        let mut span = None;
+        let mut targets = self.targets(rule);
+        if rule != StepRule::Topic && self.nodes.iter().all(|node| targets.below(node).is_empty()) {
+            return false;
+        }
+        let mut ranked_span = None;
         for part in order.iter().copied() {
-            if !self.parts[part].is_free() {
-                continue;
+            if rule == StepRule::Topic {
+                let span = self.parts[part].span;
+                self.count_topic(span);
+                if self.parts[part].slots.iter().all(|slot| self.nodes[slot.node].topic_replicas <= targets.margin) {
+                    continue;
+                }
+                if ranked_span.replace(span) != Some(span) {
+                    targets.rank(&self.nodes);
+                }
             }
-            let own_span = self.parts[part].span;
-            if rule == StepRule::Topic && span.replace(own_span) != Some(own_span) && self.has_siblings(part) {
-                self.count_topic(own_span);
-                least = self.least_load();
-            }
-            if let Some((position, node)) = self.best_step(part, rule, least) {
+            if let Some((position, node)) = self.best_step(part, &targets) {
                 let gap = self.nodes[self.parts[part].slots[position].node].excess() - self.nodes[node].excess();
                 let is_for_bytes = self.parts[part].weight > 0 && gap > self.tolerance;
                 self.step(part, position, node, if is_for_bytes { Goal::Bytes } else { Goal::Spread });
-                least = self.least_load();
+                targets.rank(&self.nodes);
             }
         }
         self.steps > before
     }
 
-    fn has_siblings(&self, part: usize) -> bool {
-        self.topics[self.parts[part].span].parts.len() > 1
-    }
-
-    fn least_load(&self) -> LeastLoad {
-        const NONE: i64 = i64::MAX / 2;
-        let mut least = LeastLoad { excess: NONE, replicas: NONE, topic_replicas: NONE, count_tolerance: 1 };
-        let mut hosts = 0;
-        let mut replicas = 0;
-        for node in self.nodes.iter().filter(|node| node.is_host) {
-            hosts += 1;
-            replicas += node.replicas;
-            if self.is_crowded || node.has_ample_room(0) {
-                least.excess = least.excess.min(node.excess());
-                least.replicas = least.replicas.min(node.replicas);
-                least.topic_replicas = least.topic_replicas.min(node.topic_replicas);
-            }
-        }
-        LeastLoad { count_tolerance: (replicas / (10 * hosts).max(1)).max(1), ..least }
+    fn targets(&self, rule: StepRule) -> SweepTargets {
+        let margin = match rule {
+            StepRule::Topic => 1,
+            StepRule::BytesAndTopic | StepRule::Bytes | StepRule::CoarseBytes => self.tolerance,
+            StepRule::Count => (self.mean_of_hosts(|node| node.replicas) / 10).max(1),
+        };
+        let takes = |node: &Node| node.admits(Goal::Bytes) && (self.is_crowded || node.has_ample_room(0));
+        let ranked = (0..self.nodes.len()).filter(|node| takes(&self.nodes[*node])).map(|node| (0, node)).collect();
+        let mut targets = SweepTargets { rule, margin, ranked };
+        targets.rank(&self.nodes);
+        targets
     }
 
     /// The position of the replica to move, and its target.
-    fn best_step(&mut self, part: usize, rule: StepRule, least: LeastLoad) -> Option<(usize, usize)> {
+    fn best_step(&mut self, part: usize, targets: &SweepTargets) -> Option<(usize, usize)> {
         let weight = self.parts[part].weight;
         let bytes = self.parts[part].bytes;
+        if weight == 0 && !matches!(targets.rule, StepRule::Topic | StepRule::Count) {
+            return None;
+        }
         let mut best = None;
         for position in 0..self.parts[part].slots.len() {
             let source = self.parts[part].slots[position].node;
-            let from = &self.nodes[source];
-            let may_give = match rule {
-                StepRule::Topic => self.has_siblings(part) && from.topic_replicas > least.topic_replicas + 1,
-                StepRule::Count => from.replicas - least.replicas > least.count_tolerance,
-                _ => weight > 0 && from.excess() - least.excess > self.tolerance,
-            };
-            if !from.is_host || !may_give {
+            let below = targets.below(&self.nodes[source]);
+            if below.is_empty() || !self.parts[part].is_free() {
                 continue;
             }
             self.count_topic(self.parts[part].span);
             let from = &self.nodes[source];
-            let shared_before = self.shares_rack(part, position, source);
-            for (target, to) in self.nodes.iter().enumerate() {
-                if !to.is_host || !self.improves(rule, from, to, weight, least) {
+            for (_, target) in below.iter().copied() {
+                let to = &self.nodes[target];
+                if !self.improves(targets.rule, from, to, weight) {
                     continue;
                 }
                 let gains = (
@@ -194,10 +235,11 @@ impl Layout<'_> {
                     to.replicas - from.replicas,
                 );
                 let candidate = Some((gains, from.topic_leaders * -i64::from(position == 0), position, target));
+                let fills_sooner = to.seconds_until_full < from.seconds_until_full.min(FILLING_SECONDS);
                 if (best.is_none() || candidate < best)
                     && self.is_new_to(part, target)
-                    && (shared_before || !self.shares_rack(part, position, target))
-                    && (self.is_crowded && weight == 0 || to.has_ample_room(bytes))
+                    && (!self.shares_rack(part, position, target) || self.shares_rack(part, position, source))
+                    && (self.is_crowded && weight == 0 || to.has_ample_room(bytes) && !fills_sooner)
                 {
                     best = candidate;
                 }
@@ -206,26 +248,27 @@ impl Layout<'_> {
         best.map(|(_, _, position, target)| (position, target))
     }
 
-    fn improves(&self, rule: StepRule, from: &Node<'_>, to: &Node<'_>, weight: i64, least: LeastLoad) -> bool {
+    /// For two hosts whose loads differ by more than the rule's margin.
+    fn improves(&self, rule: StepRule, from: &Node, to: &Node, weight: i64) -> bool {
         let gap = from.excess() - to.excess();
         let slack = self.tolerance / 4;
         let keeps_shares = to.excess() + weight <= slack && from.excess() - weight >= -slack;
         // Racks or room may keep a group of hosts above or below their shares for good.
         let levels_group = 2 * weight <= gap && (from.excess() < 0 || to.excess() > 0);
         let keeps_bytes = weight == 0 || keeps_shares || levels_group;
-        let fewer = from.topic_replicas - to.topic_replicas;
+        let has_fewer = to.topic_replicas < from.topic_replicas;
         match rule {
-            StepRule::Topic => fewer > 1 && keeps_bytes,
-            StepRule::BytesAndTopic => gap > self.tolerance && fewer > 0 && keeps_shares,
-            StepRule::Bytes => gap > self.tolerance && keeps_shares,
-            StepRule::CoarseBytes => gap > self.tolerance && 3 * weight <= 2 * gap,
-            StepRule::Count => fewer > 0 && from.replicas - to.replicas > least.count_tolerance && keeps_bytes,
+            StepRule::Topic => keeps_bytes,
+            StepRule::BytesAndTopic => has_fewer && keeps_shares,
+            StepRule::Bytes => keeps_shares,
+            StepRule::CoarseBytes => 3 * weight <= 2 * gap,
+            StepRule::Count => has_fewer && keeps_bytes,
         }
     }
 
     /// The preferred leaders of [`Goal::Spread`]. Another order of the replicas copies nothing.
     pub(super) fn even_leaders(&mut self) {
-        let order = self.by_weight();
+        let order = self.heaviest_first.clone();
         loop {
             let before = self.steps;
             for part in order.iter().copied() {

@@ -8,6 +8,7 @@ use odradek_common::{BrokerId, TopicPartition};
 use super::Freedom;
 use super::layout::{Layout, Node, SlotState};
 use super::repair::racks_of_hosts;
+use super::usage::FILLING_SECONDS;
 use crate::Image;
 
 /// Further partitions of a finding are only counted.
@@ -55,6 +56,8 @@ pub enum FindingKind {
     Freeing,
     /// The brokers have not all served for long enough.
     Settling,
+    /// Moves wait, because their targets have lately been too full.
+    Relieved,
     /// Brokers have not reported their sizes.
     Unmeasured,
     /// All replicas of partitions are in one rack.
@@ -63,6 +66,8 @@ pub enum FindingKind {
     Advice,
     /// Partitions are only repaired, because they have fewer replicas than `min.insync.replicas`.
     FewReplicas,
+    /// An operator's plan moves such partitions.
+    StopsWrites,
     /// Brokers stay below their shares, because they are nearly full or soon will be.
     LittleRoom,
     /// Partitions are larger than a broker's share.
@@ -133,13 +138,13 @@ impl Layout<'_> {
         }
         let is_uneven = self.gap() > self.tolerance && !by_kind.contains_key(&FindingKind::Oversized);
         let hosts = || self.nodes.iter().filter(|node| node.is_host);
-        let active = self.nodes.iter().filter(|node| node.is_active);
-        let is_full = |node: &Node<'_>| node.disks.iter().any(|disk| disk.used > disk.limit);
-        let full = active.filter(|node| is_full(node));
+        let full = self.nodes.iter().filter(|node| node.is_active && node.is_overfull());
         let mean_bytes = self.parts.iter().map(|part| part.bytes).sum::<i64>() / self.parts.len().max(1) as i64;
-        let mean_replicas = hosts().map(|node| node.replicas).sum::<i64>() / hosts().count().max(1) as i64;
-        let is_short = |node: &Node<'_>| node.replicas < mean_replicas - 1 || node.excess() < -self.tolerance / 2;
-        let is_tight = |node: &Node<'_>| !is_full(node) && !node.has_ample_room(mean_bytes);
+        let mean_replicas = self.mean_of_hosts(|node| node.replicas);
+        let is_short = |node: &Node| node.replicas < mean_replicas - 1 || node.excess() < -self.tolerance / 2;
+        let is_tight = |node: &Node| {
+            !node.is_overfull() && (!node.has_ample_room(mean_bytes) || node.seconds_until_full < FILLING_SECONDS)
+        };
         let tight = hosts().filter(|node| !self.is_crowded && is_short(node) && is_tight(node));
         let unmeasured = hosts().filter(|node| !self.facts.has_sizes(node.id));
         let ends = [hosts().max_by_key(|node| node.excess()), hosts().min_by_key(|node| node.excess())];
@@ -158,10 +163,10 @@ impl Layout<'_> {
         of_partitions.chain(of_brokers.into_iter().flatten()).collect()
     }
 
-    fn trouble_of(&self, index: usize, racks: &[&str]) -> Option<FindingKind> {
+    fn trouble_of(&self, index: usize, racks: &[usize]) -> Option<FindingKind> {
         let part = &self.parts[index];
         if part.slots.iter().any(|slot| slot.state == SlotState::Lost) {
-            Some(if !part.has_source() {
+            Some(if !part.has_source {
                 FindingKind::NoSource
             } else if self.new_brokers(index).next().is_none() {
                 FindingKind::NoBroker
@@ -177,8 +182,9 @@ impl Layout<'_> {
         }
     }
 
-    /// For an operator: the brokers that are down and keep their replicas, and those that lose them without a request.
-    pub(super) fn absent_brokers(&self) -> impl Iterator<Item = Finding> {
+    /// For an operator: the brokers that are down and keep their replicas, those that lose them without a request, and those in
+    /// maintenance.
+    pub(super) fn warnings(&self) -> Vec<Finding> {
         let down = || self.nodes.iter().filter(|node| !node.is_active && node.id != BrokerId::NONE);
         let kept = down().filter(|node| !node.is_vacated && node.replicas > 0).map(|node| node.id);
         let moved: BTreeSet<BrokerId> = (self.parts.iter().filter(|part| part.goal.is_some()))
@@ -186,6 +192,8 @@ impl Layout<'_> {
             .collect();
         let lost = down().filter(|node| node.is_vacated && moved.contains(&node.id) && !self.is_demand);
         let lost = Finding::of_brokers(FindingKind::Lost, lost.map(|node| node.id));
-        Finding::of_brokers(FindingKind::Absent, kept).into_iter().chain(lost)
+        let resting = self.nodes.iter().filter(|node| !node.is_vacated && self.facts.resting.contains(&node.id));
+        let resting = Finding::of_brokers(FindingKind::Maintenance, resting.map(|node| node.id));
+        [Finding::of_brokers(FindingKind::Absent, kept), lost, resting].into_iter().flatten().collect()
     }
 }

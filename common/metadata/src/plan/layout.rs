@@ -3,10 +3,10 @@
 //! A replica that is moving counts at its target, with its whole size. The disk that it leaves still holds it, so the balancer does
 //! not begin a move that needs this space.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::Peekable;
 use std::ops::Range;
+use std::sync::Arc;
 
 use odradek_common::remote::RemoteHeadKind;
 use odradek_common::seeded_bugs::{Bug, active};
@@ -37,9 +37,10 @@ pub(super) struct Disk {
 
 /// A broker, registered or not.
 #[derive(Debug, Default)]
-pub(super) struct Node<'a> {
+pub(super) struct Node {
     pub id: BrokerId,
-    pub rack: Option<&'a str>,
+    /// The same number for all brokers of a rack.
+    pub rack: Option<usize>,
     pub is_active: bool,
     /// It may get the replicas that have to move.
     pub may_take: bool,
@@ -48,6 +49,11 @@ pub(super) struct Node<'a> {
     /// Its replicas have to move.
     pub is_vacated: bool,
     pub is_filling: bool,
+    pub seconds_until_full: u64,
+    /// It has been too full, and gets no replicas for this goal and the lower ones.
+    pub barred_from: Option<Goal>,
+    /// A step has moved a replica to it.
+    pub has_gained: bool,
     /// Empty: unknown.
     pub disks: Vec<Disk>,
     /// The bytes of further copies that may begin now.
@@ -62,9 +68,14 @@ pub(super) struct Node<'a> {
     pub topic_leaders: i64,
 }
 
-impl Node<'_> {
+impl Node {
     pub fn excess(&self) -> i64 {
         self.weight - self.share
+    }
+
+    /// Whether it may get replicas for a goal other than [`Goal::Replicas`].
+    pub fn admits(&self, goal: Goal) -> bool {
+        self.is_host && self.barred_from.is_none_or(|first| goal < first)
     }
 
     /// The disk that a broker chooses for a replica that moves to it.
@@ -80,6 +91,10 @@ impl Node<'_> {
         let room_later = |disk: &Disk| disk.limit - disk.used - disk.leaving;
         let most = open().map(room_later).max().unwrap_or(0);
         open().filter(|disk| disk.room_now >= most).map(room_later).min().unwrap_or(i64::MAX)
+    }
+
+    pub fn is_overfull(&self) -> bool {
+        self.disks.iter().any(|disk| disk.used > disk.limit)
     }
 
     /// Whether further bytes keep it within its limit. An unknown disk has room, because a repair needs no measurements.
@@ -125,21 +140,17 @@ pub(super) struct Part<'a> {
     pub freedom: Freedom,
     /// It is being reassigned.
     pub is_busy: bool,
+    /// A new replica would find records to copy.
+    pub has_source: bool,
     /// The highest goal of its steps.
     pub goal: Option<Goal>,
 }
 
 impl Part<'_> {
-    /// Whether a new replica would find records to copy.
-    pub fn has_source(&self) -> bool {
-        let is_refilled = self.registration.remote.as_ref().is_some_and(|head| head.kind == RemoteHeadKind::Refill);
-        self.registration.has_leader() && !is_refilled
-    }
-
     /// Whether it may move for any goal.
     pub fn is_free(&self) -> bool {
-        let is_whole = self.slots.iter().all(|slot| slot.state == SlotState::Sound);
-        self.freedom == Freedom::Any && !self.is_busy && is_whole && self.has_source()
+        let may_move = self.freedom == Freedom::Any && !self.is_busy && self.has_source;
+        may_move && self.slots.iter().all(|slot| slot.state == SlotState::Sound)
     }
 }
 
@@ -193,11 +204,14 @@ impl FirstMoves {
 pub struct Layout<'a> {
     pub(super) image: &'a Image,
     pub(super) facts: &'a PlanFacts,
-    pub(super) nodes: Vec<Node<'a>>,
+    pub(super) nodes: Vec<Node>,
     node_of: BTreeMap<BrokerId, usize>,
     pub(super) topics: Vec<TopicSpan<'a>>,
     /// Ordered by `at`.
     pub(super) parts: Vec<Part<'a>>,
+    /// All partitions, the heaviest topic first. The two differ in the order within a topic.
+    pub(super) heaviest_first: Arc<[usize]>,
+    pub(super) lightest_first: Arc<[usize]>,
     /// The topic that the nodes' counts describe.
     counted: Option<usize>,
     /// An operator has demanded the moves for [`Goal::Replicas`], so they take a broker without room if there is no other.
@@ -213,12 +227,9 @@ pub struct Layout<'a> {
 type Reports<'a> = Peekable<std::collections::btree_map::Iter<'a, TopicIdPartition, ReplicaUsage>>;
 
 impl<'a> Layout<'a> {
-    /// The layout in which a decommission chooses its targets. A broker in maintenance is the last choice.
+    /// The layout in which a decommission chooses its targets.
     pub fn for_decommission(image: &'a Image, facts: &'a PlanFacts) -> Self {
         let mut layout = Self { is_demand: true, ..Self::of(image, facts) };
-        for (node, broker) in layout.nodes.iter_mut().zip(image.brokers()) {
-            node.may_take = node.is_active && !broker.decommissioning && !facts.is_cordoned(image, node.id);
-        }
         layout.weigh();
         layout
     }
@@ -234,34 +245,37 @@ impl<'a> Layout<'a> {
                 node.is_vacated |= broker.decommissioning;
             } else {
                 node.is_vacated = !named.contains(&node.id);
-                node.may_take = !node.is_vacated && !facts.is_cordoned(image, node.id);
+                node.may_take = !node.is_vacated && !is_closed(image, facts, node.id);
+                node.barred_from = None;
             }
         });
         let is_crowded = |usage: &BrokerUsage| {
             let own = usage.replicas.values().fold(0, |sum, replica| replica.bytes.saturating_add(sum));
             let without =
                 |disk: &DiskUsage| DiskUsage { free_bytes: disk.free_bytes.saturating_add(own), ..disk.clone() };
-            usage.disks.iter().all(|disk| without(disk).is_above(facts.config.disk_percent * 15 / 16))
+            usage.disks.iter().all(|disk| without(disk).is_near(facts.config.disk_percent))
         };
         layout.is_crowded = facts.usage.values().all(|usage| is_crowded(usage));
         layout.is_demand = is_demand;
         layout
     }
 
-    fn with_nodes(image: &'a Image, facts: &'a PlanFacts, adjust: impl Fn(&mut Node<'a>, &BrokerRegistration)) -> Self {
+    fn with_nodes(image: &'a Image, facts: &'a PlanFacts, adjust: impl Fn(&mut Node, &BrokerRegistration)) -> Self {
         let filling = facts.filling();
+        let racks: BTreeMap<&str, usize> = image.brokers().filter_map(|one| one.rack.as_deref()).zip(0..).collect();
         let mut nodes = Vec::new();
         for broker in image.brokers() {
             let id = broker.id;
             let disks = facts.usage.get(&id).into_iter().flat_map(|usage| &usage.disks);
-            let is_barred = broker.decommissioning || facts.resting.contains(&id) || facts.is_cordoned(image, id);
             let mut node = Node {
                 id,
-                rack: broker.rack.as_deref(),
+                rack: broker.rack.as_deref().and_then(|rack| racks.get(rack).copied()),
                 is_active: broker.is_active(),
-                may_take: broker.is_active() && !is_barred,
+                may_take: broker.is_active() && !broker.decommissioning && !is_closed(image, facts, id),
                 is_vacated: facts.lost.contains(&id),
                 is_filling: filling.contains(&id),
+                seconds_until_full: facts.seconds_until_full(id),
+                barred_from: facts.relieved.get(&id).map(|relief| relief.barred_from()),
                 disks: disks.map(|disk| disk_of(disk, facts.config.disk_percent)).collect(),
                 ..Node::default()
             };
@@ -276,6 +290,8 @@ impl<'a> Layout<'a> {
             nodes,
             topics: Vec::with_capacity(image.topic_count()),
             parts: Vec::with_capacity(image.partition_count()),
+            heaviest_first: Arc::default(),
+            lightest_first: Arc::default(),
             counted: None,
             is_demand: false,
             is_crowded: false,
@@ -291,7 +307,7 @@ impl<'a> Layout<'a> {
     fn add_topics(&mut self) {
         let image = self.image;
         let facts = self.facts;
-        let of_node = |node: &Node<'_>| facts.usage.get(&node.id).map(|usage| usage.replicas.iter().peekable());
+        let of_node = |node: &Node| facts.usage.get(&node.id).map(|usage| usage.replicas.iter().peekable());
         let mut reports: Vec<Option<Reports<'a>>> = self.nodes.iter().map(of_node).collect();
         for topic in image.topics() {
             let start = self.parts.len();
@@ -354,6 +370,7 @@ impl<'a> Layout<'a> {
             node.leaders += i64::from(slots.is_empty());
             slots.push(Slot { node: index, disk, state });
         }
+        let is_refilled = registration.remote.as_ref().is_some_and(|head| head.kind == RemoteHeadKind::Refill);
         self.parts.push(Part {
             at,
             span: self.topics.len(),
@@ -364,6 +381,7 @@ impl<'a> Layout<'a> {
             weight: 0,
             freedom: Freedom::Any,
             is_busy: registration.is_reassigning(),
+            has_source: registration.has_leader() && !is_refilled,
             goal: None,
         });
     }
@@ -448,6 +466,7 @@ impl<'a> Layout<'a> {
     /// Moves one replica. Returns whether its target has the room already.
     pub(super) fn shift(&mut self, part: usize, position: usize, node: usize, goal: Goal) -> bool {
         self.release(part, position);
+        self.nodes[node].has_gained = true;
         let disk = self.nodes[node].roomiest();
         self.edit(part, goal, |slots| slots[position] = Slot { node, disk, state: SlotState::Sound });
         let Some(disk) = disk else { return true };
@@ -488,21 +507,6 @@ impl<'a> Layout<'a> {
         !has_lost_it && slots.iter().all(|slot| slot.node != node)
     }
 
-    /// All partitions, the heaviest topic first, and within it the heaviest partition.
-    pub(super) fn by_weight(&self) -> Vec<usize> {
-        let weight_of =
-            |span: &TopicSpan<'_>| self.parts[span.parts.clone()].iter().map(|part| part.weight).sum::<i64>();
-        let mut spans: Vec<&TopicSpan<'_>> = self.topics.iter().collect();
-        spans.sort_by_cached_key(|span| (Reverse(weight_of(span)), span.topic.name.clone()));
-        let mut order = Vec::with_capacity(self.parts.len());
-        for span in spans {
-            let start = order.len();
-            order.extend(span.parts.clone());
-            order[start..].sort_by_key(|part: &usize| Reverse(self.parts[*part].weight));
-        }
-        order
-    }
-
     pub(super) fn name_of(&self, part: usize) -> TopicPartition {
         let Part { span, at, .. } = &self.parts[part];
         TopicPartition::new(&*self.topics[*span].topic.name, at.partition.0)
@@ -529,6 +533,11 @@ impl<'a> Layout<'a> {
     }
 }
 
+/// Whether an operator has closed the broker to new replicas.
+fn is_closed(image: &Image, facts: &PlanFacts, id: BrokerId) -> bool {
+    facts.resting.contains(&id) || facts.is_cordoned(image, id)
+}
+
 fn disk_of(usage: &DiskUsage, percent: u64) -> Disk {
     let total = usage.total_bytes.min(DISK_BYTES_MAX) as i64;
     let used = usage.used_bytes().min(DISK_BYTES_MAX) as i64;
@@ -542,7 +551,7 @@ fn bytes_of(replica: &ReplicaUsage) -> i64 {
 }
 
 /// Returns a broker's report of `at`. The replicas before it are no longer that broker's.
-fn read_on(reports: &mut Reports<'_>, at: TopicIdPartition, node: &mut Node<'_>) -> Option<ReplicaUsage> {
+fn read_on(reports: &mut Reports<'_>, at: TopicIdPartition, node: &mut Node) -> Option<ReplicaUsage> {
     while let Some((reported, replica)) = reports.next_if(|(reported, _)| **reported <= at) {
         if *reported == at {
             return Some(*replica);
@@ -552,7 +561,7 @@ fn read_on(reports: &mut Reports<'_>, at: TopicIdPartition, node: &mut Node<'_>)
     None
 }
 
-fn note_leaving(node: &mut Node<'_>, replica: &ReplicaUsage) {
+fn note_leaving(node: &mut Node, replica: &ReplicaUsage) {
     if let Some(disk) = node.disks.get_mut(replica.disk) {
         disk.used -= bytes_of(replica);
         disk.leaving += bytes_of(replica);

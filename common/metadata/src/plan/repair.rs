@@ -37,21 +37,16 @@ impl Layout<'_> {
     }
 
     /// The best of the brokers that are `allowed`, which is told whether a broker would share a rack with another replica.
-    fn best_target(
-        &mut self,
-        part: usize,
-        position: usize,
-        allowed: impl Fn(&Node<'_>, bool) -> bool,
-    ) -> Option<usize> {
+    fn best_target(&mut self, part: usize, position: usize, allowed: impl Fn(&Node, bool) -> bool) -> Option<usize> {
         self.count_topic(self.parts[part].span);
         let bytes = self.parts[part].bytes;
         let weight = self.parts[part].weight;
-        let rank = |(index, node): (usize, &Node<'_>)| {
+        let rank = |(index, node): (usize, &Node)| {
             if !node.may_take || !self.is_new_to(part, index) {
                 return None;
             }
             let shares_rack = self.shares_rack(part, position, index);
-            let harm = (!node.is_host, !node.has_room(bytes), shares_rack, node.is_filling);
+            let harm = (!node.is_host, !node.has_room(bytes), shares_rack, node.is_filling, node.barred_from.is_some());
             let is_over = weight > 0 && node.excess() + weight > self.tolerance / 4;
             let leaders = if position == 0 { node.leaders } else { 0 };
             let load = (is_over, node.topic_replicas, weight.signum() * node.excess(), node.replicas, leaders);
@@ -64,7 +59,7 @@ impl Layout<'_> {
     pub(super) fn replace_lost(&mut self) {
         let is_due = |part: &usize| {
             let part = &self.parts[*part];
-            let may_move = part.freedom != Freedom::None && !part.is_busy && (part.has_source() || self.is_demand);
+            let may_move = part.freedom != Freedom::None && !part.is_busy && (part.has_source || self.is_demand);
             may_move && part.slots.iter().any(|slot| slot.state == SlotState::Lost)
         };
         let mut due: Vec<usize> = (0..self.parts.len()).filter(is_due).collect();
@@ -103,19 +98,17 @@ impl Layout<'_> {
     }
 
     /// The brokers that could get a replica of the partition, whatever their room.
-    pub(super) fn new_brokers(&self, part: usize) -> impl Iterator<Item = &Node<'_>> {
-        let is_new = move |(index, node): &(usize, &Node<'_>)| node.may_take && self.is_new_to(part, *index);
+    pub(super) fn new_brokers(&self, part: usize) -> impl Iterator<Item = &Node> {
+        let is_new = move |(index, node): &(usize, &Node)| node.may_take && self.is_new_to(part, *index);
         self.nodes.iter().enumerate().filter(is_new).map(|(_, node)| node)
     }
 
     /// The positions of the replicas that share a rack, if a host is in a rack that the partition lacks.
-    pub(super) fn rack_sharers(&self, part: usize, racks: &[&str]) -> Vec<usize> {
+    pub(super) fn rack_sharers(&self, part: usize, racks: &[usize]) -> Vec<usize> {
         let slots = &self.parts[part].slots;
-        let lacks = |rack: &&str| slots.iter().all(|slot| self.nodes[slot.node].rack != Some(*rack));
-        if !racks.iter().any(lacks) {
-            return Vec::new();
-        }
-        (0..slots.len()).filter(|position| self.shares_rack(part, *position, slots[*position].node)).collect()
+        let shares = |position: &usize| self.shares_rack(part, *position, slots[*position].node);
+        let lacks = |rack: &usize| slots.iter().all(|slot| self.nodes[slot.node].rack != Some(*rack));
+        if racks.iter().any(lacks) { (0..slots.len()).filter(shares).collect() } else { Vec::new() }
     }
 
     /// [`Goal::Racks`].
@@ -131,8 +124,11 @@ impl Layout<'_> {
                 let Some(position) = sharers.into_iter().max_by_key(load) else { break };
                 let bytes = self.parts[part].bytes;
                 let needs_room = !self.is_crowded || self.parts[part].weight > 0;
-                let is_other_rack = |node: &Node<'_>, shares_rack: bool| {
-                    node.is_host && node.rack.is_some() && !shares_rack && (!needs_room || node.has_room(bytes))
+                let is_other_rack = |node: &Node, shares_rack: bool| {
+                    node.admits(Goal::Racks)
+                        && node.rack.is_some()
+                        && !shares_rack
+                        && (!needs_room || node.has_room(bytes))
                 };
                 let Some(node) = self.best_target(part, position, is_other_rack) else { break };
                 self.step(part, position, node, Goal::Racks);
@@ -142,6 +138,9 @@ impl Layout<'_> {
 
     /// [`Goal::Room`]. First go the largest replicas that free no more than is needed, and then the smallest of the others.
     pub(super) fn relieve_disks(&mut self) {
+        if !self.nodes.iter().any(Node::is_overfull) {
+            return;
+        }
         let mut crowding = Vec::new();
         for (index, part) in self.parts.iter().enumerate().filter(|(_, part)| part.size > Some(0) && part.is_free()) {
             let positions = (0..part.slots.len()).filter(|position| self.overfill(index, *position) > 0);
@@ -155,8 +154,8 @@ impl Layout<'_> {
                 continue;
             }
             let shared_before = self.shares_rack(part, position, self.parts[part].slots[position].node);
-            let is_roomy = |node: &Node<'_>, shares_rack: bool| {
-                node.is_host && node.has_ample_room(bytes) && (shared_before || !shares_rack)
+            let is_roomy = |node: &Node, shares_rack: bool| {
+                node.admits(Goal::Room) && node.has_ample_room(bytes) && (shared_before || !shares_rack)
             };
             if let Some(node) = self.best_target(part, position, is_roomy) {
                 self.step(part, position, node, Goal::Room);
@@ -171,8 +170,8 @@ impl Layout<'_> {
     }
 }
 
-pub(super) fn racks_of_hosts<'a>(nodes: &[Node<'a>]) -> Vec<&'a str> {
-    let mut racks: Vec<&str> = nodes.iter().filter(|node| node.is_host).filter_map(|node| node.rack).collect();
+pub(super) fn racks_of_hosts(nodes: &[Node]) -> Vec<usize> {
+    let mut racks: Vec<usize> = nodes.iter().filter(|node| node.is_host).filter_map(|node| node.rack).collect();
     racks.sort_unstable();
     racks.dedup();
     racks

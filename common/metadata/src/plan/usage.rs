@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use odradek_common::config::BalanceConfig;
+use odradek_common::time::Timestamp;
 use odradek_common::{BrokerId, TopicIdPartition};
 
-use crate::{BrokerRegistration, ConfigResource, Image, PartitionRegistration};
+use crate::balance::Relief;
+use crate::{ConfigResource, Image, PartitionRegistration};
 
-/// A broker that is full within this time gets no replicas that can go elsewhere.
-const FILLING_SECONDS: u64 = 3_600;
+/// A disk that is full within this time gets no replicas that can go elsewhere.
+pub(super) const FILLING_SECONDS: u64 = 3_600;
 
 /// One file system of a broker, with one log directory or several.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,6 +31,20 @@ impl DiskUsage {
 
     pub fn is_above(&self, percent: u64) -> bool {
         u128::from(self.used_bytes()) * 100 > u128::from(self.total_bytes) * u128::from(percent)
+    }
+
+    /// Whether it is within a sixteenth of the limit, or above it.
+    pub fn is_near(&self, percent: u64) -> bool {
+        self.is_above(percent * 15 / 16)
+    }
+
+    /// Whether it is above the limit, or will be full soon.
+    pub fn is_filling(&self, percent: u64) -> bool {
+        self.is_above(percent) || self.seconds_until_full() < FILLING_SECONDS
+    }
+
+    fn seconds_until_full(&self) -> u64 {
+        self.free_bytes.checked_div(self.growth_bytes_per_second).unwrap_or(u64::MAX)
     }
 }
 
@@ -54,9 +70,10 @@ impl BrokerUsage {
         self.disks.iter().filter(|disk| !disk.is_cordoned)
     }
 
-    fn seconds_until_full(&self) -> u64 {
-        let seconds = |disk: &DiskUsage| disk.free_bytes.checked_div(disk.growth_bytes_per_second).unwrap_or(u64::MAX);
-        self.open_disks().map(seconds).max().unwrap_or(u64::MAX)
+    /// The disk that the broker chooses for a replica that moves to it.
+    fn roomiest(&self, percent: u64) -> Option<&DiskUsage> {
+        let limit = |disk: &DiskUsage| i128::from(disk.total_bytes) * i128::from(percent) / 100;
+        self.open_disks().max_by_key(|disk| limit(disk) - i128::from(disk.used_bytes()))
     }
 }
 
@@ -71,11 +88,27 @@ pub struct PlanFacts {
     pub lost: BTreeSet<BrokerId>,
     /// The brokers in maintenance. They keep their replicas, and get no others.
     pub resting: BTreeSet<BrokerId>,
+    /// The brokers that wait after they have been too full.
+    pub relieved: BTreeMap<BrokerId, Relief>,
     /// Brokers without a registration may still come, as after a restore. Otherwise they are lost.
     pub awaits_unregistered: bool,
 }
 
 impl PlanFacts {
+    /// The facts that do not depend on absences.
+    pub fn new(image: &Image, usage: Usage, config: BalanceConfig, now: Timestamp) -> Self {
+        let ids = || image.brokers().map(|broker| broker.id);
+        let relief = |id| Some((id, image.relief(id).filter(|relief| relief.until > now)?));
+        Self {
+            usage,
+            config,
+            lost: BTreeSet::new(),
+            resting: ids().filter(|id| image.maintenance_end(*id, now).is_some()).collect(),
+            relieved: ids().filter_map(relief).collect(),
+            awaits_unregistered: true,
+        }
+    }
+
     /// Whether all log directories of the broker are in `cordoned.log.dirs`.
     pub fn is_cordoned(&self, image: &Image, id: BrokerId) -> bool {
         let is_reported = |usage: &Arc<BrokerUsage>| !usage.disks.is_empty() && usage.open_disks().next().is_none();
@@ -97,43 +130,20 @@ impl PlanFacts {
         partition.isr.iter().filter_map(|id| self.replica(*id, at)).map(|replica| replica.bytes).max()
     }
 
-    /// The brokers that are full soon, and much sooner than most. Retention is not foreseen, so only that comparison counts.
-    pub(super) fn filling(&self) -> BTreeSet<BrokerId> {
-        let mut all: Vec<u64> = self.usage.values().map(|usage| usage.seconds_until_full()).collect();
-        all.sort_unstable();
-        let limit = all.get(all.len() / 2).map_or(0, |median| FILLING_SECONDS.min(median / 4));
-        self.usage.iter().filter(|(_, usage)| usage.seconds_until_full() < limit).map(|(id, _)| *id).collect()
+    /// The disk that gets the broker's next copy. `None` if unknown.
+    pub fn roomiest(&self, id: BrokerId) -> Option<&DiskUsage> {
+        self.usage.get(&id)?.roomiest(self.config.disk_percent)
     }
 
-    /// Those of `brokers` that get new partitions: none that is cordoned, and none in maintenance or without room if the others
-    /// suffice for `replicas` in as many racks.
-    pub fn takers<'a>(
-        &self,
-        image: &Image,
-        mut brokers: Vec<&'a BrokerRegistration>,
-        replicas: usize,
-    ) -> Vec<&'a BrokerRegistration> {
-        brokers.retain(|broker| !self.is_cordoned(image, broker.id));
-        let filling = self.filling();
-        let has_room = |broker: &BrokerRegistration| {
-            let usage = self.usage.get(&broker.id).filter(|usage| !usage.disks.is_empty())?;
-            let is_below = usage.open_disks().any(|disk| !disk.is_above(self.config.disk_percent));
-            Some(is_below && !filling.contains(&broker.id))
-        };
-        let has_any_room = brokers.iter().any(|broker| broker.is_active() && has_room(broker) == Some(true));
-        let reach = |brokers: &[&BrokerRegistration]| {
-            let active = brokers.iter().filter(|broker| broker.is_active());
-            let racks: BTreeSet<_> = active.clone().map(|broker| broker.rack.clone()).collect();
-            (active.count().min(replicas), racks.len().min(replicas), brokers.len().min(replicas))
-        };
-        let wanted = reach(&brokers);
-        let full = brokers.iter().filter(|one| has_any_room && has_room(one) == Some(false)).map(|one| one.id);
-        for id in Vec::from_iter(full.chain(self.resting.iter().copied())) {
-            let others: Vec<_> = brokers.iter().copied().filter(|broker| broker.id != id).collect();
-            if reach(&others) == wanted {
-                brokers = others;
-            }
-        }
-        brokers
+    pub(super) fn seconds_until_full(&self, id: BrokerId) -> u64 {
+        self.roomiest(id).map_or(u64::MAX, DiskUsage::seconds_until_full)
+    }
+
+    /// The brokers that are full soon, and much sooner than most. Retention is not foreseen, so only that comparison counts.
+    pub(super) fn filling(&self) -> BTreeSet<BrokerId> {
+        let mut all: Vec<u64> = self.usage.keys().map(|id| self.seconds_until_full(*id)).collect();
+        all.sort_unstable();
+        let limit = all.get(all.len() / 2).map_or(0, |median| FILLING_SECONDS.min(median / 4));
+        self.usage.keys().copied().filter(|id| self.seconds_until_full(*id) < limit).collect()
     }
 }

@@ -9,7 +9,7 @@ use odradek_common::{BrokerId, PartitionIndex, TopicIdPartition, Uuid};
 use odradek_metadata::Image;
 use odradek_metadata::balance::Goal;
 use odradek_metadata::plan::{
-    BrokerUsage, DiskUsage, FindingKind, Plan, PlanFacts, PlanRequest, PlannedMove, ReplicaUsage, RoundRequest,
+    BrokerUsage, DiskUsage, FindingKind, Plan, PlanFacts, PlanRequest, PlannedMove, ReplicaUsage, RoundRequest, Takers,
     exposed_to_one_rack, plan, plan_round,
 };
 use odradek_metadata::proto::{self, record::Kind};
@@ -282,13 +282,56 @@ fn a_broker_without_room_or_soon_full_gets_nothing() {
         scene.add(3, 2, [58 * MIB; 12]);
         assert_eq!(kinds(&scene.run()), Vec::from_iter(reason));
         assert_eq!(scene.bytes()[3], 0, "{:?}", scene.brokers[3]);
-        let image = scene.image();
-        let takers = |replicas| {
-            let all = image.brokers().map(|broker| &**broker).collect();
-            scene.facts().takers(&image, all, replicas).len()
-        };
+        let takers = |replicas| Takers::of(&scene.image(), &scene.facts()).for_replicas(replicas).len();
         assert_eq!((takers(3), takers(4)), (3, if scene.brokers[3].is_cordoned { 3 } else { 4 }));
     }
+}
+
+#[test]
+fn a_filling_broker_gets_nothing_from_one_that_lasts_longer_even_if_most_are_filling() {
+    let mut scene = Scene::of(&[None; 3]);
+    scene.brokers[1].growth = 400 * MIB;
+    scene.brokers[2].growth = 400 * MIB;
+    scene.add_on(&[1], &[58 * MIB; 12]);
+    assert_eq!((kinds(&scene.run()), scene.bytes()), (vec![FindingKind::LittleRoom], vec![696 * MIB, 0, 0]));
+    scene.brokers[0].growth = 800 * MIB;
+    scene.run();
+    assert_eq!(scene.bytes(), [232 * MIB; 3]);
+}
+
+#[test]
+fn a_broker_in_maintenance_gets_new_partitions_only_if_the_others_are_too_few() {
+    let mut scene = Scene::of(&[Some("a"), Some("a"), Some("a"), Some("b"), Some("c")]);
+    scene.brokers[2].foreign = 900 * GIB;
+    scene.brokers[3].foreign = 900 * GIB;
+    let takers = Takers::of(&scene.image(), &PlanFacts { resting: [BrokerId(5)].into(), ..scene.facts() });
+    let ids = |replicas| Vec::from_iter(takers.for_replicas(replicas).iter().map(|broker| broker.id.0));
+    assert_eq!([1, 2, 3, 4, 5].map(ids), [&[1, 2][..], &[1, 2, 4], &[1, 2, 4], &[1, 2, 3, 4], &[1, 2, 3, 4, 5]]);
+}
+
+#[test]
+fn a_plan_gives_a_broker_in_maintenance_nothing_even_if_it_is_named() {
+    let mut scene = Scene::of(&[None; 3]);
+    scene.add_on(&[1], &[GIB; 6]);
+    let facts = PlanFacts { resting: [BrokerId(3)].into(), ..scene.facts() };
+    for brokers in [vec![], [1, 2, 3].map(BrokerId).to_vec()] {
+        let plan = plan(&scene.image(), &facts, &PlanRequest { brokers, ..Default::default() }).expect("a plan");
+        assert_eq!(Vec::from_iter(plan.moves.iter().flat_map(PlannedMove::adding)), [BrokerId(2); 3]);
+        assert_eq!(kinds(&plan), [FindingKind::Maintenance]);
+    }
+}
+
+#[test]
+fn a_plan_names_the_moves_that_stop_producers() {
+    let mut scene = Scene::of(&[None; 4]);
+    scene.add_on(&[1], &[GIB; 4]);
+    scene.add_on(&[1, 2], &[GIB; 4]);
+    let mut plan = scene.plan();
+    plan.note_stopped_writes(|_| 1);
+    assert_eq!(kinds(&plan), []);
+    plan.note_stopped_writes(|_| 2);
+    assert_eq!((kinds(&plan), plan.findings[0].count), (vec![FindingKind::StopsWrites], 3));
+    assert!(plan.findings[0].partitions.iter().all(|one| one.topic == "topic-0"), "{:?}", plan.findings);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use odradek_metadata::balance::HoldSubject;
 use odradek_metadata::features::{BALANCE_RECORD_LEVEL, RECORDS};
 
 use super::BalanceState;
+use super::reliefs::RELIEF_MEMORY;
 use crate::brokers::registered;
 use crate::decider::{Context, Decider, Decision, Draft};
 
@@ -29,7 +30,7 @@ pub(super) fn after(time: Timestamp, duration: Duration) -> Timestamp {
 
 impl Decider {
     /// Begins or changes a pause or a maintenance. No `duration` means no end, and zero ends it. Returns the end, if it has one.
-    /// The end of a pause also releases all partitions that rest after an operator's act.
+    /// The end of a pause also releases all partitions that rest after an operator's act, and the brokers that have been too full.
     ///
     /// # Errors
     /// UNSUPPORTED_VERSION below record level 4; BROKER_ID_NOT_REGISTERED.
@@ -59,11 +60,12 @@ impl Decider {
         let mut draft = self.draft(context);
         draft.hold(subject, until);
         if (subject, until) == (HoldSubject::Cluster, HoldSubject::ENDED) {
-            let cancelled = draft.image.balance_holds().filter(|(held, _)| matches!(held, HoldSubject::Partition(_)));
-            for (held, _) in Vec::from_iter(cancelled) {
+            let released = draft.image.balance_holds().filter(|(held, _)| !matches!(held, HoldSubject::Broker(_)));
+            for (held, _) in Vec::from_iter(released) {
                 draft.push(held.record(HoldSubject::ENDED));
             }
             self.balancer.placed_by_hand.clear();
+            self.balancer.departures.clear();
         }
         self.decide(draft, Ok(duration.is_some_and(|duration| !duration.is_zero()).then_some(until)))
     }
@@ -75,10 +77,11 @@ impl Draft {
     }
 
     /// Also removes the holds that have run out.
-    fn hold(&mut self, subject: HoldSubject, until: Timestamp) {
+    pub(super) fn hold(&mut self, subject: HoldSubject, until: Timestamp) {
         let holds: BTreeMap<HoldSubject, Timestamp> = self.image.balance_holds().collect();
         for (other, end) in &holds {
-            if *end <= self.time && *other != subject {
+            let kept = if matches!(other, HoldSubject::Relieved(..)) { RELIEF_MEMORY } else { Duration::ZERO };
+            if after(*end, kept) <= self.time && *other != subject {
                 self.push(other.record(HoldSubject::ENDED));
             }
         }

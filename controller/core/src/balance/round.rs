@@ -8,12 +8,11 @@ use odradek_common::time::{Instant, Timestamp};
 use odradek_common::{BrokerId, TopicIdPartition, TopicPartition};
 use odradek_metadata::balance::{Goal, HoldSubject};
 use odradek_metadata::plan::{
-    Finding, FindingKind, Freedom, Plan, PlanFacts, PlannedMove, RoundRequest, exposed_to_one_rack, plan_round,
+    Finding, FindingKind, Freedom, Plan, PlannedMove, RoundRequest, exposed_to_one_rack, plan_round,
 };
 use odradek_metadata::{PartitionRegistration, Topic};
 
 use super::holds::{HOLD_AFTER_OPERATOR, after};
-use super::swings::Swings;
 use super::{BalanceOrders, Standing, Survey};
 use crate::decommission::MOVES_AT_ONCE;
 use crate::effective::configured_min_insync;
@@ -88,7 +87,6 @@ pub struct BalanceReport {
 pub struct Balancer {
     /// What each running move has copied, and since when.
     copied: BTreeMap<TopicIdPartition, (u64, Instant)>,
-    swings: Swings,
 }
 
 /// A move of the balancer under way.
@@ -111,14 +109,19 @@ impl Balancer {
         } else {
             let (held, hold) = survey.held_partitions();
             findings.extend(hold.into_iter().chain(survey.waits(&holders)));
-            let facts = self.swings.damped(&survey.facts, survey.image.brokers().map(|broker| broker.id).collect());
-            let open = open_goals(mode, &findings);
-            plan = survey.plan(&facts, &open, &running, &held);
+            let open = if survey.situation.is_unsure() { Vec::new() } else { open_goals(mode, &findings) };
+            plan = survey.plan(&open, &running, &held);
             if running.is_empty() && plan.first.is_empty() {
                 findings.extend(survey.awaited_room(&plan, &open));
             }
-            self.swings.note(&plan.first, &facts);
-            findings.extend(plan.findings.iter().filter(|one| one.kind != FindingKind::Unmeasured).cloned());
+            // In the mode `repair`, the wait of a relieved broker concerns only the moves for racks and room.
+            let is_stuck =
+                plan.findings.iter().any(|one| matches!(one.kind, FindingKind::RackFull | FindingKind::DiskFull));
+            findings.extend(plan.findings.drain(..).filter(|one| match one.kind {
+                FindingKind::Unmeasured => false,
+                FindingKind::Relieved => mode != BalanceMode::Repair || is_stuck,
+                _ => true,
+            }));
         }
         let goals = progress(mode, &running, &plan.moves);
         let pending = || plan.moves.iter().filter(|one| goals_of(mode).contains(&one.goal));
@@ -141,6 +144,7 @@ impl Balancer {
             situation: survey.situation.clone(),
             starts: plan.first.into_iter().filter_map(with_epoch).collect(),
             withdrawals: running.iter().filter_map(withdrawal).collect(),
+            peaks: survey.peaks(),
         };
         let running = running.into_iter().map(|one| one.planned).collect();
         (orders, BalanceReport { mode, state, goals, findings, running })
@@ -218,7 +222,7 @@ impl Survey {
                 HoldSubject::Broker(id) if self.image.broker(*id).is_some() => {
                     Finding::of_brokers(FindingKind::Maintenance, [*id])
                 }
-                HoldSubject::Broker(_) | HoldSubject::Partition(_) => None,
+                _ => None,
             };
             let until = Some(*until).filter(|until| *until != HoldSubject::FOR_EVER);
             findings.extend(finding.map(|finding| Finding { until, ..finding }));
@@ -244,7 +248,7 @@ impl Survey {
         });
         let cancelled = self.situation.holds.iter().filter_map(|(subject, end)| match subject {
             HoldSubject::Partition(at) => Some((*at, (Freedom::None, *end))),
-            HoldSubject::Cluster | HoldSubject::Broker(_) => None,
+            _ => None,
         });
         // Advice should not pretend that all is well.
         let acts = self.situation.config.mode >= BalanceMode::Repair;
@@ -263,7 +267,6 @@ impl Survey {
 
     /// For a round that begins nothing: the moves that nothing else holds back.
     fn awaited_room(&self, plan: &Plan, open: &[Goal]) -> Option<Finding> {
-        let is_unsure = self.situation.brokers_in(Standing::Unheard).next().is_some();
         let is_busy = |at: TopicIdPartition| {
             self.image.partition(at.topic_id, at.partition).is_none_or(|one| one.is_reassigning())
         };
@@ -271,7 +274,7 @@ impl Survey {
             plan.moves.iter().filter(|one| open.contains(&one.goal)).flat_map(PlannedMove::adding).collect();
         let freeing: BTreeSet<BrokerId> = targets.into_iter().filter(|id| self.is_freeing(*id)).collect();
         let waits = |one: &&PlannedMove| {
-            !is_unsure && open.contains(&one.goal) && !is_busy(one.at) && one.adding().any(|id| freeing.contains(&id))
+            open.contains(&one.goal) && !is_busy(one.at) && one.adding().any(|id| freeing.contains(&id))
         };
         Finding::of_partitions(FindingKind::Freeing, plan.moves.iter().filter(waits).map(|one| one.partition.clone()))
     }
@@ -311,19 +314,11 @@ impl Survey {
         blocked.into_iter().chain(Finding::of_partitions(FindingKind::Reassigning, running)).collect()
     }
 
-    fn plan(
-        &self,
-        facts: &PlanFacts,
-        goals: &[Goal],
-        running: &[RunningMove<'_>],
-        held: &BTreeMap<TopicIdPartition, Freedom>,
-    ) -> Plan {
-        // A broker that this controller has not heard may be one of many that have died.
-        let is_unsure = self.situation.brokers_in(Standing::Unheard).next().is_some();
+    fn plan(&self, goals: &[Goal], running: &[RunningMove<'_>], held: &BTreeMap<TopicIdPartition, Freedom>) -> Plan {
         let at_once = MOVES_AT_ONCE.max(2 * self.situation.brokers.len());
         let repairs = running.iter().filter(|one| one.planned.goal == Goal::Replicas).count();
         let request = RoundRequest {
-            goals: if is_unsure { &[] } else { goals },
+            goals,
             repairs_max: at_once.saturating_sub(repairs),
             // A repair gets the whole throttle.
             copies_max: if repairs > 0 { 0 } else { at_once.saturating_sub(running.len()) },
@@ -331,10 +326,10 @@ impl Survey {
             held,
             min_in_sync: &|topic: &Topic| configured_min_insync(topic, &self.image, &self.settings),
         };
-        plan_round(&self.image, facts, &request)
+        plan_round(&self.image, &self.facts, &request)
     }
 
-    /// A new replica that the move should give up: its broker is gone or full, or the lost replica has caught up first.
+    /// A new replica that the move should give up: its broker is gone, in maintenance or full, or the lost replica has caught up first.
     fn needless_target(&self, RunningMove { planned, partition, .. }: &RunningMove<'_>) -> Option<BrokerId> {
         let has_returned =
             planned.goal == Goal::Replicas && partition.removing.iter().any(|id| partition.isr.contains(id));
@@ -426,7 +421,7 @@ fn state_of(mode: BalanceMode, findings: &[Finding], goals: &[GoalProgress], is_
         BalancerState::Moving
     } else if findings.iter().any(|finding| needs_person(finding.kind)) {
         BalancerState::Stuck
-    } else if has(&[Absent, Held, Unmeasured]) || goals.iter().any(|goal| goal.is_automatic) {
+    } else if has(&[Absent, Held, Relieved, Unmeasured]) || goals.iter().any(|goal| goal.is_automatic) {
         BalancerState::Waiting
     } else if goals.is_empty() {
         BalancerState::Balanced

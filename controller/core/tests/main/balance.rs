@@ -24,6 +24,7 @@ use odradek_metadata::proto::{FeatureLevelRecord, Record, record::Kind};
 use crate::cluster::{Broker, Cluster, code, settings};
 
 const GIB: u64 = 1 << 30;
+const HOUR_MS: i64 = 3_600_000;
 /// Longer than the absence and than the time to settle.
 const LONG: u64 = 25;
 
@@ -36,9 +37,12 @@ struct Scene {
     racks: Vec<&'static str>,
     /// The brokers whose disks other files have filled.
     full: BTreeSet<i32>,
+    /// The bytes of other files on the disks that also count their replicas.
+    foreign: BTreeMap<i32, u64>,
     sizes: BTreeMap<&'static str, u64>,
     /// The moves that have begun.
     moves: usize,
+    wall_ahead_ms: i64,
 }
 
 impl Scene {
@@ -54,16 +58,19 @@ impl Scene {
             running: BTreeMap::new(),
             racks: racks.to_vec(),
             full: BTreeSet::new(),
+            foreign: BTreeMap::new(),
             sizes: BTreeMap::new(),
             moves: 0,
+            wall_ahead_ms: 0,
         };
         (1..=racks.len() as i32).for_each(|id| this.start(id));
         this
     }
 
     fn run<R>(&mut self, decide: impl FnOnce(&mut Decider, &mut Context<'_>) -> Decision<R>) -> R {
+        let wall = self.now().wall;
         self.cluster.run(|decider, context| {
-            context.now.wall = Timestamp((context.now.instant.0 / 1_000_000) as i64);
+            context.now.wall = wall;
             decide(decider, context)
         })
     }
@@ -122,12 +129,18 @@ impl Scene {
                 let bytes = if found.adding.contains(&broker.id) { GIB } else { size };
                 (TopicIdPartition { topic_id: topic.id, partition }, Some(ReplicaUsage { disk: 0, bytes }))
             });
-            let free_bytes = if self.full.contains(&id) { 100 * GIB } else { 900 * GIB };
+            let replicas = Vec::from_iter(replicas);
+            let own: u64 = replicas.iter().filter_map(|(_, usage)| *usage).map(|usage| usage.bytes).sum();
+            let free_bytes = match self.foreign.get(&id) {
+                Some(foreign) => 1_000 * GIB - foreign - own,
+                None if self.full.contains(&id) => 100 * GIB,
+                None => 900 * GIB,
+            };
             let report = UsageReport {
                 broker_id: broker.id,
                 broker_epoch: broker.epoch,
                 disks: vec![DiskUsage { total_bytes: 1_000 * GIB, free_bytes, ..DiskUsage::default() }],
-                replicas: replicas.collect(),
+                replicas,
                 ..UsageReport::default()
             };
             assert_eq!(self.run(|decider, _| decider.report_usage(report)), Ok(false));
@@ -135,7 +148,7 @@ impl Scene {
     }
 
     fn now(&self) -> Now {
-        Now { instant: self.cluster.now, wall: Timestamp((self.cluster.now.0 / 1_000_000) as i64) }
+        Now { instant: self.cluster.now, wall: Timestamp((self.cluster.now.0 / 1_000_000) as i64 + self.wall_ahead_ms) }
     }
 
     fn round(&mut self) -> BalanceReport {
@@ -189,6 +202,24 @@ impl Scene {
             }
         }
         panic!("the moves do not end");
+    }
+
+    /// Other files change their size on these brokers, and the moves end.
+    fn swing_to(&mut self, gibibytes: &[(i32, u64)]) -> BalanceReport {
+        self.foreign.extend(gibibytes.iter().map(|(id, size)| (*id, size * GIB)));
+        self.pass(1);
+        self.finish()
+    }
+
+    /// The wall clock alone goes on.
+    fn skip_hours(&mut self, hours: i64) {
+        self.wall_ahead_ms += hours * HOUR_MS;
+    }
+
+    /// The hours for which a broker that has been too full still waits.
+    fn wait_of(&self, id: i32) -> Option<i64> {
+        let until = self.cluster.image.relief(BrokerId(id))?.until;
+        Some((until.0 - self.now().wall.0 + HOUR_MS / 2) / HOUR_MS)
     }
 
     fn replicas(&self, topic: &str) -> Vec<i32> {
@@ -274,8 +305,127 @@ fn sizes_that_swing_stop_moving_a_partition_back_and_forth() {
         it.moves
     };
     let moves = swing(5);
-    assert!((3..=6).contains(&moves), "{moves} moves");
-    assert_eq!(swing(20), moves);
+    assert_eq!((moves, swing(20)), (3, 3));
+    assert_eq!(summary(&it.round()), (Balanced, vec![]));
+    it.sizes.insert("saw", 15 * GIB);
+    assert_eq!(summary(&it.pass(1)), (Waiting, vec![FindingKind::Relieved]));
+}
+
+/// Three even brokers with four replicas each.
+fn even_scene(mode: &str) -> Scene {
+    let mut it = Scene::new(mode, &[""; 3]);
+    it.create("t", &[&[1][..], &[2], &[3]].repeat(4), &[("min.insync.replicas", "1")]);
+    assert_eq!(it.pass(LONG).state, Balanced);
+    it
+}
+
+#[test]
+fn a_disk_that_swings_across_its_limit_is_relieved_once_also_across_failovers() {
+    let mut it = even_scene("full");
+    for _ in 0..30 {
+        it.swing_to(&[(1, 785)]);
+        it.skip_hours(12);
+        it.fail_over();
+        it.foreign.insert(1, 0);
+        it.pass(LONG);
+        it.skip_hours(12);
+    }
+    let report = it.finish();
+    assert_eq!((summary(&report), it.moves, it.count_on(1)), ((Waiting, vec![FindingKind::Relieved]), 3, 1));
+    let (level, finding) = &report.findings[0];
+    assert_eq!((*level, &finding.brokers), (FindingLevel::Note, &brokers(&[1])));
+    assert_eq!(finding.until, it.cluster.image.relief(BrokerId(1)).map(|relief| relief.until));
+    let mut restored = odradek_metadata::Image::new();
+    restored.apply_records(&Vec::from_iter(it.cluster.image.to_records()), it.cluster.image.offset()).expect("valid");
+    assert_eq!(restored, it.cluster.image, "a snapshot has the wait");
+
+    it.hold(HoldSubject::Cluster, Some(0)).expect("resumed");
+    assert_eq!((it.swing_to(&[]).state, it.count_on(1), it.wait_of(1)), (Balanced, 4, None));
+}
+
+#[test]
+fn the_wait_of_a_broker_grows_until_it_outlasts_the_swing() {
+    let mut it = even_scene("full");
+    let mut waits = Vec::new();
+    for _ in 0..8 {
+        let before = it.moves;
+        it.swing_to(&[(1, 785)]);
+        waits.extend(it.wait_of(1).map(|hours| (hours / 24, it.moves - before)));
+        it.swing_to(&[(1, 0)]);
+        for hours in [6 * 24, 24] {
+            it.skip_hours(hours);
+            it.swing_to(&[]);
+        }
+    }
+    assert_eq!(waits, [(2, 3), (4, 3), (8, 3), (8, 0), (8, 0), (8, 0), (8, 0), (8, 0)], "days, and moves at each peak");
+    assert_eq!((it.moves, it.wait_of(2), it.wait_of(3)), (15, None, None), "its partners have not been too full");
+}
+
+#[test]
+fn a_relieved_broker_still_gets_repairs_and_the_others_are_still_evened_out() {
+    let mut it = even_scene("full");
+    it.swing_to(&[(1, 805)]);
+    it.swing_to(&[(1, 0)]);
+    it.start(4);
+    it.pass(LONG);
+    it.finish();
+    assert_eq!([1, 2, 3, 4].map(|id| it.count_on(id)), [0, 4, 4, 4]);
+    it.create("wide", &[&[2, 3, 4]], &[]);
+    it.kill(&[4]);
+    it.pass(LONG);
+    it.finish();
+    assert_eq!(BTreeSet::from_iter(it.replicas("wide")), [1, 2, 3].into());
+}
+
+#[test]
+fn two_disks_that_peak_in_turn_stop_relieving_each_other_and_need_a_person() {
+    let mut it = Scene::new("repair", &[""; 2]);
+    it.create("t", &[&[1]], &[("min.insync.replicas", "1")]);
+    for _ in 0..10 {
+        it.swing_to(&[(1, 795), (2, 0)]);
+        it.swing_to(&[(1, 0), (2, 795)]);
+    }
+    let report = it.swing_to(&[(1, 795), (2, 0)]);
+    assert_eq!((summary(&report), it.moves), ((Stuck, vec![FindingKind::DiskFull, FindingKind::Relieved]), 4));
+}
+
+#[test]
+fn a_copy_that_each_peak_withdraws_is_not_begun_again_and_again() {
+    let mut it = even_scene("full");
+    it.start(4);
+    it.pass(LONG);
+    let begun = it.moves;
+    for size in [850, 0].repeat(10) {
+        it.foreign.insert(4, size * GIB);
+        it.pass(2);
+    }
+    assert_eq!((begun, it.moves, it.count_on(4)), (3, 3, 0));
+}
+
+#[test]
+fn the_mode_advise_stores_no_wait() {
+    let mut it = even_scene("advise");
+    it.swing_to(&[(1, 900)]);
+    assert_eq!(it.cluster.image.balance_holds().count(), 0);
+}
+
+#[test]
+fn moves_to_a_broker_turn_to_another_when_its_maintenance_begins() {
+    for is_repair in [true, false] {
+        let mut it = Scene::new("repair", &[""; 4]);
+        it.create("t", &[&[1, 2]], &[]);
+        if is_repair {
+            it.kill(&[2]);
+        } else {
+            it.run(|decider, context| decider.decommission_broker(context, BrokerId(2), false)).expect("there is room");
+        }
+        it.pass(LONG);
+        assert_eq!(it.replicas("t"), [1, 3, 2]);
+        it.hold(HoldSubject::Broker(BrokerId(3)), Some(3_600)).expect("registered");
+        it.pass(3);
+        it.catch_up(&[3]);
+        assert_eq!(it.replicas("t"), [1, 4]);
+    }
 }
 
 #[test]
@@ -382,7 +532,7 @@ fn a_resumption_releases_a_cancelled_repair() {
 }
 
 #[test]
-fn a_broker_in_maintenance_is_the_last_choice_of_new_partitions_and_decommissions() {
+fn new_partitions_and_decommissions_avoid_a_broker_in_maintenance() {
     let mut it = Scene::new("advise", &[""; 4]);
     it.create("t", &[&[1, 2], &[1, 2], &[1, 2], &[1, 2]], &[]);
     it.hold(HoldSubject::Broker(BrokerId(4)), Some(3_600)).expect("registered");
@@ -393,10 +543,15 @@ fn a_broker_in_maintenance_is_the_last_choice_of_new_partitions_and_decommission
         assignments: Vec::new(),
         configs: Vec::new(),
     };
-    it.cluster.create(topic).expect("created");
-    assert_eq!(it.count_on(4), 0);
+    let topics = Vec::from_iter((0..50).map(|number| NewTopic { name: format!("new-{number}"), ..topic.clone() }));
+    let outcomes = it.run(|decider, context| decider.create_topics(context, &topics, false));
+    assert_eq!((outcomes.iter().filter(|one| one.result.is_ok()).count(), it.count_on(4)), (50, 0));
     it.run(|decider, context| decider.decommission_broker(context, BrokerId(2), false)).expect("there is room");
     assert_eq!(it.count_on(4), 0);
+    it.create("wide", &[&[1, 3]], &[]);
+    let refusal =
+        it.run(|decider, context| decider.decommission_broker(context, BrokerId(1), false)).expect_err("no target");
+    assert!(refusal.message.contains("End the maintenance of broker 4, add a broker"), "{refusal:?}");
 }
 
 #[test]

@@ -24,6 +24,7 @@ pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::Lis
         hidden.entry(partition.leader).or_default().0 += 1;
         partition.replicas.iter().for_each(|replica| hidden.entry(*replica).or_default().1 += 1);
     }
+    let now = call.api.world.timestamp();
     let brokers = queries::brokers(&call.image).into_iter().map(|summary| {
         let broker = summary.broker;
         let (hidden_leaders, hidden_replicas) = hidden.get(&broker.id).copied().unwrap_or_default();
@@ -42,6 +43,7 @@ pub async fn list(call: Call, _: proto::ListBrokersRequest) -> Result<proto::Lis
             replicas: summary.replicas - hidden_replicas,
             decommissioning: broker.decommissioning,
             fenced_by_operator: broker.fenced_by_operator,
+            maintenance_until_timestamp_ms: call.image.maintenance_end(broker.id, now).map(|until| until.0),
         }
     });
     Ok(proto::ListBrokersResponse { brokers: brokers.collect(), ..Default::default() })

@@ -8,10 +8,11 @@ use odradek_client::cluster::losses::listing;
 use odradek_client::relay::status::{self, status};
 use odradek_common::{BrokerId, TopicPartition};
 use odradek_controller_core::ApiError;
+use odradek_controller_core::effective::configured_min_insync;
 use odradek_controller_core::elect_leaders::ElectionType;
 use odradek_controller_core::reassignment::{Reassignment, ongoing};
 use odradek_metadata::Image;
-use odradek_metadata::plan::{PlanRequest, plan};
+use odradek_metadata::plan::{PlanFacts, PlanRequest, plan};
 use odradek_proto::admin as proto;
 use tonic::Status;
 use tonic::codegen::BoxStream;
@@ -64,16 +65,31 @@ pub async fn plan_reassignment(
         replication_factor: (replication_factor > 0).then_some(replication_factor),
     };
     let AdminApi { world, decider, .. } = &call.api;
-    let asked = decider.decide(|decider, context| decider.answer(decider.plan_facts(context.now)));
-    let facts = if request.needs_sizes {
-        asked.await.map_err(not_active)?
+    let asked = decider
+        .decide(|decider, context| decider.answer((decider.plan_facts(context.now), decider.settings().clone())));
+    let known = if request.needs_sizes {
+        Some(asked.await.map_err(not_active)?)
     } else {
-        world.timeout(FACTS_TIMEOUT, asked).await.ok().and_then(Result::ok).unwrap_or_default()
+        world.timeout(FACTS_TIMEOUT, asked).await.ok().and_then(Result::ok)
     };
+    let (facts, settings) = known.unzip();
     let image = call.image.clone();
+    let now = world.timestamp();
     // Raft's thread serves the calls, and a large plan takes a while.
-    let planned = world.on_disk(move || plan(&image, &facts, &wanted).map(|plan| plan_response(&plan)));
-    planned.await.map_err(|error| status(&error))
+    let planned = world.on_disk(move || {
+        let of_metadata = || PlanFacts {
+            awaits_unregistered: false,
+            ..PlanFacts::new(&image, Default::default(), Default::default(), now)
+        };
+        let mut plan = plan(&image, &facts.unwrap_or_else(of_metadata), &wanted)?;
+        if let Some(settings) = settings {
+            plan.note_stopped_writes(|name| {
+                image.topic_by_name(name).map_or(1, |topic| configured_min_insync(topic, &image, &settings))
+            });
+        }
+        Ok(plan_response(&plan))
+    });
+    planned.await.map_err(|error: ApiError| status(&error))
 }
 
 pub async fn alter_reassignments(

@@ -1,0 +1,80 @@
+//! The brokers that get new partitions.
+//!
+//! They are judged once for all topics of a request. A cordoned broker gets none. One in maintenance or without room is the last resort.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use odradek_common::BrokerId;
+
+use super::PlanFacts;
+use crate::{BrokerRegistration, Image};
+
+/// In the order in which brokers are left out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Readiness {
+    /// Needed only if the others are too few.
+    Resting,
+    /// Needed also if the others are in too few racks.
+    Full,
+    Ready,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Takers {
+    pub cordoned: BTreeSet<BrokerId>,
+    /// Ordered by readiness.
+    usable: Vec<(Readiness, Arc<BrokerRegistration>)>,
+}
+
+impl Takers {
+    pub fn of(image: &Image, facts: &PlanFacts) -> Self {
+        let cordoned =
+            BTreeSet::from_iter(image.brokers().map(|one| one.id).filter(|id| facts.is_cordoned(image, *id)));
+        // A broker in controlled shutdown gets no replicas. A stopped one does, as any fenced broker, because it is expected back.
+        let is_leaving = |one: &BrokerRegistration| one.decommissioning || one.in_controlled_shutdown && !one.fenced;
+        let usable = || image.brokers().filter(|broker| !is_leaving(broker) && !cordoned.contains(&broker.id));
+        let filling = facts.filling();
+        let has_room = |id| Some(!facts.roomiest(id)?.is_above(facts.config.disk_percent) && !filling.contains(&id));
+        let has_any_room = usable().any(|broker| broker.is_active() && has_room(broker.id) == Some(true));
+        let readiness = |id| match has_room(id) {
+            _ if facts.resting.contains(&id) => Readiness::Resting,
+            Some(false) if has_any_room => Readiness::Full,
+            _ => Readiness::Ready,
+        };
+        let mut usable = Vec::from_iter(usable().map(|broker| (readiness(broker.id), broker.clone())));
+        usable.sort_by_key(|(readiness, _)| *readiness);
+        Self { cordoned, usable }
+    }
+
+    /// The brokers for partitions with so many replicas, by id.
+    pub fn for_replicas(&self, replicas: usize) -> Vec<&BrokerRegistration> {
+        let mut racks = BTreeMap::<Option<&str>, usize>::new();
+        for (_, broker) in self.usable.iter().filter(|(_, broker)| broker.is_active()) {
+            *racks.entry(broker.rack.as_deref()).or_default() += 1;
+        }
+        let mut active: usize = racks.values().sum();
+        let mut all = self.usable.len();
+        let mut takers = Vec::new();
+        for (readiness, broker) in &self.usable {
+            let rack = broker.rack.as_deref();
+            let adds_rack = *readiness == Readiness::Full && racks.get(&rack) == Some(&1) && racks.len() <= replicas;
+            if *readiness == Readiness::Ready
+                || all <= replicas
+                || broker.is_active() && (active <= replicas || adds_rack)
+            {
+                takers.push(&**broker);
+                continue;
+            }
+            all -= 1;
+            if broker.is_active() {
+                active -= 1;
+                racks.entry(rack).and_modify(|count| *count -= 1);
+                racks.retain(|_, count| *count > 0);
+            }
+        }
+        takers.sort_by_key(|broker| broker.id);
+        takers
+    }
+}
